@@ -108,6 +108,8 @@ bugs! {
     ChoiceWithoutMajority = "a primary is chosen without the answers of a majority",
     /// The standby lacks commits that it has confirmed.
     OlderCopyCounts = "a standby counts although an older copy has replaced its data",
+    /// An impaired standby may be the only one that has an acknowledged commit.
+    ImpairedWalIgnored = "a healthy standby is preferred although it lacks synchronous commits",
     /// The next primary may be configured differently.
     OneNodeEndsQuorum = "the configuration of the primary ends synchronous mode",
     /// `failover_max_lag` limits the loss in asynchronous mode.

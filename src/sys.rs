@@ -121,15 +121,40 @@ pub fn own_pid() -> i32 {
 /// The start time of a process in clock ticks since boot; `None` if it does not exist. Pid and
 /// start time together identify a process, because pids are reused.
 pub fn process_start_time(pid: i32) -> Option<u64> {
+    process_field(pid, 22)
+}
+
+/// The parent of a running process.
+pub fn parent(pid: i32) -> Option<i32> {
+    process_field(pid, 4)
+}
+
+/// Whether the process was stopped, for example by SIGSTOP.
+pub fn is_stopped(pid: i32) -> bool {
+    matches!(process_field(pid, 3), Some('T' | 't'))
+}
+
+/// A field of `/proc/PID/stat`, from the third on. `None` if the process has ended.
+fn process_field<T: std::str::FromStr>(pid: i32, number: usize) -> Option<T> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The second field is the name in parentheses, which may contain spaces and ")".
-    let (_, after_name) = stat.rsplit_once(')')?;
-    let mut fields = after_name.split_ascii_whitespace();
+    let fields = stat.rsplit_once(')')?.1.trim_start();
     // Field 3 is the state. A zombie has ended.
-    if matches!(fields.next()?, "Z" | "X" | "x") {
+    if fields.starts_with(['Z', 'X', 'x']) {
         return None;
     }
-    fields.nth(22 - 4)?.parse().ok()
+    fields.split_ascii_whitespace().nth(number - 3)?.parse().ok()
+}
+
+/// All processes.
+pub fn processes() -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// The running children of a process.
+pub fn children(pid: i32) -> Vec<i32> {
+    processes().filter(|child| parent(*child) == Some(pid)).collect()
 }
 
 /// Whether the process with this pid and start time is running.
@@ -153,6 +178,17 @@ pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// The space that ordinary users have left on the file system of this file; `None` if it does not
+/// tell.
+pub fn free_bytes(file: &File) -> Option<u64> {
+    // SAFETY: zero bytes are a valid `statvfs`, which the call fills.
+    unsafe {
+        let mut stat: libc::statvfs = std::mem::zeroed();
+        let is_known = libc::fstatvfs(file.as_raw_fd(), &mut stat) == 0 && stat.f_blocks > 0;
+        is_known.then(|| stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }
 

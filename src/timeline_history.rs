@@ -3,9 +3,9 @@
 //! A promotion begins the first timeline above the server's own that has no history file, neither
 //! in `pg_wal` nor in the WAL archive (src/backend/access/transam/timeline.c, findNewestTimeLine).
 //! pgraft's log assigns a timeline to each promotion, so that no two promotions begin the same one.
-//! Lower numbers that were never used get a placeholder, a history file with only a comment. If the
-//! archive has a history file of the assigned timeline, the promotion begins a later one, which the
-//! leader then records in the log.
+//! Lower numbers that were never used get a placeholder, a history that no server can follow. If
+//! the archive has a history file of the assigned timeline, the promotion begins a later one, which
+//! the leader then records in the log.
 //!
 //! A standby fetches the history file of each timeline up to that of its primary, so placeholders
 //! stay after the promotion. If the promotion did not happen, they are removed before recovery
@@ -34,9 +34,10 @@ pub fn of_file_name(name: &str) -> Option<u32> {
     u32::from_str_radix(digits, 16).ok()
 }
 
-/// The content of a placeholder.
+/// The content of a placeholder. Barman refuses a file without a switch. This one lies before all
+/// WAL, so no server follows it.
 pub fn placeholder(timeline: u32, taken: u32) -> String {
-    format!("{MARK}, timeline {timeline} was never used; a promotion took {taken}\n")
+    format!("{MARK}\n1\t0/1\ttimeline {timeline} was never used; a promotion took {taken}\n")
 }
 
 /// Whether this is the content of a placeholder.
@@ -107,7 +108,7 @@ mod tests {
         let want = want.map(|(timeline, ends)| Switch { timeline, ends });
         assert_eq!(parse(text), Some(want.to_vec()));
         assert_eq!(parse(""), Some(vec![]));
-        assert_eq!(parse(&placeholder(2, 5)), Some(vec![]));
+        assert_eq!(parse(&placeholder(2, 5)), Some(vec![Switch { timeline: 1, ends: 1 }]));
     }
 
     #[test]

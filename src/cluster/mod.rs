@@ -20,7 +20,7 @@ pub use request::{
     AdminRequest, Answer, Done, Failure, FailureKind, Found, LeaderRequest, NodeRequest, Query,
     Read, Request,
 };
-pub use server::{PgRole, Ping, ServerReport, WalStatus, WalStatusRequest};
+pub use server::{Impairment, PgRole, Ping, ServerReport, WalStatus, WalStatusRequest};
 pub use sessions::{OUTCOMES_MAX, Session, Sessions};
 pub use state::{Applied, ClusterState, Command, Member, Primary, TIMELINES_MAX, Timeline};
 pub use store::{Change, Item, KEY_BYTES_MAX, LimitError, RequestId, Store, VALUE_BYTES_MAX};

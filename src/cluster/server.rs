@@ -14,6 +14,35 @@ numbered! {
     }
 }
 
+numbered! {
+    /// What makes a running server a poor primary. Another one is preferred.
+    pub enum Impairment {
+        /// A primary has waited for its WAL to be written for `stall_timeout_ms`.
+        WalStalled = 1 "it cannot write WAL",
+        /// A promotion has replayed nothing for `stall_timeout_ms`.
+        PromotionStalled = 2 "its promotion makes no progress",
+        /// The server was restarted between its choice and the end of its promotion.
+        PromotionInterrupted = 3 "it has ended during its promotion",
+        /// The first segments of a new timeline do not fit.
+        DiskFull = 4 "the file system of its WAL is full",
+        /// `pg_wal_replay_pause()` is in force. A promotion ends the pause.
+        ReplayPaused = 5 "its replay is paused",
+        /// Replay waits for a restart with a higher `max_connections` or the like.
+        SettingsTooLow = 6 "it has lower settings than the primary",
+        /// A smart shutdown waits for the end of all sessions.
+        RefusesClients = 7 "it is being shut down",
+        /// A configuration file has an error, so PostgreSQL applies no changes.
+        CannotReload = 8 "it cannot reload its configuration",
+    }
+}
+
+impl Impairment {
+    /// Whether a promotion succeeds all the same, so that it is no reason to lose commits.
+    pub fn allows_promotion(self) -> bool {
+        matches!(self, Impairment::ReplayPaused | Impairment::CannotReload)
+    }
+}
+
 /// The state of a server, which each node reports to the others once a second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ServerReport {
@@ -42,6 +71,10 @@ pub struct ServerReport {
     pub names_in_force: u64,
     /// The same version, once enough standbys also have all earlier commits; 0: not yet.
     pub names_confirmed: u64,
+    /// What makes the server a poor primary.
+    pub impairment: Option<Impairment>,
+    /// The epoch in which the log names this server, if it asks to be replaced.
+    pub resigns_in: Option<u64>,
 }
 
 /// The leader asks a member how much WAL its server has.

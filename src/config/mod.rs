@@ -51,7 +51,7 @@ pub const STORE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2;
 pub const FAILOVER_MAX_LAG_DEFAULT: u64 = 1 << 20;
 
 /// All keys.
-pub const KEYS: [&str; 36] = [
+pub const KEYS: [&str; 37] = [
     NODE_ID,
     CLUSTER_ID,
     DATA_DIR,
@@ -74,6 +74,7 @@ pub const KEYS: [&str; 36] = [
     FAILOVER_MAX_LAG,
     FAILOVER_GRACE,
     CRASH_RECOVERY_TIMEOUT,
+    STALL_TIMEOUT,
     REPLICATION_CONNINFO,
     SHMEM_KEY,
     SHMEM_SIZE,
@@ -112,6 +113,7 @@ const SYNCHRONOUS_MODE: &str = "synchronous_mode";
 const FAILOVER_MAX_LAG: &str = "failover_max_lag";
 const FAILOVER_GRACE: &str = "failover_grace_ms";
 const CRASH_RECOVERY_TIMEOUT: &str = "crash_recovery_timeout_ms";
+const STALL_TIMEOUT: &str = "stall_timeout_ms";
 const REPLICATION_CONNINFO: &str = "replication_conninfo";
 const SHMEM_KEY: &str = "postgresql_shmem_key";
 const SHMEM_SIZE: &str = "postgresql_shmem_size";
@@ -177,6 +179,9 @@ pub struct Config {
     /// `crash_recovery_timeout_ms`: how long this node, as leader, waits for a primary that
     /// recovers from a crash.
     pub crash_recovery_timeout_ms: u32,
+    /// `stall_timeout_ms`: how long this node's server may make no progress as the primary, or in
+    /// its promotion.
+    pub stall_timeout_ms: u32,
     /// `replication_conninfo`: parameters of a standby's connection to its primary, without host
     /// and port. Empty: those in `primary_conninfo`.
     pub replication_conninfo: String,
@@ -278,6 +283,7 @@ impl Config {
             failover_max_lag: new.failover_max_lag,
             failover_grace_ms: new.failover_grace_ms,
             crash_recovery_timeout_ms: new.crash_recovery_timeout_ms,
+            stall_timeout_ms: new.stall_timeout_ms,
             replication_conninfo: new.replication_conninfo.clone(),
             metrics_enabled: new.metrics_enabled,
             metrics_port: new.metrics_port,
@@ -333,6 +339,7 @@ impl Keys {
             crash_recovery_timeout_ms: self
                 .number(CRASH_RECOVERY_TIMEOUT, 0, 86_400_000)?
                 .unwrap_or(60_000) as u32,
+            stall_timeout_ms: self.number(STALL_TIMEOUT, 2000, 86_400_000)?.unwrap_or(5000) as u32,
             replication_conninfo: self.replication_conninfo()?,
             shmem_key: self
                 .number(SHMEM_KEY, 0, i64::from(i32::MAX))?

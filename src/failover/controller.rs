@@ -4,7 +4,7 @@
 //! leader's lease. So a leader that is not the primary hands leadership over. If the primary does
 //! not serve, the leader waits as long as it may come back, and then replaces it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use log::Level;
 
@@ -14,13 +14,16 @@ use super::search::{LostPrimary, Replacement, Search, SearchResult};
 use super::switchover::Switchover;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Command, PgRole, Ping, Primary, ServerReport, Switch, WalStatus, WalStatusRequest,
+    Address, Command, Impairment, PgRole, Ping, Primary, ServerReport, Switch, WalStatus,
+    WalStatusRequest,
 };
 use crate::raft::NodeId;
 
 /// A primary that answers and does not take over leadership this many times counts as lost: this
 /// leader receives its messages, but it may not receive the leader's.
 const LEADERSHIP_OFFERS_MAX: u32 = 3;
+/// The interval of the switchovers away from a primary that refuses clients. Commits wait for each.
+const LEAVE_EVERY_NS: u64 = 30_000_000_000;
 
 /// An occurrence that the observation does not show.
 #[derive(Debug)]
@@ -127,8 +130,11 @@ pub struct Controller {
     heard_lsn: u64,
     /// The farthest position before that, and the epoch of its primary.
     remembered: (u64, u64),
-    /// Members whose last report said that their server is being shut down.
-    shutting_down: BTreeSet<NodeId>,
+    /// Members whose last report said that their server is being shut down, with the end of its
+    /// WAL then.
+    shutting_down: BTreeMap<NodeId, u64>,
+    /// When this primary may begin a switchover because it refuses clients.
+    may_leave_ns: u64,
     /// Why there is no primary; empty if there is one.
     pub(super) no_primary: String,
     /// The last replacement of a lost primary.
@@ -171,6 +177,7 @@ impl Controller {
                     switchover.proposal_refused();
                 }
             }
+            Event::TransferStarted(_) if now.has_resigned(now.node) => {}
             Event::TransferStarted(node) => {
                 self.leadership_offers += 1;
                 let text =
@@ -247,7 +254,7 @@ impl Controller {
 
     fn on_report(&mut self, now: &Observed<'_>, node: NodeId, report: ServerReport) {
         match report.stopping {
-            true => self.shutting_down.insert(node),
+            true => self.shutting_down.insert(node, report.wal_lsn),
             false => self.shutting_down.remove(&node),
         };
         if now.primary().is_some_and(|primary| primary.node == node) {
@@ -371,11 +378,21 @@ impl Controller {
     /// This node leads, and the log names its own server.
     fn keep_own_server(&mut self, now: &Observed<'_>, named: Primary, actions: &mut Vec<Action>) {
         let report = now.own_report();
+        if now.has_resigned(now.node)
+            && let Some(node) = now.substitute()
+        {
+            // This node must not choose: its fence would open if the server recovered meanwhile.
+            self.phase = Phase::Serving;
+            return actions.push(Action::TransferLeadership(node));
+        }
         match report.pg_role {
             Some(PgRole::Primary) => {
                 self.serves();
                 self.leadership_offers = 0;
                 self.update_log(now, named, actions);
+                if actions.is_empty() {
+                    self.leave_if_refusing(now, actions);
+                }
             }
             Some(PgRole::Standby) if report.restoring => {
                 self.on_missing(now, named, Cause::Restoring, actions);
@@ -394,6 +411,22 @@ impl Controller {
             }
             Some(PgRole::Standby) => self.on_missing(now, named, Cause::PromotionBlocked, actions),
             None => self.on_missing(now, named, Cause::Recovering, actions),
+        }
+    }
+
+    /// Begins a switchover if this primary takes no new clients. A smart shutdown may last forever.
+    fn leave_if_refusing(&mut self, now: &Observed<'_>, actions: &mut Vec<Action>) {
+        let report = now.own_report();
+        let refuses = report.impairment == Some(Impairment::RefusesClients) && !report.stopping;
+        if refuses
+            && now.fails_over()
+            && now.now_ns >= self.may_leave_ns
+            && let Some(to) = now.substitute()
+        {
+            self.may_leave_ns = now.now_ns + LEAVE_EVERY_NS;
+            self.phase = Phase::SwitchingOver(Switchover::start(now, to));
+            let text = format!("this server is being shut down: switching over to node {to}");
+            actions.push(Action::Log(Level::Info, text));
         }
     }
 
@@ -424,7 +457,8 @@ impl Controller {
         let answers =
             now.voters.contains(&node) && now.is_alive(node) && !self.refuses_leadership();
         let cause = match report.pg_role {
-            _ if self.shutting_down.contains(&node) => Cause::ShuttingDown,
+            _ if self.shutting_down.contains_key(&node) => Cause::ShuttingDown,
+            _ if now.has_resigned(node) => Cause::Resigned,
             _ if !answers => Cause::NodeLost,
             None => Cause::Recovering,
             Some(PgRole::Standby) if report.restoring => Cause::Restoring,
@@ -472,6 +506,9 @@ impl Controller {
             Phase::NotLeading(probe) => Outage::start(now.now_ns, manual, probe),
             _ => Outage::start(now.now_ns, manual, ServerProbe::default()),
         };
+        if let Some(last_lsn) = self.shutting_down.get(&named.node) {
+            outage.watch_standbys(now, *last_lsn);
+        }
         match outage.next(now, named.node, cause, actions) {
             Next::Wait(None) => {}
             Next::Wait(Some(reason)) => self.no_primary = reason,
@@ -493,7 +530,8 @@ impl Controller {
             node: named.node,
             lsn: self.primary_lsn(now.cluster.epoch()),
             is_heard: self.heard_lsn != 0,
-            still_answers: outage.probe.is_answering(),
+            still_answers: outage.probe.is_answering()
+                || now.report_of(named.node).impairment == Some(Impairment::WalStalled),
             refuses_leadership: self.refuses_leadership(),
             manual: outage.manual_failover(now),
         };

@@ -21,6 +21,8 @@
 //! 7. The fence of the new primary opens when its node leads, the server has been promoted to the
 //!    right timeline, and the lease of the former leader has ended.
 //!
+//! A named server that hangs, or whose promotion fails, resigns (`health`). That leads to step 2.
+//!
 //! A `switchover` moves the role from a primary that serves. It names the next primary only after
 //! that server has received all WAL. Administrators start it, or a manual failover (`operation`).
 //!
@@ -35,6 +37,7 @@ mod candidates;
 mod controller;
 mod desired;
 mod fence;
+mod health;
 mod observed;
 mod operation;
 mod outage;
@@ -49,6 +52,7 @@ mod tests;
 pub use controller::{Action, Controller, Event};
 pub use desired::{DesiredRole, DesiredState, SynchronousStandbys};
 pub use fence::{Fence, FenceInput, FenceMode, fence};
+pub use health::Health;
 pub use observed::{NodeStatus, Observed, Settings};
 pub use operation::{Operation, Outcome, Started};
 pub use own_server::OwnServer;

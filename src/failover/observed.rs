@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{ClusterState, PgRole, Primary, ServerReport};
+use crate::cluster::{ClusterState, PgRole, Primary, ServerReport, Version};
 use crate::raft::{NodeId, Term};
 
 /// The knowledge of one node at one moment. Times are CLOCK_BOOTTIME nanoseconds.
@@ -40,6 +40,8 @@ pub struct Observed<'a> {
     pub voters: &'a BTreeSet<NodeId>,
     /// This node and its peers.
     pub nodes: BTreeMap<NodeId, NodeStatus>,
+    /// The latest version that all of them support, as far as they are connected.
+    pub common_version: Version,
     /// The former leader's lease may last until then.
     pub lease_starts_ns: u64,
     /// The end of this leader's own lease; 0 if it has none.
@@ -73,6 +75,8 @@ pub struct Settings {
     pub failover_grace_ms: u32,
     /// `crash_recovery_timeout_ms`.
     pub crash_recovery_timeout_ms: u32,
+    /// `stall_timeout_ms`.
+    pub stall_timeout_ms: u32,
 }
 
 /// What this node knows about a node.
@@ -118,6 +122,33 @@ impl Observed<'_> {
     /// Whether messages can be sent to `node`.
     pub fn is_connected(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|status| status.connected)
+    }
+
+    /// Whether the primary may be replaced without a request.
+    pub fn fails_over(&self) -> bool {
+        self.settings.auto_failover && !self.cluster.paused
+    }
+
+    /// Whether the log names the server of `node`, and it asks to be replaced.
+    pub fn has_resigned(&self, node: NodeId) -> bool {
+        self.report_of(node).resigns_in == Some(self.cluster.epoch())
+    }
+
+    /// The healthy server with the most WAL, if it can do the work of this node's server.
+    pub fn substitute(&self) -> Option<NodeId> {
+        let is_primary = self.own_report().pg_role == Some(PgRole::Primary);
+        let is_healthy = |node: &NodeId| {
+            let report = self.report_of(*node);
+            *node != self.node
+                && (self.is_alive(*node) || !self.leads)
+                && (report.pg_role.is_some() && report.impairment.is_none())
+                && (self.streams(*node) || !is_primary)
+        };
+        let healthy = || self.voters.iter().copied().filter(is_healthy);
+        // A former primary confirms no commits until it has been rewound.
+        let lacks_standbys =
+            is_primary && self.cluster.synchronous && healthy().count() <= self.voters.len() / 2;
+        healthy().max_by_key(|node| self.report_of(*node).wal_lsn).filter(|_| !lacks_standbys)
     }
 
     /// Whether the server of `node` streams from this node's server, by its last report.

@@ -7,7 +7,7 @@
 use super::controller::Action;
 use super::observed::Observed;
 use super::search::Search;
-use crate::cluster::{Address, Ping};
+use crate::cluster::{Address, PgRole, Ping};
 use crate::raft::NodeId;
 
 /// The interval of probes of a lost primary's server.
@@ -18,8 +18,11 @@ const PROBE_RECOVERING_EVERY_NS: u64 = 1_000_000_000;
 const PROBE_NS_MAX: u64 = 1_000_000_000;
 /// A leader gives its own server at least this much time before it chooses another one.
 const OWN_SERVER_NS_MIN: u64 = 1_000_000_000;
-/// The time for a shutdown: a checkpoint, and the standbys receive the last WAL.
+/// The time for a shutdown, as long as no standby has the last commits.
 const SHUTDOWN_NS_MAX: u64 = 60_000_000_000;
+/// Once one has them, a shutdown that sends no more WAL for so long waits for something else: a
+/// checkpoint, an archive, or a client. Standbys report their positions once a second.
+const SHUTDOWN_QUIET_NS: u64 = 2_000_000_000;
 /// A manual failover waits this long for a primary that recovers from a crash or has lost its
 /// worker. The postmaster starts a lost worker again within a second.
 const MANUAL_PATIENCE_NS: u64 = 2_000_000_000;
@@ -34,6 +37,8 @@ pub(super) struct Outage {
     /// The search has found no server that can be promoted.
     pub(super) is_blocked: bool,
     pub(super) manual: Option<ManualFailover>,
+    /// During a shutdown: the position of the standby that has the last commits, and since when.
+    received: Option<(u64, u64)>,
 }
 
 /// Finds out whether the primary's server accepts connections.
@@ -76,6 +81,8 @@ pub(super) enum Cause {
     IsStandby,
     /// The promotion of the server is blocked.
     PromotionBlocked,
+    /// The server asks to be replaced (`health`).
+    Resigned,
 }
 
 /// What to do about a missing primary.
@@ -89,7 +96,19 @@ pub(super) enum Next {
 impl Outage {
     /// `probe`: the probes that this node has made before it led.
     pub(super) fn start(now_ns: u64, manual: Option<ManualFailover>, probe: ServerProbe) -> Outage {
-        Outage { since_ns: now_ns, probe, search: None, is_blocked: false, manual }
+        Outage { since_ns: now_ns, probe, search: None, is_blocked: false, manual, received: None }
+    }
+
+    /// Follows the standbys of a primary that had WAL up to `last_lsn` when its shutdown began.
+    pub(super) fn watch_standbys(&mut self, now: &Observed<'_>, last_lsn: u64) {
+        let timeline = now.primary().map(|primary| primary.timeline);
+        let standbys = now.voters.iter().map(|node| now.report_of(*node)).filter(|report| {
+            report.pg_role == Some(PgRole::Standby) && Some(report.timeline) == timeline
+        });
+        let lsn = standbys.map(|report| report.wal_lsn).max().filter(|lsn| *lsn >= last_lsn);
+        if lsn != self.received.map(|(lsn, _)| lsn) {
+            self.received = lsn.map(|lsn| (lsn, now.now_ns));
+        }
     }
 
     /// Whether to wait for the server of `node` or to search for another one.
@@ -138,9 +157,7 @@ impl Outage {
         Next::Wait(Some(match cause {
             Cause::Recovering => recovering(now, node),
             Cause::ShuttingDown => {
-                format!(
-                    "the primary, node {node}, is being shut down: waiting until it has stopped"
-                )
+                format!("the primary, node {node}, is being shut down: waiting for its last WAL")
             }
             _ => format!(
                 "the primary, node {node}, accepts connections, but its pgraft worker does not \
@@ -168,13 +185,15 @@ impl Outage {
     /// Whether the leader still waits for the primary.
     fn waits(&self, now: &Observed<'_>, node: NodeId, cause: Cause) -> bool {
         let ms = |ms: u32| u64::from(ms) * 1_000_000;
+        let is_quiet = |(_, since_ns)| now.now_ns >= since_ns + SHUTDOWN_QUIET_NS;
         let mut patience_ns = match cause {
             Cause::NodeLost | Cause::PromotionBlocked => ms(now.settings.failover_grace_ms),
+            Cause::ShuttingDown if self.received.is_some_and(is_quiet) => 0,
             Cause::ShuttingDown => SHUTDOWN_NS_MAX,
             Cause::Recovering => ms(now.settings.crash_recovery_timeout_ms),
             // An administrator wants its data, not those of the standbys.
             Cause::Restoring => u64::MAX,
-            Cause::IsStandby => 0,
+            Cause::IsStandby | Cause::Resigned => 0,
         };
         if self.manual_failover(now).is_some() && cause != Cause::ShuttingDown {
             patience_ns = patience_ns.min(MANUAL_PATIENCE_NS);

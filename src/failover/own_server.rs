@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::desired::{DesiredRole, DesiredState, SynchronousStandbys};
 use super::observed::Observed;
+use super::reconciler::Blocker;
 use crate::bugs::{self, Bug};
 use crate::cluster::{ClusterState, PgRole, WalStatusRequest};
 use crate::raft::{NodeId, Term};
@@ -30,10 +31,8 @@ pub struct OwnServer {
     /// The state that was assigned last.
     desired: DesiredState,
     pause: Option<ReplicationPause>,
-    /// What keeps the server from that state; empty if nothing does.
-    pub blocker: String,
-    /// Whether it keeps the server from its role, and not only from details such as slots.
-    pub role_is_blocked: bool,
+    /// What keeps the server from that state.
+    pub blocker: Blocker,
 }
 
 impl Default for OwnServer {
@@ -44,8 +43,7 @@ impl Default for OwnServer {
         OwnServer {
             desired: DesiredState::default(),
             pause: Some(pause).filter(|_| !bugs::on(Bug::RestartForgetsPause)),
-            blocker: String::new(),
-            role_is_blocked: false,
+            blocker: Blocker::default(),
         }
     }
 }
@@ -70,9 +68,7 @@ impl OwnServer {
 
     /// The new desired state; `None` if it has not changed.
     pub fn update(&mut self, now: &Observed<'_>) -> Option<DesiredState> {
-        if self.pause.is_some_and(|pause| pause.has_ended(now)) {
-            self.pause = None;
-        }
+        let ended = self.pause.take_if(|pause| pause.has_ended(now));
         // A node that does not take part, or does not know the log yet, leaves its server alone.
         if !now.is_member {
             return None;
@@ -83,6 +79,8 @@ impl OwnServer {
         let synchronous_standbys = self.next_synchronous_standbys(now);
         let desired = &mut self.desired;
         let is_unchanged = synchronous_standbys.is_none()
+            // A server that had resigned pauses without a change of its role.
+            && !ended.is_some_and(|pause| pause.stops_receiver)
             && (desired.epoch, &desired.role) == (epoch, &role)
             && desired.slots.iter().copied().eq(slots());
         if is_unchanged {
@@ -109,7 +107,9 @@ impl OwnServer {
             // Only a leader knows that no later entry names another primary.
             let has_started = self.desired.epoch == primary.epoch
                 && matches!(self.desired.role, DesiredRole::Primary { .. });
-            return match now.leads || has_started || bugs::on(Bug::PromotedByOldLog) {
+            // Once its role is known, a server that has started again may resign.
+            let is_ready = now.own_report().pg_role.is_some() && !now.has_resigned(now.node);
+            return match (now.leads && is_ready) || has_started || bugs::on(Bug::PromotedByOldLog) {
                 true => DesiredRole::Primary { timeline: primary.timeline },
                 false => DesiredRole::Unchanged,
             };

@@ -6,6 +6,7 @@
 //! one of the answers contains it. Otherwise the standbys may receive WAL that is still on its way
 //! until the former lease ends.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use log::Level;
@@ -15,7 +16,7 @@ use super::controller::{Action, name};
 use super::observed::Observed;
 use super::outage::ManualFailover;
 use crate::bugs::{self, Bug};
-use crate::cluster::{ClusterState, PgRole, WalStatus, WalStatusRequest};
+use crate::cluster::{ClusterState, Impairment, PgRole, WalStatus, WalStatusRequest};
 use crate::raft::NodeId;
 
 /// The time that the leader waits for answers that it does not need. A healthy server takes some
@@ -133,7 +134,8 @@ impl Search {
         let is_complete = self.answers.values().filter(|s| is_settled(s)).count() == asked.len();
         let patience_is_over =
             now_ns >= self.waits_since_ns + PATIENCE_NS && (synchronous || lease_ended);
-        // A server that cannot be promoted may be the one that has the acknowledged commits.
+        // A server with a blocker may have acknowledged commits that its answer does not show. An
+        // impaired one counts, whether or not it is chosen.
         let is_enough = !synchronous
             || count_candidates(now.cluster, &self.answers) > now.voters.len() / 2
             || bugs::on(Bug::ChoiceWithoutMajority);
@@ -278,6 +280,10 @@ impl LostPrimary<'_> {
         if let Some(candidate) = candidate.filter(|candidate| *candidate != best.node) {
             return self.prefer(candidate, best.node, answers);
         }
+        let best = match self.now.report_of(best.node).impairment {
+            Some(impairment) if candidate.is_none() => self.avoid(best, impairment, answers)?,
+            _ => best,
+        };
         if let Some(node) = self.recovering(answers, best.node, search_started_ns) {
             return Err(format!(
                 "no primary: node {node} recovers and may have more WAL than the others: waiting \
@@ -292,6 +298,45 @@ impl LostPrimary<'_> {
                  {1} had, more than failover_max_lag ({limit}): start node {1}, or accept the loss \
                  with SELECT pgraft_transfer_leadership({0})",
                 best.node, self.node
+            )),
+            None => Ok(best),
+        }
+    }
+
+    /// Chooses a healthy server instead of `best`, if what only `best` has may be lost.
+    fn avoid(
+        &self,
+        best: Choice,
+        impairment: Impairment,
+        answers: &BTreeMap<NodeId, WalStatus>,
+    ) -> Result<Choice, String> {
+        let (now, cluster) = (self.now, self.now.cluster);
+        let is_healthy = |node: &NodeId| now.report_of(*node).impairment.is_none();
+        let mut healthy = answers.clone();
+        healthy.retain(|node, _| is_healthy(node));
+        let may_replace = |other: &Choice| {
+            let position = &answers[&other.node].position;
+            let mut covered = answers.clone();
+            covered.retain(|node, status| {
+                is_healthy(node) || status.position.compare(position).is_some_and(Ordering::is_le)
+            });
+            if cluster.synchronous {
+                // Each acknowledged commit is on one server of any majority.
+                return count_candidates(cluster, &covered) > now.voters.len() / 2
+                    || bugs::on(Bug::ImpairedWalIgnored);
+            }
+            let missing = self.missing_bytes(answers, other.node);
+            covered.contains_key(&best.node)
+                || (!impairment.allows_promotion()
+                    && self.prefer(other.node, best.node, answers).is_ok()
+                    && self.lag_limit().is_none_or(|limit| missing <= limit))
+        };
+        match choose(cluster, &healthy, now.node).ok().filter(may_replace) {
+            Some(other) => Ok(Choice::of(cluster, answers, other.node)),
+            None if now.has_resigned(best.node) => Err(format!(
+                "no primary: node {} has WAL that the other servers lack, but {}",
+                best.node,
+                impairment.name()
             )),
             None => Ok(best),
         }
@@ -375,6 +420,11 @@ impl LostPrimary<'_> {
         let (node, lost) = (replacement.node, self.node);
         let mut log = |level, text| actions.push(Action::Log(level, text));
         log(Level::Info, format!("node {node} has the most WAL and becomes the primary"));
+        for other in answers.keys().filter(|other| **other != node) {
+            if let Some(impairment) = self.now.report_of(*other).impairment {
+                log(Level::Warn, format!("node {other} is passed over: {}", impairment.name()));
+            }
+        }
         for other in diverged(answers, node) {
             log(
                 Level::Warn,

@@ -3,6 +3,16 @@
 //! `conf/postgresql.conf` has the recommended settings. With them and PostgreSQL's defaults there
 //! are no warnings.
 
+/// The settings that must not be lower on a standby than on its primary, in the order of the
+/// control file.
+pub const STANDBY_LIMITS: [&str; 5] = [
+    "max_connections",
+    "max_worker_processes",
+    "max_wal_senders",
+    "max_prepared_transactions",
+    "max_locks_per_transaction",
+];
+
 /// The settings on which failover and pg_rewind depend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerSettings {

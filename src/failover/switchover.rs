@@ -158,6 +158,9 @@ impl Switchover {
         if self.is_target_lost(now) {
             return Err(format!("node {} does not answer", self.to));
         }
+        if let Some(impairment) = now.report_of(self.to).impairment {
+            return Err(impairment.name().to_owned());
+        }
         if now.now_ns >= self.until_ns {
             return Err(match self.step {
                 Step::PausingOthers | Step::WaitingForCommits => {

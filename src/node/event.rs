@@ -5,6 +5,7 @@ use crate::cluster::{
 };
 use crate::config::Config;
 use crate::failover::DesiredState;
+use crate::failover::reconciler::Blocker;
 use crate::net::NetEvent;
 use crate::raft::SnapshotMeta;
 
@@ -46,13 +47,7 @@ pub enum Event {
         lsn: u64,
     },
     /// The reason why this node's server cannot reach its desired state has changed.
-    Blocker {
-        /// The reason; empty if there is none.
-        text: String,
-        /// Whether the server cannot even take its role. Missing slots, for example, do not prevent
-        /// that.
-        role_is_blocked: bool,
-    },
+    Blocker(Blocker),
     /// A probe of a PostgreSQL server has ended.
     Probed {
         /// The address.

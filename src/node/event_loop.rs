@@ -6,7 +6,8 @@
 
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Applied, ClusterState, Command, LeaderRequest, NodeRequest, ServerReport, Version,
+    Address, Applied, ClusterState, Command, LeaderRequest, NodeRequest, Primary, ServerReport,
+    Version,
 };
 use crate::config::Config;
 use crate::failover::Replacement;
@@ -37,6 +38,8 @@ use super::store_reads::StoreReads;
 use super::store_writes::StoreWrites;
 use super::ticker::{TICK_MS, ticks};
 
+/// The interval of the checks whether the server hangs. Each reads a word of all its processes.
+const HEALTH_EVERY_TICKS: u32 = 5;
 /// Bytes of log entries in one append message: far below the frame limit, enough to fill a network.
 const APPEND_BYTES_MAX: usize = 1 << 20;
 /// Unanswered append messages to one follower. More of them would only wait in its queue.
@@ -106,6 +109,14 @@ fn raft_config(config: &Config) -> raft::Config {
     }
 }
 
+/// The last primary that the entries name.
+fn last_named(entries: &[Entry], latest: Version) -> Option<Primary> {
+    entries.iter().rev().find_map(|entry| match command_of(entry, latest) {
+        Ok(Some(Command::SetPrimary { primary })) => Some(primary),
+        _ => None,
+    })
+}
+
 /// Makes durable how long promises of this node may last from now on, `promise_ms`. Longer ones
 /// that it has made under other settings count until they end.
 fn remember_promise<E: Effects>(cx: &mut Context<E>, promise_ms: u32) -> Result<(), StorageError> {
@@ -153,6 +164,7 @@ impl<E: Effects> EventLoop<E> {
         let confirmed = identity.cluster.is_some()
             || own_record.is_some_and(|member| member.directory == Some(identity.directory))
             || recovered.entries.iter().any(names_own);
+        let named = last_named(&recovered.entries, latest).or(cluster.primary);
         let known_commit = recovered.hard_state.commit;
         let restored = raft::Restored {
             hard_state: recovered.hard_state,
@@ -195,7 +207,7 @@ impl<E: Effects> EventLoop<E> {
             writes: StoreWrites::default(),
             reads: StoreReads::new(boots),
             snapshots: Snapshots::default(),
-            failover: Failover::new(wal_positions),
+            failover: Failover::new(wal_positions, named),
             status: Status::default(),
             commit_times: CommitTimes::default(),
             second_in_ticks: 1,
@@ -228,14 +240,12 @@ impl<E: Effects> EventLoop<E> {
                 let deadline_ns = deadline_ns(cx, timeout_ms);
                 self.admin.add(cx, token, AdminTask::HandOff, deadline_ns);
             }
-            Event::Report(report) => self.on_own_report(report),
+            Event::Report(report) => self.failover.on_own_report(cx, report),
             Event::WalStatus { request, status } => {
                 self.failover.on_own_wal_status(cx, request, *status);
             }
             Event::Flushed { lsn } => self.failover.on_flushed(cx, lsn),
-            Event::Blocker { text, role_is_blocked } => {
-                self.failover.on_blocker(cx, text, role_is_blocked)
-            }
+            Event::Blocker(blocker) => self.failover.on_blocker(cx, blocker),
             Event::Probed { address, ping } => self.failover.on_probed(cx, address, ping),
             Event::SnapshotStored(meta, outcome) => {
                 if let Err(error) = self.snapshots.on_stored(cx, meta, outcome) {
@@ -305,7 +315,8 @@ impl<E: Effects> EventLoop<E> {
     fn publish(&mut self) {
         self.failover.show_fence(&mut self.cx);
         let (connections, snapshots) = (&self.connections, &self.snapshots);
-        self.status.publish(&mut self.cx, |cx| {
+        let has_diverged = self.failover.has_diverged(&self.cx);
+        self.status.publish(&mut self.cx, has_diverged, |cx| {
             let problems = [cx.problem(), connections.problem(), snapshots.problem()];
             let first = problems.into_iter().find(|problem| !problem.is_empty());
             first.unwrap_or_else(|| self.failover.trouble(cx))
@@ -332,6 +343,9 @@ impl<E: Effects> EventLoop<E> {
         self.writes.on_tick(cx);
         self.reads.on_tick(cx);
         self.second_in_ticks -= 1;
+        if self.second_in_ticks.is_multiple_of(HEALTH_EVERY_TICKS) {
+            self.failover.on_time(cx, HEALTH_EVERY_TICKS * TICK_MS);
+        }
         if self.second_in_ticks == 0 {
             self.second_in_ticks = TICKS_PER_SECOND;
             self.on_second();
@@ -377,17 +391,6 @@ impl<E: Effects> EventLoop<E> {
                 self.admin.add(cx, token, AdminTask::Request(request), deadline_ns);
             }
         }
-    }
-
-    /// The worker reports on this node's PostgreSQL server.
-    fn on_own_report(&mut self, report: ServerReport) {
-        let cx = &mut self.cx;
-        if report != cx.report {
-            cx.report = report;
-            cx.status_changed = true;
-            cx.broadcast(&self.failover.report_packet(cx));
-        }
-        self.failover.on_report(cx, cx.identity.node, report);
     }
 
     /// `pgraft.conf` was reloaded.

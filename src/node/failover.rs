@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Command, PgRole, Ping, Primary, ServerReport, Version, WalPosition, WalStatus,
-    WalStatusRequest,
+    Address, Command, Impairment, PgRole, Ping, Primary, ServerReport, Version, WalPosition,
+    WalStatus, WalStatusRequest,
 };
+use crate::failover::reconciler::Blocker;
 use crate::failover::{
-    Action, Controller, DIVERGED, Event, FenceInput, NodeStatus, Observed, Operation, Outcome,
-    OwnServer, Replacement, Settings, Started, fence,
+    Action, Controller, DIVERGED, Event, FenceInput, Health, NodeStatus, Observed, Operation,
+    Outcome, OwnServer, Replacement, Settings, Started, fence,
 };
 use crate::raft::{EntryId, LogIndex, NodeId, RoleKind, Term};
 use crate::shmem::{Fence, FenceMode};
@@ -41,6 +42,9 @@ pub struct Failover {
     controller: Controller,
     own_server: OwnServer,
     known_wal: KnownWal,
+    health: Health,
+    /// The impairment that the worker's main thread has observed.
+    observed_impairment: Option<Impairment>,
     /// The controller's last proposal.
     proposed: EntryId,
     /// The term and the epoch in which the fence was open last.
@@ -50,11 +54,14 @@ pub struct Failover {
 }
 
 impl Failover {
-    pub(super) fn new(wal: WalPositions) -> Failover {
+    /// `named`: the last primary in the log.
+    pub(super) fn new(wal: WalPositions, named: Option<Primary>) -> Failover {
         Failover {
             controller: Controller::new(wal.epoch, wal.primary_lsn),
             own_server: OwnServer::default(),
             known_wal: KnownWal::new(wal),
+            health: Health::new(named),
+            observed_impairment: None,
             proposed: EntryId { term: Term(0), index: LogIndex(0) },
             opened: None,
             shown: None,
@@ -83,6 +90,15 @@ impl Failover {
             return;
         }
         let mut now = self.observe(cx);
+        let (stalled, resigns_in) = self.health.update(&now);
+        let impairment = stalled.or(self.observed_impairment);
+        if (impairment, resigns_in) != (cx.report.impairment, cx.report.resigns_in) {
+            if let (Some(why), Some(_), None) = (impairment, resigns_in, cx.report.resigns_in) {
+                log::warn!("this server resigns as the primary: {}", why.name());
+            }
+            self.set_report(cx, ServerReport { impairment, resigns_in, ..cx.report });
+            now = self.observe(cx);
+        }
         let actions = self.controller.step(&now, Event::Observed);
         if !actions.is_empty() {
             actions.into_iter().for_each(|action| self.execute(cx, action));
@@ -91,6 +107,11 @@ impl Failover {
         if let Some(desired) = self.own_server.update(&now) {
             cx.fx.to_main(ToMain::DesiredState(Box::new(desired)));
         }
+    }
+
+    /// So many milliseconds have passed.
+    pub(super) fn on_time<E: Effects>(&mut self, cx: &Context<E>, ms: u32) {
+        self.health.tick(ms, || cx.fx.waits_for_wal());
     }
 
     fn step<E: Effects>(&mut self, cx: &mut Context<E>, event: Event) {
@@ -152,6 +173,7 @@ impl Failover {
                 failover_max_lag: config.failover_max_lag,
                 failover_grace_ms: config.failover_grace_ms,
                 crash_recovery_timeout_ms: config.crash_recovery_timeout_ms,
+                stall_timeout_ms: config.stall_timeout_ms,
             },
             cluster: &cx.cluster,
             is_up_to_date: cx.cluster.applied == cx.raft.commit(),
@@ -164,11 +186,16 @@ impl Failover {
             proposing: self.is_proposing(cx),
             voters: &cx.raft.membership().voters,
             nodes: nodes(cx),
+            common_version: cx
+                .peers
+                .iter()
+                .map(|(_, peer)| peer.hello.versions.newest)
+                .fold(cx.latest, Version::min),
             lease_starts_ns,
             lease_ends_ns,
             fence_is_open: self.shown.is_none_or(|(fence, _)| fence.mode == FenceMode::Open),
             commits_in_progress: cx.fx.commits_in_progress(),
-            role_is_blocked: self.own_server.role_is_blocked
+            role_is_blocked: self.own_server.blocker.is_final
                 || (cx.cluster.synchronous && self.known_wal.lacks_confirmed()),
             has_confirmed_wal: !cx.cluster.synchronous || self.known_wal.has_confirmed(),
             commits_are_on_majority: self.are_commits_on_majority(cx),
@@ -241,6 +268,23 @@ impl Failover {
         self.controller.is_primary_missing(&self.observe(cx))
     }
 
+    /// The worker reports on this node's server. `run` adds what is wrong with it.
+    pub(super) fn on_own_report<E: Effects>(&mut self, cx: &mut Context<E>, report: ServerReport) {
+        self.observed_impairment = report.impairment;
+        let ServerReport { impairment, resigns_in, .. } = cx.report;
+        self.set_report(cx, ServerReport { impairment, resigns_in, ..report });
+        self.on_report(cx, cx.identity.node, report);
+        self.remember_wal(cx);
+    }
+
+    fn set_report<E: Effects>(&self, cx: &mut Context<E>, report: ServerReport) {
+        if report != cx.report {
+            cx.report = report;
+            cx.status_changed = true;
+            cx.broadcast(&self.report_packet(cx));
+        }
+    }
+
     /// The node reported the state of its server.
     pub(super) fn on_report<E: Effects>(
         &mut self,
@@ -249,9 +293,6 @@ impl Failover {
         report: ServerReport,
     ) {
         self.step(cx, Event::Reported { node, report });
-        if node == cx.identity.node {
-            self.remember_wal(cx);
-        }
     }
 
     /// Remembers how much WAL the primary and this node's server have, for the time after a
@@ -349,15 +390,18 @@ impl Failover {
     }
 
     /// What keeps this node's server from its desired state has changed.
-    pub(super) fn on_blocker<E: Effects>(
-        &mut self,
-        cx: &mut Context<E>,
-        blocker: String,
-        role_is_blocked: bool,
-    ) {
+    pub(super) fn on_blocker<E: Effects>(&mut self, cx: &mut Context<E>, blocker: Blocker) {
         cx.status_changed |= self.own_server.blocker != blocker;
         self.own_server.blocker = blocker;
-        self.own_server.role_is_blocked = role_is_blocked;
+    }
+
+    /// Whether this node's server, a standby, has WAL that is not in the primary's history.
+    pub(super) fn has_diverged<E: Effects>(&self, cx: &Context<E>) -> bool {
+        let ServerReport { pg_role, timeline, record_lsn, .. } = cx.report;
+        let blocker = &self.own_server.blocker;
+        let is_past_end = pg_role == Some(PgRole::Standby)
+            && cx.cluster.end_of(timeline).is_some_and(|end| record_lsn > end);
+        blocker.has_diverged || (is_past_end && !blocker.text.is_empty())
     }
 
     /// Why there is no primary, if this node leads; empty if there is one.
@@ -377,9 +421,17 @@ impl Failover {
 
     /// What users should know: why there is no primary, and what this node's server waits for.
     pub(super) fn trouble<E: Effects>(&self, cx: &Context<E>) -> String {
-        let blocker = match has_diverged(cx) && !self.own_server.blocker.is_empty() {
+        let blocker = match self.has_diverged(cx) {
             true => DIVERGED,
-            false => &self.own_server.blocker,
+            false => &self.own_server.blocker.text,
+        };
+        let impairment = match cx.report.impairment {
+            // A user wants the pause, and the blocker says more about the configuration.
+            None
+            | Some(
+                Impairment::ReplayPaused | Impairment::SettingsTooLow | Impairment::CannotReload,
+            ) => String::new(),
+            Some(impairment) => format!("this server is impaired: {}", impairment.name()),
         };
         let leader = cx.raft.leader().and_then(|leader| cx.peers.get(leader));
         let no_primary = match cx.raft.role() {
@@ -395,7 +447,8 @@ impl Failover {
             ),
             _ => String::new(),
         };
-        let parts = [no_primary, &mode, blocker].into_iter().filter(|part| !part.is_empty());
+        let parts =
+            [no_primary, &mode, blocker, &impairment].into_iter().filter(|part| !part.is_empty());
         parts.collect::<Vec<_>>().join("; ")
     }
 
@@ -501,11 +554,4 @@ fn nodes<E: Effects>(cx: &Context<E>) -> BTreeMap<NodeId, NodeStatus> {
     };
     nodes.insert(cx.identity.node, own);
     nodes
-}
-
-/// Whether this node's server, a standby, has WAL that is not in the primary's history.
-fn has_diverged<E: Effects>(cx: &Context<E>) -> bool {
-    let ServerReport { pg_role, timeline, record_lsn, .. } = cx.report;
-    pg_role == Some(PgRole::Standby)
-        && cx.cluster.end_of(timeline).is_some_and(|end| record_lsn > end)
 }

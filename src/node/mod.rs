@@ -52,6 +52,7 @@ use crate::cluster::{
     Failure, FailureKind, NodeRequest, ServerReport, Version, WalStatus, WalStatusRequest,
 };
 use crate::config::Config;
+use crate::failover::reconciler::Blocker;
 use crate::net::{self, Gate, Net, NetCounters, NetEvent};
 use crate::queue::{self, Receiver, RecvTimeoutError, Sender, TrySendError};
 use crate::security::Security;
@@ -96,6 +97,8 @@ pub struct Setup {
     pub pages: Pages,
     /// Notices that the machine was stopped, also for backends.
     pub stop_detector: &'static StopDetector,
+    /// Whether a process of the server waits for WAL to be written.
+    pub waits_for_wal: fn() -> bool,
     /// The queue to the worker's main thread.
     pub main: MainQueue,
     /// How connections between nodes are secured.
@@ -115,7 +118,8 @@ pub struct NodeHandle {
 impl NodeHandle {
     /// Recovers the log, listens on the port and starts the threads. After an error, nothing runs.
     pub fn start(setup: Setup) -> Result<NodeHandle, Failure> {
-        let Setup { config, identity, lock, pg_port, pages, stop_detector, main, security } = setup;
+        let Setup { config, identity, lock, pg_port, pages, stop_detector, main, security, .. } =
+            setup;
         let disk = FileDisk::open(&config.data_dir).map_err(|e| storage_failure(&e))?;
         let (storage, recovered) = Storage::open(disk).map_err(|e| storage_failure(&e))?;
         let forgot = recovered.entries.is_empty() && recovered.snapshot.is_none();
@@ -171,6 +175,7 @@ impl NodeHandle {
         };
         let data_dir = config.data_dir.clone();
         let effects = Real {
+            waits_for_wal: setup.waits_for_wal,
             storage,
             data_dir,
             net: net.clone(),
@@ -269,11 +274,10 @@ impl NodeHandle {
         let _ = self.events.try_send(Event::Flushed { lsn });
     }
 
-    /// Reports why the server cannot reach its desired state; empty if it can. `role_is_blocked`:
-    /// it cannot even take its role.
-    pub fn blocker(&self, text: String, role_is_blocked: bool) {
+    /// Reports why the server cannot reach its desired state.
+    pub fn blocker(&self, blocker: Blocker) {
         // If the queue is full, the next change follows.
-        let _ = self.events.try_send(Event::Blocker { text, role_is_blocked });
+        let _ = self.events.try_send(Event::Blocker(blocker));
     }
 
     /// Applies a reloaded `pgraft.conf`.

@@ -75,6 +75,8 @@ pub struct Real {
     pub stop_detector: &'static StopDetector,
     /// The consensus thread's part of it.
     pub stop_check: StopCheck,
+    /// Whether a process of the server waits for WAL to be written.
+    pub waits_for_wal: fn() -> bool,
     /// The main thread.
     pub main: MainQueue,
     /// Starts the threads that write snapshots and probe servers.
@@ -283,6 +285,10 @@ impl Effects for Real {
 
     fn commits_in_progress(&self) -> u32 {
         self.pages.in_postgres.commits_in_progress()
+    }
+
+    fn waits_for_wal(&self) -> bool {
+        (self.waits_for_wal)()
     }
 
     fn probe(&mut self, address: &Address) {

@@ -4,7 +4,7 @@ use crate::cluster::Member;
 use crate::net::Proven;
 use crate::raft::{NodeId, RoleKind};
 use crate::security::{Authentication, Proof};
-use crate::shmem::{ConsensusStatus, MemberView, RaftRole, View};
+use crate::shmem::{ConsensusStatus, MemberView, RaftRole, Replication, View};
 
 use super::context::Context;
 use super::effects::Effects;
@@ -31,6 +31,7 @@ impl Status {
     pub(super) fn publish<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
+        has_diverged: bool,
         problem: impl FnOnce(&Context<E>) -> String,
     ) {
         let consensus = consensus_status(cx);
@@ -50,7 +51,7 @@ impl Status {
         } else {
             cx.status_changed = false;
             self.positions_changed = false;
-            let view = view(cx, consensus, problem(cx));
+            let view = view(cx, consensus, has_diverged, problem(cx));
             cx.fx.publish(&view);
         }
     }
@@ -106,7 +107,12 @@ fn is_reachable<E: Effects>(cx: &Context<E>, node: NodeId) -> bool {
     }
 }
 
-fn view<E: Effects>(cx: &Context<E>, consensus: ConsensusStatus, problem: String) -> View {
+fn view<E: Effects>(
+    cx: &Context<E>,
+    consensus: ConsensusStatus,
+    has_diverged: bool,
+    problem: String,
+) -> View {
     let leader = heard_leader(cx).and_then(|leader| cx.address_of(leader));
     View {
         consensus,
@@ -117,6 +123,12 @@ fn view<E: Effects>(cx: &Context<E>, consensus: ConsensusStatus, problem: String
         cluster_id: cx.config.cluster_id.clone(),
         pg_role: cx.report.pg_role,
         wal_lsn: cx.report.wal_lsn,
+        record_lsn: cx.report.record_lsn,
+        replication: match has_diverged {
+            true => Some(Replication::Diverged),
+            false => cx.report.receiving.then_some(Replication::Receiving),
+        },
+        impairment: cx.report.impairment,
         members: cx.cluster.members.values().map(|member| member_view(cx, member)).collect(),
     }
 }

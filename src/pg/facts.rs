@@ -41,6 +41,18 @@ pub(super) fn recovery_is_paused() -> bool {
     state != pg_sys::RecoveryPauseState::RECOVERY_NOT_PAUSED
 }
 
+/// Whether a setting such as `recovery_target_time` ends recovery.
+pub(super) fn has_recovery_target() -> bool {
+    let names = [
+        c"recovery_target",
+        c"recovery_target_lsn",
+        c"recovery_target_name",
+        c"recovery_target_time",
+        c"recovery_target_xid",
+    ];
+    names.into_iter().any(|name| !setting_named(name).is_empty())
+}
+
 /// Whether a standby has replayed enough WAL to be promoted. Before that, a promotion would end the
 /// server.
 pub(super) fn is_consistent() -> bool {
@@ -158,6 +170,12 @@ pub(super) fn settings() -> ServerSettings {
 pub(super) fn port() -> u16 {
     // SAFETY: set before the first fork, changed by none.
     unsafe { pg_sys::PostPortNumber as u16 }
+}
+
+/// The value of one of PostgreSQL's own settings.
+pub(super) fn setting_named(name: &CStr) -> String {
+    // SAFETY: the result is null, or a string that is valid until the next call.
+    unsafe { setting(pg_sys::GetConfigOption(name.as_ptr(), true, false)) }
 }
 
 /// The value of a string setting, empty if it has none.

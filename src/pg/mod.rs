@@ -9,8 +9,9 @@
 //! - `guc` — the settings in postgresql.conf
 //! - `latch` — the interruptible wait of a backend
 //! - `report` — converts failures to errors with SQLSTATEs
-//! - `facts` — the state of this PostgreSQL server; `receiver`, `slots`, `synchronous` and
-//!   `timelines` have one part each
+//! - `facts` — the state of this PostgreSQL server; `receiver`, `slots`, `synchronous`,
+//!   `timelines`, `configuration` and `wait_events` have one part each
+//! - `startup` — requests to the startup process
 //! - `wal_segment` — the files of WAL segments
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in
@@ -18,6 +19,7 @@
 
 mod admin;
 mod command;
+mod configuration;
 mod facts;
 mod fence;
 mod functions;
@@ -29,8 +31,10 @@ mod report;
 mod segment_end;
 mod shared;
 mod slots;
+mod startup;
 mod synchronous;
 mod timelines;
+mod wait_events;
 mod wal_segment;
 mod worker;
 
@@ -56,6 +60,7 @@ pub fn init() {
     // mode no worker could take the lease for which commits would wait.
     if !upgrading && is_server {
         fence::install();
+        startup::install();
         worker::register();
     }
 }

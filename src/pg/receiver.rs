@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::pg_sys;
 
+use super::wait_events;
+
 /// Whether the WAL receiver runs or is about to start, so that more WAL may arrive.
 pub(super) fn is_running() -> bool {
     // SAFETY: reads shared memory under its spinlock, and gives up a start that hangs.
@@ -62,14 +64,5 @@ fn startup_waits_for_wal() -> bool {
         pg_sys::WaitEventActivity::WAIT_EVENT_RECOVERY_WAL_STREAM,
         pg_sys::WaitEventTimeout::WAIT_EVENT_RECOVERY_RETRIEVE_RETRY_INTERVAL,
     ];
-    // SAFETY: the array of all processes has a fixed length and stays in shared memory. Auxiliary
-    // processes come after the backends. Each number is read as one.
-    unsafe {
-        let all = &*pg_sys::ProcGlobal;
-        let backends = usize::try_from(pg_sys::MaxBackends).unwrap_or(0);
-        (backends..all.allProcCount as usize).any(|n| {
-            let event = (&raw const (*all.allProcs.add(n)).wait_event_info).read_volatile();
-            waits.contains(&event)
-        })
-    }
+    wait_events::of_auxiliary_processes().any(|(_, event)| waits.contains(&event))
 }

@@ -1,6 +1,8 @@
 //! Synchronous replication: the setting `synchronous_standby_names`, and the positions of the
 //! standbys that count.
 
+use std::sync::LazyLock;
+
 use pgrx::pg_sys;
 
 use crate::failover::reconciler::LEASE_LEFT_NS;
@@ -32,7 +34,11 @@ pub(super) fn may_change() -> bool {
 pub(super) fn is_active() -> bool {
     // SAFETY: a byte in shared memory that one process writes; a short delay does no harm.
     let status = unsafe { (&raw const (*pg_sys::WalSndCtl).sync_standbys_status).read_volatile() };
-    u32::from(status) & pg_sys::SYNC_STANDBY_DEFINED != 0
+    // Before PostgreSQL 17.5, the byte is a boolean.
+    static IS_BOOLEAN: LazyLock<bool> = LazyLock::new(|| {
+        facts::setting_named(c"server_version_num").parse().is_ok_and(|n: u32| n < 170_005)
+    });
+    u32::from(status) & if *IS_BOOLEAN { 1 } else { pg_sys::SYNC_STANDBY_DEFINED } != 0
 }
 
 /// What a standby has done with WAL. The numbers are PostgreSQL's, `SYNC_REP_WAIT_…`.

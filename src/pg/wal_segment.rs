@@ -27,6 +27,12 @@ pub(super) fn path(timeline: u32, lsn: u64) -> PathBuf {
     folder().join(format!("{timeline:08X}{log:08X}{segment:08X}"))
 }
 
+/// Whether the two segments that a promotion may create do not fit.
+pub(super) fn lacks_space() -> bool {
+    let free = File::open(folder()).ok().and_then(|folder| sys::free_bytes(&folder));
+    free.is_some_and(|free| free < 2 * bytes())
+}
+
 /// Creates the segment that follows the first one of a new timeline, which begins at `lsn`.
 ///
 /// If a timeline begins in the last quarter of a segment, the startup process creates the next one

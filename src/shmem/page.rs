@@ -92,7 +92,9 @@ pub struct StatusPage {
     // `sequence` guards all fields from here on except the counters.
     sequence: Sequence,
     consensus: ConsensusCells,
-    reserved_consensus: [AtomicU64; 2],
+    record_lsn: AtomicU64,
+    replication: AtomicU32,
+    impairment: AtomicU32,
     pub(super) counters: [AtomicU64; COUNTERS_MAX],
     node_name: Words<8>,
     cluster_id: Words<9>,
@@ -118,7 +120,7 @@ pub(super) const OFFSETS: &[(&str, usize)] = {
         consensus.leader, consensus.has_quorum, consensus.lease_start_ns,
         consensus.lease_expires_ns, consensus.voters, consensus.reachable, consensus.last_index,
         consensus.commit, consensus.applied, consensus.paused, consensus.pause_ends_unix_ms,
-        consensus.cluster_version, consensus.supported_version,
+        consensus.cluster_version, consensus.supported_version, record_lsn, replication, impairment,
         counters, node_name, cluster_id, leader_address, last_error, member_count, members,
     }
 };
@@ -202,6 +204,9 @@ impl StatusPage {
         self.pg_role.set(&view.pg_role);
         self.wal_lsn.set(&view.wal_lsn);
         self.write(&view.consensus, || {
+            self.record_lsn.set(&view.record_lsn);
+            self.replication.set(&view.replication);
+            self.impairment.set(&view.impairment);
             self.node_name.set(&view.node_name);
             self.cluster_id.set(&view.cluster_id);
             self.leader_address.set(&view.leader_address);
@@ -255,6 +260,9 @@ impl StatusPage {
                 last_error: self.last_error.get(),
                 pg_role: self.pg_role.get(),
                 wal_lsn: self.wal_lsn.get(),
+                record_lsn: self.record_lsn.get(),
+                replication: self.replication.get(),
+                impairment: self.impairment.get(),
                 members: self.members.iter().take(count as usize).map(MemberCells::get).collect(),
             }
         })

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use super::cells::{Cell, shared_struct};
 use super::seqlock::Words;
-use crate::cluster::{PgRole, Version};
+use crate::cluster::{Impairment, PgRole, Version};
 use crate::numbered::numbered;
 use crate::security::Proof;
 
@@ -41,6 +41,16 @@ numbered! {
         Leader = 3 "leader",
         /// Receives the log, but has no vote yet.
         Learner = 4 "learner",
+    }
+}
+
+numbered! {
+    /// The state of replication to a standby.
+    pub enum Replication {
+        /// Its WAL receiver runs.
+        Receiving = 1 "receiving",
+        /// It has WAL that is not in the primary's history, and must be rewound.
+        Diverged = 2 "diverged",
     }
 }
 
@@ -109,6 +119,12 @@ pub struct View {
     pub pg_role: Option<PgRole>,
     /// The WAL position of that server; 0 unknown.
     pub wal_lsn: u64,
+    /// On a standby the end of replay, on a primary the start of the last record; 0 unknown.
+    pub record_lsn: u64,
+    /// `None` on a primary, and on a standby that waits for WAL.
+    pub replication: Option<Replication>,
+    /// What makes the server a poor primary.
+    pub impairment: Option<Impairment>,
     /// The members by id. The page has room for the first `MEMBERS_MAX`.
     pub members: Vec<MemberView>,
 }

@@ -9,7 +9,7 @@ use super::codec::{Reader, Wire, Writer, rule};
 use super::layout::{enums, structs};
 use super::testing::Sample;
 use crate::cluster::{
-    Address, Answer, LeaderRequest, PgRole, ServerReport, Uuid, Version, WalStatus,
+    Address, Answer, Impairment, LeaderRequest, PgRole, ServerReport, Uuid, Version, WalStatus,
     WalStatusRequest,
 };
 use crate::raft::{Entry, LogIndex, MEMBERS_MAX, Message, NodeId};
@@ -219,7 +219,8 @@ structs! {
     Members { at, directories: valid_members };
     ServerReport {
         pg_role, wal_lsn, record_lsn, timeline, fork, receiving, stopping, restoring,
-        names_in_force, names_confirmed, at_end_of_wal since V1_1,
+        names_in_force, names_confirmed, at_end_of_wal since V1_1, impairment since V1_1,
+        resigns_in since V1_1,
     };
     WalStatusRequest { term, round, epoch, pause_replication };
     WalStatus {
@@ -264,6 +265,16 @@ enums! {
     PgRole "role of a server" {
         1 = Primary,
         2 = Standby,
+    };
+    Impairment "impairment of a server" {
+        1 = WalStalled,
+        2 = PromotionStalled,
+        3 = PromotionInterrupted,
+        4 = DiskFull,
+        5 = ReplayPaused,
+        6 = SettingsTooLow,
+        7 = RefusesClients,
+        8 = CannotReload,
     };
 }
 

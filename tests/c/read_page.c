@@ -58,6 +58,9 @@ print_layout(void)
 	FIELD(consensus.pause_ends_unix_ms);
 	FIELD(consensus.cluster_version);
 	FIELD(consensus.supported_version);
+	FIELD(record_lsn);
+	FIELD(replication);
+	FIELD(impairment);
 	FIELD(counters);
 	FIELD(node_name);
 	FIELD(cluster_id);

@@ -51,6 +51,8 @@ const ADMIN_WORKER_MAX: Duration = Duration::from_secs(10);
 /// PostgreSQL accepts a request for promotion within a millisecond. It misses a request only while
 /// its startup process starts.
 const PROMOTION_REQUEST_MAX: Duration = Duration::from_millis(250);
+/// While the cluster waits for this server, the WAL archive gets so long to deliver something.
+const ARCHIVE_MAX: Duration = Duration::from_secs(2);
 
 /// Something that the worker does at once, without a database connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -76,6 +78,12 @@ pub enum Action {
     },
     /// Cancel queries for which the startup process waits.
     CancelConflictingQueries,
+    /// Do what `pg_wal_replay_resume()` does.
+    ResumeReplay,
+    /// End the running `restore_command`, as if the archive did not have the file.
+    EndRestoreCommand,
+    /// Let recovery go on to later timelines, whatever `recovery_target_timeline` says.
+    FollowLatestTimeline,
     /// Complete the timeline history files of a server that is a primary now.
     CompleteHistory {
         /// Archive them, too.
@@ -105,6 +113,8 @@ pub struct Blocker {
     pub text: String,
     /// The server cannot get there by itself. Otherwise an attempt failed, and others follow.
     pub is_final: bool,
+    /// The standby has WAL that is not in the primary's history.
+    pub has_diverged: bool,
 }
 
 /// What to do now.
@@ -122,6 +132,7 @@ struct Changes {
     actions: Vec<Action>,
     commands: Vec<AdminCommand>,
     blocker: String,
+    has_diverged: bool,
     check_now: bool,
     check_soon: bool,
 }
@@ -170,6 +181,8 @@ pub struct Reconciler {
     reported: ServerReport,
     reported_blocker: Blocker,
     check_now_since_ns: Option<u64>,
+    /// While the cluster waits for this standby: the end of its replay, and since when it is there.
+    awaited: Option<(u64, u64)>,
 }
 
 impl Reconciler {
@@ -262,7 +275,7 @@ impl Reconciler {
         }
         let mut actions = Vec::new();
         to_do.check_now |= self.answer(server, &to_do.blocker, &mut actions);
-        self.report_changes(server, &to_do.blocker, &mut actions);
+        self.report_changes(server, &to_do, &mut actions);
         let check_at_ns = self.next_check(server.now_ns, &to_do);
         actions.append(&mut to_do.actions);
         actions.extend(commands.map(Action::RunCommands));
@@ -323,6 +336,16 @@ impl Reconciler {
                 if *is_synchronous && server.receiver.streaming_pid.is_none() {
                     to_do.actions.push(Action::CancelConflictingQueries);
                 }
+                let recovery = &server.recovery;
+                if recovery.replayed_timeline < timeline {
+                    if recovery.has_fixed_timeline {
+                        to_do.actions.push(Action::FollowLatestTimeline);
+                    }
+                    // A paused standby does not connect to the new primary, whose commits wait.
+                    if *is_synchronous && recovery.is_paused && recovery.can_finish() {
+                        to_do.actions.push(Action::ResumeReplay);
+                    }
+                }
                 to_do.check_soon |= self.replication.is_waiting(server.now_ns);
                 Some(Retention::KeepNothing)
             }
@@ -336,6 +359,7 @@ impl Reconciler {
             DesiredRole::Unchanged if is_standby => Some(Retention::KeepNothing),
             DesiredRole::Unchanged => Some(Retention::KeepWal),
         };
+        self.limit_restore(matches!(role, DesiredRole::Primary { .. }), server, to_do);
         // Before the first primary is named, the members are not known.
         if let Some(retention) = retention.filter(|_| desired.epoch > 0) {
             to_do.commands.extend(slots::commands(&server.slots, &desired.slots, retention));
@@ -354,6 +378,20 @@ impl Reconciler {
         // This comes last, because it writes up to 16 MB.
         if self.must_switch_wal && !is_standby && to_do.commands.is_empty() {
             to_do.commands.push(AdminCommand::SwitchWal);
+        }
+    }
+
+    /// Ends a `restore_command` that delays a failover: the archive may be lost with the primary.
+    fn limit_restore(&mut self, is_named: bool, server: &Server, to_do: &mut Changes) {
+        let is_awaited = server.is_standby()
+            && server.recovery.is_standby
+            && (is_named || server.saved.restore_command.is_some());
+        let same = self.awaited.filter(|(lsn, _)| *lsn == server.record_lsn);
+        let (lsn, since_ns) = same.unwrap_or((server.record_lsn, server.now_ns));
+        self.awaited = is_awaited.then_some((lsn, since_ns));
+        let is_late = server.now_ns - since_ns >= ARCHIVE_MAX.as_nanos() as u64;
+        if is_awaited && is_late && server.recovery.is_restoring_file {
+            to_do.actions.push(Action::EndRestoreCommand);
         }
     }
 
@@ -380,6 +418,9 @@ impl Reconciler {
             }
             self.promotion = Some(Promotion { timeline, requested_ns: now_ns });
             to_do.actions.push(Action::Promote { timeline });
+        }
+        if server.recovery.is_paused && server.recovery.can_finish() {
+            to_do.actions.push(Action::ResumeReplay);
         }
         to_do.actions.push(Action::CancelConflictingQueries);
         to_do.check_now = true;
@@ -415,11 +456,10 @@ impl Reconciler {
     /// Answers the request of the leader, if possible. Returns whether another answer will follow.
     fn answer(&mut self, server: &Server, blocker: &str, actions: &mut Vec<Action>) -> bool {
         let Some((request, is_answered)) = self.request else { return false };
-        let must_pause =
-            request.pause_replication && server.is_standby() && !server.recovery.is_promoting;
-        let is_paused = must_pause && self.replication.is_paused(server);
-        if must_pause && !is_paused {
-            let why = if blocker.is_empty() { &self.error } else { blocker };
+        let should_pause = request.pause_replication && server.is_standby();
+        let is_paused = should_pause && self.replication.is_paused(server);
+        if should_pause && !is_paused && !server.recovery.is_promoting {
+            let why = &self.problem(server, blocker);
             if !is_answered && !why.is_empty() {
                 // The leader cannot use this answer, but it can report the reason.
                 let status = Box::new(server.unpaused_wal_status(request, why));
@@ -446,7 +486,8 @@ impl Reconciler {
 
     /// Reports what the leader waits for at once, instead of with the report of the next second:
     /// until a promotion is reported, no server accepts writes.
-    fn report_changes(&mut self, server: &Server, blocker: &str, actions: &mut Vec<Action>) {
+    fn report_changes(&mut self, server: &Server, to_do: &Changes, actions: &mut Vec<Action>) {
+        let blocker = &to_do.blocker;
         let late_ns = self.started_ns + ADMIN_WORKER_MAX.as_nanos() as u64;
         if server.admin_worker == AdminWorker::Running
             && server.now_ns >= late_ns
@@ -456,8 +497,11 @@ impl Reconciler {
                           max_worker_processes and hot_standby"
                 .to_owned();
         }
-        let text = if blocker.is_empty() { &self.error } else { blocker };
-        let blocker = Blocker { text: text.to_owned(), is_final: !blocker.is_empty() };
+        let blocker = Blocker {
+            text: self.problem(server, blocker),
+            is_final: !blocker.is_empty(),
+            has_diverged: to_do.has_diverged,
+        };
         if blocker != self.reported_blocker {
             self.reported_blocker = blocker.clone();
             actions.push(Action::ReportBlocker(blocker));
@@ -469,6 +513,12 @@ impl Reconciler {
             self.reported = report;
             actions.push(Action::Report(report));
         }
+    }
+
+    /// The text for the operator. A wrong configuration is the cause of other problems.
+    fn problem(&self, server: &Server, blocker: &str) -> String {
+        let other = if blocker.is_empty() { &self.error } else { blocker };
+        server.misconfiguration().unwrap_or_else(|| other.to_owned())
     }
 
     fn next_check(&mut self, now_ns: u64, to_do: &Changes) -> u64 {
@@ -495,8 +545,8 @@ fn is_recent(since_ns: u64, now_ns: u64) -> bool {
 
 /// The reason why a standby cannot be promoted to the timeline now.
 fn promotion_blocker(timeline: u32, server: &Server) -> Option<String> {
-    if server.recovery.is_paused {
-        Some("recovery is paused on this server: run pg_wal_replay_resume()".to_owned())
+    if !server.recovery.can_finish() {
+        Some("this server has a recovery target, or lower settings than the primary".to_owned())
     } else if !server.recovery.is_consistent {
         Some("this server has not reached a consistent state yet".to_owned())
     } else if timeline <= server.timeline {

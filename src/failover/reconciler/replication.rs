@@ -67,7 +67,7 @@ impl Replication {
     pub(super) fn follow(&mut self, primary: &Primary<'_>, server: &Server, to_do: &mut Changes) {
         if self.diverged_in == Some(primary.epoch) {
             self.pause(server, to_do);
-            to_do.blocker = DIVERGED.to_owned();
+            (to_do.blocker, to_do.has_diverged) = (DIVERGED.to_owned(), true);
             return;
         }
         let name = standby_name(server.node);
@@ -105,7 +105,7 @@ impl Replication {
         self.check_stream(primary, server, to_do);
         if self.streaming.is_some() && server.recovery.has_diverged {
             self.diverged_in = Some(primary.epoch);
-            to_do.blocker = DIVERGED.to_owned();
+            (to_do.blocker, to_do.has_diverged) = (DIVERGED.to_owned(), true);
         }
     }
 

@@ -1,6 +1,8 @@
 //! The state of this node's PostgreSQL server, as the reconciler sees it.
 
-use crate::cluster::{PgRole, ServerReport, Switch, WalPosition, WalStatus, WalStatusRequest};
+use crate::cluster::{
+    Impairment, PgRole, ServerReport, Switch, WalPosition, WalStatus, WalStatusRequest,
+};
 use crate::raft::NodeId;
 use crate::text::one_line;
 
@@ -53,6 +55,11 @@ pub struct Server {
     pub slots: Vec<Slot>,
     /// Whether the server archives WAL.
     pub archives_wal: bool,
+    /// A shutdown has begun, so the server takes no new clients.
+    pub refuses_clients: bool,
+    /// The error in the configuration files that keeps PostgreSQL from applying any of them; empty
+    /// if there is none.
+    pub configuration_error: String,
     /// The process that runs the commands of the last plan.
     pub admin_worker: AdminWorker,
 }
@@ -78,6 +85,17 @@ pub struct Recovery {
     pub is_consistent: bool,
     /// `pg_wal_replay_pause()` is in force.
     pub is_paused: bool,
+    /// PostgreSQL has paused recovery, because this setting is lower than this value of the
+    /// primary. The server ends if recovery is resumed.
+    pub low_setting: Option<(&'static str, i32)>,
+    /// Recovery stops at a target, and a promotion before that ends the server.
+    pub has_target: bool,
+    /// The server was started with another `recovery_target_timeline` than `latest`.
+    pub has_fixed_timeline: bool,
+    /// The startup process waits for `restore_command`.
+    pub is_restoring_file: bool,
+    /// The first segments of a new timeline do not fit into `pg_wal`.
+    pub lacks_space: bool,
     /// PostgreSQL has accepted a request for promotion, of pgraft or of an operator.
     pub is_promoting: bool,
     /// The timeline of the last replayed record.
@@ -152,6 +170,13 @@ pub enum AdminWorker {
     Finished(Result<(), String>),
 }
 
+impl Recovery {
+    /// Whether replay can go on to the end of the WAL without a restart.
+    pub(super) fn can_finish(&self) -> bool {
+        !self.has_target && self.low_setting.is_none()
+    }
+}
+
 impl Server {
     pub(super) fn is_standby(&self) -> bool {
         self.role == Some(PgRole::Standby)
@@ -173,7 +198,35 @@ impl Server {
             receiving: self.receiver.is_running,
             at_end_of_wal: self.is_standby() && self.recovery.has_reached_end_of_wal,
             restoring: self.is_standby() && !self.recovery.is_standby,
+            impairment: self.impairment(),
             ..ServerReport::default()
+        }
+    }
+
+    /// What a single observation shows.
+    fn impairment(&self) -> Option<Impairment> {
+        let found = [
+            (self.refuses_clients, Impairment::RefusesClients),
+            (self.recovery.low_setting.is_some(), Impairment::SettingsTooLow),
+            (self.recovery.lacks_space, Impairment::DiskFull),
+            (!self.configuration_error.is_empty(), Impairment::CannotReload),
+            (self.recovery.is_paused, Impairment::ReplayPaused),
+        ];
+        found.into_iter().find_map(|(is_so, impairment)| is_so.then_some(impairment))
+    }
+
+    /// What is wrong with the configuration; `None` if nothing is.
+    pub(super) fn misconfiguration(&self) -> Option<String> {
+        let error = &self.configuration_error;
+        match self.recovery.low_setting {
+            Some((name, value)) => Some(format!(
+                "replay has stopped, because {name} is lower than on the primary: restart this \
+                 server with {name} = {value}"
+            )),
+            None if error.is_empty() => None,
+            None => Some(format!(
+                "this server cannot reload its configuration, which a failover needs: {error}"
+            )),
         }
     }
 
@@ -220,8 +273,10 @@ impl Server {
             "it recovers from an archive and is not a standby: there is no standby.signal file"
         } else if !recovery.has_reached_end_of_wal {
             "it still replays the WAL that it has on disk"
-        } else if recovery.is_paused {
-            "its recovery is paused: run pg_wal_replay_resume()"
+        } else if recovery.has_target {
+            "it has a recovery target: remove the setting, and restart it"
+        } else if recovery.low_setting.is_some() {
+            "it has lower settings than the primary: raise them, and restart it"
         } else if !recovery.is_consistent {
             "it has not reached a consistent state yet"
         } else if position.timeline == 0 {

@@ -43,6 +43,8 @@ fn standby() -> Server {
         is_being_replaced: false,
         slots: Vec::new(),
         archives_wal: true,
+        refuses_clients: false,
+        configuration_error: String::new(),
         admin_worker: AdminWorker::Idle,
     }
 }
@@ -199,13 +201,13 @@ fn a_second_without_a_receiver_proves_a_pause_that_is_not_confirmed() {
 #[test]
 fn a_standby_is_promoted_once_it_can_be() {
     let mut server = standby();
-    server.recovery.is_paused = true;
+    server.recovery.has_target = true;
     let mut reconciler = reconciler(desired(DesiredRole::Primary { timeline: 6 }));
     let promote = Action::Promote { timeline: 6 };
     let plan = reconciler.plan(&server);
     assert!(blocker(&plan).is_some_and(|blocker| blocker.is_final), "{plan:?}");
     assert!(!plan.actions.contains(&promote));
-    server.recovery.is_paused = false;
+    server.recovery.has_target = false;
     assert!(reconciler.plan(&server).actions.contains(&promote));
     let plan = reconciler.plan(&server);
     assert!(!plan.actions.contains(&promote), "one request at a time");
@@ -495,7 +497,7 @@ fn a_standby_that_cannot_be_promoted_gives_the_reason() {
     let changes: [(Change, &str); 6] = [
         (|s| s.recovery.is_standby = false, "no standby.signal"),
         (|s| s.recovery.has_reached_end_of_wal = false, "still replays"),
-        (|s| s.recovery.is_paused = true, "pg_wal_replay_resume()"),
+        (|s| s.recovery.has_target = true, "recovery target"),
         (|s| s.recovery.is_consistent = false, "consistent state"),
         (|s| s.history = None, "history of its timeline"),
         (|s| s.recovery.has_diverged = true, "does not have"),

@@ -1,6 +1,7 @@
 //! The controller's decisions: what the leader observes, what happens, and what it does.
 
 mod fence;
+mod health;
 mod operation;
 mod outage;
 mod own_server;
@@ -86,6 +87,7 @@ impl Cluster {
                 failover_max_lag: Some(1000),
                 failover_grace_ms: 5000,
                 crash_recovery_timeout_ms: 60_000,
+                stall_timeout_ms: 5000,
             },
             now_ns: 1000 * MS,
             leads: true,
@@ -130,6 +132,7 @@ impl Cluster {
             proposing: false,
             voters: &self.voters,
             nodes: self.nodes.clone(),
+            common_version: self.state.version,
             lease_starts_ns: self.lease_starts_ns,
             lease_ends_ns: u64::MAX,
             fence_is_open: false,

@@ -59,9 +59,10 @@ fn a_primary_that_was_down_is_replaced_although_it_recovers() {
 }
 
 #[test]
-fn the_leader_waits_for_the_end_of_a_shutdown() {
+fn the_leader_waits_for_a_shutdown_whose_wal_no_standby_has() {
     let mut cluster = Cluster::with_primary(2);
-    let report = ServerReport { stopping: true, ..cluster.nodes[&id(2)].report.unwrap() };
+    let report =
+        ServerReport { stopping: true, wal_lsn: 200, ..cluster.nodes[&id(2)].report.unwrap() };
     cluster.step_with(Event::Reported { node: id(2), report }, |_| {});
     cluster.lose(2);
     cluster.after(0);

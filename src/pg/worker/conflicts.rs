@@ -10,6 +10,7 @@ use pgrx::pg_sys::WaitEventIPC::{
 };
 use pgrx::pg_sys::{Oid, PGPROC, TransactionId, VirtualTransactionId};
 
+use crate::pg::wait_events;
 use version::*;
 
 /// The names of PostgreSQL 19.
@@ -105,27 +106,14 @@ impl Conflicts {
 
 /// The startup process and the wait event of its conflict, if it waits for one. Apart from
 /// backends, no other process has such wait events.
-///
-/// # Safety
-/// As in `Conflicts::cancel`.
-unsafe fn waiting_startup_process() -> Option<(*mut PGPROC, u32)> {
+fn waiting_startup_process() -> Option<(*mut PGPROC, u32)> {
     let is_conflict = |event: u32| {
         event == WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT
             || event == WAIT_EVENT_RECOVERY_CONFLICT_TABLESPACE
             || event == WAIT_EVENT_BUFFER_CLEANUP
             || event & CLASS == pg_sys::PG_WAIT_LOCK
     };
-    // SAFETY: the array of all processes has a fixed length and is in shared memory for good; the
-    // processes that are no backends come after those that are. Each number is read as one.
-    unsafe {
-        let all = &*pg_sys::ProcGlobal;
-        let backends = usize::try_from(pg_sys::MaxBackends).unwrap_or(0);
-        (backends..all.allProcCount as usize).find_map(|n| {
-            let process = all.allProcs.add(n);
-            let event = (&raw const (*process).wait_event_info).read_volatile();
-            is_conflict(event).then_some((process, event))
-        })
-    }
+    wait_events::of_auxiliary_processes().find(|(_, event)| is_conflict(*event))
 }
 
 /// The xmin of the oldest snapshot that a transaction holds.
@@ -133,7 +121,7 @@ unsafe fn waiting_startup_process() -> Option<(*mut PGPROC, u32)> {
 /// # Safety
 /// As in `Conflicts::cancel`.
 unsafe fn oldest_snapshot() -> Option<TransactionId> {
-    // SAFETY: as in `waiting_startup_process`.
+    // SAFETY: the array of all processes has a fixed length and stays in shared memory.
     unsafe {
         let all = &*pg_sys::ProcGlobal;
         let backends = usize::try_from(pg_sys::MaxBackends).unwrap_or(0);

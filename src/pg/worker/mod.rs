@@ -330,6 +330,10 @@ impl Worker {
         if let Some(runtime) = runtime {
             runtime.stop(if is_handed_off { STOP_AFTER_HAND_OFF_MAX } else { STOP_MAX });
         }
+        if is_handed_off {
+            // The next leader may not wait for the checkpoint, which flushes asynchronous commits.
+            flush::flush();
+        }
         self.take_records();
     }
 

@@ -10,7 +10,7 @@ use crate::cluster::{Answer, Done, Failure, FailureKind, PgRole, Uuid};
 use crate::config::{Config, ConfigError, create_token_file};
 use crate::node::failures::failure;
 use crate::node::{self, NodeHandle, Setup, storage_failure};
-use crate::pg::{facts, guc, shared};
+use crate::pg::{facts, guc, shared, wait_events};
 use crate::security::Security;
 use crate::shmem::{ConsensusStatus, Counter, NodeState, Pages, SysvPage, View};
 use crate::storage::{FileDisk, Identity, StorageError, check_location};
@@ -115,6 +115,7 @@ impl Worker {
             pages: self.open_pages(&config),
             stop_detector: &shared::worker_area().stop_detector,
             main: self.queue.clone(),
+            waits_for_wal: wait_events::waits_for_wal,
             security,
             config,
         };

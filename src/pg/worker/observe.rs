@@ -14,11 +14,15 @@ use crate::failover::reconciler::{
 };
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::synchronous::{self, Reached};
-use crate::pg::{facts, guc, receiver, slots, timelines};
+use crate::pg::{configuration, facts, guc, receiver, slots, startup, timelines, wal_segment};
 use crate::sys;
 
 /// Observes the server. It takes some files and spinlocks, and no lock for long.
-pub(super) fn server(config: &Config, admin_worker: AdminWorker) -> Server {
+pub(super) fn server(
+    config: &Config,
+    admin_worker: AdminWorker,
+    configuration_error: String,
+) -> Server {
     let role = facts::role();
     // This comes before the positions: WAL that arrives in between is then part of them.
     let receiver = WalReceiver {
@@ -54,6 +58,8 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker) -> Server {
         is_being_replaced: guc::data_directory().join(REPLACED_FILE).exists(),
         slots: slots::physical(),
         archives_wal: facts::archives_wal(),
+        refuses_clients: facts::is_stopping(),
+        configuration_error,
         admin_worker,
     }
 }
@@ -62,11 +68,17 @@ fn recovery(role: Option<PgRole>) -> Recovery {
     if role != Some(PgRole::Standby) {
         return Recovery::default();
     }
+    let is_paused = facts::recovery_is_paused();
     Recovery {
         is_standby: facts::has_standby_signal(),
         has_reached_end_of_wal: receiver::has_reached_end_of_wal(),
         is_consistent: facts::is_consistent(),
-        is_paused: facts::recovery_is_paused(),
+        is_paused,
+        low_setting: is_paused.then(configuration::low_setting).flatten(),
+        has_target: facts::has_recovery_target(),
+        has_fixed_timeline: startup::has_fixed_timeline(),
+        is_restoring_file: startup::restoring_pid().is_some(),
+        lacks_space: wal_segment::lacks_space(),
         // SAFETY: reads a flag in shared memory under its spinlock.
         is_promoting: unsafe { pg_sys::PromoteIsTriggered() },
         replayed_timeline: facts::replayed().1,

@@ -12,12 +12,15 @@ use crate::failover::settings::warnings;
 use crate::node::NodeHandle;
 use crate::pg::admin::AdminProcess;
 use crate::pg::segment_end::SegmentEnd;
-use crate::pg::{facts, receiver, shared};
+use crate::pg::{configuration, facts, receiver, shared, startup};
 use crate::storage::replace_file;
 use crate::sys;
 
 use super::conflicts::Conflicts;
 use super::{observe, promotion};
+
+/// How often the configuration files are checked. A wrong line is there before the next reload.
+const CHECK_FILES_EVERY_NS: u64 = 5_000_000_000;
 
 /// The reconciler, and what its plans have started.
 #[derive(Default)]
@@ -30,6 +33,9 @@ pub(super) struct Reconciliation {
     has_warned: bool,
     /// When to observe the server; 0: now.
     due_ns: u64,
+    /// The result of the last check of the configuration files, and when the next one is due.
+    configuration_error: String,
+    files_due_ns: u64,
 }
 
 impl Reconciliation {
@@ -57,6 +63,9 @@ impl Reconciliation {
 
     /// Has the server observed at once: its configuration or its state may have changed.
     pub(super) fn check_now(&mut self) {
+        if !self.configuration_error.is_empty() {
+            self.files_due_ns = 0;
+        }
         self.due_ns = 0;
     }
 
@@ -66,7 +75,7 @@ impl Reconciliation {
     }
 
     pub(super) fn report(&self, config: &Config) -> ServerReport {
-        self.reconciler.report(&observe::server(config, AdminWorker::Idle))
+        self.reconciler.report(&observe::server(config, AdminWorker::Idle, String::new()))
     }
 
     /// Observes the server and carries out the plan for it, if that is due.
@@ -88,7 +97,12 @@ impl Reconciliation {
             None if self.admin_worker.is_some() => AdminWorker::Running,
             None => AdminWorker::Idle,
         };
-        let plan = self.reconciler.plan(&observe::server(config, admin_worker));
+        if self.files_due_ns <= sys::now_boottime_ns() {
+            self.files_due_ns = sys::now_boottime_ns() + CHECK_FILES_EVERY_NS;
+            self.configuration_error = configuration::error();
+        }
+        let server = observe::server(config, admin_worker, self.configuration_error.clone());
+        let plan = self.reconciler.plan(&server);
         self.due_ns = plan.check_at_ns;
         let mut actions = plan.actions.into_iter();
         let outcome = actions.try_for_each(|action| self.carry_out(action, node));
@@ -99,7 +113,7 @@ impl Reconciliation {
         match action {
             Action::Report(report) => node.report(report),
             Action::SendWalStatus(request, status) => node.wal_status(request, *status),
-            Action::ReportBlocker(blocker) => node.blocker(blocker.text, blocker.is_final),
+            Action::ReportBlocker(blocker) => node.blocker(blocker),
             Action::RequireStandbys(count) => shared::worker_area().need_standbys(count),
             Action::SaveSetting(setting, value) => {
                 replace_file(&observe::saved_file(setting), &value, 0o600)
@@ -112,6 +126,13 @@ impl Reconciliation {
             Action::EndRecord => SegmentEnd::find().map_or(Ok(()), SegmentEnd::end_record)?,
             Action::Promote { timeline } => promotion::request(timeline)?,
             Action::CancelConflictingQueries => self.conflicts.cancel(),
+            Action::ResumeReplay => {
+                log::warn!("resuming the paused replay, because the failover needs this server");
+                // SAFETY: changes a field of shared memory under its spinlock.
+                unsafe { pg_sys::SetRecoveryPause(false) };
+            }
+            Action::EndRestoreCommand => startup::end_restore_command(),
+            Action::FollowLatestTimeline => startup::follow_latest_timeline(),
             Action::CompleteHistory { archive } => promotion::complete_history(archive),
             Action::EndWalReceiver(pid) => receiver::end(pid),
             // SAFETY: sets a latch in shared memory.

@@ -63,6 +63,9 @@ fn view_of(n: u64) -> View {
         },
     };
     View {
+        record_lsn: 9,
+        replication: Some(Replication::Diverged),
+        impairment: Some(crate::cluster::Impairment::DiskFull),
         consensus: ConsensusStatus {
             state: NodeState::Member,
             role: Some(RaftRole::Follower),

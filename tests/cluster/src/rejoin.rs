@@ -183,6 +183,13 @@ impl Node {
         })
     }
 
+    /// Restarts a standby with a recovery target, with which it cannot be promoted, or without one.
+    pub fn set_recovery_target(&mut self, is_set: bool) -> Result<()> {
+        self.stop(Stop::Fast)?;
+        self.alter(&format!("recovery_target_name = '{}'", if is_set { "never" } else { "" }))?;
+        self.start()
+    }
+
     /// Adds a line to postgresql.auto.conf, where the last line wins.
     pub fn alter(&self, line: &str) -> Result<()> {
         let file = self.data().join("postgresql.auto.conf");

@@ -54,20 +54,21 @@ fn the_leader_reports_why_no_standby_can_be_promoted() {
         let old = settled(cluster)?;
         let standbys = others(old);
         for id in standbys {
-            cluster.node(id).session()?.run("SELECT pg_wal_replay_pause()")?;
+            cluster.node_mut(id).set_recovery_target(true)?;
+            cluster.settled_primary(SOON)?;
         }
         cluster.node_mut(old).kill_all();
         let [one, other] = standbys;
         let reasons = [
             format!("node {old}: not reached"),
-            format!("node {one}: its recovery is paused"),
-            format!("node {other}: its recovery is paused"),
+            format!("node {one}: it has a recovery target"),
+            format!("node {other}: it has a recovery target"),
         ];
         let parts = ["no server can be promoted", &reasons[0], &reasons[1], &reasons[2]];
         await_said(cluster, &standbys, &parts)?;
         none_is_promoted(cluster, &standbys)?;
         await_said(cluster, &standbys, &parts)?;
-        cluster.node(other).session()?.run("SELECT pg_wal_replay_resume()")?;
+        cluster.node_mut(other).set_recovery_target(false)?;
         equal(cluster.primary_after(old)?, other, "the new primary")?;
         let status = Status::of(cluster.node(other))?;
         expect(!status.get("last_error").contains("no server can"), || format!("{status:?}"))

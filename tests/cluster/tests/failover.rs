@@ -3,11 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{SOON, await_process, await_streams, equal, expect};
+use pgraft_cluster::check::{SOON, await_process, await_streams, await_trouble, equal, expect};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
-use pgraft_cluster::{
-    Cluster, Failure, Node, Options, Result, Status, Stop, holds_for, wait_for, with,
-};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, holds_for, wait_for, with};
 
 /// Whether `node` accepts writes.
 fn writes(node: &Node) -> bool {
@@ -305,64 +303,42 @@ fn a_fast_shutdown_of_the_primary_causes_a_switchover() {
     });
 }
 
-/// During a smart shutdown the server still serves connected clients.
+/// A smart shutdown takes no new clients, and waits for the others without a limit.
 #[test]
-fn a_smart_shutdown_causes_a_switchover_after_the_last_client_has_left() {
-    with(formed("failover-smart", ""), |cluster| {
-        let mut session = cluster.node(1).session()?;
-        let postmaster = cluster.node(1).postmaster().expect("a postmaster");
-        postmaster.signal(rustix::process::Signal::TERM);
-        wait_for("no new client", SOON, || Ok(cluster.node(1).session().err().map(drop)))?;
-        // The nodes send reports to each other every second.
-        holds_for("node 1 stays the primary", Duration::from_millis(1500), || {
-            Ok(session.is_true("SELECT primary_id = node_id FROM pgraft_status()")?)
-        })?;
-        // Leadership returns to the primary.
-        expect(cluster.node(2).session()?.is_true("SELECT pgraft_force_election()")?, || {
-            "no election".into()
-        })?;
-        wait_for("node 1 commits again", SOON, || {
-            Ok(session.run("INSERT INTO t VALUES (7)").ok())
-        })?;
-        drop(session);
-        let new = await_writes(cluster, &[2, 3])?;
-        let rows = cluster.node(new).session()?.value("SELECT count(*) FROM t WHERE a = 7")?;
-        equal(rows.as_deref(), Some("1"), "acknowledged rows")
+fn a_smart_shutdown_causes_a_switchover_although_clients_stay() {
+    with(Cluster::form("failover-smart", options_for_load("")), |cluster| {
+        let (writers, old) = load(cluster)?;
+        let mut idle = cluster.node(old).session()?;
+        cluster.node(old).postmaster().expect("a postmaster").signal(rustix::process::Signal::TERM);
+        let new = cluster.primary_after_within(old, Duration::from_secs(10))?;
+        idle.run("SELECT 1")?;
+        expect_all(cluster, &writers, new, "a smart shutdown")
     });
 }
 
 /// The WAL senders end after the shutdown checkpoint, which hangs in this test.
 #[test]
-fn no_standby_is_promoted_before_the_shutdown_of_the_primary_ends() {
-    let grace = "failover_grace_ms = 1000\n";
-    with(Cluster::form("failover-slow-stop", options_for_load(grace)), |cluster| {
-        let (writers, old) = load(cluster)?;
+fn a_shutdown_that_hangs_is_awaited_only_until_a_standby_has_all_commits() {
+    with(formed("failover-slow-stop", "failover_grace_ms = 1000\n"), |cluster| {
         let named = cluster.last_named()?;
-        let checkpointer = await_process(cluster.node(old), "checkpointer")?;
-        checkpointer.pause();
-        cluster.node(old).begin_stop(Stop::Fast);
-        let said = format!("the primary, node {old}, is being shut down");
-        let waits = |node: &Node| {
-            let status = Status::of(node)?;
-            Ok::<_, Failure>(status.is_leader() && status.get("last_error").contains(&said))
-        };
-        let others: Vec<u32> = (1..=3).filter(|id| *id != old).collect();
-        let leader = wait_for("another leader waits", SOON, || {
-            for id in &others {
-                if waits(cluster.node(*id))? {
-                    return Ok(Some(*id));
-                }
-            }
-            Ok(None)
+        let receivers = [2, 3].map(|id| await_process(cluster.node(id), "walreceiver"));
+        let receivers = receivers.into_iter().collect::<Result<Vec<_>>>()?;
+        receivers.iter().for_each(|receiver| receiver.pause());
+        let mut session = cluster.node(1).session()?;
+        session.run("INSERT INTO t VALUES (7)")?;
+        await_process(cluster.node(1), "checkpointer")?.pause();
+        await_process(cluster.node(1), "walwriter")?.pause();
+        session.run("SET synchronous_commit = off; INSERT INTO t VALUES (7)")?;
+        cluster.node(1).begin_stop(Stop::Fast);
+        await_trouble(cluster.node(2), "the primary, node 1, is being shut down")?;
+        holds_for("the leader waits", Duration::from_secs(3), || {
+            Ok(cluster.last_named()? == named)
         })?;
-        holds_for("the leader waits for the shutdown", Duration::from_secs(5), || {
-            Ok(waits(cluster.node(leader))? && cluster.node(old).is_stopping())
-        })?;
-        equal(cluster.last_named()?, named, "the named primary")?;
-        checkpointer.resume();
-        cluster.node_mut(old).await_stop()?;
-        let new = cluster.primary_after(old)?;
-        expect_all(cluster, &writers, new, "a fast stop with a slow checkpoint")
+        receivers[0].resume();
+        equal(cluster.primary_after_within(1, Duration::from_secs(10))?, 2, "the primary")?;
+        expect(cluster.node(1).is_stopping(), || "the shutdown has ended".to_owned())?;
+        let rows = cluster.node(2).session()?.value("SELECT count(*) FROM t WHERE a = 7")?;
+        equal(rows.as_deref(), Some("2"), "acknowledged rows")
     });
 }
 

@@ -76,7 +76,8 @@ fn a_manual_failover_works_without_automatic_failover_or_reports_the_reason() {
     let manual = options("auto_failover_enabled = off\n");
     with(Cluster::form_with_table("failover-manual", manual), |cluster| {
         for id in [2, 3] {
-            cluster.node(id).session()?.run("SELECT pg_wal_replay_pause()")?;
+            cluster.node_mut(id).set_recovery_target(true)?;
+            cluster.settled_primary(SOON)?;
         }
         cluster.node_mut(1).kill();
         let (leader, _) = await_reason(cluster, &[2, 3], "auto_failover_enabled is off")?;
@@ -88,12 +89,13 @@ fn a_manual_failover_works_without_automatic_failover_or_reports_the_reason() {
             is_error(
                 &error,
                 "55000",
-                &["promoted", &format!("ode {other}: its recovery is paused")],
+                &["promoted", &format!("ode {other}: it has a recovery target")],
             )?;
         }
         for id in [2, 3] {
-            cluster.node(id).session()?.run("SELECT pg_wal_replay_resume()")?;
+            cluster.node_mut(id).set_recovery_target(false)?;
         }
+        let (leader, _) = await_reason(cluster, &[2, 3], "auto_failover_enabled is off")?;
         expect(cluster.node(leader).session()?.is_true(&transfer)?, || "refused".to_owned())?;
         equal(cluster.primary_after(1)?, other, "the primary")
     });

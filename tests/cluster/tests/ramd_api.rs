@@ -559,7 +559,8 @@ fn pgraftctl_failover_replaces_a_lost_primary_while_paused_or_gives_the_reason()
     with_ramds("api-failover", "auto_start_enabled = false", |cluster, ramds| {
         ctl_says(cluster, &[2], &["pause"], (0, "done"))?;
         for id in [2, 3] {
-            cluster.node(id).session()?.run("SELECT pg_wal_replay_pause()")?;
+            cluster.node_mut(id).set_recovery_target(true)?;
+            cluster.settled_primary(SOON)?;
         }
         cluster.kill_node(&mut ramds[0]);
         for id in [2, 3] {
@@ -570,11 +571,13 @@ fn pgraftctl_failover_replaces_a_lost_primary_while_paused_or_gives_the_reason()
             })?;
         }
         for arguments in [&["failover", "--yes"][..], &["failover", "--to", "3", "--yes"]] {
-            ctl_says(cluster, &[2], arguments, (1, "node 3: its recovery is paused"))?;
+            ctl_says(cluster, &[2], arguments, (1, "node 3: it has a recovery target"))?;
         }
         for id in [2, 3] {
-            cluster.node(id).session()?.run("SELECT pg_wal_replay_resume()")?;
+            cluster.node_mut(id).set_recovery_target(false)?;
         }
+        cluster.leader()?;
+        await_status(cluster, 2, "/health", 200)?;
         ctl_says(cluster, &[2], &["failover", "--yes"], (0, "is the primary"))?;
         cluster.primary_after(1).map(drop)
     });

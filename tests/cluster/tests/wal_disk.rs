@@ -7,7 +7,7 @@ use pgraft_cluster::chaos::{Chaos, Fault, Mode, Outcome, Round, Target};
 use pgraft_cluster::{Failure, Result};
 
 /// Longer than the lease and an election.
-const LONG: Duration = Duration::from_secs(4);
+const LONG: Duration = Duration::from_secs(3);
 /// Longer than `failover_grace_ms`, too.
 const LONGER: Duration = Duration::from_secs(8);
 
@@ -34,11 +34,12 @@ fn full_and_hanging_disks_of_a_primary_lose_no_commit() {
             let log = chaos.cluster().node(outcome.before).log();
             log.contains("PANIC") && log.contains("No space left on device")
         })?;
-        // The worker keeps the lease, so commits wait for the disk.
+        // Commits wait for the disk, but not much longer than `stall_timeout_ms`.
         play(&mut chaos, Fault::WalHangs, LONG, |_, outcome| {
             let waited = outcome.gap_ms >= LONG.as_secs_f64() * 900.0;
             waited && outcome.before == outcome.after
         })?;
+        play(&mut chaos, Fault::WalHangs, LONGER, |_, outcome| outcome.before != outcome.after)?;
         // The worker fails, but PostgreSQL responds, so the failover waits for a while.
         play(&mut chaos, Fault::DiskHangs, LONGER, |_, outcome| outcome.before != outcome.after)?;
         chaos.end().map(drop)

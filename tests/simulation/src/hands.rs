@@ -201,6 +201,8 @@ pub struct Hands {
     pub fence_mode: FenceMode,
     /// The number of commits in progress, as the status page shows it.
     pub under_way: Rc<Cell<u32>>,
+    /// Whether the disk of the server hangs.
+    pub disk_hangs: Rc<Cell<bool>>,
 }
 
 /// The error of all writes after a crash.
@@ -411,6 +413,10 @@ impl Effects for Hands {
         // more commit is reported until the server has caught up.
         let ahead = out.cursor_ns > out.began_ns;
         self.under_way.get() + u32::from(ahead)
+    }
+
+    fn waits_for_wal(&self) -> bool {
+        self.disk_hangs.get() && self.under_way.get() > 0
     }
 
     fn probe(&mut self, address: &Address) {

@@ -50,6 +50,10 @@ pub enum Fault {
     StopServer,
     /// A standby receives no WAL for a while.
     StallReceiver,
+    /// The disk of a server hangs for commits and promotions.
+    HangDisk,
+    /// The replay of a standby is paused and forgotten.
+    PauseReplay,
     /// A standby is killed and restarted while replication to it is paused.
     RestartFrozen,
     /// `synchronous_mode` changes.
@@ -63,7 +67,7 @@ pub enum Fault {
 }
 
 /// All values.
-pub const FAULTS: [Fault; 26] = [
+pub const FAULTS: [Fault; 28] = [
     Fault::Kill,
     Fault::PowerCut,
     Fault::DieSoon,
@@ -85,6 +89,8 @@ pub const FAULTS: [Fault; 26] = [
     Fault::RestartWorker,
     Fault::StopServer,
     Fault::StallReceiver,
+    Fault::HangDisk,
+    Fault::PauseReplay,
     Fault::RestartFrozen,
     Fault::SwitchMode,
     Fault::LoseCopies,

@@ -27,6 +27,8 @@ pub enum Mend {
     Unpause(u32),
     /// A receiver gets WAL again.
     Unstall(u32),
+    /// The disk of a server works again.
+    FreeDisk(u32),
     /// A disk is fast again.
     Hasten(u32),
 }
@@ -142,6 +144,8 @@ impl World {
             Fault::RestartWorker
             | Fault::StopServer
             | Fault::StallReceiver
+            | Fault::HangDisk
+            | Fault::PauseReplay
             | Fault::RestartFrozen
             | Fault::LoseCopies
             | Fault::Shutdown
@@ -179,6 +183,12 @@ impl World {
                 self.pg_mut(victim).stalled = true;
                 Mend::Unstall(victim)
             }
+            Fault::HangDisk => {
+                self.hang_disk(victim, true);
+                let after = self.random.between(1000, 15_000) * 1_000_000;
+                return self.schedule(self.now_ns + after, What::Mend(Mend::FreeDisk(victim)));
+            }
+            Fault::PauseReplay => return self.pause_recovery(victim, true),
             Fault::RestartFrozen => {
                 let frozen = |host: &&Host| {
                     host.pg.standby_signal && host.pg.settings.primary_conninfo.is_empty()
@@ -396,6 +406,7 @@ impl World {
             Mend::Unpause(node) => {
                 self.request(node, AdminRequest::SetPaused { paused: false }, 5000);
             }
+            Mend::FreeDisk(node) => self.hang_disk(node, false),
             Mend::Unstall(node) => self.pg_mut(node).stalled = false,
             Mend::Hasten(node) => {
                 let (least_ns, spread_ns) = self.mix.sync_ns;
@@ -469,6 +480,7 @@ impl World {
             (host.heartbeat_ms, host.election_ms) = timeouts;
             host.auto_failover = true;
             (host.pg.stopped, host.pg.stalled) = (false, false);
+            host.pg.disk_hangs.set(false);
             let config = Event::Reconfigure(Box::new(host.config()));
             self.tell(node, config);
             let host = self.host_mut(node);

@@ -147,6 +147,10 @@ pub struct Postgres {
     pub stopped: bool,
     /// `pg_wal_replay_pause()` is in force.
     pub is_recovery_paused: bool,
+    /// A recovery target is set.
+    pub has_recovery_target: bool,
+    /// The disk hangs for commits and promotions. The worker reads this.
+    pub disk_hangs: Rc<Cell<bool>>,
     /// The WAL receiver gets no data for some time.
     pub stalled: bool,
 }
@@ -207,6 +211,8 @@ impl Postgres {
             stopped: false,
             is_recovery_paused: false,
             stalled: false,
+            has_recovery_target: false,
+            disk_hangs: Rc::default(),
         }
     }
 

@@ -316,6 +316,16 @@ impl World {
         self.pg(node).count(in_progress);
     }
 
+    /// Lets the disk of a server hang for commits and promotions, or work again.
+    pub fn hang_disk(&mut self, node: u32, hangs: bool) {
+        self.pg(node).disk_hangs.set(hangs);
+    }
+
+    /// Gives a standby a recovery target, with which it cannot be promoted, or removes it.
+    pub fn set_recovery_target(&mut self, node: u32, is_set: bool) {
+        self.pg_mut(node).has_recovery_target = is_set;
+    }
+
     /// Pauses the recovery of a standby as `pg_wal_replay_pause()` does, or resumes it.
     pub fn pause_recovery(&mut self, node: u32, paused: bool) {
         self.pg_mut(node).is_recovery_paused = paused;

@@ -69,7 +69,11 @@ impl World {
         if pg.boot != boot || !pg.up {
             return;
         }
-        if pg.stopped {
+        let writes = match &act {
+            Act::Backend(number) => pg.backends.get(number).is_some_and(|b| b.step == Step::Flush),
+            act => matches!(act, Act::Promoted),
+        };
+        if pg.stopped || (writes && pg.disk_hangs.get()) {
             return self.act_later(host, AGAIN_NS, act);
         }
         match act {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use pgraft::cluster::{PgRole, ServerReport, WalPosition};
 use pgraft::failover::reconciler::{
-    Action, AdminCommand, AdminWorker, Blocker, LEASE_LEFT_NS, Reconciler, Recovery, Server,
+    Action, AdminCommand, AdminWorker, LEASE_LEFT_NS, Reconciler, Recovery, Server,
     SynchronousReplication, WalReceiver,
 };
 use pgraft::node::{Event, ToMain};
@@ -159,11 +159,11 @@ impl World {
                     self.has_frozen(host);
                 }
             }
-            Action::ReportBlocker(Blocker { text, is_final }) => {
+            Action::ReportBlocker(blocker) => {
                 if let Some(up) = self.up_mut(host) {
-                    up.main.blocker.clone_from(&text);
+                    up.main.blocker.clone_from(&blocker.text);
                 }
-                self.tell(host, Event::Blocker { text, role_is_blocked: is_final });
+                self.tell(host, Event::Blocker(blocker));
             }
             Action::SaveSetting(setting, value) => {
                 *self.pg_mut(host).saved_mut(setting) = Some(value);
@@ -177,6 +177,10 @@ impl World {
             Action::EndWalReceiver(_) => self.break_receiver(host),
             Action::WakeStartupProcess => self.want_receiver(host, 10),
             Action::RunCommands(commands) => self.start_admin_worker(host, commands),
+            Action::ResumeReplay => self.pg_mut(host).is_recovery_paused = false,
+            Action::EndRestoreCommand | Action::FollowLatestTimeline => {
+                unreachable!("the simulated archive never hangs, and no timeline is fixed")
+            }
             // The simulated standby has no queries, and its WAL ends with a record. Its backends
             // wait for standbys once.
             Action::CancelConflictingQueries | Action::EndRecord | Action::RequireStandbys(_) => {}
@@ -242,8 +246,9 @@ impl World {
             recovery: Recovery {
                 is_standby: pg.standby_signal,
                 has_reached_end_of_wal: true,
-                is_paused: pg.is_recovery_paused,
+                is_paused: pg.is_recovery_paused && pg.standby_signal,
                 is_consistent: true,
+                has_target: pg.has_recovery_target,
                 is_promoting: pg.promoting.is_some(),
                 replayed_timeline: timeline,
                 ..Recovery::default()
@@ -258,6 +263,8 @@ impl World {
             is_being_replaced: false,
             slots: pg.slots(),
             archives_wal: self.mix.archives,
+            refuses_clients: false,
+            configuration_error: String::new(),
             admin_worker: match self.up(host).and_then(|up| up.main.admin_worker) {
                 Some(serial) => pg.admin_worker(serial),
                 None => AdminWorker::Idle,

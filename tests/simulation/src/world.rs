@@ -356,6 +356,7 @@ impl World {
             piece_bytes: self.mix.piece_bytes as usize,
             fence_mode: host.pg.fence.mode,
             under_way: host.pg.under_way.clone(),
+            disk_hangs: host.pg.disk_hangs.clone(),
         };
         let wal_positions = host.wal_positions;
         let start =

@@ -252,19 +252,19 @@ fn a_switchover_whose_primary_is_lost_does_not_become_a_manual_failover() {
 #[test]
 fn a_manual_failover_without_a_candidate_fails_with_the_reasons() {
     let mut world = three(15, manual());
-    world.pause_recovery(2, true);
-    world.pause_recovery(3, true);
+    world.set_recovery_target(2, true);
+    world.set_recovery_target(3, true);
     world.kill(1);
     world.run_ms(3000);
     let leader = world.leader().unwrap();
     for request in [transfer_to(2).into(), NodeRequest::ForceElection] {
         let error = world.ask(leader, request, 10_000).unwrap_err();
-        assert!(error.detail.contains("node 3: its recovery is paused"), "{error:?}");
+        assert!(error.detail.contains("node 3: it has a recovery target"), "{error:?}");
     }
-    world.pause_recovery(3, false);
+    world.set_recovery_target(3, false);
     let error = world.ask(leader, transfer_to(2), 10_000).unwrap_err();
     assert!(error.detail.contains("ode 2"), "{error:?}");
-    assert!(error.detail.contains("its recovery is paused"), "{error:?}");
+    assert!(error.detail.contains("it has a recovery target"), "{error:?}");
     world.run_ms(3000);
     assert_eq!(epoch(&world), 1, "the attempt has ended");
 }
@@ -273,13 +273,13 @@ fn a_manual_failover_without_a_candidate_fails_with_the_reasons() {
 fn the_reason_without_a_primary_is_reported_once() {
     for mix in [servers(), synchronous()] {
         let mut world = three(11, mix);
-        world.pause_recovery(2, true);
-        world.pause_recovery(3, true);
+        world.set_recovery_target(2, true);
+        world.set_recovery_target(3, true);
         world.kill(1);
         world.run_ms(20_000);
         let error = last_error(&world);
         for node in [2, 3] {
-            let reason = format!("node {node}: its recovery is paused");
+            let reason = format!("node {node}: it has a recovery target");
             assert!(error.contains(&reason), "{error}");
         }
         let mut errors = world.errors(world.leader().unwrap());
@@ -423,4 +423,70 @@ fn the_node_of_the_primary_is_removed_only_by_force() {
     let error = world.ask(2, remove(1), 2000).unwrap_err();
     assert!(error.message.contains("is the primary"), "{error:?}");
     assert_eq!(world.leader(), Some(1));
+}
+
+#[test]
+fn a_primary_that_cannot_write_wal_is_replaced_unless_failover_is_manual() {
+    for (mix, is_replaced) in [(servers(), true), (synchronous(), true), (manual(), false)] {
+        let mut world = three(41, mix);
+        world.hang_disk(1, true);
+        world.hold_commit(1, true);
+        world.run_ms(4000);
+        assert_eq!(world.committing(), Some(1));
+        world.run_ms(4000);
+        assert_eq!(world.committing().unwrap() != 1, is_replaced);
+    }
+}
+
+/// Loses node 1 while no promotion can end. Returns the chosen node, whose disk goes on hanging.
+fn choose_hanging_standby(world: &mut World) -> u32 {
+    [2, 3].into_iter().for_each(|node| world.hang_disk(node, true));
+    world.kill(1);
+    world.wait_for("a choice", 5000, |world| world.cluster(2).epoch() == 2);
+    let chosen = world.cluster(2).primary.unwrap().node.get();
+    world.hang_disk(5 - chosen, false);
+    chosen
+}
+
+#[test]
+fn a_promotion_that_hangs_or_ends_the_server_passes_to_the_next_standby() {
+    for (mix, ends) in [servers(), synchronous()].iter().flat_map(|m| [(m, false), (m, true)]) {
+        let mut world = three(42, mix.clone());
+        let chosen = choose_hanging_standby(&mut world);
+        if ends {
+            world.run_ms(500);
+            world.kill(chosen);
+            world.restart(chosen);
+        }
+        let ms = if ends { 4000 } else { 8000 };
+        world.wait_for("the other one commits", ms, |w| w.committing() == Some(5 - chosen));
+    }
+}
+
+#[test]
+fn a_hanging_promotion_is_awaited_if_no_other_server_has_the_synchronous_commits() {
+    let mut world = three(43, synchronous());
+    world.stall(3, true);
+    world.write_wal(1, 50);
+    world.run_ms(500);
+    assert_eq!(choose_hanging_standby(&mut world), 2);
+    world.run_ms(28_000);
+    assert_eq!(epoch(&world), 2);
+    world.hang_disk(2, false);
+    wait_for_primary(&mut world, 2);
+}
+
+#[test]
+fn a_paused_standby_is_promoted_only_if_it_has_more_wal() {
+    for mix in [servers(), synchronous()] {
+        for (paused, is_ahead) in [(2, false), (3, false), (2, true)] {
+            let mut world = three(44, mix.clone());
+            world.pause_recovery(paused, true);
+            world.stall(5 - paused, is_ahead);
+            world.write_wal(1, 2);
+            world.run_ms(1500);
+            world.kill(1);
+            assert_eq!(wait_for_any_primary(&mut world) == paused, is_ahead);
+        }
+    }
 }

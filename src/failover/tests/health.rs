@@ -1,0 +1,72 @@
+//! Servers that run, but do not do their work.
+
+use super::*;
+use crate::cluster::{Impairment, Version};
+
+fn report(cluster: &mut Cluster, node: u32) -> &mut ServerReport {
+    cluster.nodes.get_mut(&id(node)).unwrap().report.as_mut().unwrap()
+}
+
+/// Whether the primary resigns within ten seconds. `second` returns whether it waits for its WAL.
+fn resigns(second: impl Fn(&mut Cluster) -> bool) -> bool {
+    let (mut cluster, mut health) = (Cluster::with_primary(1), Health::default());
+    cluster.state.version = Version::LATEST;
+    (0..10).any(|_| {
+        let waits = second(&mut cluster);
+        health.tick(1000, || waits);
+        health.update(&cluster.observed()).1.is_some()
+    })
+}
+
+#[test]
+fn a_primary_resigns_only_if_it_is_stalled_and_can_be_replaced() {
+    assert!(resigns(|_| true));
+    assert!(!resigns(|_| false), "an idle primary");
+    let reasons: [fn(&mut Cluster); 5] = [
+        |cluster| report(cluster, 1).wal_lsn += 1,
+        |cluster| cluster.state.paused = true,
+        |cluster| cluster.state.version = Version::V1_0,
+        |cluster| {
+            report(cluster, 2).receiving = false;
+            report(cluster, 3).impairment = Some(Impairment::DiskFull);
+        },
+        |cluster| {
+            cluster.state.synchronous = true;
+            cluster.lose(3);
+        },
+    ];
+    for (number, reason) in reasons.into_iter().enumerate() {
+        let second = |cluster: &mut Cluster| {
+            reason(cluster);
+            true
+        };
+        assert!(!resigns(second), "reason {number}");
+    }
+}
+
+#[test]
+fn an_impaired_standby_is_passed_over_within_failover_max_lag() {
+    for (lsn, chosen) in [(100, 1), (1100, 1), (1101, 3)] {
+        let mut cluster = Cluster::with_primary(2);
+        report(&mut cluster, 3).impairment = Some(Impairment::DiskFull);
+        let requests = cluster.lose_primary();
+        cluster.answer(&requests, 1, 100);
+        cluster.answer(&requests, 3, lsn);
+        assert_eq!(cluster.after(1), names(chosen, 2, 2), "{lsn}");
+    }
+}
+
+#[test]
+fn a_shutdown_is_awaited_until_a_standby_has_its_wal_and_no_more_comes() {
+    let mut cluster = Cluster::with_primary(2);
+    let last = ServerReport { stopping: true, wal_lsn: 200, ..*report(&mut cluster, 2) };
+    cluster.step_with(Event::Reported { node: id(2), report: last }, |_| {});
+    cluster.lose(2);
+    cluster.after(0);
+    cluster.probed(2, Ping::Reject);
+    for (lsn, ms) in [(100, 10_000), (200, 1500), (300, 1500), (300, 1500)] {
+        report(&mut cluster, 3).wal_lsn = lsn;
+        assert_eq!(asked(&cluster.after(ms)), [], "{lsn}");
+    }
+    assert_eq!(asked(&cluster.after(500)), [(1, true), (3, true)]);
+}

@@ -1,0 +1,44 @@
+//! What the processes of this server wait for. These functions only read shared memory and take no
+//! lock, so any thread may call them, also while the server hangs.
+
+use pgrx::pg_sys::{self, BuiltinTrancheIds, PG_WAIT_LWLOCK, PGPROC, WaitEventIO};
+
+/// `WALBufMappingLock` and `WALWriteLock` (storage/lwlocklist.h), the same in 17 to 19.
+const WAL_BUF_MAPPING_LOCK: u32 = 7;
+const WAL_WRITE_LOCK: u32 = 8;
+
+/// A process writes WAL, or waits for one that does.
+const WRITING_WAL: [u32; 7] = [
+    WaitEventIO::WAIT_EVENT_WAL_WRITE,
+    WaitEventIO::WAIT_EVENT_WAL_SYNC,
+    WaitEventIO::WAIT_EVENT_WAL_INIT_WRITE,
+    WaitEventIO::WAIT_EVENT_WAL_INIT_SYNC,
+    PG_WAIT_LWLOCK | WAL_BUF_MAPPING_LOCK,
+    PG_WAIT_LWLOCK | WAL_WRITE_LOCK,
+    PG_WAIT_LWLOCK | BuiltinTrancheIds::LWTRANCHE_WAL_INSERT,
+];
+
+/// Whether a process waits for WAL to be written.
+pub(super) fn waits_for_wal() -> bool {
+    from(0).any(|(_, event)| WRITING_WAL.contains(&event))
+}
+
+/// The processes that are no backends, such as the startup process, with their wait events.
+pub(super) fn of_auxiliary_processes() -> impl Iterator<Item = (*mut PGPROC, u32)> {
+    // SAFETY: set before the first fork, changed by none.
+    from(usize::try_from(unsafe { pg_sys::MaxBackends }).unwrap_or(0))
+}
+
+fn from(first: usize) -> impl Iterator<Item = (*mut PGPROC, u32)> {
+    // SAFETY: the array of all processes has a fixed length and stays in shared memory. Each number
+    // is read as one.
+    unsafe {
+        let (all, count) = ((*pg_sys::ProcGlobal).allProcs, (*pg_sys::ProcGlobal).allProcCount);
+        (first..count as usize).filter_map(move |n| {
+            let process = all.add(n);
+            // A process that has ended may have left its last event.
+            let runs = (&raw const (*process).pid).read_volatile() != 0;
+            runs.then(|| (process, (&raw const (*process).wait_event_info).read_volatile()))
+        })
+    }
+}
