@@ -1,6 +1,8 @@
-//! A small tmpfs for the files of a node, which tests can fill. Needs root.
+//! A file system for the files of a node, which tests can fill or freeze. Needs root.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -21,12 +23,26 @@ impl Cluster {
 
     /// Moves another folder of a stopped node, which may not exist yet.
     pub fn small_disk_at(&self, id: u32, mount: &Path, mb: u32) -> Result<SmallDisk> {
+        self.move_to_disk(id, mount, &["-t", "tmpfs", "-o", &format!("size={mb}m"), "tmpfs"])
+    }
+
+    /// Moves the folder of a stopped node to a file system in a sparse file beside it.
+    pub fn loop_disk(&self, id: u32) -> Result<SmallDisk> {
+        let folder = &self.node(id).place.folder;
+        let image = folder.with_extension("img");
+        run("truncate", &["--size=8G"], &image)?;
+        run("mkfs.ext4", &["-q"], &image)?;
+        self.move_to_disk(id, folder, &["-o", "loop", &image.display().to_string()])
+    }
+
+    /// `device`: the arguments of `mount`.
+    fn move_to_disk(&self, id: u32, mount: &Path, device: &[&str]) -> Result<SmallDisk> {
         let (node, mount) = (self.node(id), mount.to_owned());
         node.account.make_folder(&mount)?;
         let aside = mount.with_extension("aside");
         fs::rename(&mount, &aside).map_err(Failure::while_doing("put a node's folder aside"))?;
         node.account.make_folder(&mount)?;
-        run("mount", &["-t", "tmpfs", "-o", &format!("size={mb}m"), "tmpfs"], &mount)?;
+        run("mount", device, &mount)?;
         let disk = SmallDisk { mount: mount.clone(), mounted: true };
         node.account.make_folder(&mount)?;
         let from = aside.join(".").display().to_string();
@@ -74,6 +90,21 @@ impl Drop for SmallDisk {
             let _ = run("umount", &["--lazy"], &self.mount);
         }
     }
+}
+
+/// Lets all writes to a folder of `loop_disk` wait for some seconds. Does nothing for another
+/// folder, which is on a file system of the machine.
+pub fn freeze(mount: &Path, seconds: u64) -> Result<()> {
+    let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev()).ok();
+    let image = device(&mount.with_extension("img"));
+    if image.is_none() || image == device(mount) {
+        return Ok(());
+    }
+    // In a process group of its own, the shell thaws it also if the test is interrupted.
+    let script = format!("fsfreeze --freeze \"$0\"; sleep {seconds}; fsfreeze --unfreeze \"$0\"");
+    let status = Command::new("sh").args(["-ec", &script]).arg(mount).process_group(0).status();
+    let status = status.map_err(Failure::while_doing("run fsfreeze"))?;
+    crate::check::expect(status.success(), || format!("fsfreeze: {status}"))
 }
 
 fn run(program: &str, arguments: &[&str], last: &Path) -> Result<()> {

@@ -164,8 +164,9 @@ fn a_paused_standby_restores_nothing_that_the_former_primary_archives() {
         cluster.node(next).session()?.run("SELECT pg_reload_conf()")?;
         cluster.cut_both(old, behind)?;
         cluster.node(old).session()?.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
-        // While its replay is paused, there is no majority that can be promoted.
-        cluster.node(next).session()?.run("SELECT pg_wal_replay_pause()")?;
+        // Without its postmaster it cannot pause replication, so no majority answers.
+        let postmaster = cluster.node(next).postmaster().expect("a postmaster");
+        postmaster.pause();
         cluster.isolate(old)?;
         let paused = cluster.node(behind);
         wait_for("the standby is paused", SOON, || {
@@ -186,13 +187,13 @@ fn a_paused_standby_restores_nothing_that_the_former_primary_archives() {
             std::thread::sleep(std::time::Duration::from_millis(100));
         }
 
-        cluster.node(next).session()?.run("SELECT pg_wal_replay_resume()")?;
+        postmaster.resume();
         equal(cluster.await_primary(SOON)?, next, "the primary")?;
         await_streams(cluster.node(behind), cluster.node(next))?;
         cluster.node(next).session()?.run("INSERT INTO t VALUES (1)")?;
         await_rows(cluster.node(behind), 1001)?;
         wait_for("restore_command is as before", SOON, || {
-            let sql = "SELECT current_setting('restore_command') LIKE 'cp %'";
+            let sql = "SELECT current_setting('restore_command') LIKE '%cp %'";
             Ok(cluster.node(behind).session()?.is_true(sql)?.then_some(()))
         })
     });

@@ -45,6 +45,18 @@ pub enum Fault {
     WalFull,
     /// The disk with the WAL hangs.
     WalHangs,
+    /// The file system of the whole node is frozen for some seconds, if it has its own.
+    FreezeDisk,
+    /// SIGSTOP of the standby's startup process.
+    ReplayHangs,
+    /// `pg_wal_replay_pause()` on the standby.
+    PauseReplay,
+    /// The WAL archive of all servers hangs.
+    ArchiveHangs,
+    /// `pg_ctl stop -m fast` while the checkpointer, the archiver or a WAL sender is stopped.
+    StopHangs,
+    /// `pg_ctl stop -m smart` while clients stay.
+    StopSmart,
     /// A new copy of the primary replaces the data of the standby, as by `pgraftctl reinit`.
     Reinitialize,
     /// The data of the standby from some seconds ago are restored.
@@ -65,7 +77,7 @@ pub enum Fault {
 }
 
 /// All faults. Those that are listed twice are twice as frequent.
-pub(super) const FAULTS: [Fault; 37] = [
+pub(super) const FAULTS: [Fault; 44] = [
     Fault::KillPostmaster,
     Fault::KillPostmaster,
     Fault::KillWorker,
@@ -92,6 +104,13 @@ pub(super) const FAULTS: [Fault; 37] = [
     Fault::DiskHangs,
     Fault::WalFull,
     Fault::WalHangs,
+    Fault::WalHangs,
+    Fault::FreezeDisk,
+    Fault::ReplayHangs,
+    Fault::PauseReplay,
+    Fault::ArchiveHangs,
+    Fault::StopHangs,
+    Fault::StopSmart,
     Fault::Reinitialize,
     Fault::Reinitialize,
     Fault::Restore,
@@ -110,12 +129,16 @@ impl Fault {
     pub(super) fn is_planned(self) -> bool {
         self.replaces_data()
             || matches!(self, Fault::ResetNames | Fault::ResetAll | Fault::OtherMode)
-            || matches!(self, Fault::StopFast | Fault::Transfer)
+            || matches!(
+                self,
+                Fault::StopFast | Fault::StopHangs | Fault::StopSmart | Fault::Transfer
+            )
     }
 
     /// Whether the fault is for standbys only.
     pub(super) fn needs_standby(self) -> bool {
-        self.replaces_data() || self == Fault::OtherMode
+        self.replaces_data()
+            || matches!(self, Fault::OtherMode | Fault::ReplayHangs | Fault::PauseReplay)
     }
 
     /// Whether a standby loses WAL that it has confirmed. Only one standby may, and no primary.
@@ -146,6 +169,12 @@ impl fmt::Display for Fault {
             Fault::DiskHangs => "disk hangs",
             Fault::WalFull => "WAL full",
             Fault::WalHangs => "WAL hangs",
+            Fault::FreezeDisk => "freeze file system of",
+            Fault::ReplayHangs => "replay hangs on",
+            Fault::PauseReplay => "pause replay of",
+            Fault::ArchiveHangs => "archive hangs, also for",
+            Fault::StopHangs => "shutdown hangs on",
+            Fault::StopSmart => "stop smart",
             Fault::Reinitialize => "reinitialize",
             Fault::Restore => "restore old data of",
             Fault::ResetNames => "reset synchronous standbys of",

@@ -22,7 +22,7 @@ use condition::Running;
 use crate::clock::{ms_between, now_ns};
 use crate::random::Random;
 use crate::writer::{Kind, Pace, Writers};
-use crate::{Cluster, Failure, Node, Options, Rejoined, Result, Stop, Verdict};
+use crate::{Cluster, Failure, Node, Options, Rejoined, Result, SmallDisk, Stop, Verdict};
 
 /// The deadline for a primary after the faults. An idle machine needs two seconds.
 const PRIMARY_AT_MOST: Duration = Duration::from_secs(60);
@@ -45,9 +45,10 @@ const STORED_MS: f64 = 1500.0;
 
 /// A WAL archive that all servers share. Several of them may archive the same segment.
 pub const ARCHIVE: &str = "archive_mode = on\n\
-     archive_command = 'cmp -s %p ../../archive/%f || { test ! -e ../../archive/%f && \
+     archive_command = 'while test -e ../../hangs; do sleep 0.1; done; \
+         cmp -s %p ../../archive/%f || { test ! -e ../../archive/%f && \
          cp %p ../../archive/%f.$$ && mv ../../archive/%f.$$ ../../archive/%f; }'\n\
-     restore_command = 'cp ../../archive/%f %p'\n";
+     restore_command = 'while test -e ../../hangs; do sleep 0.1; done; cp ../../archive/%f %p'\n";
 
 /// The replication mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,6 +66,7 @@ pub struct Chaos {
     mode: Mode,
     random: Random,
     primary: u32,
+    disks: Vec<SmallDisk>,
 }
 
 /// The result of a round.
@@ -113,7 +115,21 @@ impl Chaos {
             Ok(primary)
         })?;
         let writers = Writers::start(&cluster, cluster.node(primary), &Kind::ALL, Pace::default())?;
-        Ok(Chaos { cluster, writers, mode, random: Random::new(seed), primary })
+        Ok(Chaos { cluster, writers, mode, random: Random::new(seed), primary, disks: Vec::new() })
+    }
+
+    /// Moves each node to a file system of its own, which can be frozen, if the machine has loop
+    /// devices.
+    pub fn use_own_disks(&mut self) -> Result<()> {
+        if !std::path::Path::new("/dev/loop-control").exists() {
+            return Ok(());
+        }
+        for id in (1..=self.cluster.nodes().len() as u32).rev() {
+            self.cluster.node_mut(id).stop(Stop::Fast)?;
+            self.disks.push(self.cluster.loop_disk(id)?);
+            self.primary = self.cluster.recover()?.0;
+        }
+        Ok(())
     }
 
     /// Plans the next round.
@@ -267,9 +283,14 @@ impl Chaos {
 
     /// Stops the writers and compares the commits a last time.
     pub fn end(self) -> Result<Verdict> {
-        let Chaos { cluster, writers, primary, .. } = self;
+        let Chaos { cluster, writers, primary, disks, .. } = self;
         let ledger = writers.stop()?;
-        cluster.run(|cluster| ledger.compare(cluster.node(primary)))
+        cluster.run(|cluster| {
+            let verdict = ledger.compare(cluster.node(primary))?;
+            cluster.nodes_mut().iter_mut().for_each(Node::end);
+            drop(disks);
+            Ok(verdict)
+        })
     }
 }
 

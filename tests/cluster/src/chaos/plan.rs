@@ -65,7 +65,7 @@ impl Round {
         let hold_ms = match random.below(3) {
             0 => 50 + random.below(700),
             1 => 700 + random.below(1800),
-            _ => 2500 + random.below(4500),
+            _ => 2500 + random.below(6500),
         };
         let hold = Duration::from_millis(hold_ms);
         Round { condition, strikes, hold, restart_at_once: random.below(3) == 0 }
@@ -118,6 +118,7 @@ impl Strike {
             Fault::Reinitialize | Fault::Restore | Fault::ResetNames | Fault::ResetAll => {
                 Some(Target::Primary)
             }
+            Fault::ReplayHangs | Fault::PauseReplay | Fault::ArchiveHangs => Some(Target::Primary),
             Fault::OtherMode => Some(self.target),
             _ => None,
         }

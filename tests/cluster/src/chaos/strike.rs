@@ -3,8 +3,11 @@
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
+use rustix::process::Signal;
+
+use crate::account::remove_folder;
 use crate::random::Random;
-use crate::{Cluster, DiskFault, LONG_CHANGES, Node, Result, WalFault, wait_for};
+use crate::{Cluster, DiskFault, LONG_CHANGES, Node, Result, WalFault, small_disk, wait_for};
 
 use super::data;
 use super::fault::Fault;
@@ -19,6 +22,8 @@ const START_MS: u64 = 1500;
 /// Most pauses last longer than a failover takes.
 const MACHINE_PAUSE_MS: [u64; 2] = [300, 6000];
 const POSTMASTER_AT_MOST: Duration = Duration::from_secs(5);
+/// While this folder exists, the commands of `ARCHIVE` wait.
+const HANGING_ARCHIVE: &str = "hangs";
 /// A change of the Raft log, so that nodes write to their disks.
 const AN_ENTRY: &str = "SELECT pgraft_kv_put('chaos', 'a disk is not well')";
 
@@ -95,6 +100,22 @@ pub(super) fn strike(
             begin(cluster.node(primary), &["SELECT pg_switch_wal()"]);
         }
         Fault::WalHangs => cluster.node(id).set_wal_fault(Some(WalFault::Hangs))?,
+        Fault::FreezeDisk => {
+            small_disk::freeze(&cluster.node(id).place.folder, random.between(1, 10))?;
+        }
+        Fault::ReplayHangs => pause_process(cluster.node(id), " startup"),
+        Fault::PauseReplay => begin(cluster.node(id), &["SELECT pg_wal_replay_pause()"]),
+        Fault::ArchiveHangs => drop(cluster.make_folder(HANGING_ARCHIVE)?),
+        Fault::StopHangs => {
+            pause_process(
+                cluster.node(id),
+                random.pick(&["checkpointer", "archiver", "walsender"]),
+            );
+            cluster.node(id).begin_stop(crate::Stop::Fast);
+        }
+        Fault::StopSmart => {
+            cluster.node(id).postmaster().inspect(|postmaster| postmaster.signal(Signal::TERM));
+        }
         Fault::Reinitialize => data::reinitialize(cluster, id)?,
         Fault::Restore => data::restore(cluster, id, random)?,
         Fault::ResetNames => settings::reset_names(cluster.node(id), random),
@@ -114,6 +135,11 @@ pub(super) fn strike(
         }
     }
     Ok(())
+}
+
+fn pause_process(node: &Node, title: &str) {
+    let found = node.processes().into_iter().find(|process| process.title().contains(title));
+    found.inspect(|process| process.pause());
 }
 
 /// Ends all servers at the same moment, and starts these again.
@@ -149,10 +175,15 @@ pub(super) fn begin(node: &Node, statements: &[&str]) {
 /// Ends all faults. Stopped servers stay stopped.
 pub(super) fn undo(cluster: &mut Cluster) -> Result<()> {
     cluster.heal()?;
+    remove_folder(&cluster.folder().join(HANGING_ARCHIVE))?;
     for node in cluster.nodes() {
         node.resume();
         node.clear_disk_fault()?;
         settings::restore(node)?;
+        if node.is_stopping() {
+            node.begin_stop(crate::Stop::Fast);
+        }
+        begin(node, &["SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery()"]);
     }
     cluster.nodes_mut().iter_mut().try_for_each(data::end_ramd)
 }

@@ -61,6 +61,7 @@ fn run() -> Result<()> {
     println!("chaos: {nodes} nodes, {mode:?}, {with}, {minutes} minutes, SEED={seed}");
     let fault = variable("FAULT").unwrap_or_default();
     let mut chaos = Chaos::begin("chaos", nodes, mode, archive, seed)?;
+    chaos.use_own_disks()?;
     let (mut played, mut moves, mut lost, mut longest_ms) = (0, 0, 0, 0.0_f64);
     while Instant::now() < until && played < rounds {
         played += 1;
