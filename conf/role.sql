@@ -5,7 +5,15 @@ DO $$ BEGIN
 END $$;
 ALTER ROLE pgraft LOGIN REPLICATION PASSWORD '{password}';
 GRANT pg_monitor, pg_checkpoint TO pgraft;
-CREATE EXTENSION IF NOT EXISTS pgraft;
+DO $$ DECLARE
+    place text := coalesce(
+        (SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'pgraft'),
+        to_regnamespace('public'), to_regnamespace(quote_ident(current_schema())), 'pg_catalog');
+BEGIN
+    PERFORM set_config('search_path', place, false);
+    CREATE EXTENSION IF NOT EXISTS pgraft;
+    EXECUTE format('GRANT USAGE ON SCHEMA %s TO pgraft', place);
+END $$;
 GRANT SELECT ON pg_hba_file_rules TO pgraft;
 GRANT EXECUTE ON FUNCTION pg_hba_file_rules(), pg_read_file(text),
     pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), pg_read_binary_file(text),

@@ -693,6 +693,7 @@ components:
         window_left_ms: { type: integer, minimum: 0 }
         lease_left_ms: { type: integer, minimum: 0 }
         last_error: { type: string }
+        impairment: { type: [string, 'null'], description: What makes the server a poor primary. }
         cluster_version: { type: [string, 'null'], description: 'The version of the cluster that this node knows, such as 1.1.' }
         supported_version: { type: [string, 'null'], description: The latest version that this node supports. }
         boottime_ns: { type: integer, description: 'The time of this data on CLOCK_BOOTTIME.' }

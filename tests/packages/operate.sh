@@ -40,9 +40,40 @@ write "CREATE TABLE changes (id serial)"
 PAGE=cluster.md
 step "adding db4"
 add_machine 4
+conf=/etc/postgresql/17/main
+on 4 install -d -o postgres /srv/archive
+on 4 sh -c "echo \"ARCHIVED = 'of db4'\" >>$conf/environment
+    echo \"pg_ctl_options = '-o \\\"-c work_mem=7MB\\\"'\" >>$conf/pg_ctl.conf"
+on 4 tee $conf/conf.d/archive.conf <<<"archive_mode = always
+archive_command = 'echo \$ARCHIVED >/srv/archive/%f'"
+on 4 systemctl restart postgresql@17-main
+# A unit that cannot start is found while PostgreSQL still runs.
+server=$(postmaster 4)
+unit=/etc/systemd/system/ramd.service.d
+on 4 sh -c "mkdir $unit; printf '[Service]\nReadWritePaths=/missing\n' >$unit/own.conf"
+if run_page 4 "Add a node" 1; then die "db4 has joined with a wrong unit"; fi
+grep -F '"/missing" does not exist' <<<"$output"
+[ "$(postmaster 4)" = "$server" ]
+on 4 rm $unit/own.conf
 run_page 4 "Add a node" 1
 all_healthy
 receives_changes 4
+
+step "using Debian's files and an existing WAL archive on db4"
+[ "$(sql 4 "SHOW work_mem")" = 7MB ]
+on 4 grep -q "pgraft: consensus starts" /var/log/postgresql/postgresql-17-main.log
+segment=$(sql 1 "SELECT pg_walfile_name(pg_switch_wal())")
+receives_changes 4
+wait_until "db4 archives" on 4 grep -x "of db4" "/srv/archive/$segment"
+
+step "shutting down the machine db4"
+kill -RTMIN+4 "${init[4]}"
+wait "${nspawn[4]}"
+log=$WORK/db4/root/var/log/postgresql/postgresql-17-main.log
+sed -n '/pgraft: consensus starts/,$p' "$log" | grep "received fast shutdown request"
+tail -n 1 "$log" | grep "database system is shut down"
+start_server 4
+all_healthy
 
 step "removing db4, and adding it again"
 run_page 1 "Remove a node" 1

@@ -60,6 +60,7 @@ pub enum Error {
     NoDataDirectory(PathBuf),
     RepairPending,
     WithoutPgraft,
+    HbaFile(String),
     StartFailed { reason: String, log: PathBuf },
     StartedByOthers,
     ProcessesRemain(Vec<i32>),
@@ -285,6 +286,7 @@ impl fmt::Display for Error {
                 "shared_preload_libraries does not contain pgraft, without which the server of a \
                  cluster member could accept writes beside the primary"
             ),
+            Error::HbaFile(error) => write!(f, "the server would not start because of {error}"),
             Error::StartFailed { reason, log } => {
                 write!(f, "the server did not start: {reason}; see {log:?}")
             }

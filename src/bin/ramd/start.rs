@@ -13,7 +13,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::act::commands::Commands;
-use crate::act::{hooks, interrupted, join, reconciler};
+use crate::act::{control, hooks, interrupted, join, reconciler};
 use crate::api;
 use crate::cli::options::Options;
 use crate::daemon::Daemon;
@@ -42,6 +42,10 @@ pub fn run(options: &Options) -> Result<()> {
     // ramd must not keep a file system busy. All paths are absolute from here on.
     std::env::set_current_dir("/").map_err(Error::system("change to directory /"))?;
     become_owner(&settings)?;
+    if options.stop_server {
+        control::stop_with_machine(&Server::with_settings(&settings, None), settings.stop_timeout);
+        return Ok(());
+    }
     create_state_directory(&settings.state)?;
     let mut lock = LockFile::lock(&settings.state)?;
     let history = History::open(&settings.state)?;

@@ -1,14 +1,17 @@
 //! `ramd --validate`, and the checks that every start repeats.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 
 use pgraft::config::Config;
-use pgraft::failover::settings::{self, ServerSettings};
+use pgraft::failover::settings::{self, STANDBY_LIMITS, ServerSettings};
 use pgraft::sys::libpq;
+use serde::Serialize;
 
 use crate::act::standby::check_conninfo;
 use crate::api;
 use crate::error::{Error, Result};
+use crate::observe::control_data::ControlData;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
 use crate::settings::Settings;
@@ -64,9 +67,7 @@ pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result
     }
     let value = |name: &str| value(settings, server, name);
     let is_on = |name: &str| Ok::<_, Error>(value(name)? == "on");
-    let number = |name: &str| {
-        value(name)?.parse::<u32>().map_err(|_| Error::ProgramOutput { program: "postgres -C" })
-    };
+    let number = |name: &str| number(settings, server, name);
     let found = ServerSettings {
         hot_standby: is_on("hot_standby")?,
         hints_are_logged: is_on("wal_log_hints")? || has_checksums(settings, server)?,
@@ -89,6 +90,32 @@ pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result
 /// Whether the server will have pgraft when it starts the next time.
 pub fn loads_pgraft(settings: &Settings, server: &Server) -> Result<bool> {
     Ok(value(settings, server, "shared_preload_libraries")?.contains("pgraft"))
+}
+
+/// A setting that must not be lower on a standby than on its primary.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Limit {
+    /// The value in the configuration files of this server.
+    pub configured: u32,
+    /// The value with which the primary runs.
+    pub primary: u32,
+}
+
+/// All such settings by their names.
+pub fn limits(
+    settings: &Settings,
+    server: &Server,
+    control: &ControlData,
+) -> Result<BTreeMap<&'static str, Limit>> {
+    let limit = |(name, primary)| {
+        Ok((name, Limit { configured: number(settings, server, name)?, primary }))
+    };
+    STANDBY_LIMITS.into_iter().zip(control.limits).map(limit).collect()
+}
+
+fn number(settings: &Settings, server: &Server, name: &str) -> Result<u32> {
+    let number = value(settings, server, name)?.parse();
+    number.map_err(|_| Error::ProgramOutput { program: "postgres -C" })
 }
 
 /// A setting in the configuration files, whether the server runs or not.

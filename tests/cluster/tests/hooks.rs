@@ -108,7 +108,7 @@ fn start_bouncer(cluster: &Cluster, port: u16) -> Result<(Bouncer, PathBuf)> {
     let failed = || Failure::while_doing("start pgbouncer");
     let folder = std::env::temp_dir().join(format!("pgraft-pgbouncer-{}", std::process::id()));
     fs::create_dir_all(&folder).map_err(failed())?;
-    fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).map_err(failed())?;
+    fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).map_err(failed())?;
     let (ini, users) = (folder.join("pgbouncer.ini"), folder.join("users"));
     let server = cluster.node(1).place.pg_port;
     let text = format!(
@@ -159,13 +159,21 @@ fn clients_of_pgbouncer_see_no_error_in_a_switchover() {
         let path = cluster.install().program("psql");
         let path = path.parent().map(|bin| bin.display().to_string()).unwrap_or_default();
         await_writes_on(cluster, 1)?;
-        run(Command::new(example("pgbouncer-switchover"))
-            .arg("node2")
-            .env("PATH", format!("{path}:{}", std::env::var("PATH").unwrap_or_default()))
+        let script = fs::read_to_string(example("pgbouncer-switchover")).expect("the example");
+        let mut hook = cluster.node(1).command("/bin/sh");
+        hook.args(["-c", &script, "hook", "node2"])
+            .env("PATH", format!("{path}:/usr/bin:{}", std::env::var("PATH").unwrap_or_default()))
             .env("PGBOUNCER", format!("host=127.0.0.1 port={port} dbname=pgbouncer user=postgres"))
             .env("PGBOUNCER_INI", &ini)
             .env("PGRAFT_URL", cluster.node(3).api_url())
-            .env("PGRAFT_TOKEN_FILE", cluster.node(1).token_file()))?;
+            .env("PGRAFT_TOKEN_FILE", cluster.node(1).token_file());
+        if geteuid().is_root() {
+            equal(run(&mut hook).is_err(), true, "the hook fails with a file of root")?;
+            equal(cluster.await_primary(SOON)?, 1, "the primary")?;
+        }
+        // As on Debian, the directory belongs to root, and the file to the user of the server.
+        pgraft_cluster::Account::choose()?.own(&ini)?;
+        run(&mut hook)?;
         await_writes_on(cluster, 2)?;
         // If the client has ended, its error follows.
         let _ = stop.send(());

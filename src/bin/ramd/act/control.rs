@@ -4,16 +4,19 @@
 use std::fs;
 use std::io;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use pgraft::sys::pid_in_use;
+use pgraft::config::Config;
+use pgraft::sys::{is_stopped, pid_in_use};
 
+use super::{debian, start_options};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
-use crate::observe::server::{Server, parse_pid_file, works_in};
+use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
 use crate::observe::server_log;
+use crate::observe::sql::{Target, first_value, query};
 use crate::program::Program;
 use crate::state::Repair;
 use crate::validate::loads_pgraft;
@@ -54,7 +57,13 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
         .arg(log);
     if let Some(file) = &settings.config_file {
         program = program.arg("-o").arg(format!("-c config_file='{}'", file.display()));
+        program = debian::configure(program, file);
     }
+    // If these cannot be read, the start fails, and PostgreSQL says why.
+    for option in start_options::of_standby(daemon, server).unwrap_or_default() {
+        program = program.arg("-o").arg(option);
+    }
+    let started = SystemTime::now();
     let result = program.run(daemon);
     match (server.postmaster(), result) {
         (Some(postmaster), Ok(_)) => Ok(format!("process {}", postmaster.pid)),
@@ -63,7 +72,8 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
             Ok(format!("process {} does not accept connections yet", postmaster.pid))
         }
         (None, result) => {
-            let messages = server_log::logged_since(log, log_length);
+            let messages = server_log::collected_since(&settings.data, started)
+                .unwrap_or_else(|| server_log::logged_since(log, log_length));
             let reason = match (server_log::fatal_line(&messages), result) {
                 (Some(line), _) => line.to_owned(),
                 (None, Err(error)) => error.to_string(),
@@ -74,8 +84,24 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     }
 }
 
+/// Fails if the server would not start again as a member, because of an error in its files.
+pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
+    const SQL: &str = "SELECT format('line %s of %s: %s', line_number, file_name, error) \
+                       FROM pg_hba_file_rules WHERE error IS NOT NULL";
+    let settings = &daemon.settings;
+    let pgraft = Config::load(&settings.pgraft_config)?;
+    pgraft.security.load(&settings.pgraft_config, &settings.data)?;
+    if !loads_pgraft(settings, server)? && is_member(daemon) {
+        return Err(Error::WithoutPgraft);
+    }
+    // A server that does not answer may need the restart all the more.
+    let target = server.postmaster().and_then(|postmaster| Target::local(daemon, &postmaster));
+    let rows = target.and_then(|target| query(&target, SQL, settings.probe_timeout).ok());
+    rows.and_then(first_value).map_or(Ok(()), |error| Err(Error::HbaFile(error)))
+}
+
 /// Fails if this is the server of a member and would start without pgraft.
-pub fn check_libraries(daemon: &Daemon, server: &Server) -> Result<()> {
+fn check_libraries(daemon: &Daemon, server: &Server) -> Result<()> {
     // If the configuration has an error, PostgreSQL reports it.
     let lacks_pgraft = || loads_pgraft(&daemon.settings, server).is_ok_and(|loads| !loads);
     match is_member(daemon) && lacks_pgraft() {
@@ -123,6 +149,21 @@ pub fn stop(daemon: &Daemon, server: &Server, shutdown: Shutdown) -> Result<Stri
     Ok(done.to_owned())
 }
 
+/// Stops the server while no daemon runs. The shutdown of the machine ends what remains.
+pub fn stop_with_machine(server: &Server, timeout: Duration) {
+    let Some(postmaster) = server.postmaster() else { return };
+    for (signal, timeout) in [(Signal::SIGINT, timeout), (Signal::SIGQUIT, IMMEDIATE_TIMEOUT)] {
+        send(postmaster.pid, signal);
+        let deadline = Instant::now() + timeout;
+        while Instant::now() < deadline {
+            if server.postmaster().is_none_or(|now| now.pid != postmaster.pid) {
+                return;
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+}
+
 /// Makes the server reload its configuration.
 pub fn reload(server: &Server) -> Result<String> {
     let postmaster = server.postmaster().ok_or(Error::ServerDown)?;
@@ -134,13 +175,6 @@ pub fn reload(server: &Server) -> Result<String> {
 /// Sends a signal to one process. It fails only if the process has ended, which callers check.
 fn send(pid: i32, signal: Signal) {
     let _ = kill(Pid::from_raw(pid), signal);
-}
-
-/// Whether the process was stopped, for example by SIGSTOP.
-fn is_stopped(pid: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The state follows the name, which may contain any characters.
-    stat.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with(['T', 't']))
 }
 
 /// Waits until the processes of an ended postmaster have ended, and kills those that remain.
@@ -163,7 +197,7 @@ fn end_orphans(daemon: &Daemon, server: &Server) -> Result<()> {
 /// Removes the lock files of a killed server: `postmaster.pid`, and that of its Unix socket.
 /// PostgreSQL does not start while any process has the pid in them, and pids are reused, above all
 /// after a reboot. The files are stale, because no process of the server remains. They are kept if
-/// the process works in the data directory.
+/// the process works in the data directory, or may do so.
 fn remove_stale_lock_files(daemon: &Daemon) -> Result<()> {
     let pid_file = daemon.settings.data.join("postmaster.pid");
     let text = fs::read_to_string(&pid_file).unwrap_or_default();
@@ -171,8 +205,13 @@ fn remove_stale_lock_files(daemon: &Daemon) -> Result<()> {
     if works_in(pid, &daemon.settings.data) {
         return Err(Error::ForeignProcess { pid, pid_file });
     }
+    if is_hidden(pid) {
+        // PostgreSQL removes the files itself if the process belongs to another user.
+        return Ok(());
+    }
     let has_pid = |path: &_| fs::read_to_string(path).is_ok_and(|t| first_pid(&t) == Some(pid));
-    let socket_lock = parse_pid_file(&text).and_then(|postmaster| postmaster.socket_lock());
+    let socket_lock =
+        parse_pid_file(&text).and_then(|postmaster| postmaster.socket_lock(&daemon.settings.data));
     for path in [Some(pid_file), socket_lock.filter(has_pid)].into_iter().flatten() {
         log::warn!("removing stale lock file \"{}\"", path.display());
         match fs::remove_file(&path) {

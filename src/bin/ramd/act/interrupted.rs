@@ -1,7 +1,7 @@
 //! Restores a consistent state after ramd was killed in a repair: the data directory is in its
 //! place, and the node's own files are in it. Then the reconciler continues the repair.
 
-use super::files::copy_own;
+use super::own_files::copy_own;
 use super::swap::{
     copy_dir, finish_replacement, own_files_dir, remove_own_files, replace_data_directory,
 };
@@ -35,7 +35,7 @@ pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::files::{rename, save_own};
+    use super::super::{files::rename, own_files::save_own};
     use super::*;
     use crate::settings::beside;
     use std::fs;

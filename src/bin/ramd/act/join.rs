@@ -74,7 +74,7 @@ fn copy(daemon: &Daemon, server: &Server, member: &Address) -> Result<()> {
     daemon.state.update(|state| state.members = members)?;
     let primary = PrimarySearch::default().find(daemon, 0)?;
     let reason = "this node joins the cluster";
-    Rejoin { daemon, server, primary, reason, loses_nothing: false }.run(Method::Copy)
+    Rejoin { daemon, server, primary, reason, loses_nothing: false }.run(Method::Copy, &mut 0)
 }
 
 /// Starts pgraft on the new server and returns its state.

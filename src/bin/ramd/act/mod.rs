@@ -3,7 +3,8 @@
 //!
 //! - `policy` decides what to do, `reconciler` does it, one action at a time
 //! - `commands` are requests of users
-//! - `control` starts and stops the server
+//! - `control` starts and stops the server, with `start_options` and the files of `debian`
+//! - `own_files` and `tablespaces` keep the configuration and the layout of disks in a repair
 //! - `replaced` keeps a server from confirming commits while a copy is made for it
 //! - `rejoin` makes it a standby by `pg_rewind` or `pg_basebackup`, `join` makes a new member
 //! - `progress` shows how much is copied
@@ -12,11 +13,13 @@
 
 mod auto_conf;
 pub mod commands;
-mod control;
+pub mod control;
+mod debian;
 mod files;
 pub mod hooks;
 pub mod interrupted;
 pub mod join;
+mod own_files;
 mod policy;
 mod progress;
 pub mod reconciler;
@@ -24,5 +27,6 @@ mod rejoin;
 mod replaced;
 mod saved_wal;
 pub mod standby;
+mod start_options;
 mod swap;
 mod tablespaces;

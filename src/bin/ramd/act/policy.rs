@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+use pgraft::cluster::PgRole;
+
+use crate::observe::page::Page;
 use crate::observe::snapshot::{ServerState, Snapshot};
 use crate::settings::Settings;
 use crate::state::{Repair, State};
@@ -12,16 +15,22 @@ use crate::state::{Repair, State};
 const CHECK_STANDBY_AFTER: Duration = Duration::from_secs(5);
 /// A server that has rejected connections for this time is checked. Recovery may take hours.
 const CHECK_RECOVERY_AFTER: Duration = Duration::from_secs(20);
+/// Standbys that all need a restart begin so far apart, because the primary needs their votes.
+const RESTARTS_APART: Duration = Duration::from_secs(3);
 
 /// What the reconciler has observed over time.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// The message of the last start, if it shows that the data directory cannot be used.
+    /// Why the data directory cannot be used, if a start has failed for that reason.
     pub unusable_data: Option<String>,
     /// How long the standby has received no WAL that it can replay.
     pub not_following: Duration,
     /// How long the server has been in its state.
     pub in_state: Duration,
+    /// How long it has written no WAL.
+    pub without_wal: Duration,
+    /// How long its replay has waited for higher settings.
+    pub with_low_settings: Option<Duration>,
     /// Whether the server may belong to a member.
     pub is_member: bool,
 }
@@ -35,6 +44,8 @@ pub enum Action {
     /// Stop the server immediately, because it hangs, and start it.
     Restart(String),
     Stop(String),
+    /// Restart the standby with the settings that the WAL of its primary needs.
+    RaiseSettings(String),
     /// Make the server a standby of the primary.
     Rejoin(String),
     /// Check whether the standby can follow the primary.
@@ -76,6 +87,9 @@ pub fn decide(
             }
             _ => Action::Start("the server is down".to_owned()),
         },
+        ServerState::Hung if serves_sessions(snapshot, settings, observed) => {
+            watch("logins do not complete, but pgraft reports that the server works")
+        }
         ServerState::Hung => {
             let is_enabled = !settings.hung_timeout.is_zero() && settings.auto_start;
             match is_enabled && !snapshot.paused && observed.in_state >= settings.hung_timeout {
@@ -94,6 +108,24 @@ pub fn decide(
         ServerState::Rejecting => watch(&snapshot.server.reason),
         ServerState::Running => running(snapshot, settings, observed),
     }
+}
+
+/// Whether a server on which ramd cannot log in is of use to the sessions that it has.
+fn serves_sessions(snapshot: &Snapshot, settings: &Settings, observed: &Observed) -> bool {
+    snapshot.page.as_ref().is_ok_and(|page| match page.pg_role {
+        Some(PgRole::Primary) if page.primary_id != snapshot.node_id => false,
+        Some(PgRole::Primary) if observed.without_wal < settings.hung_timeout => true,
+        _ => snapshot.server.is_ready,
+    })
+}
+
+/// Whether this standby, which has waited so long, may restart without ending a majority that
+/// lets a primary commit.
+fn may_restart(page: &Page, waited: Duration) -> bool {
+    let standbys = page.members.iter().filter(|member| member.id != page.primary_id);
+    let earlier = standbys.filter(|member| member.id < page.node_id).count() as u32;
+    let is_needed = page.leader == page.primary_id && page.reachable <= page.voters / 2 + 1;
+    !is_needed && waited >= RESTARTS_APART * earlier
 }
 
 fn can_rejoin(snapshot: &Snapshot, settings: &Settings) -> bool {
@@ -119,6 +151,13 @@ fn running(snapshot: &Snapshot, settings: &Settings, observed: &Observed) -> Act
             (true, false) => Action::Rejoin(reason),
             (false, _) => Action::Watch(format!("{reason}; auto_rejoin_enabled is off")),
             (_, true) => Action::Watch(format!("{reason}; automatic failover is paused")),
+        };
+    }
+    if let Some(waited) = observed.with_low_settings {
+        let reason = "the standby has lower settings than the primary".to_owned();
+        return match settings.auto_start && !snapshot.paused && may_restart(page, waited) {
+            true => Action::RaiseSettings(reason),
+            false => Action::Watch(reason),
         };
     }
     match observed.not_following >= CHECK_STANDBY_AFTER && can_rejoin(snapshot, settings) {

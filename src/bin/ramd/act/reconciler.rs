@@ -19,12 +19,13 @@ use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
+use crate::observe::checkpoint::missing_record;
+use crate::observe::control_data::ControlData;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::primary::{Primary, PrimarySearch};
 use crate::observe::recovery::{Progress, has_next_segment, waits_for_wal};
 use crate::observe::server::Server;
-use crate::observe::server_log::shows_unusable_data;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, ServerState, Snapshot};
 use crate::observe::trends::Trends;
 use crate::observe::wal::{format_lsn, has_diverged, segment_start};
@@ -67,10 +68,12 @@ struct Reconciler {
     next_search: Option<Instant>,
     /// When they may be asked again whether failover is paused.
     next_pause_check: Option<Instant>,
-    /// The message of the last start, if it shows that the data directory cannot be used.
+    /// Why the data directory cannot be used, if a start has failed for that reason.
     unusable_data: Option<String>,
     /// The last repair was a rewind, and the server has not worked since.
     was_rewound: bool,
+    /// How often `pg_rewind` has failed in this repair although the primary answered.
+    failed_rewinds: u32,
     /// Old copies were removed since the last repair.
     is_clean: bool,
 }
@@ -98,6 +101,7 @@ impl Reconciler {
             next_pause_check: None,
             unusable_data: None,
             was_rewound: false,
+            failed_rewinds: 0,
             is_clean: false,
         }
     }
@@ -127,11 +131,7 @@ impl Reconciler {
                 this.stop()
             }),
             // If ramd is killed in between, it starts the server later.
-            Command::Restart => act(|this| {
-                control::check_libraries(&this.daemon, &this.server)?;
-                this.stop()?;
-                this.start_for_user()
-            }),
+            Command::Restart => act(Reconciler::restart_in_order),
             Command::Reload => act(|this| control::reload(&this.server)),
             Command::Reinit => self.reinitialize(&reason),
         };
@@ -142,6 +142,12 @@ impl Reconciler {
     fn start_for_user(&self) -> Result<String> {
         self.set_stopped_by_user(false)?;
         control::start(&self.daemon, &self.server)
+    }
+
+    fn restart_in_order(&self) -> Result<String> {
+        control::check_restart(&self.daemon, &self.server)?;
+        self.stop()?;
+        self.start_for_user()
     }
 
     fn stop(&self) -> Result<String> {
@@ -209,7 +215,11 @@ impl Reconciler {
         match decide(&snapshot, &state, &self.daemon.settings, &observed) {
             Action::Watch(reason) => self.daemon.set_activity("watch", &reason),
             Action::Start(reason) => self.start(&reason),
-            Action::Restart(reason) => self.restart(&reason),
+            Action::Restart(reason) => self.restart(&reason, |this| {
+                control::stop(&this.daemon, &this.server, Shutdown::Immediate)?;
+                control::start(&this.daemon, &this.server)
+            }),
+            Action::RaiseSettings(reason) => self.restart(&reason, Reconciler::restart_in_order),
             Action::Stop(reason) => {
                 // The history has the result.
                 let _ = self.act("stop", &reason, Reconciler::stop);
@@ -235,7 +245,7 @@ impl Reconciler {
     fn observe(&mut self, snapshot: &Snapshot) -> Observed {
         self.trends.observe(snapshot);
         if self.trends.is_working() {
-            (self.unusable_data, self.was_rewound) = (None, false);
+            (self.unusable_data, self.was_rewound, self.failed_rewinds) = (None, false, 0);
         }
         if self.trends.is_stable(snapshot) {
             self.start_backoff.reset();
@@ -252,6 +262,8 @@ impl Reconciler {
             unusable_data: self.unusable_data.clone(),
             not_following: self.trends.not_following(snapshot),
             in_state: self.trends.in_state(snapshot),
+            without_wal: self.trends.without_wal(snapshot),
+            with_low_settings: self.trends.with_low_settings(snapshot),
             is_member: control::is_member(&self.daemon),
         }
     }
@@ -283,20 +295,32 @@ impl Reconciler {
         }
         let result = self.act("start", reason, |this| control::start(&this.daemon, &this.server));
         self.start_backoff.schedule(now_boottime_ns());
-        if let Err(Error::StartFailed { reason, .. }) = result {
-            self.unusable_data = Some(reason).filter(|reason| shows_unusable_data(reason));
+        if let Err(Error::StartFailed { .. }) = result {
+            self.unusable_data = self.examine_data();
         }
     }
 
-    fn restart(&mut self, reason: &str) {
+    /// Why no start can make a standby of this data directory. Without a primary there is no
+    /// repair, so further starts are the only hope.
+    fn examine_data(&mut self) -> Option<String> {
+        let (daemon, server) = (&self.daemon, &self.server);
+        let control = ControlData::read(daemon, server).ok()?;
+        let primary = self.search.find(daemon, 0).ok()?;
+        if let Some(lsn) = missing_record(daemon, server, &control) {
+            return Some(format!("its WAL lacks the record at {lsn}, where recovery begins"));
+        }
+        let (history, (timeline, lsn)) =
+            (primary.timeline_history(daemon).ok()?, control.position());
+        has_diverged(timeline, lsn, primary.timeline, &history)
+            .then(|| format!("it has WAL that node {} does not have", primary.id))
+    }
+
+    fn restart(&mut self, reason: &str, action: fn(&Self) -> Result<String>) {
         if !self.start_backoff.allows(now_boottime_ns()) {
             return;
         }
         // The history has the result.
-        let _ = self.act("restart", reason, |this| {
-            control::stop(&this.daemon, &this.server, Shutdown::Immediate)?;
-            control::start(&this.daemon, &this.server)
-        });
+        let _ = self.act("restart", reason, action);
         self.start_backoff.schedule(now_boottime_ns());
     }
 
@@ -345,7 +369,7 @@ impl Reconciler {
             reason,
             loses_nothing: false,
         };
-        let result = rejoin.run(method);
+        let result = rejoin.run(method, &mut self.failed_rewinds);
         self.rejoin_backoff.schedule(now_boottime_ns());
         self.daemon.set_last_error(&result);
         self.trends.acted();

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::control::{self, Shutdown};
-use super::files::{copy_own, remove_tree, resolve_links, save_own};
+use super::files::remove_tree;
+use super::own_files::{copy_own, resolve_links, save_own};
 use super::progress::watch_copy;
 use super::replaced::Replaced;
-use super::saved_wal;
+use super::saved_wal::{self, Saved};
 use super::standby::{self, CopySource};
 use super::swap::{
     copy_dir, finish_replacement, own_files_dir, remove_failed_copy, remove_old_copies,
@@ -21,6 +22,7 @@ use super::tablespaces::{choose_directories, remove_incomplete};
 use crate::daemon::Daemon;
 use crate::error::{Error, NotPrimary, Result};
 use crate::history::NO_LOSS;
+use crate::observe::checkpoint::missing_record;
 use crate::observe::control_data::ControlData;
 use crate::observe::primary::{Primary, ask};
 use crate::observe::server::Server;
@@ -31,10 +33,12 @@ use crate::state::Repair;
 
 /// A checkpoint may have much to write.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
+/// So often `pg_rewind` is tried for an unknown reason before the whole primary is copied.
+const REWINDS_MAX: u32 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// `pg_rewind`, or a copy if that fails.
+    /// `pg_rewind`, or a copy if that cannot succeed.
     Rewind,
     /// `pg_basebackup`.
     Copy,
@@ -51,7 +55,7 @@ pub struct Rejoin<'a> {
 
 impl Rejoin<'_> {
     /// Does everything except the start of the server.
-    pub fn run(&mut self, method: Method) -> Result<()> {
+    pub fn run(&mut self, method: Method, failed_rewinds: &mut u32) -> Result<()> {
         self.check_system()?;
         self.complete_promotion()?;
         let repair = || self.daemon.state.get().repair;
@@ -65,7 +69,7 @@ impl Rejoin<'_> {
                     // After a successful rewind only the configuration has to be repeated.
                     let is_rewound = self.daemon.state.get().repair == Repair::Configuring;
                     let can_copy = self.daemon.settings.auto_clone && !self.daemon.is_exiting();
-                    if is_rewound || !can_copy {
+                    if is_rewound || !can_copy || self.may_rewind_later(&error, failed_rewinds) {
                         return Err(error);
                     }
                     log::warn!("{error}; ramd makes a new copy of the primary instead");
@@ -76,6 +80,16 @@ impl Rejoin<'_> {
             return Err(Error::CloneDisabled);
         }
         self.recorded("clone", Rejoin::copy)
+    }
+
+    /// Whether the cause of a failed rewind may pass. It does not count if the primary is the
+    /// cause.
+    fn may_rewind_later(&self, error: &Error, failures: &mut u32) -> bool {
+        let control = ControlData::read(self.daemon, self.server);
+        let lacks_wal = matches!(error, Error::WalRemoved { .. })
+            || control.is_ok_and(|data| missing_record(self.daemon, self.server, &data).is_some());
+        *failures += u32::from(self.check_still_primary().is_ok());
+        !lacks_wal && *failures < REWINDS_MAX
     }
 
     /// Replaces the data by a new copy of the primary, because a user wants it.
@@ -135,10 +149,13 @@ impl Rejoin<'_> {
         }
         let started = Instant::now();
         let result = saved_wal::save(self.daemon, self.server, &self.primary);
-        self.loses_nothing = matches!(result, Ok(None));
-        if let Some(result) = result.transpose() {
-            self.daemon.history.action("save_wal", self.reason, &result, started.elapsed());
-        }
+        self.loses_nothing = matches!(result, Ok(Saved::NothingLost));
+        let result = match result {
+            Ok(Saved::NothingLost | Saved::Before) => return,
+            Ok(Saved::Now(description)) => Ok(description),
+            Err(error) => Err(error),
+        };
+        self.daemon.history.action("save_wal", self.reason, &result, started.elapsed());
     }
 
     // ---- pg_rewind ----
@@ -166,7 +183,10 @@ impl Rejoin<'_> {
         resolve_links(data)?;
         // After an interruption the data directory may be the primary's already. If pg_rewind let a
         // server recover on it first, that server would write WAL that the primary does not have.
-        self.pg_rewind(if is_first_attempt { &[] } else { &["--no-ensure-shutdown"] })?;
+        // pg_rewind changes nothing before the recovery of a crashed primary is complete.
+        let is_untouched =
+            is_first_attempt || ControlData::read(self.daemon, self.server)?.needs_crash_recovery();
+        self.pg_rewind(if is_untouched { &[] } else { &["--no-ensure-shutdown"] })?;
         self.set_repair(Repair::Configuring)?;
         self.configure()
     }

@@ -59,19 +59,29 @@ struct LostWal {
     range: (u64, u64),
 }
 
+/// What has become of the lost transactions.
+pub enum Saved {
+    NothingLost,
+    /// An earlier attempt of the repair has saved them.
+    Before,
+    /// With a description.
+    Now(String),
+}
+
 /// Saves the transactions that are lost when this server, which is stopped, follows `primary`.
-/// Returns a description, or `None` if no transaction is lost or all are saved already.
-pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Option<String>> {
+pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved> {
     let settings = &daemon.settings;
     let control = ControlData::read(daemon, server)?;
     let timeline = control.timeline.max(control.recovery_timeline);
     let wal = settings.data.join("pg_wal");
     let history = primary.timeline_history(daemon)?;
-    let Some(lost) = LostWal::find(&wal, timeline, primary, &history) else { return Ok(None) };
+    let Some(lost) = LostWal::find(&wal, timeline, primary, &history) else {
+        return Ok(Saved::NothingLost);
+    };
     let (found, result) = committed(daemon, server, &wal, timeline, lost.range);
     if result.is_ok() && found.transactions == 0 {
         log::info!("node {} has all transactions of this server", primary.id);
-        return Ok(None);
+        return Ok(Saved::NothingLost);
     }
     let error = result.err().map_or(String::new(), |error| error.to_string());
     let tables = table_names(daemon, primary, &found);
@@ -99,14 +109,14 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Optio
         segments_omitted: lost.segments.len() - count,
         error: &error,
     };
-    let Some(directory) = copy(daemon, &wal, &summary)? else { return Ok(None) };
+    let Some(directory) = copy(daemon, &wal, &summary)? else { return Ok(Saved::Before) };
     let limits = (settings.saved_wal_bytes, settings.saved_wal_count);
     remove_oldest(&settings.state.join(DIRECTORY), limits)?;
     let omitted = match summary.segments_omitted {
         0 => String::new(),
         count => format!(" (without the last {count} segments, which exceed the limit)"),
     };
-    Ok(Some(format!("{transactions}; WAL saved in \"{}\"{omitted}", directory.display())))
+    Ok(Saved::Now(format!("{transactions}; WAL saved in \"{}\"{omitted}", directory.display())))
 }
 
 impl LostWal {

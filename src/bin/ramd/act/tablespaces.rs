@@ -1,6 +1,6 @@
-//! Tablespaces outside the data directory. A copy gets new tablespace directories, because the old
-//! server uses its own until the copy is complete. They are named `ramd-node<id>-<time>` and are in
-//! the location of the old tablespace, and so on the same file system.
+//! Tablespaces and `pg_wal` outside the data directory. A copy gets new directories, because the
+//! old server uses its own until the copy is complete. They are named `ramd-node<id>-<time>` and
+//! are in the old location, and so on the same file system.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,6 +11,7 @@ use crate::clock::unix_ms;
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::observe::primary::Primary;
+use crate::observe::wal::is_segment_name;
 use crate::state::StateFile;
 
 const PREFIX: &str = "ramd-node";
@@ -26,7 +27,7 @@ pub fn choose_directories(daemon: &Daemon, primary: &Primary) -> Result<Vec<Stri
         // This server may have the tablespace in another location than the primary.
         let own = fs::read_link(data.join("pg_tblspc").join(&oid)).ok();
         let own = own.unwrap_or_else(|| PathBuf::from(&location));
-        let own = if is_from_copy(&own) { own.parent().unwrap_or(&own) } else { &own };
+        let own = chosen_by_user(&own);
         if own.starts_with(data) {
             return Err(Error::TablespaceInDataDirectory(own.to_owned()));
         }
@@ -36,8 +37,36 @@ pub fn choose_directories(daemon: &Daemon, primary: &Primary) -> Result<Vec<Stri
         arguments.push(format!("--tablespace-mapping={old}={new}"));
         directories.push(directory);
     }
+    if let Some(wal) = wal_location(data) {
+        let directory = chosen_by_user(&wal).join(&name);
+        arguments.push(format!("--waldir={}", directory.display()));
+        directories.push(directory);
+    }
     daemon.state.update(|state| state.copied_tablespaces = directories)?;
     Ok(arguments)
+}
+
+/// The location without the directory of an earlier copy.
+fn chosen_by_user(location: &Path) -> &Path {
+    location.parent().filter(|_| is_from_copy(location)).unwrap_or(location)
+}
+
+/// Where `pg_wal` leads, if that is outside the data directory.
+fn wal_location(data: &Path) -> Option<PathBuf> {
+    let data = data.canonicalize().ok()?;
+    data.join("pg_wal").canonicalize().ok().filter(|wal| !wal.starts_with(data))
+}
+
+/// Removes the WAL of a replaced server. The first location has the directories of later copies.
+fn remove_wal(location: &Path) -> Result<()> {
+    if is_from_copy(location) {
+        return remove_tree(location);
+    }
+    let files = fs::read_dir(location).map_err(Error::file("read", location))?.flatten();
+    let mut segments = files.filter(|file| file.file_name().to_str().is_some_and(is_segment_name));
+    segments
+        .try_for_each(|file| fs::remove_file(file.path()))
+        .map_err(Error::file("clear", location))
 }
 
 /// Whether the directory was created for a copy.
@@ -65,6 +94,10 @@ pub fn remove_data_directory(data: &Path, current: &Path) -> Result<()> {
         if is_from_copy(location) {
             let _ = fs::remove_dir(location); // fails if it is not empty
         }
+    }
+    if let Some(wal) = wal_location(data).filter(|wal| Some(wal) != wal_location(current).as_ref())
+    {
+        remove_wal(&wal)?;
     }
     remove_tree(data)
 }

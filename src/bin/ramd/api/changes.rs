@@ -12,12 +12,13 @@ use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
 use serde_json::json;
 
-use super::Api;
 use super::envelope::{self, ApiError, OUTCOME_UNKNOWN};
 use super::operations::{Outcome, Running};
 use super::plan::{Change, Executor, Plan};
 use super::status::Status;
+use super::{Api, doctor};
 use crate::act::commands::Command;
+use crate::act::control::check_restart;
 use crate::clock::{iso8601, unix_ms};
 use crate::error::{Error, SqlError};
 use crate::observe::page::Page;
@@ -55,7 +56,13 @@ fn try_answer(api: &Arc<Api>, request: &Request, change: Change) -> Result<Respo
     wait_for_start(api);
     let plan = change.plan(&Status::now(api))?;
     if dry_run {
-        let data = json!({ "dry_run": true, "would": plan.text, "candidate": plan.candidate });
+        let mut data = json!({ "dry_run": true, "would": plan.text, "candidate": plan.candidate });
+        if plan.executor == Executor::Reconciler(Command::Restart) {
+            check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(|error| {
+                ApiError::new(409, "refused", error.to_string()).hint(&error.hint())
+            })?;
+            data["limits"] = doctor::limits(api);
+        }
         return Ok(envelope::success(200, &format!("this would {}", plan.text), data));
     }
     let client = request.from.map_or("unknown".to_owned(), |from| from.ip().to_string());

@@ -1,5 +1,7 @@
-//! The health checks for load balancers, as questions to a [`Status`]. If the answer is not
-//! certain, it is no.
+//! The health checks for load balancers, as questions to a [`Status`]. A load balancer ends all
+//! sessions after a no, so either a query or pgraft's page is enough for a yes.
+
+use std::borrow::Cow;
 
 use super::status::{Reason, Status};
 use crate::observe::snapshot::ServerInfo;
@@ -52,12 +54,14 @@ impl Check {
             Check::Replica => replica(status, lag_max).map(drop),
             Check::ReadOnly | Check::ReadOnlySync if is_writable() => Ok(()),
             Check::ReadOnly => replica(status, lag_max).map(drop),
-            Check::Sync | Check::ReadOnlySync => is_synchronous(status, replica(status, lag_max)?),
-            Check::Async => match is_synchronous(status, replica(status, lag_max)?) {
+            Check::Sync | Check::ReadOnlySync => {
+                is_synchronous(status, &*replica(status, lag_max)?)
+            }
+            Check::Async => match is_synchronous(status, &*replica(status, lag_max)?) {
                 Ok(()) => Err(Reason::Synchronous),
                 Err(_) => Ok(()),
             },
-            Check::Health => status.server().map(drop),
+            Check::Health => status.serving().map(drop),
             Check::Readiness if is_writable() => Ok(()),
             Check::Readiness => match replica(status, lag_max)?.streaming {
                 true => Ok(()),
@@ -68,8 +72,8 @@ impl Check {
     }
 }
 
-fn replica(status: &Status, lag_max: Option<u64>) -> Result<&ServerInfo, Reason> {
-    let server = status.server()?;
+fn replica(status: &Status, lag_max: Option<u64>) -> Result<Cow<'_, ServerInfo>, Reason> {
+    let server = status.serving()?;
     if !server.in_recovery {
         let is_deposed = status.role() == "deposed";
         return Err(if is_deposed { Reason::IsDeposed } else { Reason::IsPrimary });
@@ -166,10 +170,10 @@ mod tests {
 
     #[test]
     fn checks_fail_if_the_state_is_unknown_or_outdated() {
-        let mut outdated = primary();
+        let mut outdated = standby();
         change_snapshot(&mut outdated, |snapshot| snapshot.taken_ns -= 3 * SECOND);
         assert_successful(&outdated, &[]);
-        let mut never_observed = primary();
+        let mut never_observed = standby();
         change_snapshot(&mut never_observed, |snapshot| snapshot.taken_ns = 0);
         assert_successful(&never_observed, &[]);
         let mut no_page = primary();
@@ -189,6 +193,7 @@ mod tests {
         use ServerState::{Hung, Rejecting, Stopped, Unknown};
         for state in [Stopped, Hung, Rejecting, Unknown] {
             let mut status = primary();
+            status.page = Err(PageError::WorkerEnded);
             change_snapshot(&mut status, |snapshot| {
                 (snapshot.server.state, snapshot.server.info) = (state, None);
                 snapshot.server.reason = "a reason".to_owned();
@@ -197,6 +202,13 @@ mod tests {
             let expected = Reason::Server { state, reason: "a reason".to_owned() };
             assert_eq!(reason(Check::Primary, &status, None), expected);
         }
+    }
+
+    #[test]
+    fn an_open_fence_counts_although_the_snapshot_is_outdated() {
+        let mut status = primary();
+        change_snapshot(&mut status, |snapshot| snapshot.taken_ns -= 3 * SECOND);
+        assert_successful(&status, &["/primary", "/read-only", "/health", "/readiness"]);
     }
 
     #[test]

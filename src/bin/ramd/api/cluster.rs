@@ -128,6 +128,8 @@ pub struct Pgraft {
     /// The rest of this node's lease as Raft leader.
     pub lease_left_ms: u64,
     pub last_error: String,
+    /// What makes the server a poor primary.
+    pub impairment: Option<String>,
     /// The cluster version that this node has applied, and the latest one that it supports, such as
     /// 1.1. Not known of pgraft 1.0.
     pub cluster_version: Option<String>,
@@ -389,6 +391,8 @@ impl Member {
             self.reason = format!("does not take part: {why}");
         } else if self.is_standby() && !postgres.streaming {
             self.reason = "does not receive WAL".to_owned();
+        } else if let Some(impairment) = &pgraft.impairment {
+            self.reason = format!("is impaired: {impairment}");
         }
         self.timeline = postgres.timeline;
         self.version = postgres.version;
@@ -466,6 +470,7 @@ impl Pgraft {
             window_left_ms: status.window_left_ms(),
             lease_left_ms: status.lease_left_ms(),
             last_error: page.last_error.clone(),
+            impairment: page.impairment.map(|impairment| impairment.name().to_owned()),
             cluster_version: page.cluster_version.map(|version| version.to_string()),
             supported_version: page.supported_version.map(|version| version.to_string()),
             boottime_ns,

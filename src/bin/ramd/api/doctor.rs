@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgraft::cluster::Address;
+use pgraft::config::Config;
 use pgraft::tls::Identity;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 use super::Api;
 use super::status::Status;
 use crate::clock::unix_ms;
+use crate::observe::control_data::ControlData;
 use crate::observe::server::Server;
 use crate::observe::snapshot::Disk;
 use crate::observe::sql::{Row, Target, query};
@@ -74,6 +76,9 @@ pub fn examine(api: &Api) -> Vec<Finding> {
     if let Err(reason) = status.page() {
         found.push(finding(reason.to_string(), "See the logs of PostgreSQL and ramd."));
     }
+    if let Err(error) = Config::load(&daemon.settings.pgraft_config) {
+        found.push(finding(error.to_string(), error.hint()));
+    }
     match validate::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
         Ok(warnings) => found.extend(warnings.into_iter().map(|text| {
             let (problem, advice) = text.split_once("; ").unwrap_or((&text, ""));
@@ -102,6 +107,15 @@ pub fn versions(api: &Api) -> Value {
     let mut row = rows.into_iter().flatten().flatten();
     let mut next = || row.next().flatten();
     json!({ "PostgreSQL": next(), "pgraft": next(), "ramd": env!("CARGO_PKG_VERSION") })
+}
+
+/// The settings that must not be lower on a standby than on its primary; null if unknown.
+pub fn limits(api: &Api) -> Value {
+    let server = Server::new(&api.daemon);
+    let control = ControlData::read(&api.daemon, &server);
+    json!(
+        control.and_then(|control| validate::limits(&api.daemon.settings, &server, &control)).ok()
+    )
 }
 
 fn local_server(api: &Api) -> Option<Target> {

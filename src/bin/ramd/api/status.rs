@@ -1,11 +1,13 @@
 //! What is known when a request is answered: the latest snapshot, pgraft's status page as it is
 //! now, and the time. The health checks and all answers are functions of it.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgraft::shmem::FenceMode;
+use pgraft::cluster::PgRole;
+use pgraft::shmem::{FenceMode, Replication};
 use pgraft::sys::now_boottime_ns;
 
 use super::Api;
@@ -120,6 +122,26 @@ impl Status {
         server.info.as_ref().ok_or_else(unavailable)
     }
 
+    /// The server's latest answer, or what pgraft's page says instead. A server that refuses or
+    /// delays ramd's login may well serve its sessions.
+    pub fn serving(&self) -> Result<Cow<'_, ServerInfo>, Reason> {
+        self.server().map(Cow::Borrowed).or_else(|reason| {
+            let serves = |page: &&Page| {
+                page.may_commit(self.now_ns)
+                    || (self.snapshot.server.is_ready && page.pg_role.is_some())
+            };
+            let page = self.page.as_ref().ok().filter(serves).ok_or(reason)?;
+            let end = page.member(page.primary_id).map_or(0, |primary| primary.wal_lsn);
+            let is_known = end != 0 && page.record_lsn != 0;
+            Ok(Cow::Owned(ServerInfo {
+                in_recovery: page.pg_role == Some(PgRole::Standby),
+                streaming: page.replication == Some(Replication::Receiving),
+                lag_bytes: is_known.then(|| end.saturating_sub(page.record_lsn)),
+                ..ServerInfo::default()
+            }))
+        })
+    }
+
     pub fn page(&self) -> Result<&Page, Reason> {
         self.page.as_ref().map_err(|error| Reason::Page(error.clone()))
     }
@@ -127,7 +149,7 @@ impl Status {
     /// Whether this server accepts writes now. In a cluster of one node there is no fence, and the
     /// lease as Raft leader decides.
     pub fn check_writable(&self) -> Result<(), Reason> {
-        self.server()?;
+        self.serving()?;
         if self.is_standby() {
             return Err(Reason::IsStandby);
         }
@@ -152,13 +174,13 @@ impl Status {
     /// Whether the server is in recovery. pgraft lets commits pass only after the promotion, which
     /// the latest probe may not have seen yet.
     fn is_standby(&self) -> bool {
-        let was_standby = self.server().is_ok_and(|server| server.in_recovery);
+        let was_standby = self.serving().is_ok_and(|server| server.in_recovery);
         was_standby && !self.page.as_ref().is_ok_and(|page| page.may_commit(self.now_ns))
     }
 
     /// How much WAL of the primary this standby has not replayed.
     pub fn lag_bytes(&self) -> Result<u64, Reason> {
-        let server = self.server()?;
+        let server = self.serving()?;
         let page = self.page()?;
         let primary = page.member(page.primary_id);
         let heard_us = primary.and_then(|primary| primary.last_contact_unix_us);
@@ -173,7 +195,7 @@ impl Status {
 
     /// `primary`, `replica`, `deposed` (a former primary that is not a standby yet), or `unknown`.
     pub fn role(&self) -> &'static str {
-        match (self.server(), &self.page) {
+        match (self.serving(), &self.page) {
             (Err(_), _) => "unknown",
             (Ok(_), _) if self.is_standby() => "replica",
             (Ok(_), Ok(page)) if [0, self.snapshot.node_id].contains(&page.primary_id) => "primary",

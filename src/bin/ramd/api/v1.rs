@@ -208,7 +208,12 @@ fn timeline(api: &Api, _: &Request) -> Response {
 
 fn examine(api: &Api, _: &Request) -> Response {
     let (findings, versions) = (doctor::examine(api), doctor::versions(api));
-    let data = json!({ "findings": findings, "versions": versions, "unix_ms": unix_ms() });
+    let data = json!({
+        "findings": findings,
+        "versions": versions,
+        "limits": doctor::limits(api),
+        "unix_ms": unix_ms(),
+    });
     envelope::success(200, "what would make a failover fail", data)
 }
 

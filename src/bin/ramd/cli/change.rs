@@ -55,7 +55,7 @@ impl Request {
         follow(&client.only(&answer.url), as_json, &answer)
     }
 
-    fn dry_run(&self, client: &Client) -> Result<Answer, Failure> {
+    pub fn dry_run(&self, client: &Client) -> Result<Answer, Failure> {
         self.send(client, "dry_run=true")?.expect(200)
     }
 

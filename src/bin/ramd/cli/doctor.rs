@@ -1,7 +1,9 @@
 //! Shows what every node finds about itself, and compares the nodes.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
+use pgraft::failover::settings::STANDBY_LIMITS;
 use serde_json::{Value, json};
 
 use super::client::Client;
@@ -66,6 +68,7 @@ pub fn run(connection: &Connection) -> Result<Exit, Failure> {
     }
     found.extend(compare_clocks(&reports));
     found.extend(compare_versions(&reports));
+    found.extend(compare_limits(&reports));
     if connection.json {
         print(&pretty(&Value::from(found.clone())));
     } else if found.is_empty() {
@@ -102,18 +105,36 @@ fn compare_clocks(reports: &[Report]) -> Vec<Value> {
 
 fn compare_versions(reports: &[Report]) -> Vec<Value> {
     let compare = |program: &str| {
-        let mut nodes = BTreeMap::<&str, Vec<&str>>::new();
-        for report in reports {
-            if let Some(version) = report.data["versions"][program].as_str() {
-                nodes.entry(version).or_default().push(&report.node);
-            }
-        }
-        let versions = nodes.iter().map(|(version, on)| format!("{version} on {}", on.join(", ")));
-        let versions = versions.collect::<Vec<_>>().join("; ");
+        let versions = differences(reports, |data| data["versions"][program].as_str())?;
         let problem = format!("the nodes run different versions of {program}: {versions}");
-        (nodes.len() > 1).then(|| finding("cluster", &problem, UPDATE))
+        Some(finding("cluster", &problem, UPDATE))
     };
     ["PostgreSQL", "pgraft", "ramd"].into_iter().filter_map(compare).collect()
+}
+
+fn compare_limits(reports: &[Report]) -> Vec<Value> {
+    let compare = |name: &str| {
+        let values = differences(reports, |data| data["limits"][name]["configured"].as_u64())?;
+        let problem = format!("{name} differs, and a standby needs that of its primary: {values}");
+        let advice = "Set the same value on all nodes, and run pgraftctl restart --all.";
+        Some(finding("cluster", &problem, advice))
+    };
+    STANDBY_LIMITS.into_iter().filter_map(compare).collect()
+}
+
+/// Each value with the nodes that have it, unless all have the same.
+fn differences<'a, T: Ord + Display>(
+    reports: &'a [Report],
+    value: impl Fn(&'a Value) -> Option<T>,
+) -> Option<String> {
+    let mut nodes = BTreeMap::<T, Vec<&str>>::new();
+    for report in reports {
+        if let Some(value) = value(&report.data) {
+            nodes.entry(value).or_default().push(&report.node);
+        }
+    }
+    let values = nodes.iter().map(|(value, on)| format!("{value} on {}", on.join(", ")));
+    (nodes.len() > 1).then(|| values.collect::<Vec<_>>().join("; "))
 }
 
 #[cfg(test)]

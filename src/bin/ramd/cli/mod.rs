@@ -19,6 +19,7 @@ mod generate;
 mod init;
 mod logs;
 pub mod options;
+mod restart;
 mod servers;
 mod show;
 mod times;

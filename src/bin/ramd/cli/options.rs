@@ -31,6 +31,9 @@ pub struct Options {
     /// cluster.
     #[arg(long)]
     pub validate: bool,
+    /// Stop the server by a fast shutdown and exit, for the shutdown of the machine.
+    #[arg(long, conflicts_with = "validate")]
+    pub stop_server: bool,
     /// Join the cluster of this PostgreSQL server: copy the primary into the empty data directory,
     /// and add the copy to the cluster as a standby.
     #[arg(long, value_name = "HOST:PORT")]

@@ -8,12 +8,10 @@ use serde_json::{Value, json};
 
 use super::change::Request;
 use super::client::Client;
-use super::{Connection, Exit, Failure, Mode, Target};
+use super::{Connection, Exit, Failure, Mode, Target, restart};
 
-/// How long a restarted standby may need until it streams again.
-const STREAMING_TIMEOUT: Duration = Duration::from_secs(300);
 const URL_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub fn run(
     connection: &Connection,
@@ -23,6 +21,7 @@ pub fn run(
 ) -> Result<Exit, Failure> {
     match &target.node {
         Some(node) => one(connection, command, node, mode),
+        None if command == "restart" => restart::all(connection, mode),
         None => all(connection, command, mode),
     }
 }
@@ -39,11 +38,11 @@ pub fn one(
     control(&client, member, command, connection.json, mode)
 }
 
-fn members(cluster: &Value) -> &[Value] {
+pub fn members(cluster: &Value) -> &[Value] {
     cluster["members"].as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-fn name(member: &Value) -> &str {
+pub fn name(member: &Value) -> &str {
     member["name"].as_str().unwrap_or_default()
 }
 
@@ -79,7 +78,7 @@ pub fn client_of(client: &Client, member: &Value) -> Result<Client, Failure> {
     Ok(client.only(url))
 }
 
-fn control(
+pub fn control(
     client: &Client,
     member: &Value,
     command: &str,
@@ -93,70 +92,34 @@ fn control(
     request.run_on(&client, as_json, mode)
 }
 
-/// The primary is started first, and stopped last. A restart moves its role in between, so that
-/// clients notice only a switchover.
+/// The primary is started first, and stopped last.
 fn all(connection: &Connection, command: &str, mode: Mode) -> Result<Exit, Failure> {
     let client = Client::new(connection)?;
     let cluster = client.cluster()?;
-    if command == "restart" && cluster["pause"] == true {
-        // ramd would not make the old primary a standby.
-        let message = "automatic failover is paused\nhint: First run `pgraftctl resume`.";
-        return Err(Failure::new(Exit::Refused, message));
-    }
     let is_primary = |member: &Value| member["id"] == cluster["primary_id"];
     let mut failure = None;
     let mut order: Vec<&Value> = members(&cluster).iter().collect();
     order.sort_by_key(|member| is_primary(member) != (command == "start"));
     for member in order {
-        let has_standbys = members(&cluster).len() > 1;
-        let moves = command == "restart" && is_primary(member) && has_standbys;
-        if moves && !mode.dry_run {
-            let body = json!({ "leader": member["id"] });
-            let switchover = Request::new("cluster/switchover", body).interrupts();
-            expect(switchover.run_on(&client.with_members()?, connection.json, mode)?)?;
-        }
         let is_stopped = member["state"] == "stopped";
         if matches!((command, is_stopped), ("start", false) | ("stop" | "reload", true)) {
             continue;
         }
-        // After a switchover, ramd restarts the old primary as a standby.
-        if !moves || mode.dry_run {
-            eprintln!("{}:", name(member));
-            let result = control(&client, member, command, connection.json, mode);
-            match result.and_then(expect) {
-                Ok(()) => {}
-                Err(error) if command == "restart" => return Err(error),
-                Err(error) => {
-                    eprintln!("{}", error.message);
-                    failure = Some(Failure::new(error.exit, "not all servers were changed"));
-                }
-            }
-        }
-        if command == "restart" && !mode.dry_run && has_standbys {
-            await_streaming(&client, &member["id"])?;
+        eprintln!("{}:", name(member));
+        let result = control(&client, member, command, connection.json, mode);
+        if let Err(error) = result.and_then(expect) {
+            eprintln!("{}", error.message);
+            failure = Some(Failure::new(error.exit, "not all servers were changed"));
         }
     }
     failure.map_or(Ok(Exit::Success), Err)
 }
 
-fn expect(exit: Exit) -> Result<(), Failure> {
+pub fn expect(exit: Exit) -> Result<(), Failure> {
     match exit {
         Exit::Success => Ok(()),
         exit => Err(Failure::new(exit, "the other nodes were not changed")),
     }
-}
-
-fn await_streaming(client: &Client, id: &Value) -> Result<(), Failure> {
-    let deadline = Instant::now() + STREAMING_TIMEOUT;
-    while Instant::now() < deadline {
-        let cluster = client.cluster()?;
-        if members(&cluster).iter().any(|m| m["id"] == *id && m["state"] == "streaming") {
-            return Ok(());
-        }
-        sleep(POLL_INTERVAL);
-    }
-    let message = format!("node {id} does not stream; the other nodes were not changed");
-    Err(Failure::new(Exit::NoAnswer, message))
 }
 
 /// Cancels a planned switchover, whichever node remembers it.

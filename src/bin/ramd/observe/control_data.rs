@@ -1,9 +1,19 @@
 //! The control file of the server, which can be read while the server is down.
 
 use super::server::Server;
+use super::wal::parse_lsn;
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::program::Program;
+
+/// The lines of `STANDBY_LIMITS`.
+const LIMITS: [&str; 5] = [
+    "max_connections setting:",
+    "max_worker_processes setting:",
+    "max_wal_senders setting:",
+    "max_prepared_xacts setting:",
+    "max_locks_per_xact setting:",
+];
 
 /// What ramd uses of the output of `pg_controldata`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,6 +25,13 @@ pub struct ControlData {
     /// The timeline of the minimum recovery point; 0 if there is none.
     pub recovery_timeline: u32,
     pub system_identifier: u64,
+    /// The record of the latest checkpoint, and the one with which its recovery begins.
+    pub checkpoint_lsn: u64,
+    pub redo_lsn: u64,
+    /// The minimum recovery point; 0 if there is none.
+    pub recovery_lsn: u64,
+    /// The values of `STANDBY_LIMITS` on the primary, as far as its WAL is replayed.
+    pub limits: [u32; 5],
 }
 
 impl ControlData {
@@ -22,6 +39,17 @@ impl ControlData {
         let program = Program::new(&server.program("pg_controldata")).untranslated();
         let text = program.arg("-D").arg(&daemon.settings.data).run(daemon)?;
         parse(&text).ok_or(Error::ProgramOutput { program: "pg_controldata" })
+    }
+
+    /// The timeline and the LSN up to which the data files have changes.
+    pub fn position(&self) -> (u32, u64) {
+        // The record of the checkpoint begins at its LSN, so the data go beyond that.
+        (self.timeline, self.checkpoint_lsn + 1).max((self.recovery_timeline, self.recovery_lsn))
+    }
+
+    /// Whether the server was a primary, and has crashed.
+    pub fn needs_crash_recovery(&self) -> bool {
+        matches!(self.state.as_str(), "in production" | "shutting down" | "in crash recovery")
     }
 
     /// Whether the data files are complete without recovery.
@@ -35,7 +63,12 @@ fn parse(text: &str) -> Option<ControlData> {
         let line = text.lines().find(|line| line.starts_with(name))?;
         Some(line.split_once(':')?.1.trim())
     };
+    let lsn = |name| value(name).and_then(parse_lsn).unwrap_or(0);
     Some(ControlData {
+        checkpoint_lsn: lsn("Latest checkpoint location:"),
+        redo_lsn: lsn("Latest checkpoint's REDO location:"),
+        recovery_lsn: lsn("Minimum recovery ending location:"),
+        limits: LIMITS.map(|name| value(name).and_then(|text| text.parse().ok()).unwrap_or(0)),
         state: value("Database cluster state:")?.to_owned(),
         timeline: value("Latest checkpoint's TimeLineID:")?.parse().ok()?,
         recovery_timeline: value("Min recovery ending loc's timeline:")?.parse().ok()?,

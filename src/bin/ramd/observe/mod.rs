@@ -1,6 +1,7 @@
 //! Finds out what is: the local server and its files, pgraft's status page, and other members.
 //! Nothing here changes a server.
 
+pub mod checkpoint;
 pub mod control_data;
 pub mod monitor;
 pub mod page;

@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
-use pgraft::sys::now_boottime_ns;
+use pgraft::sys::{is_stopped, now_boottime_ns};
 
 use super::page::{Page, PageError, PageReader};
 use super::probe::{Probe, probe};
@@ -263,7 +263,8 @@ fn server_status(postmaster: Option<&Postmaster>, probe: Option<(i32, Probe)>) -
     let Some(postmaster) = postmaster else {
         return ServerStatus { state: ServerState::Stopped, ..ServerStatus::default() };
     };
-    let status = ServerStatus { pid: Some(postmaster.pid), ..ServerStatus::default() };
+    let is_ready = postmaster.is_ready && !is_stopped(postmaster.pid);
+    let status = ServerStatus { pid: Some(postmaster.pid), is_ready, ..ServerStatus::default() };
     // A probe of a previous postmaster says nothing about this one.
     let Some((_, probe)) = probe.filter(|(pid, _)| *pid == postmaster.pid) else {
         return ServerStatus { reason: "not probed yet".to_owned(), ..status };

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use pgraft::config::Config;
 use pgraft::failover::DIVERGED;
-use pgraft::shmem::{Fence, FenceMode, MemberView, NodeState, SysvReader, View};
+use pgraft::shmem::{Fence, FenceMode, MemberView, NodeState, Replication, SysvReader, View};
 use pgraft::sys::now_boottime_ns;
 
 use super::server::works_in;
@@ -52,7 +52,11 @@ impl Page {
 
     /// Whether pgraft reports that this standby cannot follow the primary.
     pub fn has_diverged(&self) -> bool {
-        self.last_error.contains(DIVERGED)
+        match self.supported_version {
+            Some(_) => self.replication == Some(Replication::Diverged),
+            // The library of pgraft 1.0 runs until the server is restarted after an upgrade.
+            None => self.last_error.contains(DIVERGED),
+        }
     }
 
     pub fn member(&self, id: u32) -> Option<&MemberView> {

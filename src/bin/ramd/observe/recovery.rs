@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use pgraft::sys::parent;
+
 use super::server::Server;
 use super::sql::{Target, first_value, query};
 use super::wal::{first_lsn, is_segment_name, segment_start};
@@ -52,12 +54,6 @@ impl Progress {
         let timeline = u32::from_str_radix(timeline, 16).ok()?;
         Some(Progress { timeline, segment: segment.to_owned(), restoring: false })
     }
-}
-
-fn parent(pid: i32) -> Option<i32> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // State and parent follow the name, which may contain any characters.
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
 /// Whether `pg_wal` has the segment after this one, on any timeline.

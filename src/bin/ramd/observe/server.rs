@@ -3,10 +3,11 @@
 //! alone is not enough, because pids are reused.
 
 use std::fs;
+use std::io::ErrorKind::PermissionDenied;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use pgraft::sys::own_pid;
+use pgraft::sys::{self, own_pid};
 
 use crate::daemon::Daemon;
 use crate::settings::Settings;
@@ -28,13 +29,33 @@ pub struct Postmaster {
     pub socket: String,
     /// The first address that the server listens on; may be empty or `*`.
     pub listen: String,
+    /// Whether the server neither starts nor stops.
+    pub is_ready: bool,
 }
 
 impl Postmaster {
+    /// The hosts at which local clients may reach the server in `data`: its socket, and its
+    /// address.
+    pub fn hosts(&self, data: &Path) -> Vec<String> {
+        let socket = match self.socket.as_str() {
+            "" => None,
+            name if name.starts_with('@') => Some(name.to_owned()),
+            // A relative path begins in the data directory.
+            folder => Some(data.join(folder).display().to_string()),
+        };
+        let address = match self.listen.as_str() {
+            "" => None,
+            "*" | "0.0.0.0" => Some("127.0.0.1"),
+            "::" => Some("::1"),
+            address => Some(address),
+        };
+        socket.into_iter().chain(address.map(str::to_owned)).collect()
+    }
+
     /// The lock file of the first Unix socket.
-    pub fn socket_lock(&self) -> Option<PathBuf> {
+    pub fn socket_lock(&self, data: &Path) -> Option<PathBuf> {
         let name = format!(".s.PGSQL.{}.lock", self.port?);
-        (!self.socket.is_empty()).then(|| Path::new(&self.socket).join(name))
+        (!self.socket.is_empty()).then(|| data.join(&self.socket).join(name))
     }
 }
 
@@ -68,9 +89,7 @@ impl Server {
 
     /// All processes of the server.
     pub fn processes(&self) -> Vec<i32> {
-        let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
-        let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.filter(|pid| self.owns(*pid)).collect()
+        sys::processes().filter(|pid| self.owns(*pid)).collect()
     }
 
     fn owns(&self, pid: i32) -> bool {
@@ -91,13 +110,48 @@ impl Server {
 /// Whether the working directory of the process is `folder`. A zombie has none. Paths are not
 /// compared, because a server in a container may have another directory with the same path.
 pub fn works_in(pid: i32, folder: &Path) -> bool {
-    let identity = |path: &Path| fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
-    let cwd = identity(Path::new(&format!("/proc/{pid}/cwd")));
-    cwd.is_some() && cwd == identity(folder)
+    match identity(Path::new(&format!("/proc/{pid}/cwd"))) {
+        Ok(cwd) => identity(folder).is_ok_and(|folder| folder == cwd),
+        Err(error) if error.kind() == PermissionDenied && runs_postgres(pid) => {
+            let family = sys::parent(pid).map(|parent| [pid, parent]);
+            family.zip(segment_creator(folder)).is_some_and(|(pids, pid)| pids.contains(&pid))
+        }
+        Err(_) => false,
+    }
+}
+
+/// Whether ramd may not look into the process: it belongs to another user, or has capabilities that
+/// ramd lacks.
+pub fn is_hidden(pid: i32) -> bool {
+    fs::metadata(format!("/proc/{pid}/cwd")).is_err_and(|error| error.kind() == PermissionDenied)
+}
+
+fn identity(path: &Path) -> std::io::Result<(u64, u64)> {
+    fs::metadata(path).map(|meta| (meta.dev(), meta.ino()))
+}
+
+/// The process that has created the shared memory which `postmaster.pid` names, while that is in
+/// use. The kernel tells this to everybody.
+fn segment_creator(data: &Path) -> Option<i32> {
+    let text = fs::read_to_string(data.join("postmaster.pid")).ok()?;
+    // A copy of a running server's directory has its file, too.
+    let is_own = identity(Path::new(text.lines().nth(1)?)).ok()? == identity(data).ok()?;
+    let id = text.lines().nth(6)?.split_whitespace().nth(1).filter(|_| is_own)?;
+    fs::read_to_string("/proc/sysvipc/shm").ok()?.lines().find_map(|line| {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [_, found, _, _, creator, _, users, ..] if found == id && users != "0" => {
+                creator.parse().ok()
+            }
+            _ => None,
+        }
+    })
 }
 
 fn runs_postgres(pid: i32) -> bool {
-    let program = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+    let Ok(program) = fs::read_link(format!("/proc/{pid}/exe")) else {
+        return fs::read_to_string(format!("/proc/{pid}/comm"))
+            .is_ok_and(|name| name == "postgres\n");
+    };
     let name = program.file_name().unwrap_or_default();
     // An upgrade replaces the file of a running program.
     name == "postgres" || name == "postgres (deleted)"
@@ -128,6 +182,7 @@ pub fn parse_pid_file(text: &str) -> Option<Postmaster> {
         port: line(3).parse().ok().filter(|port| *port > 0),
         socket: line(4).to_owned(),
         listen: line(5).to_owned(),
+        is_ready: line(7) == "ready",
     })
 }
 

@@ -3,15 +3,8 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
+use std::time::SystemTime;
 
-/// Messages of a server whose data directory cannot be used: it has another history, or lacks WAL.
-/// They are untranslated only with `lc_messages = C` or English.
-const UNUSABLE_DATA: [&str; 4] = [
-    "is not a child of this server's history",
-    "could not locate a valid checkpoint record",
-    "could not locate required checkpoint record",
-    "invalid checkpoint record",
-];
 /// How much of the end of the log is read.
 const BYTES_MAX: u64 = 16 << 10;
 
@@ -32,6 +25,15 @@ pub fn logged_since(log: &Path, length: u64) -> String {
     read().unwrap_or_default()
 }
 
+/// The end of the file that `logging_collector` has begun or continued since this time.
+pub fn collected_since(data: &Path, since: SystemTime) -> Option<String> {
+    let list = data.join("current_logfiles");
+    fs::metadata(&list).ok()?.modified().ok().filter(|time| *time >= since)?;
+    let list = fs::read_to_string(list).ok()?;
+    let file = list.lines().find_map(|line| line.strip_prefix("stderr "))?;
+    Some(logged_since(&data.join(file), 0))
+}
+
 /// The line that says why the server ended.
 pub fn fatal_line(text: &str) -> Option<&str> {
     let is_fatal = |line: &&str| {
@@ -39,12 +41,7 @@ pub fn fatal_line(text: &str) -> Option<&str> {
         // Clients that connect before the server is ready get such an error, too.
         fatal && !line.contains("the database system is")
     };
-    text.lines().find(|line| shows_unusable_data(line)).or_else(|| text.lines().rfind(is_fatal))
-}
-
-/// Whether the message says that the server can never start on this data directory.
-pub fn shows_unusable_data(message: &str) -> bool {
-    UNUSABLE_DATA.iter().any(|text| message.contains(text))
+    text.lines().rfind(is_fatal)
 }
 
 #[cfg(test)]
@@ -59,11 +56,9 @@ mod tests {
             "[17929] FATAL:  requested timeline 9 is not a child of this server's history";
         let log = format!("[17922] LOG:  starting\n{history}\n[17929] DETAIL:  x\n{REFUSED}");
         assert_eq!(fatal_line(&log), Some(history));
-        assert!(shows_unusable_data(history));
         let full = "[9] PANIC:  could not write to file \"pg_wal/xlogtemp.9\": No space left";
         let log = format!("[1] FATAL:  sorry\n{full}\n{REFUSED}");
         assert_eq!(fatal_line(&log), Some(full));
-        assert!(!shows_unusable_data(full));
         assert_eq!(fatal_line(REFUSED), None);
     }
 }

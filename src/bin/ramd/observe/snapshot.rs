@@ -71,6 +71,9 @@ pub struct ServerStatus {
     /// Why the state is not `Running`, if that is known.
     pub reason: String,
     pub pid: Option<i32>,
+    /// Whether the postmaster says that it takes clients, and was not stopped by a signal. It may
+    /// refuse ramd's login all the same.
+    pub is_ready: bool,
     /// The answer to the latest probe, while the state is `Running`.
     pub info: Option<ServerInfo>,
     /// How long the latest probe took.

@@ -5,7 +5,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
@@ -22,6 +22,17 @@ use crate::threads;
 /// parameters.
 const NOT_FOR_SOCKETS: [&str; 3] = ["channel_binding", "gssencmode", "require_auth"];
 
+/// Settings of the role or the database that would make ramd's statements fail.
+const OPTIONS: &str = r"-c search_path=pg_catalog -c default_transaction_isolation=read\ committed";
+
+/// Lets the session find the functions of pgraft, in whichever schema they are.
+pub const FIND_PGRAFT: &str = "\
+    SELECT pg_catalog.set_config('search_path', extnamespace::regnamespace::text, false) \
+    FROM pg_catalog.pg_extension WHERE extname = 'pgraft'";
+
+/// Which of its hosts the local server has accepted last. It logs each refusal.
+static LOCAL_HOST: AtomicUsize = AtomicUsize::new(0);
+
 /// The columns of a row as text; `None` is NULL.
 pub type Row = Vec<Option<String>>;
 
@@ -33,8 +44,8 @@ pub fn first_value(rows: Vec<Row>) -> Option<String> {
 /// A server and the parameters for connections to it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Target {
-    /// A host name, an IP address, or a socket directory.
-    host: String,
+    /// Host names, IP addresses, or socket directories. pg_hba.conf may allow only one of them.
+    hosts: Vec<String>,
     port: u16,
     parameters: Conninfo,
 }
@@ -42,27 +53,22 @@ pub struct Target {
 impl Target {
     /// A member's server.
     pub fn member(daemon: &Daemon, address: &Address) -> Target {
-        Target::new(daemon, address.host(), address.port())
+        Target::new(daemon, vec![address.host().to_owned()], address.port())
     }
 
     /// The local server; `None` if it does not listen yet.
     pub fn local(daemon: &Daemon, postmaster: &Postmaster) -> Option<Target> {
-        let host = match &daemon.settings.host {
-            Some(host) => host,
-            None if !postmaster.socket.is_empty() => &postmaster.socket,
-            None => match postmaster.listen.as_str() {
-                "" => return None,
-                "*" | "0.0.0.0" => "127.0.0.1",
-                "::" => "::1",
-                listen => listen,
-            },
+        let hosts = match &daemon.settings.host {
+            Some(host) => vec![host.clone()],
+            None => postmaster.hosts(&daemon.settings.data),
         };
-        Some(Target::new(daemon, host, postmaster.port?))
+        let port = postmaster.port.filter(|_| !hosts.is_empty())?;
+        Some(Target::new(daemon, hosts, port))
     }
 
-    fn new(daemon: &Daemon, host: &str, port: u16) -> Target {
+    fn new(daemon: &Daemon, hosts: Vec<String>, port: u16) -> Target {
         let parameters = daemon.settings.connection(&daemon.current_pgraft_conf());
-        Target { host: host.to_owned(), port, parameters }
+        Target { hosts, port, parameters }
     }
 
     pub fn with_database(self, name: &str) -> Target {
@@ -74,12 +80,25 @@ impl Target {
         Target { parameters: self.parameters.with("replication", "true"), ..self }
     }
 
-    fn conninfo(&self, timeout: Duration) -> String {
+    fn connect(&self, timeout: Duration) -> Result<Connection, QueryError> {
+        let open = |at: usize| Connection::open(&self.conninfo(&self.hosts[at], timeout), timeout);
+        let first = LOCAL_HOST.load(Ordering::Relaxed) % self.hosts.len();
+        open(first).or_else(|error| {
+            // Class 28 is for authentication. Other errors of the server concern every host.
+            let is_of_host = error.sqlstate.is_empty() || error.sqlstate.starts_with("28");
+            let mut others = (0..self.hosts.len()).filter(|at| is_of_host && *at != first);
+            let (at, connection) = others.find_map(|at| Some((at, open(at).ok()?))).ok_or(error)?;
+            LOCAL_HOST.store(at, Ordering::Relaxed);
+            Ok(connection)
+        })
+    }
+
+    fn conninfo(&self, host: &str, timeout: Duration) -> String {
         let tcp_timeout = timeout.max(Duration::from_secs(10)).as_millis();
         let options = self.parameters.get("options").unwrap_or_default();
-        let options = format!("{options} -c statement_timeout={}", timeout.as_millis());
+        let options = format!("{options} {OPTIONS} -c statement_timeout={}", timeout.as_millis());
         let own = [
-            ("host", self.host.as_str()),
+            ("host", host),
             ("port", &self.port.to_string()),
             ("application_name", "ramd"),
             ("options", options.trim()),
@@ -92,7 +111,7 @@ impl Target {
             ("target_session_attrs", "any"),
         ];
         let mut conninfo = self.parameters.clone();
-        if self.host.starts_with('/') {
+        if host.starts_with(['/', '@']) {
             conninfo = conninfo.without(&NOT_FOR_SOCKETS);
         }
         own.into_iter()
@@ -148,8 +167,11 @@ fn run(target: &Target, sql: &str, timeout: Duration) -> Result<Vec<Row>, SqlErr
             "other users can read passfile \"{passfile}\"; its permissions must be 0600 or less"
         )));
     }
-    let connection = Connection::open(&target.conninfo(timeout), timeout);
+    let connection = target.connect(timeout);
     let mut connection = connection.map_err(|error| convert(error, SqlError::NoConnection))?;
+    if sql.contains("pgraft_") {
+        connection.query(FIND_PGRAFT).map_err(|error| convert(error, SqlError::NoConnection))?;
+    }
     connection.query(sql).map_err(|error| convert(error, SqlError::ConnectionLost))
 }
 
@@ -172,15 +194,16 @@ mod tests {
     fn target(listener: &TcpListener) -> Target {
         let port = listener.local_addr().unwrap().port();
         let parameters = Conninfo::parse("user=postgres sslmode=disable").unwrap();
-        Target { host: "127.0.0.1".into(), port, parameters }
+        Target { hosts: vec!["127.0.0.1".into()], port, parameters }
     }
 
     #[test]
     fn parameters_that_unix_sockets_do_not_support_are_left_out() {
         let parameters = Conninfo::parse("sslmode=verify-full channel_binding=require").unwrap();
         let conninfo = |host: &str| {
-            let target = Target { host: host.into(), port: 1, parameters: parameters.clone() };
-            target.conninfo(Duration::from_secs(1))
+            let target =
+                Target { hosts: vec![host.into()], port: 1, parameters: parameters.clone() };
+            target.conninfo(host, Duration::from_secs(1))
         };
         assert!(conninfo("db1").contains("channel_binding=require"));
         let socket = conninfo("/run");

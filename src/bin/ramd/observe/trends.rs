@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pgraft::cluster::Impairment;
 use pgraft::sys::now_boottime_ns;
 
 use super::page::Page;
@@ -21,6 +22,9 @@ pub struct Trends {
     working_since: Option<u64>,
     /// The position of recovery, and since when it is there.
     recovery: Option<(u64, u64)>,
+    /// The end of the server's WAL by the status page, and since when it is there.
+    wal: Option<(u64, u64)>,
+    low_settings_since: Option<u64>,
     /// The last action. Snapshots from before it are outdated.
     acted_ns: u64,
 }
@@ -43,6 +47,11 @@ impl Trends {
         let diverged = snapshot.page.as_ref().is_ok_and(Page::has_diverged);
         let is_lost = |info: &ServerInfo| info.in_recovery && (!info.streaming || diverged);
         self.not_following_since = since(self.not_following_since, info.is_some_and(is_lost));
+        let page = snapshot.page.as_ref().ok();
+        let has_low = page.is_some_and(|page| page.impairment == Some(Impairment::SettingsTooLow));
+        self.low_settings_since = since(self.low_settings_since, has_low);
+        let lsn = page.map(|page| page.wal_lsn);
+        self.wal = lsn.map(|lsn| self.wal.filter(|(same, _)| *same == lsn).unwrap_or((lsn, now)));
         let is_primary = snapshot.primary_id() == snapshot.node_id;
         let works = info.is_some_and(|info| info.streaming || is_primary);
         self.working_since = since(self.working_since, works);
@@ -80,6 +89,16 @@ impl Trends {
     pub fn not_following(&self, snapshot: &Snapshot) -> Duration {
         let since = self.not_following_since.map(|since| since.max(self.acted_ns));
         since.map_or(Duration::ZERO, |since| snapshot.duration_since(since))
+    }
+
+    /// How long the server has written no WAL.
+    pub fn without_wal(&self, snapshot: &Snapshot) -> Duration {
+        self.wal.map_or(Duration::MAX, |(_, since)| snapshot.duration_since(since))
+    }
+
+    /// How long replay has waited for higher settings, since the last action.
+    pub fn with_low_settings(&self, snapshot: &Snapshot) -> Option<Duration> {
+        self.low_settings_since.map(|since| snapshot.duration_since(since.max(self.acted_ns)))
     }
 
     /// Whether the server is the primary or streams from it.

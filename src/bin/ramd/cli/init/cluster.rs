@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::files::ROLE;
 use super::join_string::JoinString;
-use super::server::{CONNECT_TIMEOUT, json, with};
+use super::server::{json, open, with};
 use super::{refused, sql_failure};
 use crate::cli::Failure;
 
@@ -91,7 +91,7 @@ pub fn connect(join: &JoinString) -> Result<Connection, Failure> {
     let server = [("host", host), ("port", &port), ("dbname", "postgres")];
     let login = [("user", ROLE), ("password", &join.secrets.password)];
     let conninfo = server.into_iter().chain(login).fold(Conninfo::default(), with).to_string();
-    Connection::open(&conninfo, CONNECT_TIMEOUT).map_err(|error| {
+    open(&conninfo).map_err(|error| {
         let hint = match error.sqlstate.as_str() {
             INVALID_PASSWORD => "Copy the whole command that `pgraftctl init` prints on a member.",
             _ => {

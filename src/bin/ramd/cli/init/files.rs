@@ -1,6 +1,5 @@
 //! The files that `pgraftctl init` changes: what it will write, shown before it does so.
 
-use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
@@ -11,8 +10,8 @@ use pgraft::config::Config;
 
 use super::cluster::{Cluster, Member};
 use super::join_string::Secrets;
-use super::refused;
 use super::server::{Facts, Method, Server};
+use super::{refused, sandbox};
 use crate::cli::Failure;
 
 /// This file is written last. Its existence means that the server is configured.
@@ -24,7 +23,6 @@ pub const PASSFILE: &str = "/etc/pgraft/passfile";
 /// The role of ramd and the standbys.
 pub const ROLE: &str = "pgraft";
 pub const RAFT_DATA: &str = "/var/lib/pgraft";
-const POSTGRESQL_HOME: &str = "/var/lib/postgresql";
 
 const SETTINGS: &str = include_str!("../../../../../conf/postgresql.conf");
 const LIBRARIES: &str = "shared_preload_libraries";
@@ -77,12 +75,9 @@ pub fn changes(
         Change::file("/etc/pgraft/pgraftctl.conf", format!("token_file = {TOKEN}\n"), 0o600),
         Change::file(RAMD_CONF, ramd_conf(node, server, facts), 0o600),
     ];
-    let directories = foreign_directories(&server.data, &node.cluster.tablespaces);
-    if !directories.is_empty() {
-        let unit = "/etc/systemd/system/ramd.service.d/pgraft.conf";
-        let text = format!("{HEADER}.\n[Service]\nReadWritePaths={directories}\n");
-        changes.push(Change::file(unit, text, 0o644));
-    }
+    let unit = sandbox::drop_in(server, facts, &node.cluster.tablespaces);
+    let file = "/etc/systemd/system/ramd.service.d/pgraft.conf";
+    changes.push(Change::file(file, format!("{HEADER}.\n{unit}"), 0o644));
     changes.extend(postgresql_changes(node, facts)?);
     if method == Method::Copy {
         // The copy replaces them.
@@ -167,6 +162,9 @@ fn ramd_conf(node: &Node, server: &Server, facts: &Facts) -> String {
     if !facts.config_file.starts_with(&server.data) {
         add("postgresql_config_file", &facts.config_file.display().to_string());
     }
+    if let Some(log) = debian_log(&facts.config_file) {
+        add("postgresql_log_file", &log.display().to_string());
+    }
     add("postgresql_user", ROLE);
     add("pgraft_config_file", PGRAFT_CONF);
     add("http_bind_address", "0.0.0.0");
@@ -216,17 +214,12 @@ fn hba_lines(network: &str) -> String {
     )
 }
 
-/// The directories of the server to which conf/ramd.service gives no write access, for systemd.
-fn foreign_directories(data: &Path, tablespaces: &[PathBuf]) -> String {
-    let own = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
-    let links = own.map(|entry| entry.path()).chain([data.join("pg_wal")]);
-    let targets = links.filter_map(|link| fs::read_link(link).ok());
-    // ramd renames the data directory, so it needs the parent.
-    let all = data.parent().map(Path::to_owned).into_iter().chain(targets);
-    let foreign = all.chain(tablespaces.to_vec()).filter(|dir| !dir.starts_with(POSTGRESQL_HOME));
-    // With the minus sign, systemd ignores a directory that does not exist.
-    let foreign: BTreeSet<String> = foreign.map(|dir| format!("-{}", dir.display())).collect();
-    foreign.into_iter().collect::<Vec<_>>().join(" ")
+/// The log file of a server that Debian's `pg_createcluster` has made. logrotate knows it.
+fn debian_log(config_file: &Path) -> Option<PathBuf> {
+    let folder = config_file.parent()?;
+    let cluster = folder.strip_prefix("/etc/postgresql").ok()?.to_str()?.replace('/', "-");
+    let log = PathBuf::from(format!("/var/log/postgresql/postgresql-{cluster}.log"));
+    log.exists().then_some(log)
 }
 
 impl Secrets {

@@ -7,12 +7,13 @@
 //! - `cluster` — the cluster to join
 //! - `join_string` — what a member passes to a new server
 //! - `files` — the configuration files
-//! - `service` — systemd
+//! - `service`, `sandbox` — systemd
 
 mod cluster;
 mod files;
 mod join_string;
 mod plan;
+mod sandbox;
 mod server;
 mod service;
 mod start;

@@ -14,7 +14,7 @@ use super::join_string::{JoinString, Secrets};
 use super::server::{self, Facts, Method, Server};
 use super::service::{self, FormerUnit};
 use super::start::FormerSlot;
-use super::{Options, host, refused, sql_failure};
+use super::{Options, host, refused, sandbox, sql_failure};
 use crate::cli::Failure;
 use crate::clock::unix_ms;
 use crate::settings::beside;
@@ -97,8 +97,11 @@ impl Plan {
         let changes: String = directories.chain(changes.map(|change| change.show())).collect();
         Ok(format!(
             "The PostgreSQL {} server in {data} becomes node {} of the cluster \"{}\".\n\
-             {data_is}\n{slot}\n{changes}\n",
-            self.facts.version, node.id, node.cluster.name
+             {data_is}\n{slot}\n{changes}\n{}",
+            self.facts.version,
+            node.id,
+            node.cluster.name,
+            sandbox::warning(&self.facts)
         ))
     }
 
@@ -116,6 +119,7 @@ impl Plan {
 
     fn hand_over(&mut self, unit: &FormerUnit) -> Result<(), Failure> {
         check_files(&mut self.local)?;
+        service::check_unit(&self.server)?;
         if let Some(join) = &self.join {
             // Another server that joins at the same time may have taken the number.
             let own = files::raft_address(&self.node.host);

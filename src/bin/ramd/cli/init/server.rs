@@ -16,8 +16,9 @@ use serde::de::DeserializeOwned;
 use super::refused;
 use crate::cli::Failure;
 use crate::observe::server::{Postmaster, parse_pid_file};
+use crate::observe::sql::FIND_PGRAFT;
 
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first object ID that is not from initdb (access/transam.h).
 const FIRST_NORMAL_OID: u32 = 16384;
 
@@ -56,13 +57,14 @@ impl Server {
     /// of this process (authentication method `peer`).
     pub fn connect(&self) -> Result<Connection, QueryError> {
         let port = self.postmaster.port.unwrap_or_default().to_string();
-        let own = [("host", self.postmaster.socket.as_str()), ("port", &port)];
+        let hosts = self.postmaster.hosts(&self.data).join(",");
+        let own = [("host", hosts.as_str()), ("port", &port)];
         let more = [("user", self.owner.name.as_str()), ("dbname", "postgres")];
         let conninfo = own.into_iter().chain(more).fold(Conninfo::default(), with).to_string();
         let failed =
             |error: nix::Error| QueryError { message: error.to_string(), ..<_>::default() };
         seteuid(self.owner.uid).map_err(failed)?;
-        let connection = Connection::open(&conninfo, CONNECT_TIMEOUT);
+        let connection = open(&conninfo);
         seteuid(Uid::from_raw(0)).map_err(failed)?;
         connection
     }
@@ -74,6 +76,13 @@ impl Server {
         command.uid(self.owner.uid.as_raw()).gid(self.owner.gid.as_raw()).current_dir("/");
         command
     }
+}
+
+/// Opens a session that finds the functions of pgraft, if the database has them.
+pub fn open(conninfo: &str) -> Result<Connection, QueryError> {
+    let mut connection = Connection::open(conninfo, CONNECT_TIMEOUT)?;
+    connection.query(FIND_PGRAFT)?;
+    Ok(connection)
 }
 
 pub fn with(conninfo: Conninfo, (keyword, value): (&str, &str)) -> Conninfo {

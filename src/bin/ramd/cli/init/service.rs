@@ -1,6 +1,7 @@
 //! Hands the server over from its own systemd unit to ramd's.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use super::refused;
@@ -12,6 +13,29 @@ const RAMD: &str = "ramd.service";
 /// Fails if systemd does not know ramd.
 pub fn check() -> Result<(), Failure> {
     run(Command::new("systemctl").args(["cat", RAMD])).map(drop)
+}
+
+/// Fails if ramd's unit could not start, or not as the user of the server.
+pub fn check_unit(server: &Server) -> Result<(), Failure> {
+    run(Command::new("systemctl").arg("daemon-reload"))?;
+    let property = |name: &str| {
+        let value = run(Command::new("systemctl").args(["show", "--value", "-p", name, RAMD]))?;
+        Ok(value.trim().to_owned())
+    };
+    let (state, user) = (property("LoadState")?, property("User")?);
+    let (start, writable) = (property("ExecStart")?, property("ReadWritePaths")?);
+    let program = start.split(' ').find_map(|word| word.strip_prefix("path="));
+    let mut needed = writable.split(' ').chain(program).filter(|path| path.starts_with('/'));
+    let problem = match needed.find(|path| !Path::new(path).exists()) {
+        _ if state != "loaded" => format!("its state is \"{state}\""),
+        Some(path) => format!("\"{path}\" does not exist"),
+        None if ["", "root", &server.owner.name].contains(&user.as_str()) => return Ok(()),
+        None => format!("its user is {user}, but that of the server {}", server.owner.name),
+    };
+    Err(refused(
+        format!("{RAMD} cannot start: {problem}"),
+        "Correct it with `systemctl edit ramd`.",
+    ))
 }
 
 /// The systemd unit that has started the server until now. `None`: a user or another program has.

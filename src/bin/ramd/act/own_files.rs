@@ -1,0 +1,311 @@
+//! The node's own files in the data directory, which `pg_rewind` and `pg_basebackup` replace by the
+//! primary's: configuration, certificates, and links to other disks.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
+use std::path::{Component, Path, PathBuf};
+
+use pgraft::sys::effective_uid;
+
+use super::files::{remove_tree, rename, sync_dir};
+use crate::error::{Error, Result};
+
+/// Larger files are not configuration.
+const OWN_BYTES_MAX: u64 = 1 << 20;
+const OWN_SUFFIXES: [&str; 6] = [".conf", ".crt", ".key", ".pem", ".crl", ".p12"];
+const OWN_PREFIX: &str = "pgraft.";
+/// The entries that belong to PostgreSQL's data.
+const DATA: &str = "base global lost+found pg_commit_ts pg_dynshmem pg_logical pg_multixact \
+    pg_notify pg_replslot pg_serial pg_snapshots pg_stat pg_subtrans pg_tblspc pg_twophase pg_wal \
+    pg_xact";
+
+/// What a data directory has of its own.
+#[derive(Default)]
+struct Own {
+    /// The paths of files, links and included directories, each after its parent.
+    paths: BTreeSet<PathBuf>,
+    /// The last parts of the paths that these files name, whether or not they exist.
+    named: BTreeSet<OsString>,
+}
+
+impl Own {
+    fn find(data: &Path) -> Result<Own> {
+        let (mut own, mut others) = (Own::default(), entries(data, Path::new(""))?);
+        // Each file may name further ones.
+        while let Some(at) = others.iter().position(|path| own.includes(data, path)) {
+            let path = others.swap_remove(at);
+            if is_small_file(&data.join(&path)) {
+                let bytes = fs::read(data.join(&path)).unwrap_or_default();
+                own.named.extend(String::from_utf8_lossy(&bytes).lines().flat_map(named_files));
+            }
+            own.paths.insert(path);
+        }
+        Ok(own)
+    }
+
+    fn includes(&self, data: &Path, path: &Path) -> bool {
+        let (place, name) = (data.join(path), path.to_string_lossy());
+        let is_usual =
+            name.starts_with(OWN_PREFIX) || OWN_SUFFIXES.iter().any(|s| name.ends_with(s));
+        place.is_symlink()
+            || (self.names(path) && place.is_dir())
+            || ((is_usual || self.names(path)) && is_small_file(&place))
+    }
+
+    fn names(&self, path: &Path) -> bool {
+        path.file_name().is_some_and(|name| self.named.contains(name))
+    }
+
+    /// Whether the node's configuration would read this file, although the node does not have it.
+    fn would_read(&self, path: &Path) -> bool {
+        let is_included = self.names(path) || path.parent().is_some_and(|dir| self.names(dir));
+        is_included
+            && path.extension().is_some_and(|end| end == "conf")
+            && !self.paths.contains(path)
+    }
+}
+
+/// Everything in `folder` of the data directory that is not PostgreSQL's data. Follows no links.
+fn entries(data: &Path, folder: &Path) -> Result<Vec<PathBuf>> {
+    let (mut found, place) = (Vec::new(), data.join(folder));
+    for entry in fs::read_dir(&place).map_err(Error::file("read", &place))? {
+        let entry = entry.map_err(Error::file("read", &place))?;
+        let path = folder.join(entry.file_name());
+        if DATA.split(' ').all(|name| path != Path::new(name)) {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                found.extend(entries(data, &path)?);
+            }
+            found.push(path);
+        }
+    }
+    Ok(found)
+}
+
+/// The files that a line names: after `include` or a setting such as `hba_file`, or with `@`.
+fn named_files(line: &str) -> Vec<OsString> {
+    let line = line.split('#').next().unwrap_or_default().trim();
+    let (key, value) = line.split_once([' ', '\t', '=']).unwrap_or_default();
+    let key = key.to_ascii_lowercase();
+    let paths = match key.starts_with("include") || key.ends_with("_file") {
+        true if key == "external_pid_file" => Vec::new(),
+        true => vec![value.trim_matches([' ', '\t', '=', '\'', '"'])],
+        false => value.split([' ', '\t', ',']).filter_map(|word| word.strip_prefix('@')).collect(),
+    };
+    paths.into_iter().filter_map(|path| Some(Path::new(path).file_name()?.to_owned())).collect()
+}
+
+fn create_dir(dir: &Path) -> Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file("create", dir))
+}
+
+/// Follows links.
+fn is_small_file(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.len() <= OWN_BYTES_MAX)
+}
+
+/// Copies the node's own files durably. Links to files outside the data directory remain links,
+/// because packages install and renew certificates there.
+pub fn copy_own(from: &Path, to: &Path) -> Result<()> {
+    let own = Own::find(from)?;
+    for path in entries(to, Path::new(""))?.iter().filter(|path| own.would_read(path)) {
+        fs::remove_file(to.join(path)).map_err(Error::file("remove", &to.join(path)))?;
+    }
+    for path in &own.paths {
+        let (source, target) = (from.join(path), to.join(path));
+        let folder = target.parent().unwrap_or(to);
+        create_dir(folder)?;
+        // The target may be the primary's. If it cannot be removed, the next step fails.
+        let remove = || fs::remove_file(&target).or_else(|_| fs::remove_dir_all(&target)).ok();
+        if let Some(place) = link_to_keep(from, &own.paths, path) {
+            remove();
+            symlink(place, &target).map_err(Error::file("create", &target))?;
+        } else if is_small_file(&source) {
+            remove();
+            copy_file(&source, &target)?;
+        } else if source.is_dir() {
+            create_dir(&target)?;
+        }
+        sync_dir(folder)?;
+    }
+    sync_dir(to)
+}
+
+/// The target of a link, valid from any directory. `None` if this is not a link, or if it leads to
+/// a file inside the data directory, which is copied instead.
+fn link_to_keep(from: &Path, names: &BTreeSet<PathBuf>, name: &Path) -> Option<PathBuf> {
+    let target = fs::read_link(from.join(name)).ok()?;
+    let folder = name.parent()?;
+    if names.contains(&folder.join(&target)) {
+        return Some(target);
+    }
+    let dir = from.canonicalize().ok()?;
+    let mut place = dir.join(folder);
+    let mut parts = target.components().peekable();
+    while let Some(part) = parts.next_if(|p| matches!(p, Component::ParentDir | Component::CurDir))
+    {
+        if part == Component::ParentDir {
+            place.pop();
+        }
+    }
+    // `push` replaces the path if the rest is absolute.
+    place.push(parts.collect::<PathBuf>());
+    match place.starts_with(&dir) {
+        true => place.is_dir().then_some(target),
+        false => Some(place),
+    }
+}
+
+/// Copies a file for the current user. The rights of the group are removed from files of other
+/// owners: PostgreSQL accepts a key that a group can read only if it belongs to root.
+fn copy_file(source: &Path, target: &Path) -> Result<()> {
+    let content = fs::read(source).map_err(Error::file("read", source))?;
+    let meta = fs::metadata(source).map_err(Error::file("read", source))?;
+    let same_owner = meta.uid() == effective_uid();
+    let mode = meta.mode() & if same_owner { 0o7777 } else { 0o700 };
+    let write = || {
+        // Other users must not read the file before it has its final permissions.
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(target)?;
+        file.write_all(&content)?;
+        file.set_permissions(fs::Permissions::from_mode(mode))?;
+        file.sync_all()
+    };
+    write().map_err(Error::file("write", target))
+}
+
+/// Replaces the node's own links by the files that they lead to, for `pg_rewind`, which fails if a
+/// link here is a file on the primary. Broken links are removed. The links are saved by
+/// [`save_own`].
+pub fn resolve_links(data: &Path) -> Result<()> {
+    for name in Own::find(data)?.paths {
+        let link = data.join(&name);
+        if !link.is_symlink() {
+            continue;
+        }
+        if !is_small_file(&link) {
+            let folder = link.canonicalize().ok().filter(|place| place.is_dir());
+            fs::remove_file(&link).map_err(Error::file("remove", &link))?;
+            // `pg_rewind` may start the server, which reads the included directories.
+            if let Some(folder) = folder {
+                create_dir(&link)?;
+                let files = fs::read_dir(folder).into_iter().flatten().flatten();
+                for file in files.filter(|file| file.path().extension() == Some("conf".as_ref())) {
+                    copy_file(&file.path(), &link.join(file.file_name()))?;
+                }
+            }
+            continue;
+        }
+        let new = link.with_added_extension("ramd");
+        let _ = fs::remove_file(&new); // left by an interrupted attempt
+        copy_file(&link, &new)?;
+        rename(&new, &link)?;
+    }
+    Ok(())
+}
+
+/// Saves copies of the node's own files in the directory `saved`, which is complete when it exists.
+pub fn save_own(data: &Path, saved: &Path) -> Result<()> {
+    let new = saved.with_extension("new");
+    remove_tree(&new)?;
+    fs::create_dir(&new).map_err(Error::file("create", &new))?;
+    copy_own(data, &new)?;
+    remove_tree(saved)?;
+    rename(&new, saved)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_own_files_are_saved_and_restored() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, saved) = (dir.path().join("data"), dir.path().join("saved"));
+        fs::create_dir_all(data.join("dir.conf")).unwrap();
+        for name in ["postgresql.conf", "pgraft.member", "server.key", "PG_VERSION"] {
+            fs::write(data.join(name), format!("own {name}")).unwrap();
+        }
+        fs::write(data.join("huge.conf"), vec![b'x'; OWN_BYTES_MAX as usize + 1]).unwrap();
+        save_own(&data, &saved).unwrap();
+        // After an interruption, saving is repeated.
+        save_own(&data, &saved).unwrap();
+        fs::write(data.join("postgresql.conf"), "the primary's").unwrap();
+        fs::remove_file(data.join("server.key")).unwrap();
+        copy_own(&saved, &data).unwrap();
+        let read = |name: &str| fs::read_to_string(data.join(name)).unwrap();
+        assert_eq!(read("postgresql.conf"), "own postgresql.conf");
+        assert_eq!(read("server.key"), "own server.key");
+        assert_eq!(fs::read_dir(&saved).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn links_to_files_outside_the_data_directory_remain_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, saved) = (dir.path().join("data"), dir.path().join("state/saved"));
+        for folder in ["data/sub", "state", "etc"] {
+            fs::create_dir_all(dir.path().join(folder)).unwrap();
+        }
+        let outside = dir.path().canonicalize().unwrap().join("etc/server.crt");
+        for (file, text) in [
+            (outside.clone(), "outside"),
+            (data.join("node1.crt"), "node 1"),
+            (data.join("sub/inside.crt"), "inside"),
+        ] {
+            fs::write(file, text).unwrap();
+        }
+        for (name, target) in [
+            ("absolute.crt", outside.to_str().unwrap()),
+            ("relative.crt", "../etc/server.crt"),
+            ("own.crt", "node1.crt"),
+            ("inside.crt", "sub/inside.crt"),
+            ("missing.crt", "../etc/missing.crt"),
+            ("lost.crt", "sub/missing.crt"),
+            ("folder.conf", "../etc"),
+        ] {
+            symlink(target, data.join(name)).unwrap();
+        }
+        save_own(&data, &saved).unwrap();
+        resolve_links(&data).unwrap();
+        for (name, text) in [("absolute.crt", "outside"), ("own.crt", "node 1")] {
+            assert!(!data.join(name).is_symlink());
+            assert_eq!(fs::read_to_string(data.join(name)).unwrap(), text);
+        }
+        assert!(fs::symlink_metadata(data.join("missing.crt")).is_err());
+        remove_tree(&data.join("sub")).unwrap();
+        copy_own(&saved, &data).unwrap();
+        for (name, target) in [
+            ("absolute.crt", outside.clone()),
+            ("relative.crt", outside.clone()),
+            ("own.crt", PathBuf::from("node1.crt")),
+            ("missing.crt", outside.with_file_name("missing.crt")),
+            ("folder.conf", outside.parent().unwrap().to_owned()),
+        ] {
+            assert_eq!(fs::read_link(data.join(name)).unwrap(), target, "{name}");
+        }
+        let read = |name: &str| fs::read_to_string(data.join(name)).unwrap();
+        fs::write(&outside, "renewed").unwrap();
+        assert_eq!((read("relative.crt"), read("own.crt")), ("renewed".into(), "node 1".into()));
+        assert_eq!(read("inside.crt"), "inside");
+        assert!(data.join("inside.crt").is_symlink());
+    }
+
+    #[test]
+    fn copies_of_other_users_files_cannot_be_read_by_the_group() {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        fs::create_dir(&from).unwrap();
+        fs::create_dir(&to).unwrap();
+        let mode = |path: PathBuf| fs::metadata(path).unwrap().mode() & 0o7777;
+        for name in ["own.key", "others.key"] {
+            fs::write(from.join(name), "secret").unwrap();
+            fs::set_permissions(from.join(name), fs::Permissions::from_mode(0o640)).unwrap();
+        }
+        // Only root can change the owner.
+        let chown = std::os::unix::fs::chown(from.join("others.key"), Some(65_534), None);
+        copy_own(&from, &to).unwrap();
+        assert_eq!(mode(to.join("own.key")), 0o640);
+        assert_eq!(mode(to.join("others.key")), if chown.is_ok() { 0o600 } else { 0o640 });
+    }
+}

@@ -1,0 +1,240 @@
+//! ramd beside servers with unusual settings, files and clients. It leaves a working primary alone,
+//! and its repairs come to an end.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::time::Duration;
+
+use pgraft_cluster::api::Api;
+use pgraft_cluster::chaos::ARCHIVE;
+use pgraft_cluster::check::{SOON, await_did, await_streams, equal, expect};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, holds_for, wait_for, with};
+
+fn formed(name: &str, postgresql: &str) -> Result<Cluster> {
+    let postgresql = postgresql.to_owned();
+    Cluster::form_with_table(name, Options { failover: true, postgresql, ..Options::default() })
+}
+
+/// Runs commands in the data directory as the user of the server, and returns their output.
+fn shell(node: &Node, commands: &str) -> Result<String> {
+    let output = node.command("/bin/sh").current_dir(node.data()).args(["-ec", commands]).output();
+    let output = output.map_err(Failure::while_doing("run sh"))?;
+    expect(output.status.success(), || format!("{commands}: {output:?}"))?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn await_value(node: &Node, sql: &str, wanted: &str) -> Result<()> {
+    wait_for(&format!("node {}: {sql}", node.id()), SOON, || {
+        equal(node.session()?.value(sql)?.as_deref(), Some(wanted), "the value").map(Some)
+    })
+}
+
+/// Waits until ramd sees the server in this state, and checks that `path` succeeds meanwhile.
+fn passes_in_state(node: &Node, path: &str, state: &str) -> Result<()> {
+    let answer = wait_for(&format!("node {} is {state}", node.id()), SOON, || {
+        let answer = Api::of(node).get(path)?;
+        Ok((answer.body["state"] == state || answer.status != 200).then_some(answer))
+    })?;
+    equal(answer.status, 200, &answer.text)
+}
+
+#[test]
+fn servers_that_refuse_or_delay_logins_pass_their_checks_and_are_not_restarted() {
+    let options = Options { failover: true, ..Options::calm() };
+    with(Cluster::form_with_table("setups-logins", options), |cluster| {
+        let _ramds = cluster.start_ramds("hung_timeout_seconds = 1")?;
+        cluster.node(1).await_healthy_cluster()?;
+        let mut writer = cluster.node(1).session()?;
+        for (node, path) in [(cluster.node(1), "/primary"), (cluster.node(2), "/replica?lag=1MB")] {
+            let mut sessions = Vec::new();
+            wait_for("ramd gets no connection", SOON, || {
+                sessions.extend((0..100).map_while(|_| node.session().ok()));
+                Ok((Api::of(node).get(path)?.body["state"] == "rejecting").then_some(()))
+            })?;
+            passes_in_state(node, path, "rejecting")?;
+        }
+        writer.run("ALTER SYSTEM SET pre_auth_delay = 60")?;
+        cluster.node(1).reload();
+        passes_in_state(cluster.node(1), "/primary", "hung")?;
+        holds_for("the session stays", Duration::from_secs(3), || {
+            Ok(writer.is_true("SELECT true")?)
+        })?;
+        Ok(writer.run("INSERT INTO t VALUES (1)")?)
+    });
+}
+
+/// A process may not look into one with another group, nor into one with more capabilities.
+#[test]
+fn ramd_knows_a_server_into_whose_processes_it_may_not_look() {
+    use std::os::unix::process::CommandExt;
+    with(formed("setups-hidden", ""), |cluster| {
+        let node = cluster.node(1);
+        let before = node.postmaster();
+        node.configure_ramd("")?;
+        let mut ramd = node.command(&node.postgres_program("ramd").display().to_string());
+        let ramd = ramd.gid(1).arg("--config").arg(node.ramd_conf()).spawn();
+        let mut ramd = ramd.map_err(Failure::while_doing("start ramd"))?;
+        let known = wait_for("ramd knows the primary", SOON, || {
+            let answer = Api::of(node).get("/primary")?;
+            Ok((answer.status == 200 && answer.body["state"] == "running").then_some(()))
+        });
+        ramd.kill().and_then(|()| ramd.wait()).map_err(Failure::while_doing("end ramd"))?;
+        known.and(equal(node.postmaster(), before, "the postmaster"))
+    });
+}
+
+#[test]
+fn ramd_works_with_any_search_path_socket_and_isolation_level() {
+    with(formed("setups-connections", ""), |cluster| {
+        cluster.node(1).session()?.run("ALTER DATABASE postgres SET search_path = app")?;
+        let serializable = "ALTER ROLE ramd SET default_transaction_isolation = serializable";
+        cluster.node(1).session()?.run(&format!("CREATE USER ramd SUPERUSER; {serializable}"))?;
+        shell(cluster.node(1), "sed -i '1i local all all reject' pg_hba.conf")?;
+        cluster.node(1).reload();
+        let name = format!("@pgraft-{}", std::process::id());
+        for (id, socket) in [(2, "."), (3, &name)] {
+            let node = cluster.node_mut(id);
+            node.stop(Stop::Fast)?;
+            node.alter(&format!("unix_socket_directories = '{socket}'"))?;
+            node.start()?;
+        }
+        let _ramds = cluster.start_ramds("postgresql_user = ramd")?;
+        cluster.node(1).await_healthy_cluster()?;
+        cluster.node(1).change(&["switchover", "--yes"])?;
+        cluster.node(1).await_healthy_cluster()
+    });
+}
+
+#[test]
+fn a_rolling_restart_checks_all_files_first_and_can_lower_and_raise_limits() {
+    with(formed("setups-restart", ""), |cluster| {
+        let _ramds = cluster.start_ramds("")?;
+        let (first, last) = (cluster.node(1), cluster.node(3));
+        first.await_healthy_cluster()?;
+        let postmasters = || cluster.nodes().iter().map(Node::postmaster).collect::<Vec<_>>();
+        let before = postmasters();
+        for file in [&last.conf_file().display().to_string(), "node.conf", "pg_hba.conf"] {
+            shell(last, &format!("echo 'a_mistake = 1' >>{file}"))?;
+            let (code, text) = first.pgraftctl(&["restart", "--all", "--yes"])?;
+            expect(code == 1 && text.contains("node3") && text.contains("a_mistake"), || text)?;
+            shell(last, &format!("sed -i /a_mistake/d {file}"))?;
+        }
+        equal(postmasters(), before, "the postmasters")?;
+        for node in cluster.nodes() {
+            node.alter("max_connections = 60\nmax_wal_senders = 12")?;
+        }
+        first.change(&["restart", "--all", "--yes"])?;
+        let sql = "SELECT current_setting('max_connections') || current_setting('max_wal_senders')";
+        cluster.nodes().iter().try_for_each(|node| await_value(node, sql, "6012"))?;
+        await_value(first, "SELECT paused FROM pgraft_status()", "f")
+    });
+}
+
+#[test]
+fn standbys_get_the_limits_that_only_the_primary_has_raised() {
+    with(formed("setups-raised", ""), |cluster| {
+        let mut ramds = cluster.start_ramds("")?;
+        let node = cluster.node(1);
+        node.await_healthy_cluster()?;
+        node.alter("max_connections = 120")?;
+        let (_, text) = node.pgraftctl(&["doctor"])?;
+        expect(text.contains("100 on node2, node3; 120 on node1"), || text)?;
+        node.change(&["pause"])?;
+        node.change(&["restart", "1", "--yes"])?;
+        cluster.await_primary(SOON)?;
+        node.change(&["resume"])?;
+        node.session()?.run("INSERT INTO t VALUES (1)")?;
+        for id in [2, 3] {
+            await_value(cluster.node(id), "TABLE t", "1")?;
+        }
+        cluster.kill_node(&mut ramds[0]);
+        cluster.primary_after_within(1, SOON).map(drop)
+    });
+}
+
+#[test]
+fn own_files_and_links_survive_a_rewind_and_copies() {
+    const LIST: &str = "grep -R . conf.d local linked.d/; readlink linked.d";
+    with(formed("setups-files", ""), |cluster| {
+        for node in cluster.nodes() {
+            let files = r#"mkdir conf.d local ../linked.d; ln -s "${PWD%/*}/linked.d" .
+                echo "include '../local/memory'" >conf.d/only$N.conf
+                echo "work_mem = ${N}MB" >local/memory
+                echo "temp_buffers = ${N}MB" >linked.d/node.conf
+                printf "include_dir '%s'\n" conf.d linked.d >>postgresql.conf"#;
+            shell(node, &format!("N={}; {files}", node.id()))?;
+        }
+        cluster.node_mut(1).kill_all();
+        let next = cluster.primary_after(1)?;
+        let node = cluster.node(1);
+        let (link, wal) = (node.data().join("pg_wal"), node.place.folder.join("wal"));
+        let moved = fs::rename(&link, &wal).and_then(|()| symlink(&wal, &link));
+        moved.map_err(Failure::while_doing("move pg_wal"))?;
+        let before = shell(node, LIST)?;
+        let _ramds = cluster.start_ramds("")?;
+        await_did(node, "rewind", "from node")?;
+        for copies in 0..3 {
+            if copies > 0 {
+                node.change(&["reinit", "1", "--yes"])?;
+            }
+            await_streams(node, cluster.node(next))?;
+            equal(&shell(node, LIST)?, &before, "the own files")?;
+            let place = link.canonicalize().map_err(Failure::while_doing("find pg_wal"))?;
+            expect(place == wal || place.parent() == Some(&wal), || format!("{place:?}"))?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_server_without_its_wal_is_replaced_whatever_it_logs() {
+    with(formed("setups-collector", ""), |cluster| {
+        let mut ramds = cluster.start_ramds("")?;
+        cluster.node(1).await_healthy_cluster()?;
+        cluster.kill_node(&mut ramds[0]);
+        let next = cluster.primary_after(1)?;
+        let node = cluster.node(1);
+        node.alter("logging_collector = on\nlog_destination = jsonlog")?;
+        shell(node, "truncate --size=0 pg_wal/0*")?;
+        ramds[0] = node.start_ramd()?;
+        await_did(node, "clone", "its WAL lacks the record")?;
+        await_streams(node, cluster.node(next))
+    });
+}
+
+#[test]
+fn a_rewind_that_fails_for_a_moment_is_repeated_instead_of_a_copy() {
+    const FUNCTION: &str = "EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean)";
+    with(formed("setups-rewind", ""), |cluster| {
+        let mut session = cluster.node(1).session()?;
+        session.run(include_str!("../../../conf/role.sql"))?;
+        session.run(&format!("REVOKE {FUNCTION} FROM pgraft"))?;
+        session.run("SELECT pgraft_transfer_leadership(2)")?;
+        let _ramds = cluster.start_ramds("postgresql_user = pgraft")?;
+        await_did(cluster.node(1), "rewind", "permission denied")?;
+        cluster.node(2).session()?.run(&format!("GRANT {FUNCTION} TO pgraft"))?;
+        await_streams(cluster.node(1), cluster.node(2))?;
+        equal(cluster.node(1).ramd_did("clone", ""), 0, "copies")
+    });
+}
+
+#[test]
+fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
+    with(formed("setups-promoted", ARCHIVE), |cluster| {
+        let history = cluster.make_folder("archive")?.join("00000002.history");
+        cluster.node(2).session()?.run("SELECT pg_promote()")?;
+        wait_for("the history is archived", SOON, || Ok(history.exists().then_some(())))?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1); CHECKPOINT")?;
+        await_value(cluster.node(3), "TABLE t", "1")?;
+        cluster.node_mut(3).stop(Stop::Fast)?;
+        let mut ramds = cluster.start_ramds("")?;
+        cluster.node(1).await_healthy_cluster()?;
+        await_value(cluster.node(2), "TABLE t", "1")?;
+        // They still follow the next timeline of the cluster.
+        cluster.kill_node(&mut ramds[0]);
+        let next = cluster.primary_after_within(1, SOON)?;
+        cluster.node(next).session()?.run("UPDATE t SET a = 2")?;
+        await_value(cluster.node(5 - next), "TABLE t", "2")?;
+        equal([2, 3].map(|id| cluster.node(id).ramd_did("clone", "")), [0, 0], "copies")
+    });
+}
