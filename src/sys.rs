@@ -37,7 +37,8 @@ pub fn unix_time_us() -> i64 {
 pub fn unix_time_ns() -> i64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: as in `now_boottime_ns`.
-    unsafe { libc::clock_gettime(libc::CLOCK_REALTIME, &mut now) };
+    let result = unsafe { libc::clock_gettime(libc::CLOCK_REALTIME, &mut now) };
+    assert_eq!(result, 0, "could not read the clock");
     now.tv_sec * 1_000_000_000 + now.tv_nsec
 }
 
