@@ -162,7 +162,7 @@ simulate-bugs:
 # hours.
 #   make mutants SHARD=0/8                      every eighth
 #   make mutants MUTATE='src/storage/disk.rs'   one file
-MUTATE = src/raft/** src/cluster/** src/failover/** src/storage/** src/wire/**
+MUTATE = src/raft/** src/cluster/** src/primary/** src/server/** src/storage/** src/wire/**
 mutants:
 	@cargo mutants --version >/dev/null 2>&1 || cargo install --locked cargo-mutants
 	@cargo mutants --output '$(TARGET)' $(if $(SHARD),--shard $(SHARD) --sharding round-robin) \

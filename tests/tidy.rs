@@ -113,19 +113,19 @@ fn raft_cluster_and_failover_are_pure() {
         "crossbeam_channel",
         "libc",
     ];
-    const PURE: [&str; 3] = ["src/raft/", "src/cluster/", "src/failover/"];
+    const PURE: [&str; 4] = ["src/raft/", "src/cluster/", "src/primary/", "src/server/"];
     // Tests may read transcripts from files.
     let mut found = places("src", &IMPURE, |source| source.is_below(&PURE) && !source.is_test());
     // Raft counts ticks. The other parts may contain durations, but no clocks.
     found.extend(places("src", &["std::time"], |source| source.is_below(&["src/raft/"])));
-    assert_none("src/raft, src/cluster or src/failover use I/O, threads, clocks or chance", found);
+    assert_none("a pure module uses I/O, threads, clocks or chance", found);
 }
 
 #[test]
 fn layers_use_only_lower_layers() {
     /// The layers that no lower layer may use.
-    const TOP: [&str; 5] = ["failover", "node", "shmem", "config", "pg"];
-    const RULES: [(&str, &[&str]); 9] = [
+    const TOP: [&str; 6] = ["primary", "server", "node", "shmem", "config", "pg"];
+    const RULES: [(&str, &[&str]); 10] = [
         ("src/raft/", &["cluster", "wire", "storage", "net"]),
         ("src/cluster/", &["wire", "storage", "net"]),
         ("src/wire/", &["storage", "net"]),
@@ -134,12 +134,13 @@ fn layers_use_only_lower_layers() {
         ("src/tls/", &["wire", "storage", "net"]),
         ("src/net/", &["storage"]),
         ("src/http/", &["storage"]),
-        ("src/failover/", &["wire", "storage", "net"]),
+        ("src/primary/", &["wire", "storage", "net"]),
+        ("src/server/", &["wire", "storage", "net"]),
     ];
     let mut found = Vec::new();
     for (folder, higher) in RULES {
         let own = folder.trim_start_matches("src/").trim_end_matches('/');
-        let higher = TOP.iter().filter(|layer| **layer != own).chain(higher);
+        let higher = TOP.rsplit(|layer| *layer == own).next().unwrap().iter().chain(higher);
         let names: Vec<String> = higher.map(|layer| format!("crate::{layer}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         found.extend(places("src", &names, |s| s.is_below(&[folder]) && !s.is_test()));

@@ -5,7 +5,7 @@
 use crate::cluster::{
     Address, AdminRequest, Answer, Command, Done, Failure, Member, PgRole, ServerReport,
 };
-use crate::failover::{Operation, Outcome, Started};
+use crate::primary::{Operation, Outcome, Started};
 use crate::raft::{EntryId, LogIndex, MembershipChange, NodeId, ProposeError, RoleKind, Term};
 use crate::shmem::MEMBERS_MAX;
 

@@ -13,7 +13,7 @@ use crate::cluster::{Address, Uuid};
 use crate::config::Config;
 use crate::raft::{LogIndex, NodeId};
 use crate::storage::Identity;
-use crate::wire::{Hello, Members, Packet, Versions};
+use crate::wire::{Directories, Hello, Packet, Versions};
 
 use super::context::Context;
 use super::effects::Effects;
@@ -24,7 +24,7 @@ pub struct ConnectionPolicy {
     /// The last change of the members is at or before this index.
     changed_at: LogIndex,
     /// The members as of an index that this node has not applied yet, as another member reports.
-    reported: Members,
+    reported: Directories,
     /// Members whose disk lost acknowledged entries. They are refused until they are removed.
     distrusted: BTreeSet<NodeId>,
 }
@@ -61,12 +61,12 @@ impl ConnectionPolicy {
             let members = cx.cluster.members.values();
             let directories = members.map(|member| (member.id, member.directory)).collect();
             let at = cx.cluster.applied;
-            cx.send(node, Packet::Members(Members { at, directories }));
+            cx.send(node, Packet::Members(Directories { at, directories }));
         }
     }
 
     /// A member reports the members.
-    pub(super) fn on_members<E: Effects>(&mut self, cx: &mut Context<E>, members: Members) {
+    pub(super) fn on_members<E: Effects>(&mut self, cx: &mut Context<E>, members: Directories) {
         let is_new = members.at > cx.cluster.applied && members.at > self.reported.at;
         if is_new && !bugs::on(Bug::StaleGate) {
             self.reported = members;
@@ -78,7 +78,7 @@ impl ConnectionPolicy {
     pub(super) fn on_members_applied<E: Effects>(&mut self, cx: &mut Context<E>) {
         self.changed_at = cx.cluster.applied;
         if self.reported.at <= cx.cluster.applied {
-            self.reported = Members::default();
+            self.reported = Directories::default();
         }
         self.apply(cx);
     }

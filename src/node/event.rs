@@ -4,10 +4,10 @@ use crate::cluster::{
     Address, Answer, NodeRequest, Ping, ServerReport, WalStatus, WalStatusRequest,
 };
 use crate::config::Config;
-use crate::failover::DesiredState;
-use crate::failover::reconciler::Blocker;
 use crate::net::NetEvent;
 use crate::raft::SnapshotMeta;
+use crate::server::DesiredState;
+use crate::server::reconciler::Blocker;
 
 /// An event for the consensus thread.
 #[derive(Debug)]

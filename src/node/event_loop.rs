@@ -10,10 +10,10 @@ use crate::cluster::{
     Version,
 };
 use crate::config::Config;
-use crate::failover::Replacement;
 use crate::net::{ConnId, NetEvent, Proven};
+use crate::primary::Replacement;
 use crate::raft::{
-    self, Body, Entry, LogIndex, Message, Node, NodeId, Note, Outgoing, Ready, RoleKind,
+    self, Body, Durable, Entry, LogIndex, Message, Node, NodeId, Note, Outgoing, Ready, RoleKind,
     SnapshotMeta, Term,
 };
 use crate::shmem::{Counter, Histogram};
@@ -32,7 +32,7 @@ use super::formation::{self, Formation, Sighting, names_directory};
 use super::log_messages::{log_applied, log_note};
 use super::member_records::{MemberRecords, promote_learner, raise_version};
 use super::peers::Peers;
-use super::snapshots::{self, Snapshots, state_of};
+use super::snapshots::{Snapshots, state_of};
 use super::status::Status;
 use super::store_reads::StoreReads;
 use super::store_writes::StoreWrites;
@@ -126,6 +126,24 @@ fn remember_promise<E: Effects>(cx: &mut Context<E>, promise_ms: u32) -> Result<
         cx.fx.store_identity(&cx.identity)?;
     }
     Ok(())
+}
+
+/// Makes `ready` durable. Returns the new state if it contains a snapshot. A snapshot without a
+/// readable state stops this node: the leader runs another version of pgraft.
+fn make_durable<E: Effects>(
+    cx: &mut Context<E>,
+    ready: &Ready,
+) -> Result<(Durable, Option<ClusterState>), StorageError> {
+    let Some((meta, data)) = &ready.snapshot else {
+        let hard_state = ready.hard_state.as_ref();
+        return Ok((cx.fx.save(hard_state, &ready.entries, ready.must_sync)?, None));
+    };
+    let state = state_of(meta, data, cx.latest)?;
+    let stored = cx.fx.install_snapshot(meta, data, ready.hard_state.as_ref())?;
+    if ready.entries.is_empty() {
+        return Ok((stored, Some(state)));
+    }
+    Ok((cx.fx.save(None, &ready.entries, true)?, Some(state)))
 }
 
 impl<E: Effects> EventLoop<E> {
@@ -581,21 +599,22 @@ impl<E: Effects> EventLoop<E> {
         let heartbeats = ready.messages.iter().filter(is_heartbeat).count();
         cx.fx.count(Counter::HeartbeatsSent, heartbeats as u64);
         for outgoing in std::mem::take(&mut ready.messages) {
-            self.snapshots.send(cx, outgoing);
+            self.send(outgoing);
         }
+        let cx = &mut self.cx;
         if cx.raft.role() == RoleKind::Leader {
             self.commit_times.storing(cx.raft.term(), &ready.entries, now_ns);
         } else {
             self.commit_times.clear();
         }
-        let (stored, state) = snapshots::store(cx, &ready)?;
+        let (stored, state) = make_durable(cx, &ready)?;
         let (node, directory) = (cx.identity.node, cx.identity.directory);
         let names_own = |entry: &Entry| names_directory(entry, cx.latest, node, directory);
         if !cx.confirmed && ready.entries.iter().any(names_own) {
             self.confirm();
         }
         for outgoing in ready.promises(&stored) {
-            self.snapshots.send(&mut self.cx, outgoing);
+            self.send(outgoing);
         }
         if let (Some((meta, _)), Some(state)) = (&ready.snapshot, state) {
             self.install_state(meta, state)?;
@@ -613,6 +632,12 @@ impl<E: Effects> EventLoop<E> {
         self.reads.on_ready(cx, std::mem::take(&mut ready.reads));
         cx.raft.advance(stored);
         Ok(())
+    }
+
+    fn send(&mut self, Outgoing { to, mut message }: Outgoing) {
+        if self.snapshots.read_chunk(&mut self.cx, &mut message.body) {
+            self.cx.send(to, Packet::Raft(message));
+        }
     }
 
     fn on_note(&mut self, note: Note, now_ns: u64) {

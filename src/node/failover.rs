@@ -1,4 +1,4 @@
-//! Joins the event loop and [`crate::failover`]: shows the controller what this node knows, and
+//! Joins the event loop and [`crate::primary`]: shows the controller what this node knows, and
 //! does what it decides.
 
 use std::collections::BTreeMap;
@@ -8,12 +8,13 @@ use crate::cluster::{
     Address, Command, Impairment, PgRole, Ping, Primary, ServerReport, Version, WalPosition,
     WalStatus, WalStatusRequest,
 };
-use crate::failover::reconciler::Blocker;
-use crate::failover::{
-    Action, Controller, DIVERGED, Event, FenceInput, Health, NodeStatus, Observed, Operation,
-    Outcome, OwnServer, Replacement, Settings, Started, fence,
+use crate::primary::{
+    Action, Controller, Event, FenceInput, Health, NodeStatus, Observed, Operation, Outcome,
+    Replacement, Settings, Started, fence,
 };
 use crate::raft::{EntryId, LogIndex, NodeId, RoleKind, Term};
+use crate::server::reconciler::Blocker;
+use crate::server::{DIVERGED, OwnServer};
 use crate::shmem::{Fence, FenceMode};
 use crate::storage::WalPositions;
 use crate::wire::Packet;

@@ -10,7 +10,7 @@
 //! - `admin_requests`, `admin_commands`: adding and removing nodes, moving leadership
 //! - `store_writes`, `store_reads`, `store_quota`: the key/value store
 //! - `snapshots`, `member_records`, `lease`, `commit_times`
-//! - `failover`: joins the event loop and [`crate::failover`]
+//! - `failover`: joins the event loop and [`crate::primary`]
 //! - `status`: what shared memory shows
 #![forbid(unsafe_code)]
 
@@ -52,15 +52,15 @@ use crate::cluster::{
     Failure, FailureKind, NodeRequest, ServerReport, Version, WalStatus, WalStatusRequest,
 };
 use crate::config::Config;
-use crate::failover::reconciler::Blocker;
 use crate::net::{self, Gate, Net, NetCounters, NetEvent};
 use crate::queue::{self, Receiver, RecvTimeoutError, Sender, TrySendError};
 use crate::security::Security;
+use crate::server::reconciler::Blocker;
 use crate::shmem::{Pages, StopCheck, StopDetector};
 use crate::storage::{DirLock, FileDisk, Identity, Storage, StorageError, WalPositions};
 use crate::sys;
 
-pub use crate::failover::Replacement;
+pub use crate::primary::Replacement;
 pub use connection_policy::hello;
 pub use event::{Event, ToMain};
 use event_loop::StartError;

@@ -6,12 +6,11 @@
 use crate::bugs::{self, Bug};
 use crate::cluster::{ClusterState, Version};
 use crate::raft::{
-    Body, Durable, EntryId, LogIndex, Membership, Outgoing, Ready, SNAPSHOT_BYTES_MAX,
-    SNAPSHOT_CHUNK_BYTES, SnapshotMeta,
+    Body, EntryId, LogIndex, Membership, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES, SnapshotMeta,
 };
 use crate::shmem::Counter;
 use crate::storage::StorageError;
-use crate::wire::{self, Packet};
+use crate::wire;
 
 use super::context::Context;
 use super::effects::Effects;
@@ -135,24 +134,23 @@ impl Snapshots {
         self.log_bytes = cx.fx.log_bytes();
         self.needed = None;
     }
-}
 
-// Sending snapshots.
-impl Snapshots {
-    /// Sends a message of the Raft core. Adds the next part of the snapshot if it carries one.
-    pub(super) fn send<E: Effects>(&mut self, cx: &mut Context<E>, outgoing: Outgoing) {
-        let Outgoing { to, mut message } = outgoing;
-        if let Body::InstallSnapshot { snapshot, offset, data, .. } = &mut message.body {
-            match cx.fx.read_snapshot(snapshot, *offset, SNAPSHOT_CHUNK_BYTES) {
-                Ok(Some(part)) => *data = part,
-                // A newer snapshot is on disk. The Raft core hears of it next and begins again.
-                Ok(None) if self.in_progress => return,
-                // The newer snapshot could not be made durable, so the Raft core never hears of it.
-                Ok(None) => return self.unreadable("another one replaced it"),
-                Err(error) => return self.unreadable(&error.to_string()),
+    /// Adds the data to a message with a part of the snapshot. Returns false if they cannot be
+    /// read.
+    pub(super) fn read_chunk<E: Effects>(&mut self, cx: &mut Context<E>, body: &mut Body) -> bool {
+        let Body::InstallSnapshot { snapshot, offset, data, .. } = body else { return true };
+        match cx.fx.read_snapshot(snapshot, *offset, SNAPSHOT_CHUNK_BYTES) {
+            Ok(Some(part)) => {
+                *data = part;
+                return true;
             }
+            // A newer snapshot is on disk. The Raft core hears of it next and begins again.
+            Ok(None) if self.in_progress => {}
+            // The newer snapshot could not be made durable, so the Raft core never hears of it.
+            Ok(None) => self.unreadable("another one replaced it"),
+            Err(error) => self.unreadable(&error.to_string()),
         }
-        cx.send(to, Packet::Raft(message));
+        false
     }
 
     /// Has the next tick take a new snapshot: without one, this leader cannot bring a follower up
@@ -180,22 +178,4 @@ pub(super) fn state_of(
         ))),
         Err(error) => Err(StorageError::later_version(snapshot, &error)),
     }
-}
-
-/// Makes `ready` durable. Returns the new state if it contains a snapshot. A snapshot without a
-/// readable state stops this node: the leader runs another version of pgraft.
-pub(super) fn store<E: Effects>(
-    cx: &mut Context<E>,
-    ready: &Ready,
-) -> Result<(Durable, Option<ClusterState>), StorageError> {
-    let Some((meta, data)) = &ready.snapshot else {
-        let hard_state = ready.hard_state.as_ref();
-        return Ok((cx.fx.save(hard_state, &ready.entries, ready.must_sync)?, None));
-    };
-    let state = state_of(meta, data, cx.latest)?;
-    let stored = cx.fx.install_snapshot(meta, data, ready.hard_state.as_ref())?;
-    if ready.entries.is_empty() {
-        return Ok((stored, Some(state)));
-    }
-    Ok((cx.fx.save(None, &ready.entries, true)?, Some(state)))
 }

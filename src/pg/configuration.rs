@@ -6,7 +6,7 @@ use std::fs;
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{facts, guc};
-use crate::failover::settings::STANDBY_LIMITS;
+use crate::server::settings::STANDBY_LIMITS;
 
 unsafe extern "C-unwind" {
     /// guc_internal.h, the same in 17 to 19.

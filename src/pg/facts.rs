@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use pgrx::pg_sys;
 
 use crate::cluster::PgRole;
-use crate::failover::settings::ServerSettings;
+use crate::server::settings::ServerSettings;
 
 use super::{guc, timelines};
 

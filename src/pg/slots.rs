@@ -4,7 +4,7 @@ use std::ffi::CStr;
 
 use pgrx::pg_sys;
 
-use crate::failover::reconciler::Slot;
+use crate::server::reconciler::Slot;
 
 /// Calls `read` for each physical slot, under its lock: it must neither raise nor allocate. Other
 /// sessions may create or drop slots at any time.

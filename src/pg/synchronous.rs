@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use pgrx::pg_sys;
 
-use crate::failover::reconciler::LEASE_LEFT_NS;
+use crate::server::reconciler::LEASE_LEFT_NS;
 
 use super::{facts, shared, slots};
 

@@ -9,8 +9,8 @@
 use std::sync::atomic::{Ordering, fence};
 
 use crate::bugs::{self, Bug};
-use crate::failover::{Fence, FenceMode};
 use crate::numbered::Numbered;
+use crate::primary::{Fence, FenceMode};
 
 use super::page::StatusPage;
 

@@ -22,7 +22,7 @@ mod view;
 #[cfg(test)]
 mod tests;
 
-pub use crate::failover::{Fence, FenceMode};
+pub use crate::primary::{Fence, FenceMode};
 pub use call::{Call, Poll, REQUEST_BYTES_MAX, SubmitError};
 pub use counters::{COUNTERS_MAX, Counter, Histogram};
 pub use fence::Verdict;

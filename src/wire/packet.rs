@@ -162,7 +162,7 @@ pub enum Packet {
         synchronous: Option<bool>,
     },
     /// The members of the cluster, for a node that has not applied their latest change.
-    Members(Members),
+    Members(Directories),
     /// A request that the leader must execute.
     Forward {
         /// The sender's number of the request, which the answer repeats.
@@ -203,7 +203,7 @@ pub enum Packet {
 
 /// The members of a cluster at a log index.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Members {
+pub struct Directories {
     /// The index.
     pub at: LogIndex,
     /// The directory of each member; `None` until it first connects. At most `MEMBERS_MAX`.
@@ -216,7 +216,7 @@ structs! {
         raft_address, raft_port, pg_port, system_identifier, dialled,
     };
     Proofs { 0: valid_proofs };
-    Members { at, directories: valid_members };
+    Directories { at, directories: valid_members };
     ServerReport {
         pg_role, wal_lsn, record_lsn, timeline, fork, receiving, stopping, restoring,
         names_in_force, names_confirmed, at_end_of_wal since V1_1, impairment since V1_1,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use pgraft::config::Config;
-use pgraft::failover::settings::{self, STANDBY_LIMITS, ServerSettings};
+use pgraft::server::settings::{self, STANDBY_LIMITS, ServerSettings};
 use pgraft::sys::libpq;
 use serde::Serialize;
 

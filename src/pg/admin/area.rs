@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
-use crate::failover::reconciler::COMMANDS_BYTES_MAX;
+use crate::server::reconciler::COMMANDS_BYTES_MAX;
 
 /// The size of an outcome: an error message or two.
 const OUTCOME_BYTES_MAX: usize = 512;

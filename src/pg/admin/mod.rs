@@ -16,7 +16,7 @@ use std::ptr;
 use pgrx::bgworkers::{BackgroundWorkerBuilder, BgWorkerStartTime};
 use pgrx::{IntoDatum, pg_sys};
 
-use crate::failover::reconciler::{AdminCommand, encode};
+use crate::server::reconciler::{AdminCommand, encode};
 
 use super::shared;
 

@@ -9,8 +9,8 @@ use pgrx::pg_sys;
 use pgrx::pg_sys::PgTryBuilder;
 use pgrx::pg_sys::panic::CaughtError;
 
-use crate::failover::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, decode};
 use crate::pg::{shared, slots, synchronous};
+use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, decode};
 use crate::text::one_line;
 
 /// The longest error message in the outcome.

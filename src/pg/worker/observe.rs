@@ -8,13 +8,13 @@ use pgrx::pg_sys;
 
 use crate::cluster::PgRole;
 use crate::config::Config;
-use crate::failover::reconciler::{
-    AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings, Source,
-    SynchronousReplication, WalReceiver,
-};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::synchronous::{self, Reached};
 use crate::pg::{configuration, facts, guc, receiver, slots, startup, timelines, wal_segment};
+use crate::server::reconciler::{
+    AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings, Source,
+    SynchronousReplication, WalReceiver,
+};
 use crate::sys;
 
 /// Observes the server. It takes some files and spinlocks, and no lock for long.

@@ -6,13 +6,13 @@ use pgrx::pg_sys;
 
 use crate::cluster::{ServerReport, WalStatusRequest};
 use crate::config::Config;
-use crate::failover::DesiredState;
-use crate::failover::reconciler::{Action, AdminWorker, Reconciler};
-use crate::failover::settings::warnings;
 use crate::node::NodeHandle;
 use crate::pg::admin::AdminProcess;
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::{configuration, facts, receiver, shared, startup};
+use crate::server::DesiredState;
+use crate::server::reconciler::{Action, AdminWorker, Reconciler};
+use crate::server::settings::warnings;
 use crate::storage::replace_file;
 use crate::sys;
 

@@ -306,7 +306,7 @@ fn values_beyond_their_limits_are_refused() {
         history: vec![Switch { timeline: 1, ends: 1 }; count],
         ..WalPosition::default()
     };
-    let members = |count| Members {
+    let members = |count| Directories {
         at: LogIndex(1),
         directories: (1..=count as i64).map(|id| (node(id), None)).collect(),
     };

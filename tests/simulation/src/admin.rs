@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use pgraft::conninfo::Conninfo;
-use pgraft::failover::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, Source};
+use pgraft::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, Source};
 
 use crate::streaming::Act;
 use crate::world::World;

@@ -6,7 +6,7 @@ use pgraft::cluster::{AdminRequest, LeaderRequest, Uuid};
 use pgraft::net::{ConnId, NetEvent, Proven};
 use pgraft::node::Event;
 use pgraft::raft::{Body, EntryId, LogIndex, Message, Term};
-use pgraft::wire::{Hello, Members, Packet};
+use pgraft::wire::{Directories, Hello, Packet};
 
 use crate::host::Host;
 use crate::world::{World, address, id};
@@ -81,7 +81,7 @@ impl World {
             2 => Packet::Raft(Message { term, body: vote }),
             _ => leap(),
         };
-        for packet in [Packet::Members(Members { at, directories }), harmful] {
+        for packet in [Packet::Members(Directories { at, directories }), harmful] {
             self.say(to, STRANGER, conn, packet);
         }
         self.tell(to, Event::Net(NetEvent::Closed { node, conn, outbound: false }));

@@ -8,11 +8,11 @@ use std::fmt;
 use std::rc::Rc;
 
 use pgraft::cluster::{PgRole, Switch, WalPosition};
-use pgraft::failover::reconciler::{
+use pgraft::raft::NodeId;
+use pgraft::server::reconciler::{
     AdminWorker, SavedSetting, SavedSettings, Settings, Slot, Source,
 };
-use pgraft::failover::standby_name;
-use pgraft::raft::NodeId;
+use pgraft::server::standby_name;
 use pgraft::shmem::{Fence, FenceMode, Verdict};
 use pgraft::timeline_history;
 

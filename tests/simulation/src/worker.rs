@@ -5,11 +5,11 @@
 use std::collections::VecDeque;
 
 use pgraft::cluster::{PgRole, ServerReport, WalPosition};
-use pgraft::failover::reconciler::{
+use pgraft::node::{Event, ToMain};
+use pgraft::server::reconciler::{
     Action, AdminCommand, AdminWorker, LEASE_LEFT_NS, Reconciler, Recovery, Server,
     SynchronousReplication, WalReceiver,
 };
-use pgraft::node::{Event, ToMain};
 use pgraft::shmem::{RaftRole, Verdict};
 
 use crate::nemesis::Mend;

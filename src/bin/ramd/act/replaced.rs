@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use pgraft::failover::reconciler::REPLACED_FILE;
-use pgraft::failover::standby_name;
+use pgraft::server::reconciler::REPLACED_FILE;
+use pgraft::server::standby_name;
 
 use super::control;
 use crate::daemon::Daemon;

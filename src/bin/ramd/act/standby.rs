@@ -8,7 +8,7 @@ use std::path::Path;
 use pgraft::cluster::Address;
 use pgraft::config::Config;
 use pgraft::conninfo::{Conninfo, SECRETS};
-use pgraft::failover::standby_name;
+use pgraft::server::standby_name;
 
 use super::auto_conf;
 use super::files::{replace, sync_dir};

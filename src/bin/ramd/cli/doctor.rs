@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use pgraft::failover::settings::STANDBY_LIMITS;
+use pgraft::server::settings::STANDBY_LIMITS;
 use serde_json::{Value, json};
 
 use super::client::Client;

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use pgraft::config::Config;
-use pgraft::failover::DIVERGED;
+use pgraft::server::DIVERGED;
 use pgraft::shmem::{Fence, FenceMode, MemberView, NodeState, Replication, SysvReader, View};
 use pgraft::sys::now_boottime_ns;
 

@@ -116,7 +116,7 @@ impl Trends {
 mod tests {
     use super::*;
     use crate::observe::snapshot::ServerStatus;
-    use pgraft::failover::DIVERGED;
+    use pgraft::server::DIVERGED;
     use pgraft::shmem::View;
 
     const SECOND: u64 = 1_000_000_000;

@@ -1,5 +1,5 @@
 //! Failover and switchover with simulated servers. The rules of the decisions have tests of their
-//! own in `src/failover`.
+//! own in `src/primary`.
 
 use pgraft::cluster::{AdminRequest, NodeRequest, PgRole, Primary, Switch};
 use pgraft::shmem::Counter;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pgraft::cluster::LeaderRequest;
 use pgraft::raft::{Body, EntryId, LogIndex, Membership, Message, SnapshotMeta, Term};
 use pgraft::shmem::NodeState;
-use pgraft::wire::{Members, Packet};
+use pgraft::wire::{Directories, Packet};
 use pgraft_simulation::id;
 
 use crate::{add, force_remove, remove, roles, three};
@@ -43,7 +43,7 @@ fn nodes_that_are_not_members_change_nothing() {
     for node in 1..=3 {
         // The claim of a node about itself proves nothing.
         let directories = BTreeMap::from([(id(9), None)]);
-        world.inject(9, node, Packet::Members(Members { at: LogIndex(LAST), directories }));
+        world.inject(9, node, Packet::Members(Directories { at: LogIndex(LAST), directories }));
         let snapshot = snapshot.clone();
         for body in [
             Body::Heartbeat { commit: LogIndex(0), round: 1 },

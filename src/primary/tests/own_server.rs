@@ -1,6 +1,7 @@
 //! What a node assigns to its own server.
 
 use super::*;
+use crate::server::{DesiredRole, OwnServer};
 
 /// Node 1 with a follower's view. Node 2 leads, and its server is the primary.
 fn follower() -> Cluster {

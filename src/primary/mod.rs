@@ -1,4 +1,4 @@
-//! Which PostgreSQL server is the primary, and what every server does about it.
+//! Which PostgreSQL server is the primary.
 //!
 //! # A failover
 //!
@@ -15,7 +15,7 @@
 //!    cluster's history, and a new timeline.
 //! 5. The leader proposes the new primary. With this log entry the decision is made: the epoch goes
 //!    up by one. The leader hands leadership to the node of the new primary.
-//! 6. Every node derives from the log what its own server should be (`own_server`, `desired`). Its
+//! 6. Every node derives from the log what its own server should be (`crate::server`). Its
 //!    `reconciler` plans the changes that lead there: the server of the new primary is promoted,
 //!    and the others follow it.
 //! 7. The fence of the new primary opens when its node leads, the server has been promoted to the
@@ -30,41 +30,24 @@
 //!
 //! Decisions, as functions of what was observed. There is no I/O, no clock and no thread: `node`
 //! shows the controller what it knows, and does what the controller decides
-//! (`src/node/failover.rs`). `pg` does the same for the reconciler (`src/pg/worker/reconcile.rs`).
+//! (`src/node/failover.rs`).
 #![forbid(unsafe_code)]
 
 mod candidates;
 mod controller;
-mod desired;
 mod fence;
 mod health;
 mod observed;
 mod operation;
 mod outage;
-mod own_server;
-pub mod reconciler;
 mod search;
-pub mod settings;
 mod switchover;
 #[cfg(test)]
 mod tests;
 
 pub use controller::{Action, Controller, Event};
-pub use desired::{DesiredRole, DesiredState, SynchronousStandbys};
 pub use fence::{Fence, FenceInput, FenceMode, fence};
 pub use health::Health;
 pub use observed::{NodeStatus, Observed, Settings};
 pub use operation::{Operation, Outcome, Started};
-pub use own_server::OwnServer;
 pub use search::Replacement;
-
-use crate::raft::NodeId;
-
-/// The `last_error` of a standby that cannot follow. ramd rewinds such a server.
-pub const DIVERGED: &str = "this server has WAL that is not in the primary's history: rewind it \
-                            with pg_rewind, see docs/failover.md";
-
-/// The name of a standby on its primary: of its replication slot, and its `application_name`.
-pub fn standby_name(node: NodeId) -> String {
-    format!("pgraft_{node}")
-}

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::cluster::{Address, PgRole, Switch, WalPosition};
-use crate::failover::SynchronousStandbys;
 use crate::raft::NodeId;
+use crate::server::SynchronousStandbys;
 
 const MS: u64 = 1_000_000;
 const OLD: &str = "host=db1 port=5432 application_name=pgraft_2 user=replicator";

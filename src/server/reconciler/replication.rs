@@ -10,8 +10,8 @@ use std::time::Duration;
 use crate::bugs::{self, Bug};
 use crate::cluster::Address;
 use crate::conninfo::Conninfo;
-use crate::failover::{DIVERGED, standby_name};
 use crate::raft::NodeId;
+use crate::server::{DIVERGED, standby_name};
 
 use super::{Action, AdminCommand, Changes, SavedSetting, Server, Source};
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::bugs::{self, Bug};
-use crate::failover::{SynchronousStandbys, standby_name};
+use crate::server::{SynchronousStandbys, standby_name};
 
 use super::{Action, AdminCommand, Changes, Server};
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use crate::bugs::{self, Bug};
-use crate::failover::standby_name;
 use crate::raft::NodeId;
+use crate::server::standby_name;
 
 use super::AdminCommand;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::desired::{DesiredRole, DesiredState, SynchronousStandbys};
-use super::observed::Observed;
 use super::reconciler::Blocker;
 use crate::bugs::{self, Bug};
 use crate::cluster::{ClusterState, PgRole, WalStatusRequest};
+use crate::primary::Observed;
 use crate::raft::{NodeId, Term};
 
 /// The server's connection to a primary must not change.

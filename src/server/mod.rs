@@ -1,0 +1,28 @@
+//! What each PostgreSQL server must be, in normal operation and in a failover.
+//!
+//! - `own_server` derives from the log the `desired` state of this node's server
+//! - `reconciler` plans the changes that lead there
+//! - `settings` warns of settings that would make a failover fail
+//!
+//! As in `primary`, there is no I/O, no clock and no thread. `pg` observes the server and carries
+//! out the plans (`src/pg/worker/reconcile.rs`).
+#![forbid(unsafe_code)]
+
+mod desired;
+mod own_server;
+pub mod reconciler;
+pub mod settings;
+
+pub use desired::{DesiredRole, DesiredState, SynchronousStandbys};
+pub use own_server::OwnServer;
+
+use crate::raft::NodeId;
+
+/// The `last_error` of a standby that cannot follow. ramd rewinds such a server.
+pub const DIVERGED: &str = "this server has WAL that is not in the primary's history: rewind it \
+                            with pg_rewind, see docs/failover.md";
+
+/// The name of a standby on its primary: of its replication slot, and its `application_name`.
+pub fn standby_name(node: NodeId) -> String {
+    format!("pgraft_{node}")
+}
