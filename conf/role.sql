@@ -13,6 +13,9 @@ BEGIN
     PERFORM set_config('search_path', place, false);
     CREATE EXTENSION IF NOT EXISTS pgraft;
     EXECUTE format('GRANT USAGE ON SCHEMA %s TO pgraft', place);
+    IF to_regproc('pgraft_alter_node') IS NOT NULL THEN
+        GRANT EXECUTE ON FUNCTION pgraft_alter_node TO pgraft;
+    END IF;
 END $$;
 GRANT SELECT ON pg_hba_file_rules TO pgraft;
 GRANT EXECUTE ON FUNCTION pg_hba_file_rules(), pg_read_file(text),

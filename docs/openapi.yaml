@@ -67,7 +67,7 @@ paths:
     get:
       tags: [checks]
       summary: Is this server a standby for which commits may wait?
-      description: With `synchronous_mode = quorum`, this is every streaming standby with a vote. Also available as /synchronous and /quorum.
+      description: With `synchronous_mode = quorum`, this is every streaming standby that counts for commits. Also available as /synchronous and /quorum.
       parameters:
         - $ref: '#/components/parameters/lag'
       responses: *checkWithLag
@@ -454,6 +454,29 @@ paths:
                 node: { $ref: '#/components/schemas/NodeName' }
                 force: { type: boolean, description: 'Also if the node is the primary, or the cluster loses its majority.' }
       responses: *changeResponses
+  /api/v1/cluster/roles:
+    post:
+      tags: [changes]
+      summary: Change roles of a member. Those that are missing or null stay as they are.
+      security: [{ token: [] }]
+      parameters: *how
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              additionalProperties: false
+              required: [node]
+              properties:
+                node: { $ref: '#/components/schemas/NodeName' }
+                failover_priority: { type: [integer, 'null'], minimum: 0, maximum: 2147483647 }
+                synchronous: { type: [boolean, 'null'] }
+                load_balance: { type: [boolean, 'null'] }
+                zone: { type: [string, 'null'], maxLength: 63, pattern: '^[^\x00-\x1f\x7f-\x9f]*$' }
+                apply_delay_ms: { type: [integer, 'null'], minimum: 0, maximum: 2147483647 }
+                replicate_from: { type: [string, 'null'], description: '`primary`, `archive`, or a node.' }
+      responses: *changeResponses
   /api/v1/config/reload:
     post:
       tags: [changes]
@@ -715,6 +738,7 @@ components:
         scope: { type: string }
         pause: { type: boolean }
         synchronous_mode: { type: boolean }
+        standbys_needed: { type: [integer, 'null'], description: So many synchronous standbys have each commit. }
         term: { type: [integer, 'null'] }
         leader_id: { type: [integer, 'null'] }
         primary_id: { type: [integer, 'null'] }
@@ -758,6 +782,9 @@ components:
         version: { type: [integer, 'null'], description: server_version_num. }
         pending_restart: { type: [boolean, 'null'] }
         accepts_writes: { type: [boolean, 'null'] }
+        roles: { type: object, description: 'The fields of /api/v1/cluster/roles; null for defaults.' }
+        held_back: { type: boolean, description: 'The server is delayed, or follows only the WAL archive.' }
+        confirms_commits: { type: [boolean, 'null'], description: The server is a synchronous standby. }
         api_url: { type: [string, 'null'], description: 'The API of its ramd, if that answers.' }
         lag: { type: [integer, string, 'null'], description: 'WAL of the primary that a standby has not replayed, in bytes. If it is unknown: null, and in /cluster, as in Patroni, "unknown".' }
         age_ms: { type: [integer, 'null'], description: The age of the values that come from the server. }

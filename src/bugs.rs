@@ -108,6 +108,16 @@ bugs! {
     ChoiceWithoutMajority = "a primary is chosen without the answers of a majority",
     /// The standby lacks commits that it has confirmed.
     OlderCopyCounts = "a standby counts although an older copy has replaced its data",
+    /// A weaker rule is first in the log, and then in force.
+    RuleNotWeakened = "commits wait for fewer standbys than the log says",
+    /// The standbys that do not answer may be the ones with a commit.
+    RuleOffByOne = "a primary is replaced although one answer more is needed",
+    /// A site may be lost as a whole.
+    ZonesIgnored = "a standby in the primary's zone confirms commits",
+    /// `synchronous_mode_strict` prefers an outage to a risk.
+    StrictIgnored = "commits do without the standbys that they demand",
+    /// Some members must not become the primary.
+    RolesIgnored = "a server is promoted whatever its roles",
     /// An impaired standby may be the only one that has an acknowledged commit.
     ImpairedWalIgnored = "a healthy standby is preferred although it lacks synchronous commits",
     /// The next primary may be configured differently.

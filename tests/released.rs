@@ -85,6 +85,9 @@ fn a_directory_of_pgraft_1_1_opens_with_its_version_and_keys() {
     let keys: Vec<_> = state.store.items().map(|(key, item)| (&**key, &*item.value)).collect();
     assert_eq!(keys, [("preis", "12 €"), ("shop/primary", "db1")]);
     assert!(state.paused && state.pause_ends.is_some());
+    let roles = &state.members.values().last().unwrap().roles;
+    assert_eq!((roles.priority, &*roles.zone, roles.delay_ms), (0, "west", 3_600_000));
+    assert_eq!(state.rule.map(|rule| (rule.needed, rule.standbys.len())), Some((1, 1)));
 }
 
 #[test]

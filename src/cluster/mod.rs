@@ -4,7 +4,11 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+pub mod durability;
+pub mod members;
+pub mod ranking;
 pub mod request;
+pub mod roles;
 pub mod server;
 pub mod sessions;
 pub mod state;
@@ -16,13 +20,16 @@ pub mod version;
 pub mod wal_position;
 
 pub use address::Address;
+pub use durability::{Demand, Rule, Step};
+pub use members::{Member, Members};
 pub use request::{
     AdminRequest, Answer, Done, Failure, FailureKind, Found, LeaderRequest, NodeRequest, Query,
     Read, Request,
 };
+pub use roles::{RoleChange, Roles, Source};
 pub use server::{Impairment, PgRole, Ping, ServerReport, WalStatus, WalStatusRequest};
 pub use sessions::{OUTCOMES_MAX, Session, Sessions};
-pub use state::{Applied, ClusterState, Command, Member, Primary, TIMELINES_MAX, Timeline};
+pub use state::{Applied, ClusterState, Command, Primary, TIMELINES_MAX, Timeline};
 pub use store::{Change, Item, KEY_BYTES_MAX, LimitError, RequestId, Store, VALUE_BYTES_MAX};
 pub use uuid::Uuid;
 pub use version::Version;

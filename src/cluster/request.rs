@@ -4,7 +4,7 @@
 //! Each type has one audience: the worker serves [`Request`], the consensus thread of the called
 //! node serves [`NodeRequest`], and the leader serves [`LeaderRequest`].
 
-use super::{Address, Change, Item, RequestId};
+use super::{Address, Change, Item, RequestId, RoleChange};
 use crate::raft::NodeId;
 
 /// A request to the worker of this node.
@@ -69,6 +69,13 @@ pub enum AdminRequest {
     PauseUntil {
         /// The end of the pause, in milliseconds since 1970.
         unix_ms: u64,
+    },
+    /// `pgraft_alter_node(node_id, ...)`
+    SetRoles {
+        /// The member.
+        node: NodeId,
+        /// The new values.
+        changes: Vec<RoleChange>,
     },
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Switch, WalPosition};
 use crate::numbered::numbered;
-use crate::raft::Term;
+use crate::raft::{NodeId, Term};
 
 numbered! {
     /// The role of a PostgreSQL server.
@@ -75,6 +75,8 @@ pub struct ServerReport {
     pub impairment: Option<Impairment>,
     /// The epoch in which the log names this server, if it asks to be replaced.
     pub resigns_in: Option<u64>,
+    /// Whether it is a standby with `recovery_min_apply_delay`, by its roles or not.
+    pub is_delayed: bool,
 }
 
 /// The leader asks a member how much WAL its server has.
@@ -89,6 +91,8 @@ pub struct WalStatusRequest {
     /// Whether the server must stop receiving WAL before it answers, until a primary is named.
     /// Then it cannot acknowledge commits that its answer does not count.
     pub pause_replication: bool,
+    /// A standby that must not be promoted, and whose WAL the paused server is to fetch.
+    pub source: Option<NodeId>,
 }
 
 /// How much WAL a server has. The leader compares these answers to choose the next primary.

@@ -4,29 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::sessions::{RequestState, Sessions};
-use super::{Address, Change, RequestId, Store, Switch, Uuid, Version, WalPosition};
+use super::{
+    Change, Member, Members, RequestId, RoleChange, Rule, Source, Store, Switch, Uuid, Version,
+    WalPosition,
+};
 use crate::bugs::{self, Bug};
 use crate::raft::{EntryId, LogIndex, NodeId};
-
-/// A member of the cluster.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Member {
-    /// Its node id.
-    pub id: NodeId,
-    /// Its name; may be empty until the node first connects.
-    pub name: String,
-    /// The address of its Raft port.
-    pub raft_address: Address,
-    /// The address of its PostgreSQL server, if known.
-    pub pg_address: Option<Address>,
-    /// The data directory that joined; `None` until the node first connects. A node with another
-    /// directory is refused, because it has forgotten its votes.
-    pub directory: Option<Uuid>,
-    /// The system identifier of its server, if known.
-    pub system_identifier: Option<u64>,
-    /// Whether it votes in elections and counts for commits.
-    pub voter: bool,
-}
 
 /// The number of timelines remembered. A server that missed more failovers is behind all others.
 pub const TIMELINES_MAX: usize = 256;
@@ -79,7 +62,7 @@ pub enum Command {
         node: NodeId,
     },
     /// The name, an address, the directory or the system identifier of a member changes. It changes
-    /// neither `voter` nor a known directory.
+    /// neither `voter`, nor the roles, nor a known directory.
     Update {
         /// The new values.
         member: Member,
@@ -129,6 +112,18 @@ pub enum Command {
         /// The version.
         version: Version,
     },
+    /// The promise about acknowledged commits becomes another rule than a majority.
+    SetRule {
+        /// The rule.
+        rule: Rule,
+    },
+    /// Roles of a member change (`pgraft_alter_node()`).
+    SetRoles {
+        /// The member.
+        node: NodeId,
+        /// The new values.
+        changes: Vec<RoleChange>,
+    },
 }
 
 /// The effect of a command, which the node logs.
@@ -170,6 +165,8 @@ pub enum Applied {
     PausedUntil(u64),
     /// The promise that commits are on a majority of the members began or ended.
     Synchronous(bool),
+    /// The promise is this rule now.
+    Ruled(Rule),
     /// The cluster version was raised.
     Upgraded(Version),
 }
@@ -180,7 +177,7 @@ pub struct ClusterState {
     /// The cluster's uuid; `None` before it is formed.
     pub uuid: Option<Uuid>,
     /// The members.
-    pub members: BTreeMap<NodeId, Member>,
+    pub members: Members,
     /// Nodes that were removed and not added again. Their connections are refused with this reason.
     pub removed: BTreeSet<NodeId>,
     /// The primary; `None` before the first one.
@@ -193,8 +190,10 @@ pub struct ClusterState {
     pub paused: bool,
     /// When the pause ends, in milliseconds since 1970; `None`: when a user ends it.
     pub pause_ends: Option<u64>,
-    /// Whether every acknowledged commit is on a majority of the members.
+    /// Whether the log promises that no failover loses an acknowledged commit.
     pub synchronous: bool,
+    /// Where these commits are; `None`: on a majority of the voters, whichever those are.
+    pub rule: Option<Rule>,
     /// The key/value store.
     pub store: Store,
     /// The outcomes of the members' requests to the store.
@@ -242,9 +241,25 @@ impl ClusterState {
             }
             Some(Command::EndPause { .. }) => Applied::Nothing,
             Some(Command::SetSynchronous { synchronous }) => {
-                let applied = Applied::Synchronous(synchronous);
-                changed(&mut self.synchronous, synchronous, applied)
+                let had_rule = self.rule.take().is_some();
+                match std::mem::replace(&mut self.synchronous, synchronous) != synchronous
+                    || had_rule
+                {
+                    true => Applied::Synchronous(synchronous),
+                    false => Applied::Nothing,
+                }
             }
+            // A snapshot could not hold them.
+            Some(Command::SetRule { .. } | Command::SetRoles { .. })
+                if self.version < Version::V1_1 =>
+            {
+                Applied::Nothing
+            }
+            Some(Command::SetRule { rule }) => {
+                self.synchronous = true;
+                Applied::Ruled(self.rule.insert(rule.among(&self.members)).clone())
+            }
+            Some(Command::SetRoles { node, changes }) => self.set_roles(node, changes),
             Some(Command::SetVersion { version }) if version > self.version => {
                 self.version = version;
                 Applied::Upgraded(version)
@@ -310,7 +325,10 @@ impl ClusterState {
         if !later || !self.members.contains_key(&primary.node) {
             return Applied::Nothing;
         }
-        self.primary = Some(primary);
+        if let Some(former) = self.primary.replace(primary) {
+            let rule = self.rule.take().map(|rule| rule.after_move(former.node, primary.node));
+            self.rule = rule.map(|rule| rule.among(&self.members));
+        }
         let epoch = primary.epoch;
         let known = self.timelines.entry(primary.timeline);
         known.or_insert(Timeline { epoch, fork: None }).epoch = epoch;
@@ -335,8 +353,7 @@ impl ClusterState {
             return Applied::Nothing;
         }
         self.uuid = Some(cluster);
-        let voters =
-            members.into_iter().map(|member| (member.id, Member { voter: true, ..member }));
+        let voters = members.into_iter().map(|member| (member.id, member.joining(true)));
         self.members = voters.collect();
         Applied::Formed
     }
@@ -347,7 +364,7 @@ impl ClusterState {
             return Applied::Nothing;
         }
         self.removed.remove(&id);
-        self.members.insert(id, Member { voter: false, ..member });
+        self.members.insert(id, member.joining(false));
         Applied::Added(id)
     }
 
@@ -367,6 +384,9 @@ impl ClusterState {
         }
         self.removed.insert(node);
         self.sessions.close(node);
+        self.rule = self.rule.take().map(|rule| rule.among(&self.members));
+        let followers = self.members.values_mut().filter(|m| m.roles.source == Source::Node(node));
+        followers.for_each(|member| member.roles.source = Source::Primary);
         Applied::Removed(node)
     }
 
@@ -375,12 +395,25 @@ impl ClusterState {
             return Applied::Nothing;
         };
         let directory = known.directory.or(member.directory);
-        let updated = Member { directory, voter: known.voter, ..member };
+        let updated =
+            Member { directory, voter: known.voter, roles: known.roles.clone(), ..member };
         if *known == updated {
             return Applied::Nothing;
         }
         *known = updated;
         Applied::Updated(known.id)
+    }
+
+    fn set_roles(&mut self, node: NodeId, changes: Vec<RoleChange>) -> Applied {
+        let mut roles = self.members.roles(node).clone();
+        changes.into_iter().for_each(|change| roles.change(change));
+        let is_valid =
+            !matches!(roles.source, Source::Node(from) if !self.members.may_follow(node, from));
+        let Some(member) = self.members.get_mut(&node).filter(|_| is_valid) else {
+            return Applied::Nothing;
+        };
+        member.roles = roles;
+        Applied::Updated(node)
     }
 
     fn store(&mut self, entry: EntryId, id: RequestId, change: Change) -> Applied {
@@ -399,9 +432,4 @@ impl ClusterState {
         };
         Applied::Stored { id, outcome }
     }
-}
-
-/// Sets `value`, and returns `applied` if it changed.
-fn changed(value: &mut bool, to: bool, applied: Applied) -> Applied {
-    if std::mem::replace(value, to) == to { Applied::Nothing } else { applied }
 }

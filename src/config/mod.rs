@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use log::LevelFilter;
 
 use crate::cluster::Address;
-use crate::cluster::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::cluster::{Demand, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::raft::{NodeId, SNAPSHOT_BYTES_MAX};
 use crate::security::Authentication;
 use crate::shmem::{MEMBERS_MAX, SHMEM_BYTES_DEFAULT, SHMEM_BYTES_MAX, SHMEM_BYTES_MIN};
@@ -51,7 +51,7 @@ pub const STORE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2;
 pub const FAILOVER_MAX_LAG_DEFAULT: u64 = 1 << 20;
 
 /// All keys.
-pub const KEYS: [&str; 37] = [
+pub const KEYS: [&str; 40] = [
     NODE_ID,
     CLUSTER_ID,
     DATA_DIR,
@@ -71,6 +71,9 @@ pub const KEYS: [&str; 37] = [
     INTEGRATION_ENABLED,
     AUTO_FAILOVER,
     SYNCHRONOUS_MODE,
+    SYNCHRONOUS_COUNT,
+    SYNCHRONOUS_STRICT,
+    SYNCHRONOUS_ZONES,
     FAILOVER_MAX_LAG,
     FAILOVER_GRACE,
     CRASH_RECOVERY_TIMEOUT,
@@ -110,6 +113,9 @@ const KV_MAX_STORE_BYTES: &str = "kv_max_store_bytes";
 const INTEGRATION_ENABLED: &str = "postgresql_integration_enabled";
 const AUTO_FAILOVER: &str = "auto_failover_enabled";
 const SYNCHRONOUS_MODE: &str = "synchronous_mode";
+const SYNCHRONOUS_COUNT: &str = "synchronous_node_count";
+const SYNCHRONOUS_STRICT: &str = "synchronous_mode_strict";
+const SYNCHRONOUS_ZONES: &str = "synchronous_zones";
 const FAILOVER_MAX_LAG: &str = "failover_max_lag";
 const FAILOVER_GRACE: &str = "failover_grace_ms";
 const CRASH_RECOVERY_TIMEOUT: &str = "crash_recovery_timeout_ms";
@@ -167,9 +173,10 @@ pub struct Config {
     pub integration_enabled: bool,
     /// `auto_failover_enabled`: whether this node, as leader, promotes a standby automatically.
     pub auto_failover: bool,
-    /// `synchronous_mode`, `quorum` or `off`: whether commits wait for a majority. The setting of
-    /// the primary applies.
+    /// `synchronous_mode`, `quorum` or `off`: whether commits wait for standbys.
     pub synchronous: bool,
+    /// For which ones they wait then.
+    pub demand: Demand,
     /// `failover_max_lag`: with `synchronous_mode` off, a standby that lacks more bytes than this
     /// of the lost primary's WAL is not promoted automatically. `None`: no limit.
     pub failover_max_lag: Option<u64>,
@@ -280,6 +287,7 @@ impl Config {
             kv_store_bytes_max: new.kv_store_bytes_max,
             auto_failover: new.auto_failover,
             synchronous: new.synchronous,
+            demand: new.demand,
             failover_max_lag: new.failover_max_lag,
             failover_grace_ms: new.failover_grace_ms,
             crash_recovery_timeout_ms: new.crash_recovery_timeout_ms,
@@ -331,6 +339,11 @@ impl Keys {
             integration_enabled: self.truth(INTEGRATION_ENABLED)?.unwrap_or(true),
             auto_failover: self.truth(AUTO_FAILOVER)?.unwrap_or(true),
             synchronous: self.synchronous()?,
+            demand: Demand {
+                count: self.number(SYNCHRONOUS_COUNT, 0, 31)?.unwrap_or(0) as u32,
+                is_strict: self.truth(SYNCHRONOUS_STRICT)?.unwrap_or(true),
+                spans_zones: self.number(SYNCHRONOUS_ZONES, 1, 2)? == Some(2),
+            },
             failover_max_lag: match self.size(FAILOVER_MAX_LAG)? {
                 None => Some(FAILOVER_MAX_LAG_DEFAULT),
                 Some(size) => u64::try_from(size).ok(),

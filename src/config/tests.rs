@@ -38,6 +38,7 @@ const OPTIONAL: &str = "raft_advertise_address = db1.example.net:7500\n\
     raft_snapshot_entries = 500\nraft_log_keep_entries = 0\n\
     auto_failover_enabled = off\nsynchronous_mode = Quorum\nfailover_grace_ms = 0\n\
     failover_max_lag = 16MB\ncrash_recovery_timeout_ms = 300000\nstall_timeout_ms = 2000\n\
+    synchronous_node_count = 2\nsynchronous_mode_strict = off\nsynchronous_zones = 2\n\
     replication_conninfo = user=rep passfile=/p\n\
     kv_max_key_bytes = 100\nkv_max_value_bytes = 200\nkv_max_store_bytes = 65536\n";
 
@@ -213,6 +214,7 @@ fn all_optional_keys_are_read() {
     assert!(!config.auto_failover && config.synchronous);
     assert_eq!(config.failover_grace_ms, 0);
     assert_eq!(config.stall_timeout_ms, 2000);
+    assert_eq!(config.demand, Demand { count: 2, is_strict: false, spans_zones: true });
     assert_eq!(
         (config.failover_max_lag, config.crash_recovery_timeout_ms),
         (Some(16 << 20), 300_000)

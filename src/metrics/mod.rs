@@ -94,6 +94,7 @@ pub fn metrics(view: &View, page: &StatusPage, now_ns: u64) -> Vec<Metric> {
         let help = "Whether the node is in this state, as pgraft_status() shows it";
         Metric::flag("pgraft_state", *state == view.state, help).with("state", state.name())
     }));
+    list.extend(durability_metrics(view));
     list.extend(counter_metrics(page));
     list.extend(histogram_metrics(page));
     let others = view.members.iter().filter(|member| member.id != view.node_id);
@@ -189,6 +190,29 @@ fn unreplicated(view: &View) -> Option<u64> {
     let received = standbys.map(|member| member.wal_lsn).max().unwrap_or(0);
     let primary = view.pg_role == Some(PgRole::Primary);
     primary.then(|| view.wal_lsn.saturating_sub(received))
+}
+
+/// Where the log promises acknowledged commits to be; nothing with asynchronous replication.
+fn durability_metrics(view: &View) -> Vec<Metric> {
+    let Some(needed) = view.standbys_needed else { return Vec::new() };
+    let help = "Synchronous standbys that have each acknowledged commit";
+    let mut list = vec![Metric::gauge("pgraft_synchronous_standbys_needed", needed as f64, help)];
+    for standing in &view.standings {
+        let flag = |name, is_so, help| {
+            Metric::flag(name, is_so, help).with("member", &standing.id.to_string())
+        };
+        list.push(flag(
+            "pgraft_member_synchronous",
+            standing.is_synchronous,
+            "Whether the member is a synchronous standby",
+        ));
+        list.push(flag(
+            "pgraft_member_has_every_commit",
+            view.has_every_commit(standing.id),
+            "Whether the member is a standby for which every commit waits",
+        ));
+    }
+    list
 }
 
 fn counter_metrics(page: &StatusPage) -> Vec<Metric> {

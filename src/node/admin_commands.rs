@@ -3,7 +3,8 @@
 //! `pgraft_force_election()` and of the hand-off before `pgraft_stop()`.
 
 use crate::cluster::{
-    Address, AdminRequest, Answer, Command, Done, Failure, Member, PgRole, ServerReport,
+    Address, AdminRequest, Answer, Command, Done, Failure, FailureKind, Member, RoleChange, Roles,
+    Source,
 };
 use crate::primary::{Operation, Outcome, Started};
 use crate::raft::{EntryId, LogIndex, MembershipChange, NodeId, ProposeError, RoleKind, Term};
@@ -124,7 +125,25 @@ impl<E: Effects> Operator<'_, E> {
             AdminRequest::PauseUntil { unix_ms } => {
                 self.propose(&Command::PauseUntil { unix_ms: *unix_ms })
             }
+            AdminRequest::SetRoles { node, changes } => self.set_roles(*node, changes),
         }
+    }
+
+    fn set_roles(&mut self, node: NodeId, changes: &[RoleChange]) -> Step {
+        let cluster = &self.cx.cluster;
+        if !cluster.members.contains_key(&node) {
+            return refused(failures::unknown_node(node));
+        }
+        for change in changes {
+            if let RoleChange::Source(Source::Node(source)) = change
+                && !cluster.members.may_follow(node, *source)
+            {
+                let message = format!("node {node} cannot replicate from node {source}");
+                let hint = "Choose another member, which does not get its WAL through this one.";
+                return refused(failures::failure(FailureKind::InvalidValue, message, "", hint));
+            }
+        }
+        self.propose(&Command::SetRoles { node, changes: changes.to_vec() })
     }
 
     fn add_node(&mut self, node: NodeId, address: &Address) -> Step {
@@ -151,6 +170,7 @@ impl<E: Effects> Operator<'_, E> {
             directory: None,
             system_identifier: None,
             voter: false,
+            roles: Roles::default(),
         };
         self.change_members(MembershipChange::AddLearner(node), &Command::AddLearner { member })
     }
@@ -226,14 +246,6 @@ impl<E: Effects> Operator<'_, E> {
     fn move_primary(&mut self, to: NodeId) -> Step {
         started(self.failover.start_transfer(self.cx, to), to)
     }
-
-    /// Whether the server of `node` receives WAL from this one, according to its last report.
-    fn receives_wal(&self, node: NodeId) -> bool {
-        self.cx.peers.get(node).is_some_and(|peer| {
-            let ServerReport { pg_role, receiving, timeline, .. } = peer.report;
-            pg_role == Some(PgRole::Standby) && receiving && timeline == self.cx.report.timeline
-        })
-    }
 }
 
 // On any node.
@@ -294,10 +306,7 @@ impl<E: Effects> Operator<'_, E> {
         if !self.cx.is_leading_primary() || self.cx.report.stopping {
             return self.most_advanced_voter().map(|to| self.transfer_to(to));
         }
-        let voters = self.cx.raft.membership().voters.iter().copied();
-        let able = voters.filter(|node| self.cx.is_alive(*node) && self.receives_wal(*node));
-        let wal_lsn = |node: &NodeId| self.cx.report_of(*node).map_or(0, |report| report.wal_lsn);
-        able.max_by_key(wal_lsn).map(|to| self.move_primary(to))
+        self.failover.best_standby(self.cx).map(|to| self.move_primary(to))
     }
 
     /// The reachable voter with the longest log, except this node.
@@ -370,6 +379,15 @@ fn started(started: Started, to: NodeId) -> Step {
     match started {
         Started::Operation(operation) => Step::Next(Stage::MovingPrimary(operation)),
         Started::Later => Step::Next(Stage::Waiting),
+        Started::Refused(why) => {
+            let message = format!("node {to} cannot become the primary: {why}");
+            refused(failures::failure(
+                FailureKind::WrongState,
+                message,
+                "",
+                "Choose another node, or change its roles.",
+            ))
+        }
         Started::NotStreaming => refused(failures::does_not_stream(to)),
     }
 }

@@ -4,7 +4,7 @@
 //! A request whose outcome is unknown, because leadership moved or a connection broke, is tried
 //! again. That is safe: each request states a result, so a second attempt changes nothing.
 
-use crate::cluster::{AdminRequest, Answer, Done, FailureKind, LeaderRequest};
+use crate::cluster::{AdminRequest, Answer, Done, FailureKind, LeaderRequest, Version};
 use crate::raft::{EntryId, LogIndex, NodeId, RoleKind};
 use crate::wire::Packet;
 
@@ -13,6 +13,7 @@ use super::context::Context;
 use super::effects::Effects;
 use super::failover::Failover;
 use super::failures;
+use super::member_records::supported_version;
 
 /// Requests in progress: those of SQL's command slots, and as many that other nodes forwarded.
 const REQUESTS_MAX: usize = 256;
@@ -231,6 +232,15 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
     }
     if cx.removed && is_local {
         return Step::Finished(Err(failures::removed(&cx.config.cluster_id)));
+    }
+    if matches!(request, AdminRequest::SetRoles { .. }) && cx.cluster.version < Version::V1_1 {
+        // The version is about to rise, or the node that asks has applied more of the log.
+        if !is_local || supported_version(cx) >= Some(Version::V1_1) {
+            return Step::Next(Stage::Waiting);
+        }
+        let message = "roles need all nodes to run pgraft 1.1".to_owned();
+        let hint = "Upgrade the nodes, and start those that are down.";
+        return Step::Finished(Err(failures::failure(FailureKind::WrongState, message, "", hint)));
     }
     if cx.raft.role() == RoleKind::Leader {
         return operator.begin(request);

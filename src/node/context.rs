@@ -2,11 +2,10 @@
 //!
 //! Components take `&mut Context<E>` as an argument. A context never names a component.
 
-use std::collections::BTreeMap;
-
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Answer, ClusterState, Command, Failure, Member, Primary, ServerReport, Uuid, Version,
+    Address, Answer, ClusterState, Command, Failure, Member, Members, Primary, ServerReport, Uuid,
+    Version,
 };
 use crate::config::Config;
 use crate::raft::{Entry, EntryId, LogIndex, Node, NodeId, Payload, ProposeError, RoleKind, Term};
@@ -160,7 +159,7 @@ impl<E: Effects> Context<E> {
 
     /// The applied members. Before the first entry is applied, the members that the log on disk
     /// names: a wiped node must not connect meanwhile.
-    pub(super) fn known_members(&self) -> &BTreeMap<NodeId, Member> {
+    pub(super) fn known_members(&self) -> &Members {
         match self.cluster.members.is_empty() {
             true => &self.recorded.members,
             false => &self.cluster.members,

@@ -531,10 +531,10 @@ impl<E: Effects> EventLoop<E> {
         }
         match packet {
             Packet::Raft(message) => self.on_raft_message(from, message),
-            Packet::Report { report, no_primary, applied, synchronous } => {
+            Packet::Report { report, no_primary, applied, synchronous, demand } => {
                 peer.report = report;
                 cx.status_changed |= peer.no_primary != no_primary;
-                peer.synchronous = synchronous;
+                (peer.synchronous, peer.demand) = (synchronous, demand);
                 peer.no_primary = no_primary;
                 if is_accepted {
                     self.failover.on_report(cx, from, report);

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Command, Impairment, PgRole, Ping, Primary, ServerReport, Version, WalPosition,
-    WalStatus, WalStatusRequest,
+    Address, Command, Demand, Impairment, PgRole, Ping, Primary, Rule, ServerReport, Version,
+    WalPosition, WalStatus, WalStatusRequest,
 };
+use crate::primary::goal::{self, Goal};
 use crate::primary::{
     Action, Controller, Event, FenceInput, Health, NodeStatus, Observed, Operation, Outcome,
     Replacement, Settings, Started, fence,
@@ -44,6 +45,9 @@ pub struct Failover {
     own_server: OwnServer,
     known_wal: KnownWal,
     health: Health,
+    goal_finder: Goal,
+    /// The standbys for which commits on this server should wait.
+    goal: Option<Rule>,
     /// The impairment that the worker's main thread has observed.
     observed_impairment: Option<Impairment>,
     /// The controller's last proposal.
@@ -63,6 +67,8 @@ impl Failover {
             known_wal: KnownWal::new(wal),
             health: Health::new(named),
             observed_impairment: None,
+            goal_finder: Goal::default(),
+            goal: None,
             proposed: EntryId { term: Term(0), index: LogIndex(0) },
             opened: None,
             shown: None,
@@ -98,6 +104,11 @@ impl Failover {
                 log::warn!("this server resigns as the primary: {}", why.name());
             }
             self.set_report(cx, ServerReport { impairment, resigns_in, ..cx.report });
+            now = self.observe(cx);
+        }
+        let goal = self.goal_finder.update(&now);
+        if goal != self.goal {
+            (self.goal, cx.status_changed) = (goal, true);
             now = self.observe(cx);
         }
         let actions = self.controller.step(&now, Event::Observed);
@@ -171,6 +182,7 @@ impl Failover {
                 enabled: config.integration_enabled,
                 auto_failover: config.auto_failover,
                 synchronous: wants_quorum(cx),
+                demand: demand(cx),
                 failover_max_lag: config.failover_max_lag,
                 failover_grace_ms: config.failover_grace_ms,
                 crash_recovery_timeout_ms: config.crash_recovery_timeout_ms,
@@ -178,6 +190,7 @@ impl Failover {
             },
             cluster: &cx.cluster,
             is_up_to_date: cx.cluster.applied == cx.raft.commit(),
+            has_applied_own_log: cx.cluster.applied == cx.raft.last().index,
             term: cx.raft.term(),
             leader: cx.raft.leader(),
             leader_is_heard: cx.raft.has_quorum(),
@@ -199,7 +212,8 @@ impl Failover {
             role_is_blocked: self.own_server.blocker.is_final
                 || (cx.cluster.synchronous && self.known_wal.lacks_confirmed()),
             has_confirmed_wal: !cx.cluster.synchronous || self.known_wal.has_confirmed(),
-            commits_are_on_majority: self.are_commits_on_majority(cx),
+            goal: self.goal.clone(),
+            goal_is_confirmed: self.is_goal_confirmed(cx),
         }
     }
 
@@ -210,13 +224,12 @@ impl Failover {
             && self.proposed.index > cx.cluster.applied
     }
 
-    /// Whether the synchronous standbys of this `version` fit the current members and mode.
+    /// Whether the synchronous standbys of this `version` are the goal, and the log allows it.
     fn are_standbys_current<E: Effects>(&self, cx: &Context<E>, version: u64) -> bool {
-        let wanted = cx.is_leading_primary() && wants_quorum(cx);
-        self.own_server.is_current(&cx.cluster, cx.identity.node, wanted, version)
+        self.own_server.is_current(&cx.cluster, cx.identity.node, self.goal.as_ref(), version)
     }
 
-    fn are_commits_on_majority<E: Effects>(&self, cx: &Context<E>) -> bool {
+    fn is_goal_confirmed<E: Effects>(&self, cx: &Context<E>) -> bool {
         cx.is_leading_primary()
             // A committed entry that is not applied yet may change the members.
             && cx.cluster.applied == cx.raft.commit()
@@ -224,12 +237,14 @@ impl Failover {
     }
 
     /// Whether the set of voters may change. If commits wait for a majority, all acknowledged
-    /// commits must be on a majority of the current voters first.
+    /// commits must be on a majority of the current voters first. Any other rule names its
+    /// standbys.
     pub(super) fn may_change_voters<E: Effects>(&self, cx: &Context<E>) -> bool {
         !cx.config.integration_enabled
-            || !(cx.cluster.synchronous || self.is_proposing(cx))
+            || !((cx.cluster.synchronous && cx.cluster.rule.is_none()) || self.is_proposing(cx))
             || bugs::on(Bug::VotersBeforeConfirmed)
-            || self.are_commits_on_majority(cx)
+            || (self.is_goal_confirmed(cx)
+                && self.goal == Some(Rule::majority(&cx.cluster.members, cx.identity.node)))
     }
 
     /// Starts to move the primary's role to the server of `to`.
@@ -243,6 +258,11 @@ impl Failover {
             log::info!("switching over to node {to}");
         }
         started
+    }
+
+    /// The best server for a switchover from this primary.
+    pub(super) fn best_standby<E: Effects>(&self, cx: &Context<E>) -> Option<NodeId> {
+        self.observe(cx).successor()
     }
 
     /// Starts to replace the lost primary by the best server.
@@ -417,6 +437,7 @@ impl Failover {
             no_primary: self.no_primary().to_owned(),
             applied: cx.cluster.applied,
             synchronous: Some(cx.config.synchronous),
+            demand: cx.config.demand,
         }
     }
 
@@ -448,9 +469,9 @@ impl Failover {
             ),
             _ => String::new(),
         };
-        let parts =
-            [no_primary, &mode, blocker, &impairment].into_iter().filter(|part| !part.is_empty());
-        parts.collect::<Vec<_>>().join("; ")
+        let shortfall = goal::shortfall(&self.observe(cx)).unwrap_or_default();
+        let parts = [no_primary, &mode, shortfall, blocker, &impairment];
+        parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
     }
 
     /// Another node may have led, although the last window of the fence has not ended by this
@@ -512,6 +533,16 @@ impl Failover {
 /// not end it: the next primary may have another one.
 fn wants_quorum<E: Effects>(cx: &Context<E>) -> bool {
     cx.config.synchronous || member_with_quorum(cx).is_some()
+}
+
+/// The strongest demand among this node and the connected members with `synchronous_mode = quorum`.
+fn demand<E: Effects>(cx: &Context<E>) -> Demand {
+    let members = &cx.cluster.members;
+    let peers = members.keys().filter_map(|node| cx.peers.get(*node));
+    let others = peers.filter(|peer| peer.synchronous == Some(true)).map(|peer| peer.demand);
+    let all = others.chain(cx.config.synchronous.then_some(cx.config.demand));
+    all.reduce(|one, other| goal::stronger(one, other, members.voters().count()))
+        .unwrap_or_default()
 }
 
 /// A connected member whose configuration keeps the present `synchronous_mode = quorum` in force.

@@ -76,6 +76,13 @@ pub(super) fn log_applied(applied: &Applied, cluster_id: &str) {
         Applied::Paused(false) => log::info!("automatic failover is resumed"),
         Applied::Synchronous(true) => log::info!("commits wait for a majority"),
         Applied::Synchronous(false) => log::info!("commits no longer wait for a majority"),
+        Applied::Ruled(rule) if rule.needed == 0 => {
+            log::warn!("only the primary is known to have all commits")
+        }
+        Applied::Ruled(rule) => {
+            let nodes: Vec<String> = rule.standbys.iter().map(ToString::to_string).collect();
+            log::info!("commits are on {} of the standbys {}", rule.needed, nodes.join(", "));
+        }
         Applied::Upgraded(version) => {
             log::info!("all members support pgraft {version}, and the cluster version is raised")
         }

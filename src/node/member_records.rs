@@ -1,7 +1,7 @@
 //! The members' records in the log: addresses, names, directories, and the version that all of them
 //! support. The leader keeps them up to date and promotes learners.
 
-use crate::cluster::{Address, Command, Member, Version};
+use crate::cluster::{Address, Command, Member, Roles, Version};
 use crate::raft::{LogIndex, MembershipChange, NodeId, RoleKind};
 use crate::wire::Hello;
 
@@ -64,23 +64,25 @@ pub(super) fn promote_learner<E: Effects>(cx: &mut Context<E>, failover: &Failov
     let _ = cx.raft.propose_membership(MembershipChange::Promote(node), command);
 }
 
-/// On the leader: raises the cluster version once all members support a later one. A member that is
-/// not connected may be of any version.
+/// On the leader: raises the cluster version once all members support a later one.
 pub(super) fn raise_version<E: Effects>(cx: &mut Context<E>) {
     // A node that is being added may not support the version either.
     if !cx.leads_knowingly() || cx.raft.pending_change() {
         return;
     }
+    if let Some(version) = supported_version(cx).filter(|version| *version > cx.cluster.version) {
+        // The Raft core may refuse. The next call tries again.
+        let _ = cx.propose(&Command::SetVersion { version });
+    }
+}
+
+/// The latest version that all members support. `None`: one is not connected, and may be of any.
+pub(super) fn supported_version<E: Effects>(cx: &Context<E>) -> Option<Version> {
     let supported = |node: &NodeId| match *node == cx.identity.node {
         true => Some(cx.latest),
         false => cx.peers.get(*node).map(|peer| peer.hello.versions.newest),
     };
-    let versions: Option<Vec<Version>> = cx.cluster.members.keys().map(supported).collect();
-    let version = versions.and_then(|versions| versions.into_iter().min());
-    if let Some(version) = version.filter(|version| *version > cx.cluster.version) {
-        // The Raft core may refuse. The next call tries again.
-        let _ = cx.propose(&Command::SetVersion { version });
-    }
+    cx.cluster.members.keys().map(supported).min().flatten()
 }
 
 /// `known` with the data that a node may change about itself. A working address is kept, unless the
@@ -106,6 +108,7 @@ fn merged<E: Effects>(cx: &Context<E>, known: &Member, fresh: Member) -> Member 
         directory: known.directory.or(fresh.directory),
         system_identifier: fresh.system_identifier.or(known.system_identifier),
         voter: known.voter,
+        roles: known.roles.clone(),
     }
 }
 
@@ -120,6 +123,7 @@ pub(super) fn own_record<E: Effects>(cx: &Context<E>) -> Option<Member> {
         directory: Some(cx.identity.directory),
         system_identifier: cx.identity.system_identifier,
         voter: true,
+        roles: Roles::default(),
     })
 }
 
@@ -137,6 +141,7 @@ pub(super) fn record_of<E: Effects>(cx: &Context<E>, node: NodeId) -> Option<Mem
         directory: Some(directory),
         system_identifier,
         voter: true,
+        roles: Roles::default(),
     })
 }
 

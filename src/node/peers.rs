@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{Address, ServerReport, Uuid};
+use crate::cluster::{Address, Demand, ServerReport, Uuid};
 use crate::net::{ConnId, Proven};
 use crate::raft::NodeId;
 use crate::wire::{Hello, Refusal};
@@ -30,6 +30,8 @@ pub struct Peer {
     pub no_primary: String,
     /// Whether `synchronous_mode` is `quorum` in its configuration; `None` if it has not said so.
     pub synchronous: Option<bool>,
+    /// What that mode demands there.
+    pub demand: Demand,
     /// The round-trip time of its last answered heartbeat, in microseconds; 0 before the first.
     pub round_trip_us: u64,
     /// The log contains a line saying that its messages are ignored.
@@ -121,6 +123,7 @@ impl Peers {
             report: ServerReport::default(),
             no_primary: String::new(),
             synchronous: None,
+            demand: Demand::default(),
             round_trip_us: 0,
             ignored: false,
         });

@@ -1,10 +1,10 @@
 //! The status of this node and of the cluster, as shared memory shows it.
 
-use crate::cluster::Member;
+use crate::cluster::{Member, Rule};
 use crate::net::Proven;
 use crate::raft::{NodeId, RoleKind};
 use crate::security::{Authentication, Proof};
-use crate::shmem::{ConsensusStatus, MemberView, RaftRole, Replication, View};
+use crate::shmem::{ConsensusStatus, MemberView, RaftRole, Replication, Standing, View};
 
 use super::context::Context;
 use super::effects::Effects;
@@ -64,7 +64,7 @@ fn consensus_status<E: Effects>(cx: &Context<E>) -> ConsensusStatus {
         window if window.0 <= now_ns => window,
         _ => (0, 0),
     };
-    let voters = || cx.cluster.members.values().filter(|member| member.voter);
+    let voters = || cx.cluster.members.voters();
     let leader = heard_leader(cx);
     ConsensusStatus {
         state: cx.state(),
@@ -81,7 +81,7 @@ fn consensus_status<E: Effects>(cx: &Context<E>) -> ConsensusStatus {
         lease_expires_ns,
         has_quorum: cx.failed.is_none() && cx.raft.has_quorum() && leader.is_some(),
         voters: voters().count() as u32,
-        reachable: voters().filter(|member| is_reachable(cx, member.id)).count() as u32,
+        reachable: voters().filter(|node| is_reachable(cx, *node)).count() as u32,
         last_index: cx.raft.last().index.0,
         commit: cx.raft.commit().0,
         applied: cx.cluster.applied.0,
@@ -114,8 +114,23 @@ fn view<E: Effects>(
     problem: String,
 ) -> View {
     let leader = heard_leader(cx).and_then(|leader| cx.address_of(leader));
+    let primary = cx.cluster.primary.filter(|_| cx.cluster.synchronous);
+    let majority = primary.map(|primary| Rule::majority(&cx.cluster.members, primary.node));
+    let rule = cx.cluster.rule.as_ref().or(majority.as_ref());
+    let standing = |member: &Member| {
+        let report = cx.report_of(member.id).unwrap_or_default();
+        Standing {
+            id: member.id.get(),
+            is_synchronous: rule.is_some_and(|rule| rule.standbys.contains(&member.id)),
+            is_delayed: report.is_delayed,
+            impairment: report.impairment,
+            roles: member.roles.clone(),
+        }
+    };
     View {
         consensus,
+        standbys_needed: rule.map(|rule| rule.needed.into()),
+        standings: cx.cluster.members.values().map(standing).collect(),
         leader_address: leader.map_or(String::new(), |address| address.to_string()),
         last_error: problem,
         node_id: cx.identity.node.get(),

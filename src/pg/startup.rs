@@ -77,6 +77,13 @@ pub(super) fn follow_latest_timeline() {
     pids(|_| true).for_each(|pid| send(pid, FOLLOW_LATEST));
 }
 
+/// Whether replay waits for `recovery_min_apply_delay`.
+pub(super) fn is_delaying() -> bool {
+    pids(|event| event == pg_sys::WaitEventTimeout::WAIT_EVENT_RECOVERY_APPLY_DELAY)
+        .next()
+        .is_some()
+}
+
 /// The startup process, while it waits for `restore_command`.
 pub(super) fn restoring_pid() -> Option<i32> {
     pids(|event| event == WAIT_EVENT_RESTORE_COMMAND).next()

@@ -41,6 +41,22 @@ pub(super) fn is_active() -> bool {
     u32::from(status) & if *IS_BOOLEAN { 1 } else { pg_sys::SYNC_STANDBY_DEFINED } != 0
 }
 
+/// Writes an empty WAL record if commits are in progress, so that the standbys answer. A new
+/// setting releases waiting commits only at the next answer, after up to 10 s.
+pub(super) fn prompt_standbys() {
+    if shared::get_or_raise().page().commits_in_progress() == 0 {
+        return;
+    }
+    let mut data = 0_u8;
+    // SAFETY: the server is a primary, and the data outlives the insertion.
+    unsafe {
+        pg_sys::XLogBeginInsert();
+        pg_sys::XLogRegisterData((&raw mut data).cast(), 1);
+        let end = pg_sys::XLogInsert(pg_sys::RmgrIds::RM_XLOG_ID as u8, pg_sys::XLOG_NOOP as u8);
+        pg_sys::XLogSetAsyncXactLSN(end);
+    }
+}
+
 /// What a standby has done with WAL. The numbers are PostgreSQL's, `SYNC_REP_WAIT_…`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reached {

@@ -1,9 +1,10 @@
 //! The choice of the next primary among the servers that told how much WAL they have.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
+use crate::cluster::ranking::{self, Contender, Occasion};
 use crate::cluster::{ClusterState, PgRole, WalStatus};
 use crate::raft::NodeId;
 
@@ -31,12 +32,7 @@ impl Choice {
     }
 }
 
-/// Replaying less WAL than this takes less time than handing over leadership.
-const REPLAY_STEP_BYTES: u64 = 1 << 20;
-
-/// The server whose WAL holds the most of the cluster's history. Among equal servers the running
-/// primary comes first, as it needs no promotion, unless a successor was named. Then comes the one
-/// with less WAL to replay, then `me`.
+/// The server whose WAL holds the most of the cluster's history. `me` is the leader.
 /// `Err`: for each server, why it cannot be promoted.
 ///
 /// A server is behind another one that has all its WAL and more. Otherwise, a timeline of a later
@@ -48,7 +44,7 @@ pub(super) fn choose(
     statuses: &BTreeMap<NodeId, WalStatus>,
     me: NodeId,
 ) -> Result<Choice, BTreeMap<NodeId, String>> {
-    let rank = |node: NodeId, status: &WalStatus| {
+    let contender = |(&node, status): (&NodeId, &WalStatus)| {
         let epoch = state.epoch_of(&status.position);
         let epoch = epoch.filter(|_| !bugs::on(Bug::LongestWal));
         // If a successor was promoted, the WAL archive may have the history of its timeline.
@@ -56,8 +52,15 @@ pub(super) fn choose(
         let newest = state.timelines.keys().next_back();
         let runs = status.pg_role == Some(PgRole::Primary)
             && newest.is_none_or(|newest| *newest <= status.position.timeline);
-        let to_replay = Reverse(status.unreplayed_bytes / REPLAY_STEP_BYTES);
-        (epoch, status.position.lsn, runs, to_replay, node == me, Reverse(node))
+        Contender {
+            node: node.get(),
+            priority: state.members.roles(node).priority,
+            epoch: epoch.unwrap_or(0),
+            lsn: status.position.lsn,
+            is_running: runs,
+            unreplayed_bytes: status.unreplayed_bytes,
+            leads: node == me,
+        }
     };
     let fit = || statuses.iter().filter(|(_, status)| blocker(state, status).is_none());
     // If a running primary was named again, its timeline has a later epoch than the one that
@@ -66,8 +69,9 @@ pub(super) fn choose(
         fit().any(|(_, other)| status.position.compare(&other.position) == Some(Ordering::Less))
     };
     let foremost = fit().filter(|(_, status)| !is_behind(status));
-    match foremost.max_by_key(|(node, status)| rank(**node, status)) {
-        Some((&node, _)) => Ok(Choice::of(state, statuses, node)),
+    let best = ranking::best(Occasion::Failover, foremost.map(contender));
+    match best.and_then(|node| NodeId::new(node.into())) {
+        Some(node) => Ok(Choice::of(state, statuses, node)),
         None => Err(statuses
             .iter()
             .map(|(node, status)| (*node, blocker(state, status).unwrap_or_default()))
@@ -141,6 +145,7 @@ mod tests {
             directory: None,
             system_identifier: Some(7),
             voter: true,
+            roles: Default::default(),
         };
         let members = (1..=3).map(member).collect();
         let genesis = Command::Genesis { cluster: Uuid::from_bytes([1; 16]), members };

@@ -10,11 +10,11 @@ use log::Level;
 
 use super::observed::Observed;
 use super::outage::{Cause, ManualFailover, Next, Outage, ServerProbe};
-use super::search::{LostPrimary, Replacement, Search, SearchResult};
+use super::search::{Replacement, Search, SearchResult};
+use super::successor::LostPrimary;
 use super::switchover::Switchover;
-use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Command, Impairment, PgRole, Ping, Primary, ServerReport, Switch, WalStatus,
+    Address, Command, Impairment, PgRole, Ping, Primary, ServerReport, Step, Switch, WalStatus,
     WalStatusRequest,
 };
 use crate::raft::NodeId;
@@ -85,7 +85,8 @@ pub enum Action {
 
 impl Action {
     fn pauses_standby(&self) -> bool {
-        matches!(self, Action::RequestWalStatus(_, request) if request.pause_replication)
+        let Action::RequestWalStatus(_, request) = self else { return false };
+        request.pause_replication || request.source.is_some()
     }
 }
 
@@ -351,7 +352,7 @@ impl Controller {
 
     /// No primary was ever named. The only server that accepts writes becomes the first.
     fn name_first(&mut self, now: &Observed<'_>, actions: &mut Vec<Action>) {
-        let members = now.cluster.members.keys().copied();
+        let members = now.cluster.members.data_nodes();
         let is_primary = |node: &NodeId| now.report_of(*node).pg_role == Some(PgRole::Primary);
         let primaries: Vec<NodeId> = members.filter(is_primary).collect();
         self.no_primary = match primaries.as_slice() {
@@ -438,12 +439,9 @@ impl Controller {
         if self.standbys_paused || named.timeline != report.timeline {
             return actions.push(name(now, now.node, report.timeline));
         }
-        // The log may promise a majority only while commits wait for one.
-        let synchronous = now.settings.synchronous;
-        let may_switch =
-            !synchronous || now.commits_are_on_majority || bugs::on(Bug::PromiseBeforeNames);
-        if synchronous != now.cluster.synchronous && may_switch {
-            actions.push(Action::Propose(Command::SetSynchronous { synchronous }));
+        let step = now.cluster.next_step(now.node, now.goal.as_ref(), now.goal_is_confirmed);
+        if let Step::Log(command) = step {
+            actions.push(Action::Propose(command));
         } else if let Some(fork) = unknown_fork(now, named) {
             let timeline = named.timeline;
             actions.push(Action::Propose(Command::SetFork { timeline, fork }));

@@ -11,8 +11,8 @@
 //! 3. Then it searches for the next primary (`search`). It asks every voter how much WAL its
 //!    server has. If commits wait for a majority, the servers pause replication before they answer,
 //!    so that the lost primary cannot complete commits that the answers do not contain.
-//! 4. Once enough servers have answered, `candidates` chooses the one that has the most of the
-//!    cluster's history, and a new timeline.
+//! 4. Once enough servers have answered, `candidates` finds the one that has the most of the
+//!    cluster's history. `successor` takes another one if its roles or its health demand that.
 //! 5. The leader proposes the new primary. With this log entry the decision is made: the epoch goes
 //!    up by one. The leader hands leadership to the node of the new primary.
 //! 6. Every node derives from the log what its own server should be (`crate::server`). Its
@@ -26,6 +26,8 @@
 //! A `switchover` moves the role from a primary that serves. It names the next primary only after
 //! that server has received all WAL. Administrators start it, or a manual failover (`operation`).
 //!
+//! While it serves, the primary keeps the rule for synchronous commits at its `goal`.
+//!
 //! # What belongs here
 //!
 //! Decisions, as functions of what was observed. There is no I/O, no clock and no thread: `node`
@@ -36,11 +38,13 @@
 mod candidates;
 mod controller;
 mod fence;
+pub mod goal;
 mod health;
 mod observed;
 mod operation;
 mod outage;
 mod search;
+mod successor;
 mod switchover;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{ClusterState, PgRole, Primary, ServerReport, Version};
+use crate::bugs::{self, Bug};
+use crate::cluster::ranking::{self, Contender, Occasion};
+use crate::cluster::{ClusterState, Demand, PgRole, Primary, Rule, ServerReport, Version};
 use crate::raft::{NodeId, Term};
 
 /// The knowledge of one node at one moment. Times are CLOCK_BOOTTIME nanoseconds.
@@ -20,6 +22,9 @@ pub struct Observed<'a> {
     pub cluster: &'a ClusterState,
     /// Whether all entries that this node knows as committed are applied.
     pub is_up_to_date: bool,
+    /// Whether `cluster` contains the whole log of this node, and so all that it knew before its
+    /// start.
+    pub has_applied_own_log: bool,
     /// The current term.
     pub term: Term,
     /// The leader of that term, if known.
@@ -36,7 +41,7 @@ pub struct Observed<'a> {
     pub transferring: bool,
     /// Whether the controller's last proposal is not applied yet.
     pub proposing: bool,
-    /// The voters.
+    /// The voters of Raft. Unlike those of `cluster`, they change before the entry is committed.
     pub voters: &'a BTreeSet<NodeId>,
     /// This node and its peers.
     pub nodes: BTreeMap<NodeId, NodeStatus>,
@@ -55,9 +60,10 @@ pub struct Observed<'a> {
     /// Whether this node's server is known to have all commits that it has confirmed. Only then may
     /// it be promoted, if commits wait for a majority.
     pub has_confirmed_wal: bool,
-    /// Whether commits on this server wait for a majority of the current voters, and such a
-    /// majority has all earlier commits.
-    pub commits_are_on_majority: bool,
+    /// The standbys for which commits on this server should wait; `None` if for none.
+    pub goal: Option<Rule>,
+    /// Whether they do, and these standbys have all earlier commits, too.
+    pub goal_is_confirmed: bool,
 }
 
 /// The settings on which decisions depend.
@@ -69,6 +75,8 @@ pub struct Settings {
     pub auto_failover: bool,
     /// Whether `synchronous_mode` is `quorum`.
     pub synchronous: bool,
+    /// What that mode demands.
+    pub demand: Demand,
     /// `failover_max_lag` in bytes; `None` for no limit.
     pub failover_max_lag: Option<u64>,
     /// `failover_grace_ms`.
@@ -134,21 +142,58 @@ impl Observed<'_> {
         self.report_of(node).resigns_in == Some(self.cluster.epoch())
     }
 
-    /// The healthy server with the most WAL, if it can do the work of this node's server.
+    /// Whether the server of `node` may be promoted without a request.
+    pub fn is_candidate(&self, node: NodeId) -> bool {
+        let by_roles = self.cluster.members.candidates().any(|candidate| candidate == node);
+        (by_roles && !self.report_of(node).is_delayed) || bugs::on(Bug::RolesIgnored)
+    }
+
+    /// Why the server of `node` is promoted neither by itself nor in a switchover, if it is not.
+    pub fn excuse(&self, node: NodeId) -> Option<&'static str> {
+        match self.cluster.members.roles(node) {
+            _ if self.is_candidate(node) => None,
+            roles if roles.priority == 0 => Some("its failover priority is 0"),
+            roles if roles.delay_ms > 0 || self.report_of(node).is_delayed => Some("it is delayed"),
+            roles if roles.is_held_back() => Some("it follows only the WAL archive"),
+            _ => Some("it has no vote yet"),
+        }
+    }
+
+    /// Whether each commit that the log promises to keep is on one of these servers.
+    pub fn have_all_commits(&self, servers: impl Fn(NodeId) -> bool) -> bool {
+        match (&self.cluster.rule, self.primary()) {
+            (Some(rule), Some(primary)) => rule.is_covered(primary.node, servers),
+            _ => self.voters.iter().filter(|node| servers(**node)).count() > self.voters.len() / 2,
+        }
+    }
+
+    /// Whether the server of `node` is healthy and, if this one is the primary, streams from it.
+    pub fn stands_by(&self, node: NodeId) -> bool {
+        let report = self.report_of(node);
+        node != self.node
+            && (self.is_alive(node) || !self.leads)
+            && (report.pg_role.is_some() && report.impairment.is_none())
+            && (self.streams(node) || self.own_report().pg_role != Some(PgRole::Primary))
+    }
+
+    /// The best candidate among those, by their last reports.
+    pub fn successor(&self) -> Option<NodeId> {
+        let able = |node: &NodeId| self.stands_by(*node) && self.is_candidate(*node);
+        let contenders = self.voters.iter().copied().filter(able).map(|node| Contender {
+            node: node.get(),
+            priority: self.cluster.members.roles(node).priority,
+            lsn: self.report_of(node).wal_lsn,
+            ..Contender::default()
+        });
+        NodeId::new(ranking::best(Occasion::Switchover, contenders)?.into())
+    }
+
+    /// The successor, if the cluster can do without this node's server.
     pub fn substitute(&self) -> Option<NodeId> {
-        let is_primary = self.own_report().pg_role == Some(PgRole::Primary);
-        let is_healthy = |node: &NodeId| {
-            let report = self.report_of(*node);
-            *node != self.node
-                && (self.is_alive(*node) || !self.leads)
-                && (report.pg_role.is_some() && report.impairment.is_none())
-                && (self.streams(*node) || !is_primary)
-        };
-        let healthy = || self.voters.iter().copied().filter(is_healthy);
-        // A former primary confirms no commits until it has been rewound.
-        let lacks_standbys =
-            is_primary && self.cluster.synchronous && healthy().count() <= self.voters.len() / 2;
-        healthy().max_by_key(|node| self.report_of(*node).wal_lsn).filter(|_| !lacks_standbys)
+        let is_needed = self.own_report().pg_role == Some(PgRole::Primary)
+            && self.cluster.synchronous
+            && !self.have_all_commits(|node| self.stands_by(node));
+        self.successor().filter(|_| !is_needed)
     }
 
     /// Whether the server of `node` streams from this node's server, by its last report.

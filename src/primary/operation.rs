@@ -41,6 +41,8 @@ pub enum Started {
     Later,
     /// The server does not stream from the primary, so it cannot take over.
     NotStreaming,
+    /// The server must not take over from one that serves, and why.
+    Refused(&'static str),
 }
 
 /// The outcome of an operation.
@@ -76,6 +78,9 @@ impl Controller {
         }
         if !now.is_leading_primary() || now.own_report().pg_role != Some(PgRole::Primary) {
             return Started::Later;
+        }
+        if let Some(why) = now.excuse(to) {
+            return Started::Refused(why);
         }
         if !now.streams(to) {
             return self.await_standby(now, to);

@@ -1,27 +1,22 @@
 //! The search for the next primary: the leader asks every voter how much WAL its server has, until
 //! it knows enough to choose.
 //!
-//! If commits wait for a majority, each server pauses replication before it answers, and the
-//! answers of a majority are needed: every acknowledged commit is on a majority, and so at least
-//! one of the answers contains it. Otherwise the standbys may receive WAL that is still on its way
-//! until the former lease ends.
+//! If commits wait for standbys, each server pauses replication before it answers, and so many
+//! answers are needed that, by the rule in the log, one of them contains each acknowledged commit.
+//! Otherwise the standbys may receive WAL that is still on its way until the former lease ends.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use log::Level;
-
-use super::candidates::{Choice, blocker, choose, diverged, shows_all_commits};
+use super::candidates::{Choice, blocker};
 use super::controller::{Action, name};
-use super::observed::Observed;
-use super::outage::ManualFailover;
+use super::successor::{Fetch, LostPrimary};
 use crate::bugs::{self, Bug};
-use crate::cluster::{ClusterState, Impairment, PgRole, WalStatus, WalStatusRequest};
+use crate::cluster::{ClusterState, PgRole, WalStatus, WalStatusRequest};
 use crate::raft::NodeId;
 
 /// The time that the leader waits for answers that it does not need. A healthy server takes some
 /// milliseconds, and may have more WAL than the others.
-const PATIENCE_NS: u64 = 500_000_000;
+pub(super) const PATIENCE_NS: u64 = 500_000_000;
 /// The interval of the requests. A standby answers again by itself when its WAL receiver has ended,
 /// so further requests only replace lost ones.
 const REQUEST_EVERY_NS: u64 = 100_000_000;
@@ -35,26 +30,10 @@ pub struct Replacement {
     pub node: NodeId,
     /// Whether it was a manual failover.
     pub manual: bool,
-    /// Whether a majority of the servers reported how much WAL they have.
-    pub majority: bool,
+    /// Whether the answers contained each commit that the log promises to keep.
+    pub is_covered: bool,
     /// The farthest WAL position that the lost primary reported to the leader.
     pub heard_lsn: u64,
-}
-
-/// What the leader knows about the lost primary.
-pub(super) struct LostPrimary<'a> {
-    pub(super) now: &'a Observed<'a>,
-    pub(super) node: NodeId,
-    /// The farthest WAL position that it reported to this leader; 0 unknown.
-    pub(super) lsn: u64,
-    /// Whether it has reported one since this node started.
-    pub(super) is_heard: bool,
-    /// Its server still answers probes, so it may still send WAL.
-    pub(super) still_answers: bool,
-    /// It answers this leader, but does not take over leadership.
-    pub(super) refuses_leadership: bool,
-    /// The manual failover that replaces it.
-    pub(super) manual: Option<ManualFailover>,
 }
 
 /// A search in progress.
@@ -72,6 +51,7 @@ pub(super) struct Search {
     answers: BTreeMap<NodeId, WalStatus>,
     /// The reasons of the servers that should pause replication and have not done so yet.
     not_paused: BTreeMap<NodeId, String>,
+    fetch: Option<Fetch>,
 }
 
 /// The result of a step.
@@ -94,10 +74,17 @@ impl Search {
             lease_ended_round: 0,
             answers: BTreeMap::new(),
             not_paused: BTreeMap::new(),
+            fetch: None,
         }
     }
 
     pub(super) fn answered(&mut self, from: NodeId, request: &WalStatusRequest, status: WalStatus) {
+        if request.source.is_some() {
+            // Streaming from a standby, it confirms no more commits than during its pause.
+            let status = WalStatus { replication_paused: true, ..status };
+            self.answers.entry(from).and_modify(|known| *known = status);
+            return;
+        }
         if request.pause_replication && !cannot_acknowledge(&status) {
             // The server may still acknowledge commits that this answer does not contain.
             self.not_paused.insert(from, status.blocker);
@@ -136,9 +123,8 @@ impl Search {
             now_ns >= self.waits_since_ns + PATIENCE_NS && (synchronous || lease_ended);
         // A server with a blocker may have acknowledged commits that its answer does not show. An
         // impaired one counts, whether or not it is chosen.
-        let is_enough = !synchronous
-            || count_candidates(now.cluster, &self.answers) > now.voters.len() / 2
-            || bugs::on(Bug::ChoiceWithoutMajority);
+        let is_enough =
+            !synchronous || lost.is_covered(&self.answers) || bugs::on(Bug::ChoiceWithoutMajority);
         let may_choose = match is_enough {
             true => is_complete || patience_is_over,
             // A manual failover accepts that acknowledged commits may be lost.
@@ -148,7 +134,7 @@ impl Search {
         let may_choose =
             may_choose && !self.answers.is_empty() && !lost.is_returning(self.started_ns);
         if may_choose {
-            match lost.choose(&self.answers, self.started_ns) {
+            match lost.choose(&self.answers, self.started_ns, &mut self.fetch) {
                 Ok(choice) => return self.replace(lost, choice, actions),
                 Err(reason) => result = SearchResult::Blocked(reason),
             }
@@ -162,6 +148,7 @@ impl Search {
                 epoch: now.cluster.epoch(),
                 pause_replication: (synchronous && !bugs::on(Bug::ReplicationNotPaused))
                     || (lost.must_stop_sending(&asked) && !patience_is_over),
+                source: None,
             };
             let is_known = |node: &NodeId| {
                 let answer = self.answers.get(node);
@@ -169,11 +156,19 @@ impl Search {
             };
             // If no server could be promoted, all are asked again: their answers may change.
             for node in asked.into_iter().filter(|node| may_choose || !is_known(node)) {
+                let source =
+                    self.fetch.filter(|fetch| fetch.node == node).map(|fetch| fetch.source);
+                let pause_replication = request.pause_replication && source.is_none();
+                let request = WalStatusRequest { source, pause_replication, ..request };
                 actions.push(Action::RequestWalStatus(node, request));
             }
         }
-        if patience_is_over && !is_enough {
-            let why = "fewer than a majority of the servers answered and can be promoted";
+        if patience_is_over && !is_enough && !may_choose {
+            let why = match &now.cluster.rule {
+                None => "fewer than a majority of the servers answered and can be promoted",
+                Some(rule) if rule.needed == 0 => "the lost primary had no synchronous standby",
+                Some(_) => "the synchronous standbys that answered may lack commits",
+            };
             result = SearchResult::Blocked(lost.no_candidate(&self.reasons(now.cluster), why));
         }
         result
@@ -191,7 +186,7 @@ impl Search {
             epoch: now.cluster.epoch() + 1,
             node: choice.node,
             manual: lost.manual.is_some(),
-            majority: count_candidates(now.cluster, &self.answers) > now.voters.len() / 2,
+            is_covered: lost.is_covered(&self.answers),
             heard_lsn: lost.lsn,
         };
         actions.push(name(now, choice.node, choice.timeline));
@@ -202,6 +197,7 @@ impl Search {
     /// Forgets the answers of nodes that are lost, too: a majority must do without them.
     fn forget_all_but(&mut self, nodes: &[NodeId]) {
         self.answers.retain(|node, _| nodes.contains(node));
+        self.fetch.take_if(|fetch| !nodes.contains(&fetch.node) || !nodes.contains(&fetch.source));
         self.not_paused.retain(|node, _| nodes.contains(node));
     }
 
@@ -224,246 +220,6 @@ pub(super) fn cannot_acknowledge(status: &WalStatus) -> bool {
 /// Whether the server receives no more WAL.
 fn is_final(status: &WalStatus) -> bool {
     cannot_acknowledge(status) || (status.pg_role.is_some() && !status.receiving)
-}
-
-/// The number of servers that count towards the majority that has all acknowledged commits.
-fn count_candidates(state: &ClusterState, answers: &BTreeMap<NodeId, WalStatus>) -> usize {
-    let counts = |s: &&WalStatus| blocker(state, s).is_none() && shows_all_commits(state, s);
-    answers.values().filter(counts).count()
-}
-
-impl LostPrimary<'_> {
-    /// The voters that may answer.
-    fn asked_voters(&self) -> Vec<NodeId> {
-        // This leader may not have heard yet from a connected node that has more WAL. A lost
-        // primary that hangs keeps its connections.
-        let may_answer = |node: NodeId| match node == self.node {
-            // Its last answer may have been the hand-off of leadership before its end.
-            true => {
-                self.now.is_alive(node) && self.now.is_connected(node) && !self.refuses_leadership
-            }
-            false => self.now.is_alive(node) || self.now.is_connected(node),
-        };
-        self.now.voters.iter().copied().filter(|voter| may_answer(*voter)).collect()
-    }
-
-    /// Whether the primary connected again a moment ago and has not answered this leader yet.
-    fn is_returning(&self, search_started_ns: u64) -> bool {
-        let connected = self.now.nodes.get(&self.node).and_then(|node| node.connected_since_ns);
-        connected.is_some_and(|since_ns| {
-            since_ns > search_started_ns && self.now.now_ns < since_ns + PATIENCE_NS
-        })
-    }
-
-    /// Whether the standbys must not receive more WAL from the lost primary. A primary that has
-    /// only lost its worker still sends WAL, and a standby with more WAL than the next primary
-    /// would have to be rewound. Standbys that are too far behind need that WAL.
-    fn must_stop_sending(&self, standbys: &[NodeId]) -> bool {
-        let is_near = |limit: u64| {
-            standbys
-                .iter()
-                .any(|node| self.now.report_of(*node).wal_lsn.saturating_add(limit) >= self.lsn)
-        };
-        self.still_answers && self.lag_limit().is_none_or(is_near)
-    }
-
-    /// The next primary, or why there is none.
-    fn choose(
-        &self,
-        answers: &BTreeMap<NodeId, WalStatus>,
-        search_started_ns: u64,
-    ) -> Result<Choice, String> {
-        let cluster = self.now.cluster;
-        let candidate = self.manual.and_then(|manual| manual.candidate);
-        let best = choose(cluster, answers, candidate.unwrap_or(self.now.node))
-            .map_err(|reasons| self.no_candidate(&reasons, "no server can be promoted"))?;
-        if let Some(candidate) = candidate.filter(|candidate| *candidate != best.node) {
-            return self.prefer(candidate, best.node, answers);
-        }
-        let best = match self.now.report_of(best.node).impairment {
-            Some(impairment) if candidate.is_none() => self.avoid(best, impairment, answers)?,
-            _ => best,
-        };
-        if let Some(node) = self.recovering(answers, best.node, search_started_ns) {
-            return Err(format!(
-                "no primary: node {node} recovers and may have more WAL than the others: waiting \
-                 for it, at most {} ms (crash_recovery_timeout_ms)",
-                self.now.settings.crash_recovery_timeout_ms
-            ));
-        }
-        let missing = self.missing_bytes(answers, best.node);
-        match self.lag_limit().filter(|limit| self.manual.is_none() && missing > *limit) {
-            Some(limit) => Err(format!(
-                "no primary: node {0}, the most advanced standby, lacks {missing} bytes that node \
-                 {1} had, more than failover_max_lag ({limit}): start node {1}, or accept the loss \
-                 with SELECT pgraft_transfer_leadership({0})",
-                best.node, self.node
-            )),
-            None => Ok(best),
-        }
-    }
-
-    /// Chooses a healthy server instead of `best`, if what only `best` has may be lost.
-    fn avoid(
-        &self,
-        best: Choice,
-        impairment: Impairment,
-        answers: &BTreeMap<NodeId, WalStatus>,
-    ) -> Result<Choice, String> {
-        let (now, cluster) = (self.now, self.now.cluster);
-        let is_healthy = |node: &NodeId| now.report_of(*node).impairment.is_none();
-        let mut healthy = answers.clone();
-        healthy.retain(|node, _| is_healthy(node));
-        let may_replace = |other: &Choice| {
-            let position = &answers[&other.node].position;
-            let mut covered = answers.clone();
-            covered.retain(|node, status| {
-                is_healthy(node) || status.position.compare(position).is_some_and(Ordering::is_le)
-            });
-            if cluster.synchronous {
-                // Each acknowledged commit is on one server of any majority.
-                return count_candidates(cluster, &covered) > now.voters.len() / 2
-                    || bugs::on(Bug::ImpairedWalIgnored);
-            }
-            let missing = self.missing_bytes(answers, other.node);
-            covered.contains_key(&best.node)
-                || (!impairment.allows_promotion()
-                    && self.prefer(other.node, best.node, answers).is_ok()
-                    && self.lag_limit().is_none_or(|limit| missing <= limit))
-        };
-        match choose(cluster, &healthy, now.node).ok().filter(may_replace) {
-            Some(other) => Ok(Choice::of(cluster, answers, other.node)),
-            None if now.has_resigned(best.node) => Err(format!(
-                "no primary: node {} has WAL that the other servers lack, but {}",
-                best.node,
-                impairment.name()
-            )),
-            None => Ok(best),
-        }
-    }
-
-    /// Chooses the requested `candidate` although `best` has more WAL, if the difference may be
-    /// lost.
-    fn prefer(
-        &self,
-        candidate: NodeId,
-        best: NodeId,
-        answers: &BTreeMap<NodeId, WalStatus>,
-    ) -> Result<Choice, String> {
-        let cluster = self.now.cluster;
-        let Some(status) = answers.get(&candidate) else {
-            return Err(format!("node {candidate} cannot be promoted: its server did not answer"));
-        };
-        if let Some(reason) = blocker(cluster, status) {
-            return Err(format!("node {candidate} cannot be promoted: {reason}"));
-        }
-        let (has, best_has) = (&status.position, &answers[&best].position);
-        let lacks = best_has.lsn.saturating_sub(has.lsn);
-        let limit = if cluster.synchronous { Some(0) } else { self.lag_limit() };
-        let one_history = cluster.epoch_of(has) == cluster.epoch_of(best_has);
-        if !one_history || limit.is_some_and(|limit| lacks > limit) {
-            return Err(format!(
-                "node {candidate} lacks {lacks} bytes of WAL that node {best} has: promote node \
-                 {best}"
-            ));
-        }
-        Ok(Choice::of(cluster, answers, candidate))
-    }
-
-    /// How much of the lost primary's WAL a server may lack and still be promoted automatically.
-    /// There is no limit if the lost primary was removed from the cluster.
-    fn lag_limit(&self) -> Option<u64> {
-        let cluster = self.now.cluster;
-        let is_member = cluster.members.contains_key(&self.node);
-        let limited = is_member && !cluster.synchronous && !bugs::on(Bug::LagIgnored);
-        self.now.settings.failover_max_lag.filter(|_| limited)
-    }
-
-    /// The server that may have more WAL than `best`, but does not know yet how much. The leader
-    /// waits for it if it has not heard from the lost primary since its own start, as after a power
-    /// failure.
-    fn recovering(
-        &self,
-        answers: &BTreeMap<NodeId, WalStatus>,
-        best: NodeId,
-        search_started_ns: u64,
-    ) -> Option<NodeId> {
-        let patience_ns = u64::from(self.now.settings.crash_recovery_timeout_ms) * 1_000_000;
-        let waits = !self.now.cluster.synchronous
-            && self.manual.is_none()
-            && !self.is_heard
-            && (self.reported_lsn(answers) == 0 || self.missing_bytes(answers, best) > 0)
-            && self.now.now_ns < search_started_ns + patience_ns;
-        let mut unknown = answers.iter().filter(|(_, status)| status.position.timeline == 0);
-        unknown.next().filter(|_| waits).map(|(node, _)| *node)
-    }
-
-    /// How much WAL the lost primary had by its last report; 0 if no node knows one.
-    fn reported_lsn(&self, answers: &BTreeMap<NodeId, WalStatus>) -> u64 {
-        answers.values().map(|status| status.primary_lsn).fold(self.lsn, u64::max)
-    }
-
-    /// How much of that WAL `node` lacks.
-    fn missing_bytes(&self, answers: &BTreeMap<NodeId, WalStatus>, node: NodeId) -> u64 {
-        let reported = self.reported_lsn(answers);
-        let position = &answers[&node].position;
-        let end = self.now.cluster.end_of(position.timeline).unwrap_or(u64::MAX);
-        reported.saturating_sub(position.lsn.min(end))
-    }
-
-    fn log_choice(
-        &self,
-        answers: &BTreeMap<NodeId, WalStatus>,
-        replacement: &Replacement,
-        actions: &mut Vec<Action>,
-    ) {
-        let (node, lost) = (replacement.node, self.node);
-        let mut log = |level, text| actions.push(Action::Log(level, text));
-        log(Level::Info, format!("node {node} has the most WAL and becomes the primary"));
-        for other in answers.keys().filter(|other| **other != node) {
-            if let Some(impairment) = self.now.report_of(*other).impairment {
-                log(Level::Warn, format!("node {other} is passed over: {}", impairment.name()));
-            }
-        }
-        for other in diverged(answers, node) {
-            log(
-                Level::Warn,
-                format!(
-                    "the server of node {other} has WAL that is not in the history of node {node}: \
-                     it must be rewound (ramd does this, or run pg_rewind)"
-                ),
-            );
-        }
-        if !self.now.cluster.synchronous {
-            let missing = self.missing_bytes(answers, node);
-            log(
-                Level::Warn,
-                format!(
-                    "node {lost} had reported {missing} bytes of WAL that node {node} lacks; WAL \
-                     written after that report, up to one second before the loss, is not counted"
-                ),
-            );
-        } else if !replacement.majority {
-            log(
-                Level::Warn,
-                format!(
-                    "node {node} is promoted on request, although fewer than a majority of the \
-                     servers reported how much WAL they have: acknowledged commits may be lost"
-                ),
-            );
-        }
-    }
-
-    /// Why no server can be promoted, with the reason of each member.
-    fn no_candidate(&self, reasons: &BTreeMap<NodeId, String>, why: &str) -> String {
-        let reason_of = |node: &NodeId| match reasons.get(node) {
-            Some(reason) => format!("node {node}: {reason}"),
-            None if self.now.is_alive(*node) => format!("node {node}: its server did not answer"),
-            None => format!("node {node}: not reached"),
-        };
-        let members: Vec<String> = self.now.cluster.members.keys().map(reason_of).collect();
-        format!("no primary: {why} ({})", members.join(", "))
-    }
 }
 
 #[cfg(test)]

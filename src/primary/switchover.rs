@@ -68,8 +68,9 @@ enum Step {
 impl Switchover {
     pub(super) fn start(now: &Observed<'_>, to: NodeId) -> Switchover {
         // A majority of three is the primary and one standby.
-        let needs_others = now.cluster.synchronous && now.voters.len() > 3;
-        let others = now.cluster.members.keys().copied();
+        let needs_others =
+            now.cluster.rule.is_some() || (now.cluster.synchronous && now.voters.len() > 3);
+        let others = now.cluster.members.data_nodes();
         let others = others.filter(|node| *node != to && *node != now.node);
         // While commits go on, there is time to wait for a standby that has started a moment ago.
         // It may receive WAL before it has answered this leader.
@@ -221,7 +222,13 @@ impl Switchover {
     fn request(&mut self, now: &Observed<'_>, pause_replication: bool) -> WalStatusRequest {
         self.round += 1;
         let epoch = now.cluster.epoch();
-        WalStatusRequest { term: now.term, round: self.round, epoch, pause_replication }
+        WalStatusRequest {
+            term: now.term,
+            round: self.round,
+            epoch,
+            pause_replication,
+            source: None,
+        }
     }
 
     fn others_have_paused(&self, now_ns: u64) -> bool {

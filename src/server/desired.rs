@@ -1,6 +1,6 @@
 //! The state that the log assigns to a PostgreSQL server. Every node derives it for its own server.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::Address;
 use crate::raft::NodeId;
@@ -16,6 +16,12 @@ pub struct DesiredState {
     /// The other members. Each has a physical replication slot on this server, so that it can
     /// stream from here.
     pub slots: BTreeSet<NodeId>,
+    /// The members that do not stream from the primary, and whether they do from this server. Only
+    /// then do their slots keep WAL.
+    pub indirect: BTreeMap<NodeId, bool>,
+    /// `recovery_min_apply_delay`; with 0, the setting belongs to the administrator. `None`:
+    /// unknown.
+    pub delay_ms: Option<u32>,
     /// The standbys that commits wait for; `None` if the setting must not change now.
     pub synchronous_standbys: Option<SynchronousStandbys>,
 }
@@ -31,17 +37,19 @@ pub enum DesiredRole {
         /// The timeline.
         timeline: u32,
     },
-    /// The server is a standby that streams from the primary.
+    /// The server is a standby that streams.
     Standby {
-        /// The node of the primary.
+        /// The node of the primary, or of the standby that passes its WAL on.
         primary: NodeId,
-        /// The address on which the primary accepts connections.
+        /// The address on which that server accepts connections.
         address: Address,
         /// The timeline on which the primary writes.
         timeline: u32,
         /// Whether commits may wait for this standby.
         is_synchronous: bool,
     },
+    /// The server is a standby that only restores WAL from the archive.
+    ArchiveStandby,
     /// The server is a standby that receives no WAL until the next primary is named.
     PausedStandby,
 }
@@ -51,7 +59,7 @@ pub enum DesiredRole {
 pub struct SynchronousStandbys {
     /// How many of `standbys` a commit waits for; with 0 it waits for none.
     pub needed: u32,
-    /// The voters other than this node.
+    /// The standbys that count.
     pub standbys: BTreeSet<NodeId>,
     /// Increases with every change of the other two fields. Reports refer to it.
     pub version: u64,

@@ -1,11 +1,9 @@
 //! Every node's side: what the log assigns to this node's own server.
 
-use std::collections::BTreeSet;
-
 use super::desired::{DesiredRole, DesiredState, SynchronousStandbys};
 use super::reconciler::Blocker;
 use crate::bugs::{self, Bug};
-use crate::cluster::{ClusterState, PgRole, WalStatusRequest};
+use crate::cluster::{ClusterState, PgRole, Rule, Source, Step, WalStatusRequest};
 use crate::primary::Observed;
 use crate::raft::{NodeId, Term};
 
@@ -23,6 +21,8 @@ struct ReplicationPause {
     epoch: u64,
     /// Whether the server must stop receiving WAL, too.
     stops_receiver: bool,
+    /// Another standby from which it fetches WAL all the same.
+    source: Option<NodeId>,
 }
 
 /// The desired state of this node's server.
@@ -39,7 +39,12 @@ impl Default for OwnServer {
     fn default() -> OwnServer {
         // No epoch is later than this one: entries that are read from the log again name former
         // primaries.
-        let pause = ReplicationPause { term: Term(0), epoch: u64::MAX, stops_receiver: false };
+        let pause = ReplicationPause {
+            term: Term(0),
+            epoch: u64::MAX,
+            stops_receiver: false,
+            source: None,
+        };
         OwnServer {
             desired: DesiredState::default(),
             pause: Some(pause).filter(|_| !bugs::on(Bug::RestartForgetsPause)),
@@ -54,14 +59,14 @@ impl OwnServer {
         if request.term != now.term || now.leader != Some(from) {
             return false;
         }
-        if !request.pause_replication {
+        if !request.pause_replication && request.source.is_none() {
             return true;
         }
         // The leader may know of later primaries than this node, but not of earlier ones.
         let is_late = now.cluster.epoch() > request.epoch;
         if !is_late {
-            let WalStatusRequest { term, epoch, .. } = *request;
-            self.pause = Some(ReplicationPause { term, epoch, stops_receiver: true });
+            let WalStatusRequest { term, epoch, source, .. } = *request;
+            self.pause = Some(ReplicationPause { term, epoch, stops_receiver: true, source });
         }
         !is_late
     }
@@ -74,7 +79,15 @@ impl OwnServer {
             return None;
         }
         // This runs after every event, and almost none changes anything.
-        let slots = || now.cluster.members.keys().copied().filter(|node| *node != now.node);
+        let members = &now.cluster.members;
+        let slots = || members.data_nodes().filter(|node| *node != now.node);
+        let sources = slots().map(|node| (node, members.roles(node).source));
+        let indirect = sources.filter(|(_, source)| *source != Source::Primary);
+        let indirect =
+            indirect.map(|(node, from)| (node, from == Source::Node(now.node))).collect();
+        // A moment without its delay, by an old entry, lets a standby replay everything.
+        let knows_delay = now.has_applied_own_log || self.desired.delay_ms.is_some();
+        let delay_ms = knows_delay.then(|| members.roles(now.node).delay_ms);
         let (epoch, role) = (now.cluster.epoch(), self.role(now));
         let synchronous_standbys = self.next_synchronous_standbys(now);
         let desired = &mut self.desired;
@@ -82,11 +95,13 @@ impl OwnServer {
             // A server that had resigned pauses without a change of its role.
             && !ended.is_some_and(|pause| pause.stops_receiver)
             && (desired.epoch, &desired.role) == (epoch, &role)
+            && (&desired.indirect, desired.delay_ms) == (&indirect, delay_ms)
             && desired.slots.iter().copied().eq(slots());
         if is_unchanged {
             return None;
         }
         (desired.epoch, desired.role, desired.slots) = (epoch, role, slots().collect());
+        (desired.indirect, desired.delay_ms) = (indirect, delay_ms);
         if synchronous_standbys.is_some() {
             desired.synchronous_standbys = synchronous_standbys;
         }
@@ -114,70 +129,72 @@ impl OwnServer {
                 false => DesiredRole::Unchanged,
             };
         }
-        match self.pause {
-            Some(ReplicationPause { stops_receiver: true, .. }) => DesiredRole::PausedStandby,
-            Some(_) => DesiredRole::Unchanged,
-            None => {
-                let member = now.cluster.members.get(&primary.node);
-                let address = member.and_then(|member| member.pg_address.clone());
-                address.map_or(DesiredRole::Unchanged, |address| DesiredRole::Standby {
-                    primary: primary.node,
-                    address,
-                    timeline: primary.timeline,
-                    is_synchronous: now.cluster.synchronous,
-                })
+        let members = &now.cluster.members;
+        let follow = |node: NodeId, timeline, is_synchronous| {
+            let address = members.get(&node).and_then(|member| member.pg_address.clone());
+            address.map(|address| DesiredRole::Standby {
+                primary: node,
+                address,
+                timeline,
+                is_synchronous,
+            })
+        };
+        let roles = members.roles(now.node);
+        let role = match (self.pause, roles.source) {
+            // The next timeline is not known yet, and the cluster waits for this server.
+            (Some(ReplicationPause { source: Some(node), .. }), _) => follow(node, u32::MAX, true),
+            (Some(pause), _) => pause.stops_receiver.then_some(DesiredRole::PausedStandby),
+            (None, Source::Archive) => Some(DesiredRole::ArchiveStandby),
+            (None, Source::Node(node)) if passes_wal_on(now, node) => {
+                follow(node, primary.timeline, false)
             }
-        }
+            (None, _) => {
+                let is_synchronous = now.cluster.synchronous && roles.confirms(primary.node);
+                follow(primary.node, primary.timeline, is_synchronous)
+            }
+        };
+        role.unwrap_or_default()
     }
 
     /// The synchronous standbys if they must change now. A primary changes
     /// `synchronous_standby_names` only while it has the lease. Otherwise waiting commits would be
     /// released under a rule that no longer holds for the cluster. The setting does not change
-    /// either while the log is about to change the mode.
+    /// either while the log is about to change the rule, or has to.
     fn next_synchronous_standbys(&self, now: &Observed<'_>) -> Option<SynchronousStandbys> {
         let is_standby = now.own_report().pg_role == Some(PgRole::Standby);
         // The fence may still be open for a moment when leadership has just ended.
         let has_lease = now.is_leading_primary() && now.lease_ends_ns != 0;
-        let wanted = now.is_leading_primary() && now.settings.synchronous;
+        let goal = now.goal.as_ref();
+        let may_change = is_standby || (has_lease && may_enforce(now.cluster, now.node, goal));
         let known = self.desired.synchronous_standbys.as_ref();
-        let is_current =
-            |known: &SynchronousStandbys| known.is_current(now.cluster, now.node, wanted);
-        if now.proposing || !(is_standby || has_lease) || known.is_some_and(is_current) {
+        if now.proposing || !may_change || known.is_some_and(|known| known.are_those_of(goal)) {
             return None;
         }
-        let standbys: BTreeSet<NodeId> = other_voters(now.cluster, now.node).collect();
-        let same = |known: &SynchronousStandbys| {
-            bugs::on(Bug::NamesOfOtherMode) && known.standbys == standbys
-        };
-        let changes = u64::from(!known.is_some_and(same));
+        let Rule { standbys, needed } = goal.cloned().unwrap_or_default();
+        let changes = u64::from(known.is_none() || !bugs::on(Bug::NamesOfOtherMode));
         let version = known.map_or(0, |known| known.version) + changes;
-        Some(SynchronousStandbys {
-            needed: standbys_needed(now.cluster, wanted),
-            standbys,
-            version,
-        })
+        Some(SynchronousStandbys { needed, standbys, version })
     }
 
-    /// Whether this version of the synchronous standbys fits the current members and mode.
-    /// `wanted`: this node is the primary, and `synchronous_mode` is `quorum`.
+    /// Whether this version of the synchronous standbys is the goal, and implies what the log says.
     pub fn is_current(
         &self,
         cluster: &ClusterState,
         node: NodeId,
-        wanted: bool,
+        goal: Option<&Rule>,
         version: u64,
     ) -> bool {
         let known = self.desired.synchronous_standbys.as_ref();
-        known.is_some_and(|known| {
-            known.version == version && known.is_current(cluster, node, wanted)
-        })
+        known.is_some_and(|known| known.version == version && known.are_those_of(goal))
+            && may_enforce(cluster, node, goal)
     }
 }
 
 impl SynchronousStandbys {
-    fn is_current(&self, cluster: &ClusterState, node: NodeId, wanted: bool) -> bool {
-        self.needed == standbys_needed(cluster, wanted)
-            && self.standbys.iter().copied().eq(other_voters(cluster, node))
+    fn are_those_of(&self, goal: Option<&Rule>) -> bool {
+        goal.map_or(self.needed == 0, |goal| {
+            self.needed == goal.needed && self.standbys == goal.standbys
+        })
     }
 }
 
@@ -191,16 +208,13 @@ impl ReplicationPause {
     }
 }
 
-/// How many standbys commits wait for. The primary applies this before the log promises a majority,
-/// and keeps it until the log has withdrawn the promise.
-fn standbys_needed(cluster: &ClusterState, wanted: bool) -> u32 {
-    let voters = cluster.members.values().filter(|member| member.voter).count();
-    let majority = (voters / 2).saturating_sub(bugs::on(Bug::TooFewNames).into());
-    if cluster.synchronous || wanted { majority as u32 } else { 0 }
+fn may_enforce(cluster: &ClusterState, node: NodeId, goal: Option<&Rule>) -> bool {
+    cluster.next_step(node, goal, false) == Step::Enforce
 }
 
-/// The voters other than `node`, in order.
-fn other_voters(cluster: &ClusterState, node: NodeId) -> impl Iterator<Item = NodeId> {
-    let voters = cluster.members.values().filter(|member| member.voter);
-    voters.map(|member| member.id).filter(move |id| *id != node)
+/// Whether the server of `node` is a standby that gets new WAL.
+fn passes_wal_on(now: &Observed<'_>, node: NodeId) -> bool {
+    let report = now.report_of(node);
+    let restores = now.cluster.members.roles(node).source == Source::Archive;
+    report.pg_role == Some(PgRole::Standby) && (report.receiving || restores)
 }

@@ -33,7 +33,9 @@ pub use request_server::{Limiter, RequestServer, SlotRequest};
 pub use slots::{PART_BYTES_MAX, SLOTS, SlotHandle, SlotId, Slots};
 pub use stop_detector::{StopCheck, StopDetector};
 pub use sysv::{SysvError, SysvPage, SysvReader};
-pub use view::{ConsensusStatus, MemberView, NodeState, PeerCounters, RaftRole, Replication, View};
+pub use view::{
+    ConsensusStatus, MemberView, NodeState, PeerCounters, RaftRole, Replication, Standing, View,
+};
 
 use log_ring::{LogEntry, RingHead};
 use std::mem::{align_of, offset_of, size_of};

@@ -5,19 +5,20 @@
 //! before and after. Any process reads, without a lock. Readers first check `is_fresh`: a page that
 //! is not fresh describes the past.
 
-use std::mem::size_of;
 use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
 
 use super::cells::Cell;
 use super::counters::COUNTERS_MAX;
 use super::seqlock::{Sequence, Words};
-use super::view::{ConsensusCells, ConsensusStatus, MemberCells, View};
+use super::view::{ConsensusCells, ConsensusStatus, MemberCells, StandingCells, View};
 use crate::sys;
 
 /// The first eight bytes.
 pub const MAGIC: u64 = u64::from_ne_bytes(*b"PGRAFT\0\0");
 /// Increased whenever a field moves or changes its meaning.
 pub const LAYOUT_VERSION: u32 = 1;
+/// The part of the page that the C header describes. The segment of pgraft 1.0 ends there.
+pub(super) const PUBLIC_BYTES: usize = 24_000;
 /// The number of members that the page has room for. Clusters have 3 to 7 voters, and learners.
 pub const MEMBERS_MAX: usize = 32;
 
@@ -50,7 +51,7 @@ impl PageHead {
     pub(super) fn is_valid(&self) -> bool {
         self.is_pgraft()
             && self.layout_version.load(Ordering::Relaxed) == LAYOUT_VERSION
-            && self.size.load(Ordering::Relaxed) as usize == size_of::<StatusPage>()
+            && self.size.load(Ordering::Relaxed) as usize == PUBLIC_BYTES
     }
 
     /// The pid and start time of the process that made the page.
@@ -102,6 +103,10 @@ pub struct StatusPage {
     last_error: Words<64>,
     member_count: AtomicU64,
     members: [MemberCells; MEMBERS_MAX],
+    // Only pgraft and ramd read the rest. In the segment of pgraft 1.0 it reads as zeros.
+    standing_count: AtomicU64,
+    standbys_needed: AtomicU64,
+    standings: [StandingCells; MEMBERS_MAX],
 }
 
 /// The offset of each field.
@@ -130,7 +135,7 @@ impl StatusPage {
     /// magic is stored last: a process that reads it also reads the other fields.
     pub(super) fn init(&self, creator_pid: i32, creator_start: u64) {
         self.head.layout_version.store(LAYOUT_VERSION, Ordering::Relaxed);
-        self.head.size.store(size_of::<StatusPage>() as u32, Ordering::Relaxed);
+        self.head.size.store(PUBLIC_BYTES as u32, Ordering::Relaxed);
         self.head.creator_pid.store(creator_pid, Ordering::Relaxed);
         self.head.creator_start.store(creator_start, Ordering::Relaxed);
         self.head.magic.store(MAGIC, Ordering::Release);
@@ -215,6 +220,9 @@ impl StatusPage {
             for (cell, member) in self.members.iter().zip(&view.members) {
                 cell.set(member);
             }
+            self.standbys_needed.set(&view.standbys_needed);
+            self.standing_count.set(&(view.standings.len() as u64));
+            self.standings.iter().zip(&view.standings).for_each(|(cell, value)| cell.set(value));
         });
     }
 
@@ -251,7 +259,16 @@ impl StatusPage {
     pub fn view(&self) -> Option<View> {
         self.sequence.read(|| {
             let count: u64 = self.member_count.get();
+            let standings: u64 = self.standing_count.get();
+            let needed: Option<u64> = self.standbys_needed.get();
             View {
+                standbys_needed: needed.filter(|_| standings > 0),
+                standings: self
+                    .standings
+                    .iter()
+                    .take(standings as usize)
+                    .map(StandingCells::get)
+                    .collect(),
                 consensus: self.consensus.get(),
                 node_id: self.node_id(),
                 node_name: self.node_name.get(),

@@ -10,7 +10,7 @@ use std::fmt;
 use std::io;
 use std::mem::size_of;
 
-use super::page::{PageHead, StatusPage};
+use super::page::{PUBLIC_BYTES, PageHead, StatusPage};
 use crate::sys::{self, Mapping, SegmentId};
 
 /// The owner writes, and the server's group may read. The page has no secrets, but addresses.
@@ -178,6 +178,9 @@ impl Drop for SysvPage {
     }
 }
 
+// A reader may look beyond the end of a segment of pgraft 1.0.
+const _: () = assert!(size_of::<StatusPage>() <= PUBLIC_BYTES + Mapping::ZEROS_AFTER);
+
 /// The page of a worker, mapped read-only.
 #[derive(Debug)]
 pub struct SysvReader {
@@ -194,7 +197,7 @@ impl SysvReader {
         }
         let (segment, mapping) = find(key)?.ok_or(SysvError::Missing { key })?;
         let head = head_of(key, segment, &mapping)?;
-        if !head.is_valid() || mapping.bytes() < size_of::<StatusPage>() {
+        if !head.is_valid() || mapping.bytes() < PUBLIC_BYTES {
             return Err(SysvError::OtherVersion { key });
         }
         let stat = sys::segment_stat(segment);

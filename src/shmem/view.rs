@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use super::cells::{Cell, shared_struct};
 use super::seqlock::Words;
-use crate::cluster::{Impairment, PgRole, Version};
+use crate::cluster::{Impairment, PgRole, Roles, Source, Version};
 use crate::numbered::numbered;
+use crate::raft::NodeId;
 use crate::security::Proof;
 
 numbered! {
@@ -127,6 +128,90 @@ pub struct View {
     pub impairment: Option<Impairment>,
     /// The members by id. The page has room for the first `MEMBERS_MAX`.
     pub members: Vec<MemberView>,
+    /// On how many synchronous standbys the log promises each commit; `None` if it promises
+    /// nothing.
+    pub standbys_needed: Option<u64>,
+    /// The standing of each member. The page of pgraft 1.0 has none.
+    pub standings: Vec<Standing>,
+}
+
+impl View {
+    /// The standing of a member, if the page has it.
+    pub fn standing(&self, id: u32) -> Option<&Standing> {
+        self.standings.iter().find(|standing| standing.id == id)
+    }
+
+    /// Whether the log promises that this standby has every commit, and not just one of a group.
+    pub fn has_every_commit(&self, id: u32) -> bool {
+        let synchronous = || self.standings.iter().filter(|standing| standing.is_synchronous);
+        self.standbys_needed == Some(synchronous().count() as u64)
+            && synchronous().any(|standing| standing.id == id)
+    }
+}
+
+shared_struct! {
+    /// What the server of a member may do.
+    #[derive(Clone, PartialEq, Eq, Debug, Default)]
+    pub struct Standing in StandingCells {
+        /// The id of the member.
+        pub id: u32 => AtomicU32,
+        /// Whether it is one of the standbys in the rule for commits.
+        pub is_synchronous: bool => AtomicU32,
+        /// Whether it has `recovery_min_apply_delay`, by its roles or not.
+        pub is_delayed: bool => AtomicU32,
+        /// What makes it a poor primary.
+        pub impairment: Option<Impairment> => AtomicU32,
+        /// Its roles.
+        pub roles: Roles => RoleCells,
+    }
+}
+
+impl Standing {
+    /// Whether the server is behind on purpose.
+    pub fn is_held_back(&self) -> bool {
+        self.is_delayed || self.roles.is_held_back()
+    }
+}
+
+/// [`Roles`] in shared memory.
+#[repr(C)]
+#[derive(Debug, Default)]
+pub(super) struct RoleCells {
+    priority: AtomicU32,
+    synchronous: AtomicU32,
+    load_balance: AtomicU32,
+    delay_ms: AtomicU32,
+    /// A node; 0: the primary; `None`: the archive.
+    source: AtomicU64,
+    zone: Words<8>,
+}
+
+impl Cell<Roles> for RoleCells {
+    fn set(&self, roles: &Roles) {
+        self.priority.set(&roles.priority);
+        self.synchronous.set(&roles.synchronous);
+        self.load_balance.set(&roles.load_balance);
+        self.delay_ms.set(&roles.delay_ms);
+        self.zone.set(&roles.zone);
+        self.source.set(&match roles.source {
+            Source::Primary => Some(0),
+            Source::Node(node) => Some(i64::from(node.get())),
+            Source::Archive => None,
+        });
+    }
+
+    fn get(&self) -> Roles {
+        let source: Option<i64> = self.source.get();
+        let streams = |id| NodeId::new(id).map_or(Source::Primary, Source::Node);
+        Roles {
+            priority: self.priority.get(),
+            synchronous: self.synchronous.get(),
+            load_balance: self.load_balance.get(),
+            delay_ms: self.delay_ms.get(),
+            zone: self.zone.get(),
+            source: source.map_or(Source::Archive, streams),
+        }
+    }
 }
 
 impl Deref for View {

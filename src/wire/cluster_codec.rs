@@ -13,9 +13,9 @@ use super::layout::{enums, structs};
 use super::testing::{Sample, sample_valid};
 use crate::cluster::{
     AdminRequest, Change, ClusterState, Command, Done, Failure, FailureKind, Found, Item,
-    KEY_BYTES_MAX, LeaderRequest, Member, NodeRequest, OUTCOMES_MAX, Primary, Query, Read, Request,
-    RequestId, SWITCHES_MAX, Session, Sessions, Store, Switch, TIMELINES_MAX, Timeline,
-    VALUE_BYTES_MAX, Version, WalPosition,
+    KEY_BYTES_MAX, LeaderRequest, Member, Members, NodeRequest, OUTCOMES_MAX, Primary, Query, Read,
+    Request, RequestId, RoleChange, Roles, Rule, SWITCHES_MAX, Session, Sessions, Source, Store,
+    Switch, TIMELINES_MAX, Timeline, VALUE_BYTES_MAX, Version, WalPosition, roles,
 };
 use crate::raft::SNAPSHOT_BYTES_MAX;
 use crate::random::Random;
@@ -23,7 +23,11 @@ use crate::random::Random;
 structs! {
     Member {
         id, name: valid_name, raft_address, pg_address, directory, system_identifier, voter,
+        roles since V1_1,
     };
+    Members { 0 };
+    Roles { priority, synchronous, load_balance, zone: valid_zone, delay_ms, source };
+    Rule { standbys, needed };
     Primary { node, epoch: valid_epoch, timeline };
     Switch { timeline, ends };
     Timeline { epoch, fork };
@@ -33,7 +37,7 @@ structs! {
     Session { directory, session, closed, oldest, outcomes } check valid_session;
     ClusterState {
         applied, uuid, members, removed, primary, timelines: valid_timelines, paused, pause_ends,
-        synchronous, store, sessions, version since V1_1,
+        synchronous, store, sessions, version since V1_1, rule since V1_1,
     } check valid_state adjust make_valid;
     Read { query, consistent };
     Done { value, found, notice, warning };
@@ -55,6 +59,21 @@ enums! {
         11 = PauseUntil { unix_ms },
         12 = EndPause { unix_ms },
         13 = SetVersion since V1_1 { version },
+        14 = SetRule since V1_1 { rule },
+        15 = SetRoles since V1_1 { node, changes },
+    };
+    RoleChange "kind of role" {
+        1 = Priority(priority),
+        2 = Synchronous(synchronous),
+        3 = LoadBalance(load_balance),
+        4 = Zone(zone: valid_zone),
+        5 = Delay(ms),
+        6 = Source(source),
+    };
+    Source "source of WAL" {
+        1 = Primary,
+        2 = Node(node),
+        3 = Archive,
     };
     Change "kind of change" {
         1 = Put { key: valid_key, value: valid_value },
@@ -84,6 +103,7 @@ enums! {
         3 = TransferLeadership { node },
         4 = SetPaused { paused },
         5 = PauseUntil { unix_ms },
+        6 = SetRoles since V1_1 { node, changes },
     };
     Query "kind of query" {
         1 = Get { key: valid_key },
@@ -118,6 +138,10 @@ const NAME_BYTES_MAX: usize = 255;
 /// Names are short and have no control characters, because logs show them.
 pub(super) fn valid_name(name: &str) -> Valid {
     rule(name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control), "name")
+}
+
+fn valid_zone(zone: &str) -> Valid {
+    rule(roles::is_zone(zone), "zone")
 }
 
 /// Epochs are shown as SQL's `bigint`, and the next one is one higher.
@@ -184,10 +208,14 @@ fn valid_state(state: &ClusterState) -> Valid {
 
 /// Makes a random state valid.
 fn make_valid(state: &mut ClusterState) {
-    for (id, member) in &mut state.members {
+    for (id, member) in state.members.iter_mut() {
         member.id = *id;
         state.removed.remove(id);
+        if state.version < Version::V1_1 {
+            member.roles = Roles::default();
+        }
     }
+    state.rule.take_if(|_| state.version < Version::V1_1);
 }
 
 impl Wire for Store {

@@ -2,7 +2,7 @@
 
 use super::DecodeError;
 use super::codec::{Reader, Wire};
-use crate::cluster::{ClusterState, Member};
+use crate::cluster::{ClusterState, Member, Version};
 
 /// The first byte.
 pub(super) const STATE_FORMAT: u8 = 2;
@@ -10,6 +10,7 @@ pub(super) const STATE_FORMAT: u8 = 2;
 /// Decodes a state without its first byte.
 pub(super) fn decode_state(bytes: &[u8]) -> Result<ClusterState, DecodeError> {
     let from = &mut Reader::new(bytes);
+    from.version = Version::V1_0;
     // The fields are in the order in which they were written.
     let state = ClusterState {
         applied: Wire::take(from)?,

@@ -9,8 +9,8 @@ use super::codec::{Reader, Wire, Writer, rule};
 use super::layout::{enums, structs};
 use super::testing::Sample;
 use crate::cluster::{
-    Address, Answer, Impairment, LeaderRequest, PgRole, ServerReport, Uuid, Version, WalStatus,
-    WalStatusRequest,
+    Address, Answer, Demand, Impairment, LeaderRequest, PgRole, ServerReport, Uuid, Version,
+    WalStatus, WalStatusRequest,
 };
 use crate::raft::{Entry, LogIndex, MEMBERS_MAX, Message, NodeId};
 use crate::random::Random;
@@ -160,6 +160,8 @@ pub enum Packet {
         applied: LogIndex,
         /// Whether `synchronous_mode` is `quorum` in the sender's configuration.
         synchronous: Option<bool>,
+        /// What that mode demands there.
+        demand: Demand,
     },
     /// The members of the cluster, for a node that has not applied their latest change.
     Members(Directories),
@@ -220,9 +222,10 @@ structs! {
     ServerReport {
         pg_role, wal_lsn, record_lsn, timeline, fork, receiving, stopping, restoring,
         names_in_force, names_confirmed, at_end_of_wal since V1_1, impairment since V1_1,
-        resigns_in since V1_1,
+        resigns_in since V1_1, is_delayed since V1_1,
     };
-    WalStatusRequest { term, round, epoch, pause_replication };
+    WalStatusRequest { term, round, epoch, pause_replication, source since V1_1 };
+    Demand { count, is_strict, spans_zones };
     WalStatus {
         pg_role, position, system_identifier, receiving, replication_paused, unreplayed_bytes,
         blocker: valid_name, primary_lsn,
@@ -253,7 +256,7 @@ enums! {
     };
     Packet "kind of packet" {
         1 = Raft(message),
-        2 = Report { report, no_primary, applied, synchronous since V1_1 },
+        2 = Report { report, no_primary, applied, synchronous since V1_1, demand since V1_1 },
         3 = Forward { request_id, request },
         4 = Answer { request_id, index, answer },
         5 = Forming { nodes, complete, cluster },

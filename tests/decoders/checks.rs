@@ -214,7 +214,8 @@ pub fn commands(bytes: &[u8]) {
     for (piece, index) in pieces(bytes).into_iter().zip(1..) {
         let command = frugal(piece.len(), || decode_command(piece, Version::LATEST)).ok();
         if let Some(command) = &command {
-            for version in [Version::V1_0, Version::LATEST] {
+            let is_old = decode_command(piece, Version::V1_0).is_ok();
+            for version in is_old.then_some(Version::V1_0).into_iter().chain([Version::LATEST]) {
                 let written = encode_command(command, version);
                 assert_eq!(decode_command(&written, Version::LATEST).as_ref(), Ok(command));
             }

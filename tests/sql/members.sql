@@ -10,6 +10,18 @@ SELECT pgraft_add_node('127.0.0.1:1', 2147483647);
 SELECT pgraft_add_node('no-such-host.invalid:7400', 3);
 \echo :LAST_ERROR_SQLSTATE
 
+-- Roles that are left out stay as they are. Invalid ones change nothing.
+SELECT pgraft_alter_node(2147483647, 0, false, false, 'it''s "west"', '90 min', '1');
+SELECT pgraft_alter_node(2147483647, failover_priority => 2147483647);
+SELECT pgraft_alter_node(1, replicate_from => '2147483647');
+SELECT pgraft_alter_node(1, replicate_from => 'db2');
+SELECT pgraft_alter_node(1, -1);
+SELECT pgraft_alter_node(1, zone => repeat('x', 64));
+SELECT pgraft_alter_node(1, apply_delay => '-1 s');
+SELECT pgraft_alter_node(1, apply_delay => 'infinity');
+SELECT pgraft_alter_node(4, 1);
+SELECT * FROM pgraft_get_roles();
+
 SELECT pgraft_remove_node(2147483647);
 SELECT pgraft_remove_node(2147483647);
 SELECT pgraft_remove_node(4, true);

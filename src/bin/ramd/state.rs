@@ -18,6 +18,8 @@ use crate::error::{Error, Result};
 pub struct State {
     /// Whether automatic failover was paused when the status page was last read.
     pub paused: bool,
+    /// Whether the roles of this node kept it from load balancers then.
+    pub no_load_balance: bool,
     /// Whether the server was stopped through ramd. It stays down until a user starts it.
     #[serde(alias = "stopped_by_order")]
     pub stopped_by_user: bool,

@@ -1,5 +1,6 @@
 //! Tests of the state machine: the effect of each command, and that invalid commands have none.
 
+mod durability;
 mod store;
 mod timelines;
 
@@ -28,6 +29,7 @@ fn member(id: i64) -> Member {
         directory: Some(uuid(id as u8)),
         system_identifier: None,
         voter: true,
+        roles: Roles::default(),
     }
 }
 

@@ -99,7 +99,7 @@ fn pgraft_set_debug(enabled: Option<bool>) -> bool {
     }
 }
 
-fn checked_node(node_id: Option<i32>) -> NodeId {
+pub(super) fn checked_node(node_id: Option<i32>) -> NodeId {
     let node_id = node_id.unwrap_or_else(|| report::raise_null("node_id"));
     NodeId::new(node_id.into()).unwrap_or_else(|| {
         report::raise_invalid(

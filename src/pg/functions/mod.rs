@@ -12,6 +12,7 @@ mod is_leader;
 mod logs;
 mod nodes;
 mod reads;
+mod roles;
 mod row;
 mod status;
 mod store;

@@ -54,6 +54,7 @@ pub(super) fn server(
         saved: SavedSettings {
             primary_conninfo: saved(SavedSetting::PrimaryConninfo),
             restore_command: saved(SavedSetting::RestoreCommand),
+            apply_delay: saved(SavedSetting::ApplyDelay),
         },
         is_being_replaced: guc::data_directory().join(REPLACED_FILE).exists(),
         slots: slots::physical(),
@@ -78,6 +79,7 @@ fn recovery(role: Option<PgRole>) -> Recovery {
         has_target: facts::has_recovery_target(),
         has_fixed_timeline: startup::has_fixed_timeline(),
         is_restoring_file: startup::restoring_pid().is_some(),
+        is_delaying: startup::is_delaying(),
         lacks_space: wal_segment::lacks_space(),
         // SAFETY: reads a flag in shared memory under its spinlock.
         is_promoting: unsafe { pg_sys::PromoteIsTriggered() },
@@ -98,17 +100,23 @@ fn settings(config: &Config) -> Settings {
         primary_conninfo,
         primary_slot_name,
         restore_command,
-        restore_command_source: restore_command_source(),
+        restore_command_source: source(c"restore_command"),
+        // SAFETY: as above.
+        apply_delay_ms: unsafe { pg_sys::recovery_min_apply_delay } as u32,
+        apply_delay_source: source(c"recovery_min_apply_delay"),
         synchronous_standby_names: synchronous::names(),
         replication_conninfo: config.replication_conninfo.clone(),
     }
 }
 
-fn restore_command_source() -> Source {
+/// The place where a setting is set.
+fn source(name: &CStr) -> Source {
     // SAFETY: the setting exists; its entry lives as long as the process, and only this thread's
     // own reload changes it.
     let file = unsafe {
-        let setting = pg_sys::find_option(c"restore_command".as_ptr(), false, true, 0).as_ref();
+        let setting = pg_sys::find_option(name.as_ptr(), false, true, 0).as_ref();
+        // The name of the file remains after a reset.
+        let setting = setting.filter(|setting| setting.source == pg_sys::GucSource::PGC_S_FILE);
         let file = setting.map_or(std::ptr::null_mut(), |setting| setting.sourcefile);
         (!file.is_null()).then(|| CStr::from_ptr(file).to_string_lossy().into_owned())
     };
@@ -125,6 +133,7 @@ pub(super) fn saved_file(setting: SavedSetting) -> PathBuf {
     guc::data_directory().join(match setting {
         SavedSetting::PrimaryConninfo => "pgraft.conninfo",
         SavedSetting::RestoreCommand => "pgraft.restore_command",
+        SavedSetting::ApplyDelay => "pgraft.apply_delay",
     })
 }
 

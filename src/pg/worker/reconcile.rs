@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::node::NodeHandle;
 use crate::pg::admin::AdminProcess;
 use crate::pg::segment_end::SegmentEnd;
-use crate::pg::{configuration, facts, receiver, shared, startup};
+use crate::pg::{configuration, facts, receiver, shared, startup, synchronous};
 use crate::server::DesiredState;
 use crate::server::reconciler::{Action, AdminWorker, Reconciler};
 use crate::server::settings::warnings;
@@ -115,6 +115,7 @@ impl Reconciliation {
             Action::SendWalStatus(request, status) => node.wal_status(request, *status),
             Action::ReportBlocker(blocker) => node.blocker(blocker),
             Action::RequireStandbys(count) => shared::worker_area().need_standbys(count),
+            Action::PromptStandbys => synchronous::prompt_standbys(),
             Action::SaveSetting(setting, value) => {
                 replace_file(&observe::saved_file(setting), &value, 0o600)
                     .map_err(|error| error.to_string())?;

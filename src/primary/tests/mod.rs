@@ -61,6 +61,7 @@ impl Cluster {
             directory: None,
             system_identifier: Some(7),
             voter: true,
+            roles: Default::default(),
         };
         let report = ServerReport {
             pg_role: Some(PgRole::Standby),
@@ -84,6 +85,7 @@ impl Cluster {
                 enabled: true,
                 auto_failover: true,
                 synchronous: false,
+                demand: Default::default(),
                 failover_max_lag: Some(1000),
                 failover_grace_ms: 5000,
                 crash_recovery_timeout_ms: 60_000,
@@ -116,13 +118,14 @@ impl Cluster {
     }
 
     fn observed(&self) -> Observed<'_> {
-        Observed {
+        let now = Observed {
             now_ns: self.now_ns,
             node: id(1),
             is_member: true,
             settings: self.settings,
             cluster: &self.state,
             is_up_to_date: true,
+            has_applied_own_log: true,
             term: Term(1),
             leader: Some(id(if self.leads { 1 } else { 2 })),
             leader_is_heard: true,
@@ -139,8 +142,10 @@ impl Cluster {
             commits_in_progress: 0,
             role_is_blocked: false,
             has_confirmed_wal: true,
-            commits_are_on_majority: false,
-        }
+            goal: None,
+            goal_is_confirmed: false,
+        };
+        Observed { goal: goal::Goal::default().update(&now), ..now }
     }
 
     fn step_with(&mut self, event: Event, change: impl FnOnce(&mut Observed<'_>)) -> Vec<Action> {
@@ -506,7 +511,7 @@ fn the_primary_records_its_timeline_and_its_mode_in_the_log() {
     cluster.settings.synchronous = true;
     assert_eq!(cluster.after(0), []);
     let set = |synchronous| [Action::Propose(Command::SetSynchronous { synchronous })];
-    let ready = |now: &mut Observed<'_>| now.commits_are_on_majority = true;
+    let ready = |now: &mut Observed<'_>| now.goal_is_confirmed = true;
     assert_eq!(cluster.step_with(Event::Observed, ready), set(true));
     cluster.apply(Command::SetSynchronous { synchronous: true });
     cluster.settings.synchronous = false;

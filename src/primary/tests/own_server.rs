@@ -131,12 +131,13 @@ fn standbys(server: &mut OwnServer, now: &Observed<'_>) -> Option<(u32, usize, u
 fn commits_wait_for_a_majority_in_quorum_mode() {
     let mut cluster = Cluster::with_primary(1);
     let mut server = OwnServer::default();
-    assert_eq!(standbys(&mut server, &cluster.observed()), Some((0, 2, 1)));
+    assert_eq!(standbys(&mut server, &cluster.observed()), Some((0, 0, 1)));
     // The primary waits before the log promises it, and until the log has withdrawn the promise.
     cluster.settings.synchronous = true;
     assert_eq!(standbys(&mut server, &cluster.observed()), Some((1, 2, 2)));
-    let is_current = |server: &OwnServer, cluster: &Cluster, wanted, version| {
-        server.is_current(&cluster.state, id(1), wanted, version)
+    let is_current = |server: &OwnServer, cluster: &Cluster, wanted: bool, version| {
+        let goal = cluster.observed().goal.filter(|_| wanted);
+        server.is_current(&cluster.state, id(1), goal.as_ref(), version)
     };
     assert!(is_current(&server, &cluster, true, 2));
     assert!(!is_current(&server, &cluster, true, 1) && !is_current(&server, &cluster, false, 2));
@@ -144,9 +145,9 @@ fn commits_wait_for_a_majority_in_quorum_mode() {
     cluster.settings.synchronous = false;
     assert_eq!(standbys(&mut server, &cluster.observed()), None);
     cluster.apply(Command::SetSynchronous { synchronous: false });
-    assert_eq!(standbys(&mut server, &cluster.observed()), Some((0, 2, 3)));
+    assert_eq!(standbys(&mut server, &cluster.observed()), Some((0, 0, 3)));
     cluster.apply(Command::Remove { node: id(3) });
-    assert_eq!(standbys(&mut server, &cluster.observed()), Some((0, 1, 4)));
+    assert_eq!(standbys(&mut server, &cluster.observed()), Some((0, 0, 3)));
 }
 
 #[test]
@@ -161,4 +162,14 @@ fn a_primary_changes_its_synchronous_standbys_only_with_a_lease() {
         assert_eq!(standbys(&mut server, &now), None);
     }
     assert!(standbys(&mut server, &cluster.observed()).is_some());
+}
+
+#[test]
+fn a_restarted_node_leaves_the_delay_alone_until_it_has_applied_its_log() {
+    let cluster = follower();
+    let mut server = OwnServer::default();
+    let early = Observed { has_applied_own_log: false, ..cluster.observed() };
+    assert_eq!(server.update(&early).unwrap().delay_ms, None);
+    assert_eq!(server.update(&cluster.observed()).unwrap().delay_ms, Some(0));
+    assert_eq!(server.update(&early), None);
 }

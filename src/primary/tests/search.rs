@@ -16,7 +16,7 @@ fn servers_that_do_not_answer_are_asked_again_and_then_left_out() {
     assert_eq!(asked(&cluster.after(1)), [(3, false)]);
     assert_eq!(asked(&cluster.after(399)), [(3, false)]);
     assert_eq!(cluster.after(1), names(1, 2, 2));
-    assert!(!cluster.controller.replacement().unwrap().majority);
+    assert!(!cluster.controller.replacement().unwrap().is_covered);
 }
 
 /// WAL that the lost primary has sent before may still arrive.
@@ -199,7 +199,7 @@ fn the_answers_of_a_majority_are_needed_if_commits_wait_for_one() {
         } else {
             assert_eq!(requests, names(1, 2, 2));
         }
-        assert_eq!(cluster.controller.replacement().unwrap().majority, synchronous);
+        assert_eq!(cluster.controller.replacement().unwrap().is_covered, synchronous);
     }
 }
 

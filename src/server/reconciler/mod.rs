@@ -36,7 +36,7 @@ use crate::cluster::{ServerReport, WalStatus, WalStatusRequest};
 use super::{DesiredRole, DesiredState};
 use replication::{Primary, Replication};
 use slots::Retention;
-use synchronous::Confirmation;
+use synchronous::{Confirmation, LastChange};
 
 /// The pause between two observations during a promotion, and while a leader waits for this server.
 const CHECK_NOW: Duration = Duration::from_millis(3);
@@ -69,6 +69,8 @@ pub enum Action {
     SaveSetting(SavedSetting, String),
     /// Delete a saved value.
     ForgetSetting(SavedSetting),
+    /// Make the standbys report their positions now.
+    PromptStandbys,
     /// End the record that the received WAL has begun (`src/pg/segment_end.rs`).
     EndRecord,
     /// Promote the standby to exactly this timeline.
@@ -97,13 +99,15 @@ pub enum Action {
     RunCommands(Vec<AdminCommand>),
 }
 
-/// A setting whose value pgraft saves before it turns the setting off.
+/// A setting whose value pgraft saves before it changes the setting.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SavedSetting {
     /// `primary_conninfo`.
     PrimaryConninfo,
     /// `restore_command`.
     RestoreCommand,
+    /// `recovery_min_apply_delay`, without a value: pgraft has set it.
+    ApplyDelay,
 }
 
 /// What keeps a server from its desired state.
@@ -177,6 +181,7 @@ pub struct Reconciler {
     /// that version replays WAL that the new timeline does not have.
     must_switch_wal: bool,
     confirmation: Confirmation,
+    names_change: LastChange,
     is_report_requested: bool,
     reported: ServerReport,
     reported_blocker: Blocker,
@@ -323,7 +328,7 @@ impl Reconciler {
                 }
                 Some(Retention::KeepWal)
             }
-            DesiredRole::Standby { .. } if !is_standby => {
+            DesiredRole::Standby { .. } | DesiredRole::ArchiveStandby if !is_standby => {
                 to_do.blocker = "this server is a deposed primary: rewind it with pg_rewind, see \
                                  docs/failover.md"
                     .to_owned();
@@ -349,6 +354,10 @@ impl Reconciler {
                 to_do.check_soon |= self.replication.is_waiting(server.now_ns);
                 Some(Retention::KeepNothing)
             }
+            DesiredRole::ArchiveStandby => {
+                self.replication.restore_only(server, to_do);
+                Some(Retention::KeepNothing)
+            }
             DesiredRole::PausedStandby => {
                 if is_standby {
                     self.replication.pause(server, to_do);
@@ -360,19 +369,28 @@ impl Reconciler {
             DesiredRole::Unchanged => Some(Retention::KeepWal),
         };
         self.limit_restore(matches!(role, DesiredRole::Primary { .. }), server, to_do);
+        if let Some(ms) = desired.delay_ms {
+            replication::delay(ms, server, to_do);
+        }
         // Before the first primary is named, the members are not known.
         if let Some(retention) = retention.filter(|_| desired.epoch > 0) {
+            let retention = |node| match desired.indirect.get(&node) {
+                Some(true) => Retention::KeepWal,
+                Some(false) => Retention::KeepNothing,
+                None => retention,
+            };
             to_do.commands.extend(slots::commands(&server.slots, &desired.slots, retention));
         }
+        let are_names_new = self.names_change.is_recent(server);
         let is_deposed =
-            !is_standby && matches!(role, DesiredRole::Standby { .. } | DesiredRole::PausedStandby);
+            !is_standby && !matches!(role, DesiredRole::Primary { .. } | DesiredRole::Unchanged);
         if let Some(wanted) = desired.synchronous_standbys.as_ref().filter(|_| !is_deposed) {
             synchronous::set_names(wanted, server, to_do);
             if !is_standby {
                 // Commands that were started earlier may still set the former names.
                 let is_changing = server.admin_worker == AdminWorker::Running
                     && self.commands.iter().any(|c| c.sets(SYNCHRONOUS_STANDBY_NAMES));
-                self.confirmation.check(wanted, is_changing, server, to_do);
+                self.confirmation.check(wanted, is_changing || are_names_new, server, to_do);
             }
         }
         // This comes last, because it writes up to 16 MB.

@@ -18,6 +18,7 @@ use super::{Action, AdminCommand, Changes, SavedSetting, Server, Source};
 const CONNINFO: &str = "primary_conninfo";
 const SLOT_NAME: &str = "primary_slot_name";
 const RESTORE_COMMAND: &str = "restore_command";
+const APPLY_DELAY: &str = "recovery_min_apply_delay";
 
 /// The primary closes the connection of a WAL receiver that it refuses within this time.
 const ACCEPTED_AFTER_NS: u64 = Duration::from_millis(400).as_nanos() as u64;
@@ -129,6 +130,9 @@ impl Replication {
             if now_ns.saturating_sub(since_ns) >= ACCEPTED_AFTER_NS {
                 self.received_ns = now_ns;
             }
+        } else if server.recovery.is_delaying {
+            // PostgreSQL starts a WAL receiver only after it has replayed all that it has.
+            self.received_ns = now_ns;
         } else if !receiver.is_running && now_ns.saturating_sub(self.retried_ns) >= RETRY_EVERY_NS {
             self.retried_ns = now_ns;
             to_do.actions.push(Action::WakeStartupProcess);
@@ -171,6 +175,23 @@ impl Replication {
         self.is_off |= self.quiet.is_some_and(|(quiet_ns, _)| quiet_ns >= QUIET_NS);
         if !self.is_off {
             to_do.commands.push(AdminCommand::AwaitReload);
+        }
+    }
+
+    /// Makes the server get its WAL from the archive only.
+    pub(super) fn restore_only(&mut self, server: &Server, to_do: &mut Changes) {
+        (self.source, self.is_off, self.quiet) = (None, false, None);
+        enable_restore(server, to_do);
+        if !server.settings.primary_conninfo.is_empty() {
+            save_parameters(server, to_do);
+            self.set_conninfo(String::new(), server, to_do);
+        }
+        if !to_do.commands.is_empty() {
+            return to_do.commands.push(AdminCommand::Reload);
+        }
+        self.end_former_receiver(server, to_do);
+        if server.settings.restore_command.is_empty() {
+            to_do.blocker = "follows only the WAL archive, but has no restore_command".to_owned();
         }
     }
 
@@ -226,6 +247,22 @@ fn save_parameters(server: &Server, to_do: &mut Changes) {
         Conninfo::parse(present).map_or(present.clone(), |info| info.base().to_string());
     if server.saved.primary_conninfo.as_ref() != Some(&parameters) {
         to_do.actions.push(Action::SaveSetting(SavedSetting::PrimaryConninfo, parameters));
+    }
+}
+
+/// Sets `recovery_min_apply_delay`, or removes a value that pgraft has set.
+pub(super) fn delay(ms: u32, server: &Server, to_do: &mut Changes) {
+    let (settings, is_own) = (&server.settings, server.saved.apply_delay.is_some());
+    if ms > 0 && ms != settings.apply_delay_ms {
+        to_do.actions.push(Action::SaveSetting(SavedSetting::ApplyDelay, String::new()));
+        to_do.set(APPLY_DELAY, ms.to_string());
+        to_do.commands.push(AdminCommand::Reload);
+    } else if ms == 0 && is_own && settings.apply_delay_source == Source::AlterSystem {
+        to_do
+            .commands
+            .extend([AdminCommand::Reset { name: APPLY_DELAY.to_owned() }, AdminCommand::Reload]);
+    } else if ms == 0 && is_own {
+        to_do.actions.push(Action::ForgetSetting(SavedSetting::ApplyDelay));
     }
 }
 

@@ -92,6 +92,8 @@ pub struct Recovery {
     pub has_target: bool,
     /// The server was started with another `recovery_target_timeline` than `latest`.
     pub has_fixed_timeline: bool,
+    /// The startup process waits for `recovery_min_apply_delay`.
+    pub is_delaying: bool,
     /// The startup process waits for `restore_command`.
     pub is_restoring_file: bool,
     /// The first segments of a new timeline do not fit into `pg_wal`.
@@ -131,6 +133,10 @@ pub struct Settings {
     pub restore_command: String,
     /// The place where `restore_command` is set.
     pub restore_command_source: Source,
+    /// `recovery_min_apply_delay`.
+    pub apply_delay_ms: u32,
+    /// The place where that is set.
+    pub apply_delay_source: Source,
     /// `synchronous_standby_names`.
     pub synchronous_standby_names: String,
     /// `replication_conninfo` in pgraft.conf.
@@ -156,6 +162,8 @@ pub struct SavedSettings {
     pub primary_conninfo: Option<String>,
     /// `restore_command`; empty if `ALTER SYSTEM` had not set it.
     pub restore_command: Option<String>,
+    /// Present if pgraft has set `recovery_min_apply_delay`.
+    pub apply_delay: Option<String>,
 }
 
 /// The state of the process that runs admin commands.
@@ -199,6 +207,7 @@ impl Server {
             at_end_of_wal: self.is_standby() && self.recovery.has_reached_end_of_wal,
             restoring: self.is_standby() && !self.recovery.is_standby,
             impairment: self.impairment(),
+            is_delayed: self.is_standby() && self.settings.apply_delay_ms > 0,
             ..ServerReport::default()
         }
     }

@@ -22,7 +22,7 @@ pub struct Slot {
     pub is_invalid: bool,
 }
 
-/// Whether the slots of a server keep WAL.
+/// Whether a slot keeps WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Retention {
     /// On a primary, slots keep the WAL that their standbys need.
@@ -44,15 +44,17 @@ fn owner(name: &str) -> Option<u32> {
 pub(super) fn commands(
     slots: &[Slot],
     members: &BTreeSet<NodeId>,
-    retention: Retention,
+    retention: impl Fn(NodeId) -> Retention,
 ) -> Vec<AdminCommand> {
     let mut commands = Vec::new();
     for slot in slots.iter().filter(|slot| !slot.is_active) {
         let Some(owner) = owner(&slot.name) else { continue };
-        let is_needed = members.iter().any(|member| member.get() == owner)
-            && slot.name == format!("pgraft_{owner}");
-        let is_unfit = slot.is_invalid || (slot.is_reserved && retention == Retention::KeepNothing);
-        if !is_needed || is_unfit {
+        let member = members.iter().find(|member| member.get() == owner);
+        let fits = |member: &NodeId| {
+            slot.name == standby_name(*member)
+                && (!slot.is_reserved || retention(*member) == Retention::KeepWal)
+        };
+        if slot.is_invalid || !member.is_some_and(fits) {
             commands.push(AdminCommand::DropSlot { name: slot.name.clone() });
         }
     }
@@ -62,7 +64,7 @@ pub(super) fn commands(
     for &member in members {
         let name = standby_name(member);
         let slot = slots.iter().find(|slot| slot.name == name);
-        let reserve = retention == Retention::KeepWal;
+        let reserve = retention(member) == Retention::KeepWal;
         match slot {
             // An active slot keeps WAL as soon as its standby reports a position.
             Some(slot) if slot.is_active => {}
@@ -98,19 +100,19 @@ mod tests {
     fn each_member_gets_a_slot() {
         let all = members(&[2, 3]);
         assert_eq!(
-            commands(&[], &all, KeepWal),
+            commands(&[], &all, |_| KeepWal),
             [create("pgraft_2", true), create("pgraft_3", true)]
         );
         let found = [slot("pgraft_2")];
-        assert_eq!(commands(&found, &all, KeepNothing), [create("pgraft_3", false)]);
+        assert_eq!(commands(&found, &all, |_| KeepNothing), [create("pgraft_3", false)]);
         let both = [create("pgraft_2", true), create("pgraft_3", true)];
-        assert_eq!(commands(&found, &all, KeepWal), both);
+        assert_eq!(commands(&found, &all, |_| KeepWal), both);
     }
 
     #[test]
     fn slots_with_other_names_are_not_changed() {
         let found = ["pgraft_x", "pgraft_", "pgraft_2_old", "mine", "xpgraft_2"].map(slot);
-        assert_eq!(commands(&found, &members(&[]), KeepWal), []);
+        assert_eq!(commands(&found, &members(&[]), |_| KeepWal), []);
     }
 
     #[test]
@@ -119,9 +121,9 @@ mod tests {
         let names = ["pgraft_4", "pgraft_99999999999", "pgraft_02"];
         let mut expected: Vec<AdminCommand> = names.map(drop).into();
         expected.push(create("pgraft_2", false));
-        assert_eq!(commands(&found, &members(&[2]), KeepNothing), expected);
+        assert_eq!(commands(&found, &members(&[2]), |_| KeepNothing), expected);
         let active = [Slot { is_active: true, ..slot("pgraft_4") }];
-        assert_eq!(commands(&active, &members(&[]), KeepNothing), []);
+        assert_eq!(commands(&active, &members(&[]), |_| KeepNothing), []);
     }
 
     #[test]
@@ -129,16 +131,16 @@ mod tests {
         let reserved = Slot { is_reserved: true, ..slot("pgraft_2") };
         let (found, all) = ([reserved.clone()], members(&[2]));
         let anew = [drop("pgraft_2"), create("pgraft_2", false)];
-        assert_eq!(commands(&found, &all, KeepNothing), anew);
-        assert_eq!(commands(&found, &all, KeepWal), []);
+        assert_eq!(commands(&found, &all, |_| KeepNothing), anew);
+        assert_eq!(commands(&found, &all, |_| KeepWal), []);
         let active = [Slot { is_active: true, ..reserved }];
-        assert_eq!(commands(&active, &all, KeepNothing), []);
+        assert_eq!(commands(&active, &all, |_| KeepNothing), []);
     }
 
     #[test]
     fn an_invalid_slot_is_created_anew() {
         let found = [Slot { is_invalid: true, ..slot("pgraft_2") }];
         let anew = [drop("pgraft_2"), create("pgraft_2", true)];
-        assert_eq!(commands(&found, &members(&[2]), KeepWal), anew);
+        assert_eq!(commands(&found, &members(&[2]), |_| KeepWal), anew);
     }
 }

@@ -24,6 +24,10 @@ pub fn synchronous_standby_names(wanted: &SynchronousStandbys) -> String {
     if wanted.needed == 0 {
         return String::new();
     }
+    if wanted.standbys.is_empty() {
+        // The list must not be empty, and no node has this number.
+        return format!("ANY {} (pgraft_0)", wanted.needed);
+    }
     let names: Vec<String> = wanted.standbys.iter().map(|&node| standby_name(node)).collect();
     format!("ANY {} ({})", wanted.needed, names.join(", "))
 }
@@ -44,6 +48,25 @@ pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &m
     }
 }
 
+/// The last change of the setting. Until a WAL sender has applied it, a standby that the log does
+/// not name may release commits.
+#[derive(Debug, Default)]
+pub(super) struct LastChange {
+    names: String,
+    applied_ns: u64,
+}
+
+impl LastChange {
+    /// Whether a WAL sender may still use former names.
+    pub(super) fn is_recent(&mut self, server: &Server) -> bool {
+        let names = &server.settings.synchronous_standby_names;
+        if *names != self.names && !std::mem::replace(&mut self.names, names.clone()).is_empty() {
+            self.applied_ns = server.now_ns + RELOAD_NS;
+        }
+        server.now_ns < self.applied_ns
+    }
+}
+
 /// Follows the setting on a primary until all commits are confirmed.
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {
@@ -55,7 +78,7 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    /// Checks the setting and the standbys. `is_changing`: a command that changes the setting runs.
+    /// Checks the setting and the standbys. `is_changing`: a change of the setting is in progress.
     pub(super) fn check(
         &mut self,
         wanted: &SynchronousStandbys,
@@ -77,7 +100,7 @@ impl Confirmation {
         if !is_set || server.synchronous.is_active != (needed > 0) {
             (self.in_force_since_ns, self.lsn, self.is_confirmed) = (None, None, false);
             // The checkpointer is about to activate it.
-            to_do.check_now |= is_set;
+            to_do.check_now |= is_set || is_changing;
             return;
         }
         to_do.actions.push(Action::RequireStandbys(wanted.needed));
@@ -88,6 +111,9 @@ impl Confirmation {
         to_do.check_now = true;
         if server.now_ns < since_ns + RELOAD_NS && needed > 0 {
             return;
+        }
+        if self.lsn.is_none() && needed > 0 {
+            to_do.actions.push(Action::PromptStandbys);
         }
         let lsn = *self.lsn.get_or_insert(server.lsn);
         let confirmed = server.synchronous.flushed.iter().filter(|flushed| **flushed >= lsn);

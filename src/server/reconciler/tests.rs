@@ -276,6 +276,19 @@ fn synchronous_names_are_confirmed_once_standbys_have_all_earlier_commits() {
 }
 
 #[test]
+fn names_that_replace_others_are_in_force_when_all_wal_senders_have_them() {
+    let mut reconciler = reconciler(waiting_for_one());
+    let mut server = primary();
+    server.synchronous.is_active = true;
+    for (names, ms, version) in [("4", 0, 0), ("3", 1000, 0), ("3", 100, 8)] {
+        server.settings.synchronous_standby_names = format!("ANY 1 (pgraft_1, pgraft_{names})");
+        server.now_ns += ms * MS;
+        reconciler.plan(&server);
+        assert_eq!(reconciler.report(&server).names_in_force, version);
+    }
+}
+
+#[test]
 fn names_of_the_operator_stay_while_commits_wait_for_no_members() {
     let mut state = desired(DesiredRole::Unchanged);
     state.synchronous_standbys =

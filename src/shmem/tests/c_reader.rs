@@ -2,7 +2,7 @@
 
 use super::sysv::key;
 use super::*;
-use crate::shmem::page::OFFSETS;
+use crate::shmem::page::{OFFSETS, PUBLIC_BYTES};
 use crate::shmem::view::MemberCells;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -51,8 +51,7 @@ fn values(output: &Output) -> BTreeMap<String, String> {
 fn the_header_and_the_documentation_describe_the_layout() {
     let of_c = values(&run(&["layout"]));
     let fields = OFFSETS.iter().map(|(name, at)| (name.trim_start_matches("head."), *at));
-    let sizes =
-        [("sizeof_member", size_of::<MemberCells>()), ("sizeof_page", size_of::<StatusPage>())];
+    let sizes = [("sizeof_member", size_of::<MemberCells>()), ("sizeof_page", PUBLIC_BYTES)];
     let of_rust: BTreeMap<_, _> =
         fields.chain(sizes).map(|(name, at)| (name.to_owned(), at.to_string())).collect();
     assert_eq!(of_c, of_rust);

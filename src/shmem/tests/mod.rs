@@ -64,6 +64,8 @@ fn view_of(n: u64) -> View {
     };
     View {
         record_lsn: 9,
+        standbys_needed: Some(n),
+        standings: vec![Standing { id: n as u32, is_synchronous: true, ..Standing::default() }],
         replication: Some(Replication::Diverged),
         impairment: Some(crate::cluster::Impairment::DiskFull),
         consensus: ConsensusStatus {

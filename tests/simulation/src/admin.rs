@@ -108,6 +108,11 @@ impl World {
                 pg.is_paused &= value.is_empty();
                 (file.restore_command, file.restore_command_source) = (value, Source::AlterSystem);
             }
+            "recovery_min_apply_delay" => {
+                (file.apply_delay_ms, file.apply_delay_source) = value
+                    .parse()
+                    .map_or_else(|_| Default::default(), |ms| (ms, Source::AlterSystem));
+            }
             SYNCHRONOUS_STANDBY_NAMES if !may_change => return Err("no lease".to_owned()),
             SYNCHRONOUS_STANDBY_NAMES => file.synchronous_standby_names = value,
             _ => panic!("pgraft does not set {name}"),

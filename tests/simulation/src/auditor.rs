@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pgraft::cluster::{ClusterState, Command, Primary};
+use pgraft::cluster::{ClusterState, Command, Demand, Primary, Rule, Source};
 use pgraft::node::Replacement;
 use pgraft::raft::{LogIndex, Node, NodeId};
 
 use crate::judge::command_of;
+use crate::people::zone;
 use crate::postgres::{Postgres, Record};
 
 /// A new primary may still be named for this time after a pause of automatic failover becomes
@@ -29,9 +30,15 @@ pub struct Auditor {
     last: Option<(u64, u32)>,
     /// The acknowledged commits, in the order of their acknowledgment.
     acknowledged: Vec<Commit>,
-    /// Whether the log promises that acknowledged commits are on a majority, according to the node
+    /// Whether the log promises to keep acknowledged commits, according to the node
     /// that has applied the most.
     synchronous: bool,
+    /// Where it says that they are; `None`: on a majority.
+    rule: Option<Rule>,
+    /// The first epoch with such a rule. Each later one begins with `demand` in force.
+    ruled_since: Option<u64>,
+    /// What all nodes demand.
+    pub demand: Option<Demand>,
     /// The voters according to that node, and those before their last change.
     voters: [BTreeSet<NodeId>; 2],
     /// Voters whose forced removal was requested. The removal ends the promise for earlier commits.
@@ -100,14 +107,9 @@ impl Auditor {
         });
     }
 
-    /// Whether the log promises that acknowledged commits are on a majority.
+    /// Whether the log promises to keep acknowledged commits.
     pub fn promises(&self) -> bool {
         self.synchronous && !self.gave_up
-    }
-
-    /// The voters, and those before the last change: recent commits may have waited for the latter.
-    pub fn voters(&self) -> &[BTreeSet<NodeId>] {
-        &self.voters
     }
 
     /// The acknowledged commits that this server has.
@@ -118,12 +120,38 @@ impl Auditor {
 
     /// Records an acknowledged commit that the log promises to keep, regardless of the standbys for
     /// which the commit waited.
-    pub fn promised(&mut self, commit: Commit, on_majority: bool) {
-        let voters = self.voters.clone();
-        self.check(on_majority, "an acknowledged synchronous commit is on a majority", || {
-            format!("{commit:?} is not, of {voters:?}")
+    pub fn promised(&mut self, commit: Commit, holders: &BTreeSet<NodeId>) {
+        let (voters, rule) = (self.voters.clone(), self.rule.clone());
+        let among = |nodes: &BTreeSet<NodeId>| nodes.intersection(holders).count();
+        let holds = match &rule {
+            Some(rule) => among(&rule.standbys) >= rule.needed as usize,
+            // Recent commits may have waited for the voters before the last change.
+            None => voters.iter().any(|voters| among(voters) * 2 > voters.len()),
+        };
+        self.check(holds, "an acknowledged commit is where the log says", || {
+            format!("{commit:?} is on {holders:?}; {rule:?}, voters {voters:?}")
         });
         self.safe.push(commit);
+    }
+
+    /// Checks the servers that have a commit of this epoch against the settings.
+    pub fn meets_demand(&mut self, epoch: u64, holders: &BTreeSet<NodeId>) {
+        let applies = self.ruled_since.is_some_and(|since| epoch > since)
+            && self.voters.iter().all(|voters| voters.len() > 1);
+        let Some(demand) = self.demand.filter(|demand| applies && demand.is_strict) else { return };
+        let place = |node: &NodeId| if demand.spans_zones { zone(node.get()) } else { node.get() };
+        let places: BTreeSet<u32> = holders.iter().map(place).collect();
+        self.check(places.len() > 1, "in strict mode, a commit is in two places", || {
+            format!("one is on {holders:?} despite {demand:?}")
+        });
+    }
+
+    /// Checks the roles of a server that a leader chooses by itself.
+    pub fn chosen(&mut self, state: &ClusterState, node: NodeId) {
+        let roles = state.members.roles(node);
+        let may = (roles.priority > 0 && roles.delay_ms == 0 && roles.source != Source::Archive)
+            || state.primary.is_some_and(|primary| primary.node == node);
+        self.check(may, "roles keep a server from promotion", || format!("n{node} has {roles:?}"));
     }
 
     /// Records a commit that was acknowledged to a client. `at` is the host and the time.
@@ -161,7 +189,7 @@ impl Auditor {
     /// of the WAL that the leader knows of.
     pub fn replaces(&mut self, replacement: &Replacement, has: u64, limit: Option<u64>) {
         if replacement.manual {
-            self.manual.insert(replacement.epoch, !replacement.majority);
+            self.manual.insert(replacement.epoch, !replacement.is_covered);
             return;
         }
         let near = limit.is_none_or(|limit| has + limit >= replacement.heard_lsn);
@@ -202,6 +230,9 @@ impl Auditor {
         if voters != self.voters[0] {
             self.voters = [voters, std::mem::take(&mut self.voters[0])];
         }
+        self.rule.clone_from(&state.rule);
+        let since = self.ruled_since.or(state.rule.as_ref().map(|_| state.epoch()));
+        self.ruled_since = since.filter(|_| state.synchronous);
         let begins = state.synchronous && !self.synchronous;
         if state.synchronous != self.synchronous || self.forced.len() != forced {
             self.gave_up = self.synchronous && state.synchronous;

@@ -121,10 +121,12 @@ pub enum Wish {
     ResumeFailover,
     /// A server that cannot follow the primary is rewound.
     Rejoin,
+    /// A role of a member changes.
+    Roles,
 }
 
 /// All values.
-pub const WISHES: [Wish; 10] = [
+pub const WISHES: [Wish; 11] = [
     Wish::AddAbsent,
     Wish::RemoveAbsent,
     Wish::Add,
@@ -135,6 +137,7 @@ pub const WISHES: [Wish; 10] = [
     Wish::PauseFailover,
     Wish::ResumeFailover,
     Wish::Rejoin,
+    Wish::Roles,
 ];
 
 /// The parameters of a run. All shares (`_ppm`) are in parts per million.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pgraft::cluster::{AdminRequest, Answer, FailureKind, NodeRequest};
+use pgraft::cluster::{AdminRequest, Answer, FailureKind, NodeRequest, RoleChange, Source};
 
 use crate::mix::{WISHES, Wish};
 use crate::nemesis::Mend;
@@ -24,6 +24,22 @@ pub struct People {
     pub keep_answers: bool,
     /// Requests to stop a worker. The worker ends when its request is answered.
     pub stops: BTreeMap<u64, u32>,
+}
+
+/// The site of a machine.
+pub(crate) fn zone(host: u32) -> u32 {
+    host % 2
+}
+
+/// The default roles, and the zone.
+pub(crate) fn ordinary_roles(host: u32) -> Vec<RoleChange> {
+    vec![
+        RoleChange::Priority(1),
+        RoleChange::Synchronous(true),
+        RoleChange::Source(Source::Primary),
+        RoleChange::Delay(0),
+        RoleChange::Zone(zone(host).to_string()),
+    ]
 }
 
 impl World {
@@ -84,6 +100,17 @@ impl World {
                 }
             }
             Wish::ResumeFailover => AdminRequest::SetPaused { paused: false },
+            Wish::Roles => {
+                let changes = match self.random.below(12) {
+                    0..=2 => vec![RoleChange::Priority(self.random.below(3) as u32)],
+                    3 | 4 => vec![RoleChange::Synchronous(false)],
+                    5 => vec![RoleChange::Source(Source::Node(id(self.random.pick(&all))))],
+                    6 if self.mix.archives => vec![RoleChange::Source(Source::Archive)],
+                    6 => vec![RoleChange::Delay(1000)],
+                    _ => ordinary_roles(some),
+                };
+                AdminRequest::SetRoles { node: id(some), changes }
+            }
             Wish::Rejoin => {
                 let apart = all.into_iter().find(|&node| self.rejoin(node));
                 return apart.into_iter().for_each(|node| self.mend_later(Mend::Start(node)));

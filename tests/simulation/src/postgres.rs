@@ -312,7 +312,8 @@ impl Postgres {
         let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter(|part| !part.is_empty());
         let mut next = || numbers.next().map(|number| number.parse::<u32>().expect("a number"));
         let needed = next().unwrap_or(0);
-        self.names = Names { needed, standbys: std::iter::from_fn(next).map(id).collect() };
+        let standbys = std::iter::from_fn(next).filter(|node| *node != 0).map(id).collect();
+        self.names = Names { needed, standbys };
     }
 
     /// The replication slots.
@@ -333,6 +334,7 @@ impl Postgres {
     pub fn saved_mut(&mut self, setting: SavedSetting) -> &mut Option<String> {
         match setting {
             SavedSetting::PrimaryConninfo => &mut self.saved.primary_conninfo,
+            SavedSetting::ApplyDelay => &mut self.saved.apply_delay,
             SavedSetting::RestoreCommand => &mut self.saved.restore_command,
         }
     }

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
-use pgraft::cluster::{AdminRequest, NodeRequest, Version};
+use pgraft::cluster::{AdminRequest, NodeRequest, Roles, Version};
 use pgraft::raft::{Membership, NodeId};
 
 use crate::host::Host;
 use crate::mix::Mix;
+use crate::people::ordinary_roles;
 use crate::world::{What, World, address, id};
 use pgraft::random::Random;
 
@@ -234,6 +235,7 @@ impl World {
         }
         self.schedule(1_000_000_000, What::Client);
         if self.mix.integration {
+            self.auditor.demand = Some(self.hosts[&1].config().demand);
             self.auditor.by_hand = !self.mix.auto_failover;
             self.schedule(1_500_000_000, What::Write);
         }
@@ -287,12 +289,13 @@ impl World {
             lines.push_str(&line);
             if host.integration {
                 lines.push_str(&format!(
-                    "\n    {:?}; {}, {:?}, {:?}, synchronous: {}",
+                    "\n    {:?}; {}, {:?}, {:?}, synchronous: {}, {:?}",
                     host.pg,
                     up.main.summary(),
                     cluster.primary,
                     raft.leader(),
                     cluster.synchronous,
+                    cluster.rule,
                 ));
             }
         }
@@ -342,7 +345,7 @@ impl World {
     }
 
     /// Removes wiped members and adds them again, as the documentation says. Rewinds servers, ends
-    /// a pause, and replaces a removed primary.
+    /// a pause, resets roles, and replaces a removed primary.
     fn repair(&mut self) {
         let Some(leader) = self.leader() else { return };
         let all: Vec<u32> = self.hosts.keys().copied().collect();
@@ -353,6 +356,12 @@ impl World {
         }
         if self.up(leader).is_some_and(|up| up.consensus.cluster().paused) {
             self.request(leader, AdminRequest::SetPaused { paused: false }, 2500);
+        }
+        for member in self.cluster(leader).members.clone().values() {
+            if (Roles { zone: String::new(), ..member.roles }) != Roles::default() {
+                let changes = ordinary_roles(member.id.get());
+                self.request(leader, AdminRequest::SetRoles { node: member.id, changes }, 2500);
+            }
         }
         let Some(up) = self.up(leader) else { return };
         let cluster = up.consensus.cluster();

@@ -6,6 +6,15 @@ use crate::mix::{FAULTS, Fault, Mix, WISHES, Wish};
 use pgraft::random::Random;
 
 const MS: u64 = 1_000_000;
+/// The settings of [`Theme::Rules`].
+const DEMANDS: [&str; 6] = [
+    "synchronous_node_count = 1",
+    "synchronous_node_count = 3",
+    "synchronous_zones = 2",
+    "synchronous_mode_strict = off\nstall_timeout_ms = 2000",
+    "synchronous_mode_strict = off\nsynchronous_node_count = 1",
+    "synchronous_mode_strict = off\nsynchronous_zones = 2",
+];
 
 /// The faults on which a seed concentrates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,19 +33,22 @@ pub enum Theme {
     Freezes,
     /// The primary is shut down, and is killed before its commits have ended.
     Shutdowns,
+    /// Commits wait by another rule than a majority, while roles change and standbys fail.
+    Rules,
 }
 
 impl Theme {
-    /// Chooses the theme of a seed. Two of five seeds have one.
+    /// Chooses the theme of a seed. Half of the seeds have one.
     pub fn of_seed(random: &mut Random) -> Theme {
-        let (none, theme) = (random.below(5) >= 2, random.below(5));
+        let (none, theme) = (random.coin(), random.below(7));
         match theme {
             _ if none => Theme::Anything,
             0 => Theme::Copies,
             1 => Theme::Voters,
             2 => Theme::Modes,
             3 => Theme::Freezes,
-            _ => Theme::Shutdowns,
+            4 => Theme::Shutdowns,
+            _ => Theme::Rules,
         }
     }
 
@@ -88,6 +100,19 @@ impl Theme {
                 mix.recovery_ms = (2, 50);
                 mix.frozen_dies_ppm = random.pick(&[0, 300_000, 600_000]);
                 mix.often(&[(Fault::RestartWorker, 60), (Fault::StallReceiver, 20)], &[]);
+            }
+            Theme::Rules => {
+                mix.settings = random.pick(&DEMANDS);
+                mix.upgrades = false;
+                mix.wish_every_ns = random.scaled(100, 1500) * MS;
+                mix.leader_ppm = 300_000;
+                let faults = [
+                    (Fault::StallReceiver, 50),
+                    (Fault::Kill, 30),
+                    (Fault::LoseCopies, 20),
+                    (Fault::SwitchMode, 0),
+                ];
+                mix.often(&faults, &[(Wish::Roles, 30)]);
             }
             Theme::Shutdowns => {
                 mix.heartbeat_ms = 150;

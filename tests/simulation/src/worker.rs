@@ -183,7 +183,10 @@ impl World {
             }
             // The simulated standby has no queries, and its WAL ends with a record. Its backends
             // wait for standbys once.
-            Action::CancelConflictingQueries | Action::EndRecord | Action::RequireStandbys(_) => {}
+            Action::CancelConflictingQueries
+            | Action::EndRecord
+            | Action::PromptStandbys
+            | Action::RequireStandbys(_) => {}
         }
     }
 
@@ -281,6 +284,7 @@ fn is_change(action: &Action) -> bool {
             | Action::SendWalStatus(..)
             | Action::ReportBlocker(_)
             | Action::RequireStandbys(_)
+            | Action::PromptStandbys
             | Action::EndWalReceiver(_)
             | Action::WakeStartupProcess
             | Action::CancelConflictingQueries

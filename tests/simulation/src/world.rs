@@ -508,6 +508,9 @@ impl World {
             named.epoch == epoch + 1 || named.manual && at_once && named.epoch == epoch
         };
         if let Some(replacement) = replacement.filter(|new| known != Some(*new) && decided(new)) {
+            if let Some(up) = self.hosts[&host].up.as_ref().filter(|_| !replacement.manual) {
+                self.auditor.chosen(up.consensus.cluster(), replacement.node);
+            }
             let has = self.hosts.get(&replacement.node.get()).map_or(0, |host| host.pg.wal.len());
             let limit = max_lag.filter(|_| limited);
             self.auditor.replaces(&replacement, has as u64, limit);
@@ -726,8 +729,7 @@ impl World {
             let primary = primary.and_then(|node| self.hosts.get(&node));
             let held = primary.map(|host| self.auditor.acknowledged_on(&host.pg));
             for commit in held.unwrap_or_default() {
-                let on_majority = self.is_on_majority(commit);
-                self.auditor.promised(commit, on_majority);
+                self.auditor.promised(commit, &self.holders(commit));
             }
         }
     }

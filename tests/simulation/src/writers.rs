@@ -9,6 +9,7 @@ use pgraft::raft::NodeId;
 use pgraft::shmem::Verdict;
 
 use crate::auditor::Commit;
+use crate::host::Host;
 use crate::postgres::{Backend, Record, Step};
 use crate::streaming::Act;
 use crate::world::{What, World};
@@ -45,19 +46,15 @@ impl World {
         self.backend(host, number);
     }
 
-    /// Whether a majority of the voters has this commit on disk. A standby whose data was replaced
+    /// The servers that have this commit on disk. A standby whose data was replaced
     /// by an older copy may have confirmed it before: until it has it again, it does not count when
     /// the next primary is chosen.
-    pub(crate) fn is_on_majority(&self, (lsn, record): Commit) -> bool {
-        let has = |voter: &&NodeId| {
-            self.hosts.get(&voter.get()).is_some_and(|host| {
-                let has_confirmed = host.lacks_confirmed() && lsn <= host.restored_below;
-                has_confirmed || (lsn <= host.pg.flushed && host.pg.holds(lsn, record))
-            })
+    pub(crate) fn holders(&self, (lsn, record): Commit) -> BTreeSet<NodeId> {
+        let has = |host: &&Host| {
+            let has_confirmed = host.lacks_confirmed() && lsn <= host.restored_below;
+            has_confirmed || (lsn <= host.pg.flushed && host.pg.holds(lsn, record))
         };
-        let majority =
-            |voters: &BTreeSet<NodeId>| voters.iter().filter(has).count() * 2 > voters.len();
-        self.auditor.voters().iter().any(majority)
+        self.hosts.values().filter(has).map(|host| host.identity.node).collect()
     }
 
     /// Schedules the next step of a backend. At times the backend is stopped for seconds.
@@ -126,8 +123,9 @@ impl World {
                 self.auditor.told(host, successor);
                 self.auditor.acknowledged((host, now_ns), epoch, (lsn, record));
                 if self.auditor.promises() {
-                    let on_majority = self.is_on_majority((lsn, record));
-                    self.auditor.promised((lsn, record), on_majority);
+                    let holders = self.holders((lsn, record));
+                    self.auditor.promised((lsn, record), &holders);
+                    self.auditor.meets_demand(epoch, &holders);
                 }
             }
         }

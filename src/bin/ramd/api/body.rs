@@ -9,6 +9,7 @@ use serde_json::{Number, Value};
 
 use super::envelope::ApiError;
 use super::plan::Change;
+use super::roles::RoleValues;
 
 /// The id or name of a node.
 struct NodeName(String);
@@ -81,6 +82,14 @@ struct Remove {
     force: bool,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct SetRoles {
+    node: Option<NodeName>,
+    #[serde(flatten)]
+    roles: RoleValues,
+}
+
 /// An empty body is an empty object.
 fn parse<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, ApiError> {
     let body = body.trim_ascii();
@@ -138,6 +147,12 @@ pub fn remove(body: &[u8]) -> Result<Change, ApiError> {
     Ok(Change::RemoveNode { node, force })
 }
 
+pub fn roles(body: &[u8]) -> Result<Change, ApiError> {
+    let SetRoles { node, roles } = parse(body)?;
+    let node = name(node).ok_or_else(|| malformed("\"node\" is required"))?;
+    Ok(Change::SetRoles { node, roles })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -161,6 +176,8 @@ mod tests {
             let body = format!("{{\"leader\": {invalid}}}");
             assert_eq!(switchover(body.as_bytes()).unwrap_err().status, 400, "{invalid}");
         }
+        assert!(roles(br#"{"node": 2, "zone": "a"}"#).is_ok());
+        assert!(roles(br#"{"node": 2, "zones": "a"}"#).is_err());
         assert!(add(br#"{"id": 4}"#).is_err() && remove(b"{}").is_err());
         assert!(add(br#"{"id": 4, "address": "db4:7400"}"#).is_ok());
     }

@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use pgraft::shmem::Standing;
+
 use super::status::{Reason, Status};
 use crate::observe::snapshot::ServerInfo;
 
@@ -49,6 +51,12 @@ impl Check {
     /// Executes the check. `lag_max` is the maximum lag of a standby in bytes.
     pub fn run(self, status: &Status, lag_max: Option<u64>) -> Result<(), Reason> {
         let is_writable = || status.check_writable().is_ok();
+        let standing = status.standing(status.snapshot.node_id);
+        let is_for_reads =
+            !matches!(self, Check::Primary | Check::Health | Check::Readiness | Check::Liveness);
+        if is_for_reads && status.snapshot.no_load_balance && !is_writable() {
+            return Err(Reason::NoLoadBalance);
+        }
         match self {
             Check::Primary => status.check_writable(),
             Check::Replica => replica(status, lag_max).map(drop),
@@ -64,8 +72,8 @@ impl Check {
             Check::Health => status.serving().map(drop),
             Check::Readiness if is_writable() => Ok(()),
             Check::Readiness => match replica(status, lag_max)?.streaming {
-                true => Ok(()),
-                false => Err(Reason::NotStreaming),
+                false if !standing.is_some_and(Standing::is_held_back) => Err(Reason::NotStreaming),
+                _ => Ok(()),
             },
             Check::Liveness => status.check_fresh(),
         }
@@ -87,13 +95,15 @@ fn replica(status: &Status, lag_max: Option<u64>) -> Result<Cow<'_, ServerInfo>,
     Ok(server)
 }
 
-/// With `synchronous_mode = quorum`, a commit waits for a majority of the voters.
+/// Whether the standby is in the rule for commits. In pgraft 1.0, all voters are.
 fn is_synchronous(status: &Status, server: &ServerInfo) -> Result<(), Reason> {
-    if !status.snapshot.synchronous {
+    let in_rule = status.standing(status.snapshot.node_id).map(|own| own.is_synchronous);
+    if !status.snapshot.synchronous && in_rule != Some(true) {
         return Err(Reason::NotSynchronous);
     }
     let member = status.page()?.member(status.snapshot.node_id);
     match member.is_some_and(|member| member.voter) {
+        true if in_rule == Some(false) => Err(Reason::NotInRule),
         true if server.streaming => Ok(()),
         true => Err(Reason::NotStreaming),
         false => Err(Reason::NotVoter),

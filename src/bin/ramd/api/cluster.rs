@@ -2,13 +2,13 @@
 //! know about their own nodes (`peers`) and merges the answers. Names such as `scope` and `replica`
 //! are those of Patroni's API, so that its clients work with ramd (docs/ramd-api.md).
 
-use std::cmp::Reverse;
-
-use pgraft::cluster::{Address, PgRole, Version};
+use pgraft::cluster::ranking::{self, Contender, Occasion};
+use pgraft::cluster::{Address, PgRole, Roles, Version};
 use pgraft::shmem::{FenceMode, MemberView, NodeState, RaftRole};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::roles::RoleValues;
 use super::status::Status;
 use super::verdict::Verdict;
 use crate::daemon::Activity;
@@ -30,6 +30,8 @@ pub struct Cluster {
     /// Whether automatic failover is paused.
     pub pause: bool,
     pub synchronous_mode: bool,
+    /// On how many synchronous standbys the log promises each commit, if it promises anything.
+    pub standbys_needed: Option<u64>,
     pub term: Option<u64>,
     /// The Raft leader.
     pub leader_id: Option<u32>,
@@ -90,6 +92,12 @@ pub struct Member {
     pub accepts_writes: Option<bool>,
     /// The API of its ramd, if that answers.
     pub api_url: Option<String>,
+    /// The roles that do not have their defaults.
+    pub roles: RoleValues,
+    /// Whether the server is behind on purpose: delayed, or following only the WAL archive.
+    pub held_back: bool,
+    /// Whether it is one of the standbys in the rule for commits.
+    pub confirms_commits: Option<bool>,
 }
 
 /// What a ramd knows about its own node.
@@ -183,6 +191,7 @@ impl Cluster {
             members,
             pause: page.map_or(snapshot.paused, |page| page.paused),
             synchronous_mode: snapshot.synchronous,
+            standbys_needed: page.and_then(|page| page.standbys_needed),
             term: page.map(|page| page.term),
             leader_id: page.and_then(|page| id(page.leader)),
             primary_id: page.and_then(|page| id(page.primary_id)),
@@ -279,10 +288,20 @@ impl Cluster {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// The standby that has the most WAL.
+    /// The standby that a failover should promote.
     pub fn best_standby(&self) -> Option<&Member> {
         let standbys = self.members.iter().filter(|member| member.is_standby() && member.is_up());
-        standbys.max_by_key(|member| (member.location, Reverse(member.id)))
+        let able: Vec<&Member> =
+            standbys.filter(|m| m.roles.failover_priority != Some(0)).collect();
+        let is_last_resort = able.iter().all(|member| member.held_back);
+        let contenders =
+            able.iter().filter(|m| is_last_resort || !m.held_back).map(|m| Contender {
+                node: m.id,
+                priority: m.roles.failover_priority.unwrap_or(Roles::DEFAULT.priority),
+                lsn: m.location.unwrap_or(0),
+                ..Contender::default()
+            });
+        self.member(ranking::best(Occasion::Failover, contenders)?)
     }
 
     fn problems(&self) -> Vec<String> {
@@ -292,6 +311,9 @@ impl Cluster {
         }
         if self.primary_id.is_none() {
             problems.push("there is no primary".to_owned());
+        }
+        if self.standbys_needed == Some(0) && self.members.len() > 1 {
+            problems.push("no standby is known to have all commits, so none takes over".to_owned());
         }
         let has_primary = self.members.iter().any(|m| m.is_primary() && m.is_up());
         for member in &self.members {
@@ -320,8 +342,14 @@ impl Member {
     fn new(status: &Status, page: &Page, member: &MemberView) -> Member {
         let (host, port) = host_and_port(&member.pg_address);
         let raft_address = Address::new(&member.host, member.port).ok();
+        let standing = page.standing(member.id);
         Member {
             id: member.id,
+            roles: standing
+                .map(|standing| RoleValues::of(&standing.roles, page))
+                .unwrap_or_default(),
+            held_back: standing.is_some_and(|standing| standing.is_held_back()),
+            confirms_commits: standing.map(|standing| standing.is_synchronous),
             name: name_of(member.id, &member.name),
             role: role(status, page, member).to_owned(),
             state: state(status, page, member).to_owned(),
@@ -376,7 +404,11 @@ impl Member {
         let is_primary = primary_id == Some(self.id);
         match postgres.role.as_str() {
             _ if is_primary => "leader",
-            "replica" if synchronous && self.voter == Some(true) => "quorum_standby",
+            "replica"
+                if self.confirms_commits.unwrap_or(synchronous && self.voter == Some(true)) =>
+            {
+                "quorum_standby"
+            }
             // pgraft's reports say more.
             "unknown" => self.role.as_str(),
             role => role,
@@ -389,7 +421,7 @@ impl Member {
         } else if pgraft.state != NodeState::Member.name() {
             let why = if pgraft.last_error.is_empty() { &pgraft.state } else { &pgraft.last_error };
             self.reason = format!("does not take part: {why}");
-        } else if self.is_standby() && !postgres.streaming {
+        } else if self.is_standby() && !postgres.streaming && !self.held_back {
             self.reason = "does not receive WAL".to_owned();
         } else if let Some(impairment) = &pgraft.impairment {
             self.reason = format!("is impaired: {impairment}");
@@ -529,7 +561,8 @@ pub fn lag_bytes(status: &Status, id: u32) -> Option<u64> {
 }
 
 fn role(status: &Status, page: &Page, member: &MemberView) -> &'static str {
-    let is_quorum_standby = status.snapshot.synchronous && member.voter;
+    let in_rule = page.standing(member.id).map(|standing| standing.is_synchronous);
+    let is_quorum_standby = in_rule.unwrap_or(status.snapshot.synchronous && member.voter);
     match member.pg_role {
         _ if member.id == page.primary_id => "leader",
         Some(PgRole::Standby) if is_quorum_standby => "quorum_standby",

@@ -27,6 +27,7 @@ mod operations;
 mod patroni;
 mod peers;
 mod plan;
+mod roles;
 #[cfg(test)]
 mod samples;
 mod status;

@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use pgraft::cluster::ranking::{self, Contender, Occasion};
 use pgraft::cluster::{Address, PgRole};
 use pgraft::shmem::{MemberView, RaftRole};
 
 use super::envelope::ApiError;
+use super::roles::RoleValues;
 use super::status::Status;
 use crate::act::commands::Command;
 use crate::clock::iso8601;
@@ -42,6 +44,10 @@ pub enum Change {
         node: String,
         /// Also if this may lose data or the majority.
         force: bool,
+    },
+    SetRoles {
+        node: String,
+        roles: RoleValues,
     },
     /// A command for the local server.
     Server {
@@ -102,6 +108,7 @@ impl Change {
             Change::Cancel => "cancel",
             Change::AddNode { .. } => "add_node",
             Change::RemoveNode { .. } => "remove_node",
+            Change::SetRoles { .. } => "set_roles",
             Change::Server { command, .. } => command.name(),
             Change::Reload => Command::Reload.name(),
         }
@@ -145,6 +152,12 @@ impl Change {
                 let text = format!("remove {} from the cluster; its data remains", name(member));
                 let remove = format!("SELECT pgraft_remove_node({}, {force})", member.id);
                 Ok(Plan::new(text, sql(&remove)))
+            }
+            Change::SetRoles { node, roles } => {
+                let page = usable_page(status)?;
+                let member = find_member(page, node)?;
+                let text = format!("change the roles of {}", name(member));
+                Ok(Plan::new(text, sql(&roles.statement(page, member.id)?)))
             }
             Change::Server { command, node } => server(status, *command, node),
             Change::Reload => {
@@ -215,7 +228,7 @@ fn switchover(
     }
     let candidate = match candidate {
         Some(candidate) => find_candidate(page, candidate)?,
-        None => best_candidate(page).ok_or_else(|| {
+        None => best_candidate(page, Occasion::Switchover).ok_or_else(|| {
             ApiError::new(409, "no_candidate", "no standby can become the primary")
         })?,
     };
@@ -254,7 +267,7 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
         let text = format!("replace {} by {}; {loss}", name(primary), name(candidate));
         return Ok(Plan { text, ..plan });
     }
-    let how = match best_candidate(page).filter(|_| is_lost) {
+    let how = match best_candidate(page, Occasion::Failover).filter(|_| is_lost) {
         Some(best) => format!("; {}", expected_loss(status, primary, best)),
         None if is_lost => String::new(),
         None => " without data loss".to_owned(),
@@ -343,6 +356,9 @@ fn find_candidate<'a>(page: &'a Page, candidate: &str) -> Result<&'a MemberView,
     let is_leader = page.role == Some(RaftRole::Leader);
     match member {
         _ if member.id == page.primary_id => refuse("already_primary", "is already the primary"),
+        _ if page.standing(member.id).is_some_and(|standing| standing.roles.priority == 0) => {
+            refuse("refused", "has failover priority 0")
+        }
         MemberView { voter: false, .. } => refuse("not_a_voter", "has no vote yet"),
         MemberView { pg_role: Some(PgRole::Primary), .. } => {
             refuse("not_a_standby", "is a former primary")
@@ -357,14 +373,20 @@ fn find_candidate<'a>(page: &'a Page, candidate: &str) -> Result<&'a MemberView,
     }
 }
 
-/// The most advanced standby, by the last reports.
-fn best_candidate(page: &Page) -> Option<&MemberView> {
+/// The best healthy standby that may be promoted without a request, by the last reports.
+fn best_candidate(page: &Page, occasion: Occasion) -> Option<&MemberView> {
     let candidates = page.members.iter().filter(|member| {
         member.pg_role == Some(PgRole::Standby)
             && member.reachable != Some(false)
             && find_candidate(page, &member.id.to_string()).is_ok()
     });
-    candidates.max_by_key(|member| (member.wal_lsn, std::cmp::Reverse(member.id)))
+    let contenders = candidates.filter_map(|member| {
+        let standing = page.standing(member.id).cloned().unwrap_or_default();
+        let (node, priority, lsn) = (member.id, standing.roles.priority, member.wal_lsn);
+        let is_able = !standing.is_held_back() && standing.impairment.is_none();
+        is_able.then_some(Contender { node, priority, lsn, ..Contender::default() })
+    });
+    page.member(ranking::best(occasion, contenders)?)
 }
 
 fn name(member: &MemberView) -> String {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgraft::cluster::PgRole;
-use pgraft::shmem::{FenceMode, Replication};
+use pgraft::shmem::{FenceMode, Replication, Standing};
 use pgraft::sys::now_boottime_ns;
 
 use super::Api;
@@ -44,6 +44,8 @@ pub enum Reason {
     NotAccepted(FenceMode),
     NotStreaming,
     NotVoter,
+    NotInRule,
+    NoLoadBalance,
     NotSynchronous,
     Synchronous,
     Behind { bytes: u64 },
@@ -83,6 +85,8 @@ impl fmt::Display for Reason {
             }
             Reason::NotStreaming => "this standby is not streaming",
             Reason::NotVoter => "this node has no vote",
+            Reason::NotInRule => "commits do not wait for this standby",
+            Reason::NoLoadBalance => "the roles of this node keep it from load balancers",
             Reason::NotSynchronous => "synchronous_mode is off",
             Reason::Synchronous => "commits may wait for this standby",
             Reason::Behind { bytes } => return write!(f, "this standby is {bytes} bytes behind"),
@@ -176,6 +180,11 @@ impl Status {
     fn is_standby(&self) -> bool {
         let was_standby = self.serving().is_ok_and(|server| server.in_recovery);
         was_standby && !self.page.as_ref().is_ok_and(|page| page.may_commit(self.now_ns))
+    }
+
+    /// What the server of a member may do, if the page tells.
+    pub fn standing(&self, id: u32) -> Option<&Standing> {
+        self.page.as_ref().ok()?.standing(id)
     }
 
     /// How much WAL of the primary this standby has not replayed.

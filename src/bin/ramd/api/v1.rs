@@ -102,6 +102,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
             ("/api/v1/cluster/cancel", Post(|text| body::nothing(text).map(|()| Change::Cancel)))
         }
         "cluster/add" => ("/api/v1/cluster/add", Post(body::add)),
+        "cluster/roles" => ("/api/v1/cluster/roles", Post(body::roles)),
         "cluster/remove" => ("/api/v1/cluster/remove", Post(body::remove)),
         "config/reload" => {
             ("/api/v1/config/reload", Post(|text| body::nothing(text).map(|()| Change::Reload)))

@@ -20,6 +20,7 @@ mod init;
 mod logs;
 pub mod options;
 mod restart;
+mod roles;
 mod servers;
 mod show;
 mod times;
@@ -217,6 +218,17 @@ pub enum Command {
         #[command(flatten)]
         mode: Mode,
     },
+    /// Show or change the roles of a node
+    Node {
+        #[command(flatten)]
+        connection: Connection,
+        /// The id or name of the node.
+        node: String,
+        #[command(flatten)]
+        roles: roles::Options,
+        #[command(flatten)]
+        mode: Mode,
+    },
     /// Remove a node from the cluster. Its data remains
     Remove {
         #[command(flatten)]
@@ -378,6 +390,9 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Join { connection, id, address, mode } => {
             let body = json!({ "id": id, "address": address });
             Request::new("cluster/add", body).run(connection, *mode)
+        }
+        Command::Node { connection, node, roles, mode } => {
+            roles::run(connection, node, roles, *mode)
         }
         Command::Remove { connection, node, force, mode } => {
             let body = json!({ "node": node, "force": force });

@@ -97,7 +97,9 @@ impl Restart {
         restarted.and(self.change(&Request::new("cluster/resume", json!({}))))?;
         // A standby learns the new values from the WAL.
         let end = self.state_of(primary)?["location"].as_u64();
-        let has_replayed = |now: &Value| takes_part(now) && now["location"].as_u64() >= end;
+        let has_replayed = |now: &Value| {
+            takes_part(now) && (now["location"].as_u64() >= end || now["held_back"] == true)
+        };
         standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
     }
 
@@ -131,5 +133,7 @@ impl Restart {
 /// Whether the standby streams, and its node answers the leader.
 fn takes_part(member: &Value) -> bool {
     let has_problem = member["reason"].as_str().is_some_and(|reason| !reason.is_empty());
-    member["state"] == "streaming" && member["reachable"] == true && !has_problem
+    (member["state"] == "streaming" || member["state"] == "running" && member["held_back"] == true)
+        && member["reachable"] == true
+        && !has_problem
 }

@@ -23,6 +23,7 @@ pub fn status(cluster: &Value) -> String {
         if cluster["synchronous_mode"] == true { "synchronous" } else { "asynchronous" },
     );
     out += &members(&cluster["members"]);
+    out += &super::roles::summary(cluster);
     for change in cluster["scheduled"].as_array().into_iter().flatten() {
         let to = change["candidate"].as_str().map_or(String::new(), |to| format!(" to {to}"));
         let time = iso8601(change["unix_ms"].as_u64().unwrap_or(0));

@@ -176,6 +176,7 @@ impl Observer {
             cluster_id: pgraft.cluster_id.clone(),
             synchronous: self.daemon.current_pgraft_conf().synchronous,
             paused: page.as_ref().map_or(state.paused, |page| page.paused),
+            no_load_balance: state.no_load_balance,
             known_members: state.members,
             scheduled: state.scheduled,
             primary_wal: primary_wal(page.as_ref().ok(), &server, previous.primary_wal),
@@ -206,6 +207,10 @@ impl Observer {
             .collect();
         let saved = self.daemon.state.update(|state| {
             (state.paused, state.members) = (page.paused, members);
+            // After a restart, a node shows an old part of the log until it hears from the leader.
+            if let Some(own) = page.standing(page.node_id).filter(|_| page.leader != 0) {
+                state.no_load_balance = !own.roles.load_balance;
+            }
         });
         let error = saved.err().map_or(String::new(), |error| error.to_string());
         if !error.is_empty() && error != self.state_error {

@@ -32,6 +32,8 @@ pub struct Snapshot {
     /// Whether automatic failover is paused. While the status page is unknown, this is its last
     /// value, because a user may have paused the cluster to stop the server.
     pub paused: bool,
+    /// Whether the roles of this node keep it from load balancers; also their last value.
+    pub no_load_balance: bool,
     /// `synchronous_mode` in pgraft.conf.
     pub synchronous: bool,
     /// The file system of the data directory.
@@ -55,6 +57,7 @@ impl Default for Snapshot {
             page: Err(PageError::NotRead),
             server: ServerStatus::default(),
             paused: false,
+            no_load_balance: false,
             synchronous: false,
             disk: None,
             known_members: Vec::new(),

@@ -101,6 +101,7 @@ impl Target {
             ("host", host),
             ("port", &self.port.to_string()),
             ("application_name", "ramd"),
+            ("client_encoding", "UTF8"),
             ("options", options.trim()),
             // End connections to hosts that have disappeared.
             ("keepalives_idle", "10"),

@@ -8,11 +8,11 @@ use pgraft_simulation::{Mix, World, id};
 use crate::{force_remove, remove, transfer_to};
 
 /// Servers that recover and are promoted at once.
-fn servers() -> Mix {
+pub fn servers() -> Mix {
     Mix { integration: true, recovery_ms: (1, 10), slow_names_ppm: 0, ..Mix::calm() }
 }
 
-fn synchronous() -> Mix {
+pub fn synchronous() -> Mix {
     Mix { synchronous: true, ..servers() }
 }
 
@@ -22,7 +22,7 @@ fn manual() -> Mix {
 }
 
 /// Starts `nodes`. Node 1 has the primary, and the others stream from it.
-fn with_primary(seed: u64, mix: Mix, nodes: &[u32]) -> World {
+pub fn with_primary(seed: u64, mix: Mix, nodes: &[u32]) -> World {
     let mut world = World::with_cluster(seed, mix, nodes);
     wait_for_primary(&mut world, 1);
     world.wait_for("all standbys stream from node 1", 10_000, |world| {
@@ -32,18 +32,18 @@ fn with_primary(seed: u64, mix: Mix, nodes: &[u32]) -> World {
     world
 }
 
-fn three(seed: u64, mix: Mix) -> World {
+pub fn three(seed: u64, mix: Mix) -> World {
     with_primary(seed, mix, &[1, 2, 3])
 }
 
 #[track_caller]
-fn wait_for_primary(world: &mut World, node: u32) {
+pub fn wait_for_primary(world: &mut World, node: u32) {
     world.wait_for("the server accepts commits", 20_000, |world| world.committing() == Some(node));
 }
 
 /// Waits until any server accepts commits, and returns its node.
 #[track_caller]
-fn wait_for_any_primary(world: &mut World) -> u32 {
+pub fn wait_for_any_primary(world: &mut World) -> u32 {
     world.wait_for("a server accepts commits", 20_000, |world| world.committing().is_some());
     world.committing().unwrap()
 }
@@ -53,7 +53,7 @@ fn epoch(world: &World) -> u64 {
     world.cluster(world.leader().unwrap()).epoch()
 }
 
-fn last_error(world: &World) -> String {
+pub fn last_error(world: &World) -> String {
     world.view(world.leader().unwrap()).last_error
 }
 

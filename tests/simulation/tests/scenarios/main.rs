@@ -5,6 +5,7 @@ mod failover;
 mod forming;
 mod leadership;
 mod membership;
+mod roles;
 mod snapshots;
 mod store;
 mod strangers;

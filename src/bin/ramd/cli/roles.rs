@@ -1,0 +1,104 @@
+//! `pgraftctl node`: shows or changes the roles of a member.
+
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::BoolishValueParser;
+use jiff::SignedDuration;
+use serde_json::{Value, json};
+
+use super::change::Request;
+use super::client::Client;
+use super::servers::{find, members, name};
+use super::times::parse_duration;
+use super::{Connection, Exit, Failure, Mode, pretty, print};
+
+#[derive(Args, Debug, Default, PartialEq)]
+pub struct Options {
+    /// Among equally advanced servers, the highest becomes the primary. 0: never. Default: 1.
+    #[arg(long, value_name = "NUMBER")]
+    failover_priority: Option<u32>,
+    /// Whether commits may wait for the node.
+    #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    synchronous: Option<bool>,
+    /// Whether load balancers may send queries to the standby.
+    #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    load_balance: Option<bool>,
+    /// The site or zone of the node, for synchronous_zones.
+    #[arg(long, value_name = "NAME")]
+    zone: Option<String>,
+    /// Replay commits so much later, such as 1h. 0: at once.
+    #[arg(long, value_name = "DURATION", value_parser = delay)]
+    apply_delay: Option<Duration>,
+    /// Where the standby gets WAL from: primary, archive, or another node.
+    #[arg(long, value_name = "SOURCE")]
+    replicate_from: Option<String>,
+}
+
+fn delay(text: &str) -> Result<Duration, String> {
+    let is_zero = text.trim_end_matches(char::is_alphabetic) == "0";
+    if is_zero { Ok(Duration::ZERO) } else { parse_duration(text) }
+}
+
+pub fn run(
+    connection: &Connection,
+    node: &str,
+    new: &Options,
+    mode: Mode,
+) -> Result<Exit, Failure> {
+    if *new == Options::default() {
+        let cluster = Client::new(connection)?.cluster()?;
+        let member = find(&cluster, node)?;
+        let usual = || format!("{}: default roles\n", name(member));
+        print(&if connection.json {
+            pretty(&member["roles"])
+        } else {
+            line(member).unwrap_or_else(usual)
+        });
+        return Ok(Exit::Success);
+    }
+    let body = json!({
+        "node": node,
+        "failover_priority": new.failover_priority,
+        "synchronous": new.synchronous,
+        "load_balance": new.load_balance,
+        "zone": new.zone,
+        "apply_delay_ms": new.apply_delay.map(|delay| delay.as_millis() as u64),
+        "replicate_from": new.replicate_from,
+    });
+    Request::new("cluster/roles", body).run(connection, mode)
+}
+
+/// The lines of `pgraftctl status` that say where commits are, and who has special roles.
+pub fn summary(cluster: &Value) -> String {
+    let confirming = members(cluster).iter().filter(|member| member["confirms_commits"] == true);
+    let names: Vec<&str> = confirming.map(name).collect();
+    let rule = cluster["standbys_needed"].as_u64().filter(|needed| *needed > 0).map(|needed| {
+        let some =
+            if needed == names.len() as u64 { String::new() } else { format!("{needed} of ") };
+        format!("every commit is on the primary and on {some}{}\n", names.join(", "))
+    });
+    let lines: String = rule.into_iter().chain(members(cluster).iter().filter_map(line)).collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
+}
+
+fn line(member: &Value) -> Option<String> {
+    let roles = &member["roles"];
+    let priority = |number| match number {
+        0 => "never primary".to_owned(),
+        number => format!("failover priority {number}"),
+    };
+    let delay = |ms| format!("delayed by {:#}", SignedDuration::from_millis(ms));
+    let parts = [
+        roles["zone"].as_str().map(|zone| format!("zone {zone}")),
+        roles["failover_priority"].as_u64().map(priority),
+        (roles["synchronous"] == false).then(|| "never synchronous".to_owned()),
+        (roles["load_balance"] == false).then(|| "not for load balancers".to_owned()),
+        roles["apply_delay_ms"].as_i64().map(delay),
+        roles["replicate_from"].as_str().map(|source| format!("replicates from {source}")),
+    ];
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    (!parts.is_empty()).then(|| format!("{}: {}\n", name(member), parts.join(", ")))
+}

@@ -1,0 +1,129 @@
+//! The standbys for which commits should wait, by the settings, the roles, and the standbys that
+//! keep up. `cluster::durability` has the steps that lead there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::observed::Observed;
+use crate::bugs::{self, Bug};
+use crate::cluster::{Demand, PgRole, Rule, Version};
+use crate::raft::NodeId;
+
+/// Finds the rule for this node's server. A standby needs it as soon as it is promoted.
+#[derive(Debug, Default)]
+pub struct Goal {
+    standbys: BTreeMap<NodeId, Progress>,
+}
+
+/// A standby keeps up while it receives within `stall_timeout_ms` what the primary has written.
+#[derive(Debug)]
+struct Progress {
+    awaited_lsn: u64,
+    since_ns: u64,
+    keeps_up: bool,
+}
+
+impl Goal {
+    /// The rule; `None` for asynchronous replication.
+    pub fn update(&mut self, now: &Observed<'_>) -> Option<Rule> {
+        let (members, leads) = (&now.cluster.members, now.is_leading_primary());
+        let is_wanted = if leads { now.settings.synchronous } else { now.cluster.synchronous };
+        self.standbys.retain(|node, _| leads && is_wanted && members.contains_key(node));
+        let majority = is_wanted.then(|| Rule::majority(members, now.node))?;
+        if now.cluster.version < Version::V1_1 || majority.standbys.is_empty() {
+            return Some(majority);
+        }
+        let demand = now.settings.demand;
+        let eligible = eligible(now);
+        let needed =
+            demanded(demand, majority.standbys.len() + 1).min(eligible.len() as u32).max(1);
+        let confirmers = members.confirmers(now.node);
+        let live: BTreeSet<NodeId> =
+            confirmers.filter(|n| !leads || self.keeps_up(now, *n)).collect();
+        let usable = &eligible & &live;
+        let is_enough = |standbys: &BTreeSet<NodeId>| standbys.len() as u32 >= needed;
+        if !is_enough(&usable) && (!demand.is_strict || bugs::on(Bug::StrictIgnored)) {
+            // Standbys in the same zone are better than none.
+            let left = if usable.is_empty() { live } else { usable };
+            let needed = needed.min(left.len() as u32);
+            return Some(Rule::new(left, needed));
+        }
+        if eligible == majority.standbys && needed >= majority.needed {
+            // The nodes that elect a leader are enough to choose the next primary.
+            return Some(Rule::new(eligible, needed));
+        }
+        // Each lost standby in the rule is an answer that a failover lacks.
+        let logged = now.cluster.rule.as_ref().map(|rule| &(&rule.standbys & &eligible) | &usable);
+        let standbys = [Some(usable), logged].into_iter().flatten().find(is_enough);
+        Some(Rule::new(standbys.unwrap_or(eligible), needed))
+    }
+
+    fn keeps_up(&mut self, now: &Observed<'_>, node: NodeId) -> bool {
+        let (own, report) = (now.own_report(), now.report_of(node));
+        let from_now =
+            |keeps_up| Progress { awaited_lsn: own.wal_lsn, since_ns: now.now_ns, keeps_up };
+        // A new primary gives its standbys the time to follow, unless it was alone.
+        let was_alone = now.cluster.rule.as_ref().is_some_and(|rule| rule.needed == 0);
+        let progress = self.standbys.entry(node).or_insert_with(|| from_now(!was_alone));
+        let limit_ns = u64::from(now.settings.stall_timeout_ms) * 1_000_000;
+        let is_late = now.now_ns >= progress.since_ns + limit_ns;
+        if now.streams(node) && report.wal_lsn >= progress.awaited_lsn {
+            *progress = from_now(!is_late);
+        } else if is_late || !now.is_connected(node) || report.pg_role == Some(PgRole::Primary) {
+            progress.keeps_up = false;
+        }
+        progress.keeps_up
+    }
+}
+
+/// The standbys that may confirm a commit on this node's server.
+fn eligible(now: &Observed<'_>) -> BTreeSet<NodeId> {
+    let members = &now.cluster.members;
+    let own = &members.roles(now.node).zone;
+    let is_elsewhere = |zone: &String| !own.is_empty() && !zone.is_empty() && zone != own;
+    let counts = |node: &NodeId| {
+        !now.settings.demand.spans_zones
+            || is_elsewhere(&members.roles(*node).zone)
+            || bugs::on(Bug::ZonesIgnored)
+    };
+    members.confirmers(now.node).filter(counts).collect()
+}
+
+/// For how many standbys a commit should wait in a cluster of so many voters.
+fn demanded(demand: Demand, voters: usize) -> u32 {
+    match demand.count {
+        0 if demand.spans_zones => 1,
+        0 => (voters as u32 / 2).saturating_sub(bugs::on(Bug::TooFewNames).into()),
+        count => count,
+    }
+}
+
+/// What fulfills both demands. The file of one node must not weaken the promise of the cluster.
+pub fn stronger(one: Demand, other: Demand, voters: usize) -> Demand {
+    Demand {
+        count: std::cmp::max_by_key(one, other, |demand| demanded(*demand, voters)).count,
+        is_strict: one.is_strict || other.is_strict,
+        spans_zones: one.spans_zones || other.spans_zones,
+    }
+}
+
+/// In what the commits of this primary fall short of the settings; `None` if they do not.
+pub fn shortfall(now: &Observed<'_>) -> Option<&'static str> {
+    let goal = now.goal.as_ref().filter(|_| now.is_leading_primary() && now.voters.len() > 1)?;
+    let demand = now.settings.demand;
+    let text = if now.cluster.version < Version::V1_1 && demand != Demand::default() {
+        "commits wait for a majority, because any other rule needs all nodes to run pgraft 1.1"
+    } else if goal.needed == 0 {
+        "commits wait for no standby, so no server can replace this one"
+    } else if goal.standbys.is_empty() && demand.spans_zones {
+        "commits wait for a synchronous standby in another zone, but the roles name none"
+    } else if goal.standbys.is_empty() {
+        "commits wait for a synchronous standby, but the roles allow none"
+    } else if !goal.standbys.is_subset(&eligible(now)) {
+        "commits wait for no standby in another zone"
+    } else if goal.needed < demand.count {
+        "commits wait for fewer standbys than synchronous_node_count"
+    } else {
+        return None;
+    };
+    Some(text)
+}

@@ -1,0 +1,336 @@
+//! The successor of a lost primary: whom the leader asks, and whom it chooses by the answers. That
+//! is the server with the most WAL, unless its roles or its health speak against it.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use log::Level;
+
+use super::candidates::{Choice, blocker, choose, diverged, shows_all_commits};
+use super::controller::Action;
+use super::observed::Observed;
+use super::outage::ManualFailover;
+use super::search::{PATIENCE_NS, Replacement};
+use crate::bugs::{self, Bug};
+use crate::cluster::{Impairment, PgRole, Version, WalStatus};
+use crate::raft::NodeId;
+
+/// A candidate that fetches no WAL from another standby for so long does without it, if it may.
+const FETCH_NS_MAX: u64 = 2_000_000_000;
+
+/// What the leader knows about the lost primary.
+pub(super) struct LostPrimary<'a> {
+    pub(super) now: &'a Observed<'a>,
+    pub(super) node: NodeId,
+    /// The farthest WAL position that it reported to this leader; 0 unknown.
+    pub(super) lsn: u64,
+    /// Whether it has reported one since this node started.
+    pub(super) is_heard: bool,
+    /// Its server still answers probes, so it may still send WAL.
+    pub(super) still_answers: bool,
+    /// It answers this leader, but does not take over leadership.
+    pub(super) refuses_leadership: bool,
+    /// The manual failover that replaces it.
+    pub(super) manual: Option<ManualFailover>,
+}
+
+/// A candidate fetches the WAL of a standby that has more and must not be promoted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fetch {
+    pub(super) node: NodeId,
+    pub(super) source: NodeId,
+    /// The end of the candidate's WAL, and since when it is there.
+    lsn: u64,
+    since_ns: u64,
+}
+
+impl LostPrimary<'_> {
+    /// The voters that may answer.
+    pub(super) fn asked_voters(&self) -> Vec<NodeId> {
+        // This leader may not have heard yet from a connected node that has more WAL. A lost
+        // primary that hangs keeps its connections.
+        let may_answer = |node: NodeId| match node == self.node {
+            // Its last answer may have been the hand-off of leadership before its end.
+            true => {
+                self.now.is_alive(node) && self.now.is_connected(node) && !self.refuses_leadership
+            }
+            false => self.now.is_alive(node) || self.now.is_connected(node),
+        };
+        self.now.voters.iter().copied().filter(|voter| may_answer(*voter)).collect()
+    }
+
+    /// Whether the primary connected again a moment ago and has not answered this leader yet.
+    pub(super) fn is_returning(&self, search_started_ns: u64) -> bool {
+        let connected = self.now.nodes.get(&self.node).and_then(|node| node.connected_since_ns);
+        connected.is_some_and(|since_ns| {
+            since_ns > search_started_ns && self.now.now_ns < since_ns + PATIENCE_NS
+        })
+    }
+
+    /// Whether the standbys must not receive more WAL from the lost primary. A primary that has
+    /// only lost its worker still sends WAL, and a standby with more WAL than the next primary
+    /// would have to be rewound. Standbys that are too far behind need that WAL.
+    pub(super) fn must_stop_sending(&self, standbys: &[NodeId]) -> bool {
+        let is_near = |limit: u64| {
+            standbys
+                .iter()
+                .any(|node| self.now.report_of(*node).wal_lsn.saturating_add(limit) >= self.lsn)
+        };
+        self.still_answers && self.lag_limit().is_none_or(is_near)
+    }
+
+    /// Whether each commit that the log promises to keep is in one of these answers.
+    pub(super) fn is_covered(&self, answers: &BTreeMap<NodeId, WalStatus>) -> bool {
+        let state = self.now.cluster;
+        let counts = |s: &WalStatus| blocker(state, s).is_none() && shows_all_commits(state, s);
+        self.now.have_all_commits(|node| answers.get(&node).is_some_and(counts))
+    }
+
+    /// The next primary, or why there is none.
+    pub(super) fn choose(
+        &self,
+        answers: &BTreeMap<NodeId, WalStatus>,
+        search_started_ns: u64,
+        fetch: &mut Option<Fetch>,
+    ) -> Result<Choice, String> {
+        let cluster = self.now.cluster;
+        let candidate = self.manual.and_then(|manual| manual.candidate);
+        let best = choose(cluster, answers, candidate.unwrap_or(self.now.node))
+            .map_err(|reasons| self.no_candidate(&reasons, "no server can be promoted"))?;
+        if let Some(candidate) = candidate {
+            self.check_requested(candidate, answers)?;
+            self.fetch(candidate, best.node, answers, fetch)?;
+            return self.prefer(candidate, best.node, answers);
+        }
+        let best = self.best_candidate(best.node, answers, fetch)?;
+        if let Some(node) = self.recovering(answers, best.node, search_started_ns) {
+            return Err(format!(
+                "no primary: node {node} recovers and may have more WAL than the others: waiting \
+                 for it, at most {} ms (crash_recovery_timeout_ms)",
+                self.now.settings.crash_recovery_timeout_ms
+            ));
+        }
+        let missing = self.missing_bytes(answers, best.node);
+        match self.lag_limit().filter(|limit| self.manual.is_none() && missing > *limit) {
+            Some(limit) => Err(format!(
+                "no primary: node {0}, the most advanced standby, lacks {missing} bytes that node \
+                 {1} had, more than failover_max_lag ({limit}): start node {1}, or accept the loss \
+                 with SELECT pgraft_transfer_leadership({0})",
+                best.node, self.node
+            )),
+            None => Ok(best),
+        }
+    }
+
+    /// Whether the server may be chosen without a request. The lost primary may remain the primary.
+    fn may_choose(&self, node: NodeId) -> bool {
+        self.now.is_candidate(node) || node == self.node
+    }
+
+    /// The best candidate, a healthy one if possible, that lacks only such WAL of the `foremost`
+    /// server as may be lost.
+    fn best_candidate(
+        &self,
+        foremost: NodeId,
+        answers: &BTreeMap<NodeId, WalStatus>,
+        fetch: &mut Option<Fetch>,
+    ) -> Result<Choice, String> {
+        let (now, cluster) = (self.now, self.now.cluster);
+        let impairment = |node: NodeId| now.report_of(node).impairment;
+        for must_be_healthy in [true, false] {
+            let mut able = answers.clone();
+            able.retain(|node, _| self.may_choose(*node) && !now.has_resigned(*node));
+            able.retain(|node, _| !must_be_healthy || impairment(*node).is_none());
+            let Ok(Choice { node, .. }) = choose(cluster, &able, now.node) else { continue };
+            self.fetch(node, foremost, answers, fetch)?;
+            let mut contained = answers.clone();
+            contained.retain(|other, status| {
+                let order = status.position.compare(&answers[&node].position);
+                able.contains_key(other) || order.is_some_and(Ordering::is_le)
+            });
+            let may_lack = match cluster.synchronous {
+                true => self.is_covered(&contained) || bugs::on(Bug::ImpairedWalIgnored),
+                false => {
+                    let is_usable = self.may_choose(foremost)
+                        && impairment(foremost).is_none_or(Impairment::allows_promotion);
+                    let is_near = |limit| self.missing_bytes(answers, node) <= limit;
+                    !is_usable
+                        && self.prefer(node, foremost, answers).is_ok()
+                        && (self.manual.is_some() || self.lag_limit().is_none_or(is_near))
+                }
+            };
+            if contained.contains_key(&foremost) || may_lack {
+                return Ok(Choice::of(cluster, answers, node));
+            }
+        }
+        let why = now.excuse(foremost).or(impairment(foremost).map(Impairment::name));
+        Err(format!(
+            "no primary: node {foremost} has the most WAL, but {}, and no other server can \
+             take over",
+            why.unwrap_or("it has resigned")
+        ))
+    }
+
+    /// Has `node` fetch the WAL of `source`, if that has more and is no candidate. Fails while it
+    /// makes progress.
+    fn fetch(
+        &self,
+        node: NodeId,
+        source: NodeId,
+        answers: &BTreeMap<NodeId, WalStatus>,
+        fetch: &mut Option<Fetch>,
+    ) -> Result<(), String> {
+        let (has, wanted) = (&answers[&node], &answers[&source]);
+        let can_fetch = !self.may_choose(source)
+            && self.now.common_version >= Version::V1_1
+            && [has, wanted].iter().all(|status| status.pg_role == Some(PgRole::Standby))
+            && has.position.compare(&wanted.position) == Some(Ordering::Less);
+        // One attempt that has failed must not alternate with another.
+        if !can_fetch || fetch.is_some_and(|fetch| fetch.node != node) {
+            return Ok(());
+        }
+        let (lsn, now_ns) = (has.position.lsn, self.now.now_ns);
+        let since_ns = fetch.filter(|fetch| fetch.lsn == lsn).map_or(now_ns, |same| same.since_ns);
+        *fetch = Some(Fetch { node, source, lsn, since_ns });
+        match now_ns < since_ns + FETCH_NS_MAX {
+            true => Err(format!("no primary: node {node} first fetches the WAL of node {source}")),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails unless the server can be promoted on request. One that is behind on purpose is the
+    /// last resort.
+    fn check_requested(
+        &self,
+        node: NodeId,
+        answers: &BTreeMap<NodeId, WalStatus>,
+    ) -> Result<(), String> {
+        let (now, cluster) = (self.now, self.now.cluster);
+        let mut others = answers.iter().filter(|(other, _)| now.is_candidate(**other));
+        let other = others.find(|(_, status)| blocker(cluster, status).is_none());
+        let reason = match (answers.get(&node), now.excuse(node), other) {
+            (None, ..) => Some("its server did not answer".to_owned()),
+            (_, Some(why), _) if cluster.members.roles(node).priority == 0 => Some(why.to_owned()),
+            (_, Some(why), Some((other, _))) => Some(format!("{why}, and node {other} is left")),
+            (Some(status), ..) => blocker(cluster, status),
+        };
+        reason.map_or(Ok(()), |reason| Err(format!("node {node} cannot be promoted: {reason}")))
+    }
+
+    /// Chooses the requested `candidate` although `best` has more WAL, if the difference may be
+    /// lost.
+    fn prefer(
+        &self,
+        candidate: NodeId,
+        best: NodeId,
+        answers: &BTreeMap<NodeId, WalStatus>,
+    ) -> Result<Choice, String> {
+        let cluster = self.now.cluster;
+        let (has, best_has) = (&answers[&candidate].position, &answers[&best].position);
+        let lacks = best_has.lsn.saturating_sub(has.lsn);
+        let limit = if cluster.synchronous { Some(0) } else { self.lag_limit() };
+        let one_history = cluster.epoch_of(has) == cluster.epoch_of(best_has);
+        if !one_history || limit.is_some_and(|limit| lacks > limit) {
+            return Err(format!(
+                "node {candidate} lacks {lacks} bytes of WAL that node {best} has: promote node \
+                 {best}"
+            ));
+        }
+        Ok(Choice::of(cluster, answers, candidate))
+    }
+
+    /// How much of the lost primary's WAL a server may lack and still be promoted automatically.
+    /// There is no limit if the lost primary was removed from the cluster.
+    fn lag_limit(&self) -> Option<u64> {
+        let cluster = self.now.cluster;
+        let is_member = cluster.members.contains_key(&self.node);
+        let limited = is_member && !cluster.synchronous && !bugs::on(Bug::LagIgnored);
+        self.now.settings.failover_max_lag.filter(|_| limited)
+    }
+
+    /// The server that may have more WAL than `best`, but does not know yet how much. The leader
+    /// waits for it if it has not heard from the lost primary since its own start, as after a power
+    /// failure.
+    fn recovering(
+        &self,
+        answers: &BTreeMap<NodeId, WalStatus>,
+        best: NodeId,
+        search_started_ns: u64,
+    ) -> Option<NodeId> {
+        let patience_ns = u64::from(self.now.settings.crash_recovery_timeout_ms) * 1_000_000;
+        let waits = !self.now.cluster.synchronous
+            && self.manual.is_none()
+            && !self.is_heard
+            && (self.reported_lsn(answers) == 0 || self.missing_bytes(answers, best) > 0)
+            && self.now.now_ns < search_started_ns + patience_ns;
+        let mut unknown = answers.iter().filter(|(_, status)| status.position.timeline == 0);
+        unknown.find(|(node, _)| self.may_choose(**node)).filter(|_| waits).map(|(node, _)| *node)
+    }
+
+    /// How much WAL the lost primary had by its last report; 0 if no node knows one.
+    fn reported_lsn(&self, answers: &BTreeMap<NodeId, WalStatus>) -> u64 {
+        answers.values().map(|status| status.primary_lsn).fold(self.lsn, u64::max)
+    }
+
+    /// How much of that WAL `node` lacks.
+    fn missing_bytes(&self, answers: &BTreeMap<NodeId, WalStatus>, node: NodeId) -> u64 {
+        let reported = self.reported_lsn(answers);
+        let position = &answers[&node].position;
+        let end = self.now.cluster.end_of(position.timeline).unwrap_or(u64::MAX);
+        reported.saturating_sub(position.lsn.min(end))
+    }
+
+    pub(super) fn log_choice(
+        &self,
+        answers: &BTreeMap<NodeId, WalStatus>,
+        replacement: &Replacement,
+        actions: &mut Vec<Action>,
+    ) {
+        let (node, lost) = (replacement.node, self.node);
+        let mut log = |level, text| actions.push(Action::Log(level, text));
+        log(Level::Info, format!("node {node} has the most WAL and becomes the primary"));
+        for other in answers.keys().filter(|other| **other != node) {
+            if let Some(impairment) = self.now.report_of(*other).impairment {
+                log(Level::Warn, format!("node {other} is passed over: {}", impairment.name()));
+            }
+        }
+        for other in diverged(answers, node) {
+            log(
+                Level::Warn,
+                format!(
+                    "the server of node {other} has WAL that is not in the history of node {node}: \
+                     it must be rewound (ramd does this, or run pg_rewind)"
+                ),
+            );
+        }
+        if !self.now.cluster.synchronous {
+            let missing = self.missing_bytes(answers, node);
+            log(
+                Level::Warn,
+                format!(
+                    "node {lost} had reported {missing} bytes of WAL that node {node} lacks; WAL \
+                     written after that report, up to one second before the loss, is not counted"
+                ),
+            );
+        } else if !replacement.is_covered {
+            log(
+                Level::Warn,
+                format!(
+                    "node {node} is promoted on request, although too few servers reported how \
+                     much WAL they have: acknowledged commits may be lost"
+                ),
+            );
+        }
+    }
+
+    /// Why no server can be promoted, with the reason of each member.
+    pub(super) fn no_candidate(&self, reasons: &BTreeMap<NodeId, String>, why: &str) -> String {
+        let reason_of = |node: &NodeId| match reasons.get(node) {
+            Some(reason) => format!("node {node}: {reason}"),
+            None if self.now.is_alive(*node) => format!("node {node}: its server did not answer"),
+            None => format!("node {node}: not reached"),
+        };
+        let members: Vec<String> = self.now.cluster.members.keys().map(reason_of).collect();
+        format!("no primary: {why} ({})", members.join(", "))
+    }
+}
