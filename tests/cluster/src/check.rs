@@ -156,3 +156,19 @@ pub fn await_fenced(node: &Node) -> Result<()> {
 pub fn await_worker(node: &Node) -> Result<Process> {
     wait_for(&format!("node {} has a worker", node.id()), SOON, || Ok(node.worker()))
 }
+
+/// Waits until a query returns this value.
+pub fn await_value(node: &Node, sql: &str, wanted: &str) -> Result<()> {
+    wait_for(&format!("node {}: {sql}", node.id()), SOON, || {
+        equal(node.session()?.value(sql)?.as_deref(), Some(wanted), "the value").map(Some)
+    })
+}
+
+/// Stops the process of the primary that sends WAL to this standby, and returns it.
+pub fn pause_sender(primary: &Node, standby: u32) -> Result<Process> {
+    let sql =
+        format!("SELECT pid FROM pg_stat_replication WHERE application_name = 'pgraft_{standby}'");
+    let pid = primary.session()?.value(&sql)?.unwrap_or_default();
+    let sender = primary.processes().into_iter().find(|process| process.pid.to_string() == pid);
+    sender.inspect(|sender| sender.pause()).ok_or_else(|| Failure::new("there is no WAL sender"))
+}

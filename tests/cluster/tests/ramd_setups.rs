@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::chaos::ARCHIVE;
-use pgraft_cluster::check::{SOON, await_did, await_streams, equal, expect};
+use pgraft_cluster::check::{SOON, await_did, await_streams, await_value, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, holds_for, wait_for, with};
 
 fn formed(name: &str, postgresql: &str) -> Result<Cluster> {
@@ -21,12 +21,6 @@ fn shell(node: &Node, commands: &str) -> Result<String> {
     let output = output.map_err(Failure::while_doing("run sh"))?;
     expect(output.status.success(), || format!("{commands}: {output:?}"))?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-fn await_value(node: &Node, sql: &str, wanted: &str) -> Result<()> {
-    wait_for(&format!("node {}: {sql}", node.id()), SOON, || {
-        equal(node.session()?.value(sql)?.as_deref(), Some(wanted), "the value").map(Some)
-    })
 }
 
 /// Waits until ramd sees the server in this state, and checks that `path` succeeds meanwhile.

@@ -4,7 +4,9 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{SOON, await_log, await_process, await_trouble, equal, expect};
+use pgraft_cluster::check::{
+    SOON, await_log, await_process, await_trouble, equal, expect, pause_sender,
+};
 use pgraft_cluster::{Cluster, Failure, Options, Result, Stop, wait_for, with};
 
 const AT_MOST: Duration = Duration::from_secs(10);
@@ -31,10 +33,7 @@ fn fail_over(cluster: &mut Cluster) -> Result<u32> {
 /// Gives node 3 a little more WAL than node 2, so that it is the first choice.
 fn put_node_3_ahead(cluster: &Cluster) -> Result<()> {
     let mut session = cluster.node(1).session()?;
-    let sql = "SELECT pid FROM pg_stat_replication WHERE application_name = 'pgraft_2'";
-    let pid = session.value(sql)?.unwrap_or_default();
-    let processes = cluster.node(1).processes().into_iter();
-    processes.filter(|process| process.pid.to_string() == pid).for_each(|sender| sender.pause());
+    pause_sender(cluster.node(1), 2)?;
     session.run("INSERT INTO t VALUES (1)")?;
     let sql = "SELECT max(flush_lsn) = pg_current_wal_flush_lsn() FROM pg_stat_replication";
     wait_for("node 3 has the row", SOON, || Ok(session.is_true(sql)?.then_some(())))

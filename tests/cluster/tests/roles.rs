@@ -1,0 +1,233 @@
+//! Roles of members and rules for commits (docs/roles.md), and both examples as they are written.
+
+use std::time::Duration;
+
+use pgraft_cluster::api::Api;
+use pgraft_cluster::chaos::ARCHIVE;
+use pgraft_cluster::check::{
+    SOON, await_streams, await_trouble, await_value, equal, expect, is_error, pause_sender,
+};
+use pgraft_cluster::{Cluster, Node, Options, Result, Stop, holds_for, wait_for, with};
+
+const REPLICAS: &str = include_str!("../../../docs/operations/replicas.md");
+const SITES: &str = include_str!("../../../docs/operations/sites.md");
+const QUORUM: &str = "synchronous_mode = quorum\n";
+const INSERT: &str = "INSERT INTO t VALUES (1)";
+const ROWS: &str = "SELECT count(*) FROM t";
+
+fn formed(name: &str, nodes: u32, pgraft: &str) -> Result<Cluster> {
+    let pgraft = format!("raft_election_timeout_ms = 2000\n{pgraft}");
+    Cluster::form_with_table(name, Options { nodes, failover: true, pgraft, ..Options::default() })
+}
+
+fn run(node: &Node, sql: &str) -> Result<()> {
+    Ok(node.session()?.run(sql)?)
+}
+
+fn alter(node: &Node, arguments: &str) -> Result<()> {
+    run(node, &format!("SELECT pgraft_alter_node({arguments})"))
+}
+
+/// Waits until the log has a rule such as `1 of 2,3`.
+fn await_rule(node: &Node, rule: &str) -> Result<()> {
+    let sql = "SELECT concat_ws(' of ', value, (SELECT string_agg(node_id::text, ',') \
+               FROM pgraft_get_roles() WHERE confirms_commits)) \
+               FROM pgraft_get_metrics() WHERE metric = 'pgraft_synchronous_standbys_needed'";
+    await_value(node, sql, rule)
+}
+
+fn await_check(node: &Node, path: &str, status: u16) -> Result<()> {
+    wait_for(path, SOON, || {
+        let answer = Api::of(node).get(path)?;
+        equal(answer.status, status, &answer.text).map(Some)
+    })
+}
+
+fn reconfigure(cluster: &Cluster, lines: &str) -> Result<()> {
+    let settings: Vec<_> = lines.lines().filter_map(|line| line.split_once(" = ")).collect();
+    for node in cluster.nodes() {
+        node.write_pgraft_conf(&node.pgraft_conf_with(&settings)?)?;
+        node.reload();
+    }
+    Ok(())
+}
+
+/// Does what the section with this heading says, and waits for the output that it shows.
+fn follow(cluster: &Cluster, page: &str, heading: &str) -> Result<()> {
+    let section = page.split("# ").find(|text| text.starts_with(heading)).expect(heading);
+    for block in section.replace("db", "node").split("```").skip(1).step_by(2) {
+        if let Some(settings) = block.strip_prefix("ini") {
+            reconfigure(cluster, settings)?;
+        }
+        for example in block.split("$ sudo pgraftctl ").skip(1) {
+            let (command, shown) = example.split_once('\n').expect("a line");
+            let arguments: Vec<&str> = command.split(' ').collect();
+            wait_for(command, SOON, || {
+                let output = cluster.node(3).change(&arguments)?;
+                expect(output.contains(shown.trim_start_matches("...")), || output.clone())
+                    .map(Some)
+            })?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_reporting_standby_and_a_delayed_one_are_not_promoted() {
+    with(formed("roles-replicas", 4, ""), |cluster| {
+        let mut ramds = cluster.start_ramds("")?;
+        follow(cluster, REPLICAS, "A reporting standby")?;
+        for (id, status) in [(2, 200), (3, 503), (4, 503)] {
+            await_check(cluster.node(id), "/replica", status)?;
+        }
+        await_value(cluster.node(4), "SHOW recovery_min_apply_delay", "1h")?;
+        let (code, text) = cluster.node(1).pgraftctl(&["switchover", "--to", "node4", "--yes"])?;
+        expect(code != 0 && text.contains("delayed"), || text.clone())?;
+        pause_sender(cluster.node(1), 2)?;
+        run(cluster.node(1), INSERT)?;
+        await_value(cluster.node(3), ROWS, "1")?;
+        cluster.kill_node(&mut ramds[0]);
+        equal(cluster.primary_after(1)?, 2, "the primary")?;
+        run(cluster.node(2), INSERT)?;
+        await_value(cluster.node(3), ROWS, "2")?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        await_streams(cluster.node(1), cluster.node(2))?;
+        cluster.node(2).await_healthy_cluster()?;
+        cluster.node(2).change(&["restart", "node4", "--yes"])?;
+        follow(cluster, REPLICAS, "After a mistake")?;
+        await_value(cluster.node(4), "SHOW recovery_min_apply_delay", "1d")?;
+        await_value(cluster.node(4), ROWS, "0")?;
+        follow(cluster, REPLICAS, "End the delay")?;
+        await_value(cluster.node(4), ROWS, "2")?;
+        await_check(cluster.node(4), "/replica", 200)
+    });
+}
+
+#[test]
+fn each_commit_is_in_two_sites() {
+    with(formed("roles-sites", 5, ""), |cluster| {
+        let mut ramds = cluster.start_ramds("")?;
+        follow(cluster, SITES, "Five servers")?;
+        await_check(cluster.node(2), "/async", 200)?;
+        await_check(cluster.node(4), "/sync", 200)?;
+        for standby in [2, 3, 4] {
+            pause_sender(cluster.node(1), standby)?;
+        }
+        run(cluster.node(1), INSERT)?;
+        cluster.kill_node(&mut ramds[0]);
+        let next = cluster.primary_after(1)?;
+        expect(next <= 3, || format!("node {next} is the primary"))?;
+        await_value(cluster.node(next), ROWS, "1")?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        cluster.await_streaming(next, SOON)?;
+        ramds[3..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        let mut session = cluster.node(next).session()?;
+        let commit = std::thread::spawn(move || session.run(INSERT));
+        holds_for("the commit waits", Duration::from_secs(1), || Ok(!commit.is_finished()))?;
+        follow(cluster, SITES, "Go on without the west")?;
+        wait_for("the commit ends", Duration::from_secs(5), || {
+            Ok(commit.is_finished().then_some(()))
+        })?;
+        commit.join().expect("no panic")?;
+        await_trouble(cluster.node(next), "no standby in another zone")?;
+        cluster.node_mut(5).start()?;
+        await_rule(cluster.node(next), "1 of 5")
+    });
+}
+
+#[test]
+fn priority_chooses_the_successor_and_zero_forbids_it() {
+    with(formed("roles-priority", 3, ""), |cluster| {
+        alter(cluster.node(3), "2, 0")?;
+        let error = cluster.node(1).session()?.error("SELECT pgraft_transfer_leadership(2)")?;
+        is_error(&error, "55000", &["priority is 0"])?;
+        alter(cluster.node(3), "2, 1")?;
+        alter(cluster.node(3), "3, 2")?;
+        cluster.node_mut(1).stop(Stop::Fast)?;
+        equal(cluster.primary_after(1)?, 3, "the primary")
+    });
+}
+
+#[test]
+fn a_delay_in_the_configuration_leaves_the_promotion_to_a_person() {
+    with(formed("roles-last", 3, ""), |cluster| {
+        cluster.node(3).configure(true, "recovery_min_apply_delay = 1h")?;
+        cluster.node(3).reload();
+        await_value(cluster.node(3), "SHOW recovery_min_apply_delay", "1h")?;
+        alter(cluster.node(1), "2, 0")?;
+        run(cluster.node(1), INSERT)?;
+        cluster.node_mut(1).stop(Stop::Fast)?;
+        await_trouble(cluster.node(2), "no other server can take over")?;
+        run(cluster.node(2), "SELECT pgraft_transfer_leadership(3)")?;
+        await_value(cluster.node(3), ROWS, "1")
+    });
+}
+
+#[test]
+fn commits_do_without_stuck_standbys_after_the_log_has_said_so() {
+    let settings = format!(
+        "{QUORUM}synchronous_node_count = 2\nsynchronous_mode_strict = off\n\
+         stall_timeout_ms = 2000\n"
+    );
+    with(formed("roles-alone", 3, &settings), |cluster| {
+        await_rule(cluster.node(1), "2 of 2,3")?;
+        await_value(
+            cluster.node(2),
+            "SELECT count(*) FROM pgraft_get_roles() WHERE has_every_commit",
+            "2",
+        )?;
+        for (standby, rule) in [(2, "1 of 3"), (3, "0")] {
+            pause_sender(cluster.node(1), standby)?;
+            run(cluster.node(1), INSERT)?;
+            await_rule(cluster.node(1), rule)?;
+        }
+        cluster.node_mut(1).kill_all();
+        await_trouble(cluster.node(2), "had no synchronous standby")?;
+        cluster.node_mut(1).start()?;
+        await_rule(cluster.node(1), "2 of 2,3")?;
+        alter(cluster.node(1), "2, synchronous => false")?;
+        await_rule(cluster.node(1), "1 of 3")?;
+        cluster.node_mut(1).kill_all();
+        let next = cluster.node(cluster.primary_after(1)?);
+        run(next, INSERT)?;
+        await_value(next, ROWS, "3")
+    });
+}
+
+#[test]
+fn a_standby_follows_another_one_or_only_the_archive() {
+    let (pgraft, postgresql) = (Options::calm().pgraft, ARCHIVE.to_owned());
+    let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("roles-source", options), |cluster| {
+        cluster.make_folder("archive")?;
+        let keeps_wal =
+            "SELECT count(restart_lsn) FROM pg_replication_slots WHERE slot_name = 'pgraft_3'";
+        alter(cluster.node(1), "3, replicate_from => '2'")?;
+        await_value(
+            cluster.node(2),
+            "SELECT application_name FROM pg_stat_replication",
+            "pgraft_3",
+        )?;
+        await_value(cluster.node(1), keeps_wal, "0")?;
+        cluster.node_mut(2).kill_all();
+        await_streams(cluster.node(3), cluster.node(1))?;
+        cluster.node_mut(2).start()?;
+        await_value(
+            cluster.node(2),
+            "SELECT application_name FROM pg_stat_replication",
+            "pgraft_3",
+        )?;
+        let _ramds = cluster.start_ramds("")?;
+        cluster.node(1).await_healthy_cluster()?;
+        alter(cluster.node(1), "3, replicate_from => 'archive'")?;
+        await_value(cluster.node(2), keeps_wal, "0")?;
+        cluster.node(1).change(&["switchover", "--yes"])?;
+        run(cluster.node(2), INSERT)?;
+        run(cluster.node(2), "SELECT pg_switch_wal()")?;
+        await_value(cluster.node(3), ROWS, "1")?;
+        await_value(cluster.node(3), "SHOW primary_conninfo", "")?;
+        cluster.node(2).await_healthy_cluster()?;
+        alter(cluster.node(2), "3, replicate_from => 'primary'")?;
+        await_streams(cluster.node(3), cluster.node(2))
+    });
+}
