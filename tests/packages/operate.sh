@@ -43,7 +43,7 @@ add_machine 4
 conf=/etc/postgresql/17/main
 on 4 install -d -o postgres /srv/archive
 on 4 sh -c "echo \"ARCHIVED = 'of db4'\" >>$conf/environment
-    echo \"pg_ctl_options = '-o \\\"-c work_mem=7MB\\\"'\" >>$conf/pg_ctl.conf"
+    echo \"pg_ctl_options = '-o --work_mem=7MB'\" >>$conf/pg_ctl.conf"
 on 4 tee $conf/conf.d/archive.conf <<<"archive_mode = always
 archive_command = 'echo \$ARCHIVED >/srv/archive/%f'"
 on 4 systemctl restart postgresql@17-main

@@ -15,7 +15,8 @@ pub fn configure(mut pg_ctl: Program, config_file: &Path) -> Program {
         pg_ctl = pg_ctl.env(&name, &value);
     }
     let options = read("pg_ctl.conf").into_iter().rfind(|(name, _)| name == "pg_ctl_options");
-    pg_ctl.args(options.and_then(|(_, text)| shlex::split(&text)).unwrap_or_default())
+    // pg_ctlcluster knows no quotes in them.
+    pg_ctl.args(options.unwrap_or_default().1.split_whitespace())
 }
 
 /// The lines `name = value` and `name = 'value'`. Both files have the syntax of postgresql.conf.
