@@ -38,6 +38,14 @@ impl<'de> Deserialize<'de> for Whole {
     }
 }
 
+/// Reads a field with a whole number or null.
+pub fn optional_whole<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
+    let number = Option::deserialize(from)?.map(|Whole(number)| T::try_from(number));
+    number.transpose().map_err(|_| D::Error::custom("the number is too large"))
+}
+
 /// JSON does not distinguish 2 and 2.0.
 fn whole(number: &Number, max: u64) -> Option<u64> {
     let number = number.as_f64().filter(|number| number.fract() == 0.0)?;
