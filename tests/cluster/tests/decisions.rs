@@ -122,18 +122,17 @@ fn the_standby_with_all_acknowledged_commits_is_promoted_after_its_restart() {
     });
 }
 
-/// Kills a primary with two standbys: one has all WAL, but has not replayed it, because of
-/// `recovery_min_apply_delay`. The other has replayed all of its WAL, but was isolated.
+/// Kills a primary with two standbys: one has all WAL, but has not replayed it, because its
+/// replay is paused. The other has replayed all of its WAL, but was isolated.
 fn the_standby_with_the_most_wal_is_promoted(name: &str, pgraft: &str) {
     with(prepare(name, true, pgraft), |cluster| {
         let old = settled(cluster)?;
         let [has, lacks] = others(old);
         let mut session = cluster.node(has).session()?;
-        session.run("ALTER SYSTEM SET recovery_min_apply_delay = '1min'")?;
-        session.run("SELECT pg_reload_conf()")?;
-        wait_for("the delay", SOON, || {
-            let set = "SELECT current_setting('recovery_min_apply_delay') = '1min'";
-            Ok(session.is_true(set)?.then_some(()))
+        session.run("SELECT pg_wal_replay_pause()")?;
+        wait_for("the pause", SOON, || {
+            let paused = "SELECT pg_get_wal_replay_pause_state() = 'paused'";
+            Ok(session.is_true(paused)?.then_some(()))
         })?;
         let mut session = cluster.node(old).session()?;
         for _ in 0..10 {
@@ -151,7 +150,7 @@ fn the_standby_with_the_most_wal_is_promoted(name: &str, pgraft: &str) {
         wait_for("the other receives them all", SOON, || {
             Ok(cluster.node(has).session()?.is_true(&received)?.then_some(()))
         })?;
-        equal(rows(cluster.node(has))?.as_deref(), Some("0"), "rows on the delayed standby")?;
+        equal(rows(cluster.node(has))?.as_deref(), Some("0"), "rows on the paused standby")?;
         let replayed = |id| {
             let lsn = cluster.node(id).session()?.value("SELECT pg_last_wal_replay_lsn()")?;
             Ok::<_, Failure>(lsn.unwrap_or_default())
