@@ -129,7 +129,8 @@ test: test-fast test-cluster
 # The deliberate bugs that a few seeds find.
 SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBeforeCommit TwoChanges \
 	StaleRead TruncateCommitted ApplyTwice SnapshotWithoutMembership WipedVotes VoteForShorterLog \
-	FenceBeforeFormerLease FenceWithoutLease FenceOpenInSwitchover NoSecondLook TimelineTwice
+	FenceBeforeFormerLease FenceWithoutLease FenceOpenInSwitchover NoSecondLook TimelineTwice \
+	RuleNotWeakened RuleOffByOne StrictIgnored RolesIgnored
 
 # Tests without PostgreSQL.
 test-fast:
