@@ -529,7 +529,7 @@ impl Failover {
     }
 }
 
-/// Whether commits are to wait for a majority. The configuration of one node begins that, but does
+/// Whether commits are to wait for standbys. The configuration of one node begins that, but does
 /// not end it: the next primary may have another one.
 fn wants_quorum<E: Effects>(cx: &Context<E>) -> bool {
     cx.config.synchronous || member_with_quorum(cx).is_some()

@@ -68,7 +68,7 @@ pub struct FenceInput {
     pub pg_role: Option<PgRole>,
     /// The timeline on which this server writes.
     pub timeline: u32,
-    /// Whether commits wait for a majority, if the log promises that they do.
+    /// Whether commits wait for standbys, if the log promises that they do.
     pub commits_wait: bool,
     /// Whether this server is shut down or has lost its postmaster.
     pub is_stopping: bool,

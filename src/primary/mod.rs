@@ -9,7 +9,7 @@
 //!    (`controller`, `keep_other_server`). It waits as long as the primary may come back
 //!    (`outage`): a server that recovers, or has lost only its worker, gets some time.
 //! 3. Then it searches for the next primary (`search`). It asks every voter how much WAL its
-//!    server has. If commits wait for a majority, the servers pause replication before they answer,
+//!    server has. If commits wait for standbys, the servers pause replication before they answer,
 //!    so that the lost primary cannot complete commits that the answers do not contain.
 //! 4. Once enough servers have answered, `candidates` finds the one that has the most of the
 //!    cluster's history. `successor` takes another one if its roles or its health demand that.

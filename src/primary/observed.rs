@@ -58,7 +58,7 @@ pub struct Observed<'a> {
     /// Whether something keeps this node's server from its role.
     pub role_is_blocked: bool,
     /// Whether this node's server is known to have all commits that it has confirmed. Only then may
-    /// it be promoted, if commits wait for a majority.
+    /// it be promoted, if commits wait for standbys.
     pub has_confirmed_wal: bool,
     /// The standbys for which commits on this server should wait; `None` if for none.
     pub goal: Option<Rule>,

@@ -44,8 +44,8 @@ pub(super) struct Search {
     waits_since_ns: u64,
     requested_ns: u64,
     round: u64,
-    /// The first round after the end of the former lease; 0 before, or if commits wait for a
-    /// majority. From then on a standby may answer although it still receives WAL.
+    /// The first round after the end of the former lease; 0 before, or if commits wait for
+    /// standbys. From then on a standby may answer although it still receives WAL.
     lease_ended_round: u64,
     /// The last answers.
     answers: BTreeMap<NodeId, WalStatus>,

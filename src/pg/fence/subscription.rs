@@ -1,4 +1,4 @@
-//! Has the commits of subscriptions wait for standbys, as long as commits wait for a majority.
+//! Has the commits of subscriptions wait for standbys, as long as other commits do.
 //!
 //! By default a subscription commits with `synchronous_commit = off`, and then tells its publisher
 //! that it has the changes. The publisher does not send them again to the next primary, which may
