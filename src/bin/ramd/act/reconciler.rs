@@ -245,7 +245,7 @@ impl Reconciler {
     fn observe(&mut self, snapshot: &Snapshot) -> Observed {
         self.trends.observe(snapshot);
         if self.trends.is_working() {
-            (self.unusable_data, self.was_rewound, self.failed_rewinds) = (None, false, 0);
+            (self.unusable_data, self.was_rewound) = (None, false);
         }
         if self.trends.is_stable(snapshot) {
             self.start_backoff.reset();
@@ -377,6 +377,7 @@ impl Reconciler {
             log::warn!("could not make this server a standby: {error}");
             return;
         }
+        self.failed_rewinds = 0;
         self.was_rewound = method == Method::Rewind;
         (self.unusable_data, self.is_clean) = (None, false);
         log::info!("this server is now a standby, after {} ms", started.elapsed().as_millis());
