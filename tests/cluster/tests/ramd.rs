@@ -285,7 +285,7 @@ fn a_copy_that_cannot_start_is_replaced_and_the_original_directory_stays() {
         ramd.kill();
         ramd = cluster.node(1).start_ramd()?;
         await_complete(cluster)?;
-        await_did(cluster.node(1), "start", "is not a child of this server's history")?;
+        await_did(cluster.node(1), "start", "could not locate required checkpoint record")?;
         let node = cluster.node(1);
         equal(node.ramd_did("clone", "\"ok"), 2, "copies")?;
         let old = node.old_data();
@@ -652,8 +652,7 @@ impl Holds {
                  {real} \"$@\" || exit $?; : >{here}/held; exec sleep 600; fi\n\
                  if [ -e {here}/spoil ]; then {real} \"$@\" || exit $?; rm {here}/spoil\n\
                  while [ \"$1\" != -D ]; do shift; done\n\
-                 for n in 2 3 4 5 6 7 8 9; do h=\"$h$((n-1))\\t0/2$n\\tspoilt\\n\"\n\
-                 printf \"$h\" >$2/pg_wal/0000000$n.history; done; exit; fi\n\
+                 sed -i '/^CHECKPOINT/s,: .*,: 0/1,' $2/backup_label; exit; fi\n\
                  exec {real} \"$@\"\n",
                 real = real.display(),
                 here = here.display(),
