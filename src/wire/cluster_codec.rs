@@ -277,7 +277,9 @@ fn take_version(bytes: &[u8], latest: Version) -> Result<(Version, &[u8]), Decod
 pub fn encode_command(command: &Command, cluster: Version) -> Vec<u8> {
     // All later builds must be able to read which version the cluster needs.
     let version = match command {
-        Command::SetVersion { .. } => Version::V1_1,
+        Command::SetVersion { .. } | Command::SetRule { .. } | Command::SetRoles { .. } => {
+            Version::V1_1
+        }
         _ => cluster,
     };
     let mut bytes = Vec::new();

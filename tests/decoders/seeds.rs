@@ -111,12 +111,9 @@ fn values(seeds: &mut Seeds) {
         .find(|command| matches!(command, Command::Genesis { members, .. } if members.len() == 3));
     let mut all = vec![encode_command(&genesis.expect("one of them"), Version::V1_0)];
     let mut kinds = BTreeSet::new();
-    let encodings = (0..DRAWS).map(sample::<Command>).flat_map(|command| {
-        let is_new = matches!(command, Command::SetRule { .. } | Command::SetRoles { .. });
-        let versions = [Version::V1_0, Version::LATEST].into_iter().skip(is_new.into());
-        versions.map(move |of| encode_command(&command, of))
-    });
-    for bytes in encodings {
+    let versions = [Version::V1_0, Version::LATEST];
+    let commands = (0..DRAWS).map(sample::<Command>);
+    for bytes in commands.flat_map(|command| versions.map(|of| encode_command(&command, of))) {
         // The version precedes the kind since 1.1.
         let kind = if bytes[0] == 0 { &bytes[..4] } else { &bytes[..1] };
         if kinds.insert(kind.to_vec()) {
