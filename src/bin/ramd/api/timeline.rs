@@ -13,6 +13,8 @@ const OUTAGE_MS_MAX: u64 = 60_000;
 /// A ramd may see the end of its server this long after a standby has replaced it: the default of
 /// `monitor_interval_ms`, and a margin.
 const SEEN_LATE_MS_MAX: u64 = 1500;
+/// The first ramd may see a new primary this long after the end of the request for it.
+const PRIMARY_SEEN_MS_MAX: u64 = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -40,8 +42,9 @@ pub fn tell(mut events: Vec<NodeEvent>, names: &BTreeMap<u32, String>) -> Vec<Mo
         let is_change = event.name == "switchover" || event.name == "failover";
         event.kind == Kind::Action && is_change && event.has_succeeded()
     });
+    let end = |event: &Event| event.unix_ms.saturating_add(PRIMARY_SEEN_MS_MAX);
     let planned: Vec<_> = planned
-        .map(|(_, event)| event.unix_ms.saturating_sub(event.duration_ms)..=event.unix_ms)
+        .map(|(_, event)| event.unix_ms.saturating_sub(event.duration_ms)..=end(event))
         .collect();
     put_outage_before_failover(&mut events, &planned);
     let mut teller = Teller { names, planned, primary: None, paused: None, down: BTreeMap::new() };
