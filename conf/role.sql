@@ -17,8 +17,8 @@ BEGIN
         GRANT EXECUTE ON FUNCTION pgraft_alter_node TO pgraft;
     END IF;
     IF to_regproc('pgraft_get_config') IS NOT NULL THEN
-        GRANT EXECUTE ON FUNCTION pgraft_set_config(text[], text[], integer), pgraft_set_site
-            TO pgraft;
+        GRANT EXECUTE ON FUNCTION pgraft_set_config(text[], text[], integer, boolean),
+            pgraft_set_site TO pgraft;
     END IF;
 END $$;
 GRANT SELECT ON pg_hba_file_rules TO pgraft;

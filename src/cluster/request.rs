@@ -85,6 +85,8 @@ pub enum AdminRequest {
         node: Option<NodeId>,
         /// The new values.
         changes: SettingChanges,
+        /// The leader only checks them.
+        dry_run: bool,
     },
     /// `pgraft_set_site()`
     SetSite {

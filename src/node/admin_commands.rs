@@ -140,7 +140,9 @@ impl<E: Effects> Operator<'_, E> {
                 self.propose(&Command::PauseUntil { unix_ms: *unix_ms })
             }
             AdminRequest::SetRoles { node, changes } => self.set_roles(*node, changes),
-            AdminRequest::SetSettings { node, changes } => self.set_settings(*node, changes),
+            AdminRequest::SetSettings { node, changes, dry_run } => {
+                self.set_settings(*node, changes, *dry_run)
+            }
             AdminRequest::SetSite { site, node, timeline } => self.set_site(site, *node, *timeline),
         }
     }
@@ -164,7 +166,12 @@ impl<E: Effects> Operator<'_, E> {
     }
 
     /// The caller's server has checked the settings of PostgreSQL.
-    fn set_settings(&mut self, node: Option<NodeId>, changes: &SettingChanges) -> Step {
+    fn set_settings(
+        &mut self,
+        node: Option<NodeId>,
+        changes: &SettingChanges,
+        dry_run: bool,
+    ) -> Step {
         let cluster = &self.cx.cluster;
         if let Some(failure) = node.and_then(|node| lacks_server(&cluster.members, node)) {
             return refused(failure);
@@ -176,6 +183,7 @@ impl<E: Effects> Operator<'_, E> {
             (Some(new), _) => self.cx.file.check_shared(&new.pgraft()),
         };
         match checked {
+            Ok(()) if dry_run => succeeded(),
             Ok(()) => self.propose(&Command::SetSettings { node, changes: changes.clone() }),
             Err(message) => refused(failures::failure(FailureKind::InvalidValue, message, "", "")),
         }

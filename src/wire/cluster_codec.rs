@@ -118,7 +118,7 @@ enums! {
         4 = SetPaused { paused },
         5 = PauseUntil { unix_ms },
         6 = SetRoles since V1_1 { node, changes },
-        7 = SetSettings since V1_2 { node, changes },
+        7 = SetSettings since V1_2 { node, changes, dry_run },
         8 = SetSite since V1_2 { site, node, timeline },
     };
     Query "kind of query" {

@@ -23,6 +23,7 @@ fn pgraft_set_config(
     names: Option<Vec<Option<String>>>,
     values: Option<Vec<Option<String>>>,
     node_id: Option<i32>,
+    dry_run: Option<bool>,
 ) -> bool {
     shared::get_or_raise();
     let (names, values) = (names.unwrap_or_default(), values.unwrap_or_default());
@@ -39,6 +40,7 @@ fn pgraft_set_config(
     command::run(AdminRequest::SetSettings {
         node: node_id.map(|id| checked_node(Some(id))),
         changes,
+        dry_run: dry_run.unwrap_or_else(|| report::raise_null("dry_run")),
     })
 }
 

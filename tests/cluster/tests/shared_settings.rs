@@ -72,13 +72,18 @@ fn bad_values_change_nothing_and_changes_by_hand_stay() {
             ("synchronous_mode=yes", "off or quorum"),
             ("raft_election_timeout_ms=200", "three times"),
         ] {
-            let (code, said) = node.pgraftctl(&["config", "set", "temp_buffers=9MB", setting])?;
-            expect(code == 1 && said.contains(why), || format!("{setting}: {code} {said}"))?;
+            for mode in ["--dry-run", "--yes"] {
+                let command = ["config", "set", "temp_buffers=9MB", setting, mode];
+                let (code, said) = node.pgraftctl(&command)?;
+                expect(code == 1 && said.contains(why), || format!("{command:?}: {code} {said}"))?;
+            }
         }
+        node.change(&["config", "set", "work_mem=5MB", "synchronous_mode=quorum", "--dry-run"])?;
         await_value(node, "SELECT count(value) FROM pgraft_get_config()", "0")?;
         let mut session = cluster.node(1).session()?;
         session.run("CREATE ROLE dba")?;
-        session.run("GRANT EXECUTE ON FUNCTION pgraft_set_config(text[], text[], int) TO dba")?;
+        session
+            .run("GRANT EXECUTE ON FUNCTION pgraft_set_config(text[], text[], int, bool) TO dba")?;
         let refused = session
             .run("SET ROLE dba; SELECT pgraft_set_config('{archive_command}'::text[], '{true}')");
         is_error(&refused.unwrap_err(), "42501", &["GRANT ALTER SYSTEM"])?;

@@ -76,6 +76,9 @@ pub fn try_answer(
         plan.text += &format!("; WARNING: the server of node {id} stops: {cost}");
     }
     if dry_run {
+        if let Some(sql) = &plan.check {
+            query(&local_server(api)?, sql, SQL_TIMEOUT).map_err(|error| api_error(&error))?;
+        }
         let mut data = json!({ "dry_run": true, "would": plan.text, "candidate": plan.candidate });
         if plan.executor == Executor::Reconciler(Command::Restart) {
             check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(|error| {

@@ -88,11 +88,13 @@ pub struct Plan {
     pub candidate: Option<u32>,
     /// The primary that the change replaces.
     pub replaces: Option<u32>,
+    /// A statement with which a dry run lets the local server check the change.
+    pub check: Option<String>,
 }
 
 impl Plan {
     fn new(text: impl Into<String>, executor: Executor) -> Plan {
-        Plan { text: text.into(), executor, candidate: None, replaces: None }
+        Plan { text: text.into(), executor, candidate: None, replaces: None, check: None }
     }
 
     /// The same at a later time, if one is given.
@@ -176,11 +178,14 @@ impl Change {
             Change::SetSettings { node, changes } => {
                 let page = usable_page(status)?;
                 let member = node.as_ref().map(|node| find_member(page, node)).transpose()?;
-                let statement = settings::statement(member.map(|member| member.id), changes)?;
+                let statement =
+                    |dry_run| settings::statement(member.map(|member| member.id), changes, dry_run);
                 // Everyone can read the history, and a value may be a secret.
                 let names: Vec<&str> = changes.keys().map(String::as_str).collect();
                 let on = member.map_or("all nodes".to_owned(), name);
-                Ok(Plan::new(format!("change {} on {on}", names.join(", ")), sql(&statement)))
+                let text = format!("change {} on {on}", names.join(", "));
+                let check = Some(statement(true)?);
+                Ok(Plan { check, ..Plan::new(text, sql(&statement(false)?)) })
             }
             Change::Site(change) => {
                 let page = usable_page(status)?;
@@ -286,6 +291,7 @@ fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
         )),
         candidate: Some(candidate.id),
         replaces: Some(primary.id),
+        check: None,
     }
 }
 

@@ -104,8 +104,12 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
     })
 }
 
-/// The statement that makes these changes for one node, or for all.
-pub(super) fn statement(node: Option<u32>, changes: &SettingChanges) -> Result<String, ApiError> {
+/// The statement that makes these changes for one node or for all, or only checks them.
+pub(super) fn statement(
+    node: Option<u32>,
+    changes: &SettingChanges,
+    dry_run: bool,
+) -> Result<String, ApiError> {
     let is_valid = |(name, value): (&String, &Option<String>)| {
         is_setting(&name.to_lowercase(), value.as_deref().unwrap_or_default())
     };
@@ -120,7 +124,9 @@ pub(super) fn statement(node: Option<u32>, changes: &SettingChanges) -> Result<S
     let values: Vec<String> = changes.values().map(|value| literal(value.as_deref())).collect();
     let (names, values) = (names.join(", "), values.join(", "));
     let node = node.map_or("NULL".to_owned(), |node| node.to_string());
-    Ok(format!("SELECT pgraft_set_config(ARRAY[{names}], ARRAY[{values}]::text[], {node})"))
+    Ok(format!(
+        "SELECT pgraft_set_config(ARRAY[{names}], ARRAY[{values}]::text[], {node}, {dry_run})"
+    ))
 }
 
 /// The lines `name = value` of an object, below a heading.
