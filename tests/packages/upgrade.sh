@@ -33,6 +33,9 @@ state() { sql "$1" "SELECT pgraft_kv(false); SELECT node_id, address, name FROM 
 has_state_of_db1() { [ "$(state "$1")" = "$(state 1)" ]; }
 
 version() { on 1 pgraftctl status | sed -n 's/^cluster .* version \([0-9.]*\),.*/\1/p'; }
+has_new_version() {
+    [ "$(version)" = "$(sed -n 's/^version = "\([0-9]*\.[0-9]*\).*/\1/p' Cargo.toml)" ]
+}
 
 PAGE=upgrades.md
 step "upgrading two servers of three while an application writes"
@@ -85,7 +88,7 @@ wait "$writer"
 # The switchovers are the one of the page, the one of the restart, and the one back to db1.
 [ "$(interruptions)" -le 3 ]
 [ "$(wc -l <"$WORK/acknowledged")" -gt 100 ]
-[ "$(version)" = "$(sed -n 's/^version = "\([0-9]*\.[0-9]*\).*/\1/p' Cargo.toml)" ]
+wait_until "the cluster version is raised" has_new_version
 for n in 1 2 3; do
     wait_until "db$n has all rows and keys" has_all_written "$n"
     wait_until "db$n has the same state" has_state_of_db1 "$n"
