@@ -12,10 +12,10 @@ pub(super) fn is_running() -> bool {
     unsafe { pg_sys::WalRcvRunning() }
 }
 
-/// The process id of a WAL receiver that streams. One that cannot connect, or that the primary
-/// refuses, ends soon. One that requests WAL which is not in the primary's history remains, and
+/// The process id of a WAL receiver that has connected, and whether it streams. One that the
+/// primary refuses ends soon. One that requests WAL which the primary does not have remains, and
 /// mostly waits.
-pub(super) fn streaming_pid() -> Option<i32> {
+pub(super) fn connected() -> Option<(i32, bool)> {
     // SAFETY: the postmaster created it, and it stays mapped. The lock guards what is read, and
     // nothing can raise between taking and releasing it.
     unsafe {
@@ -24,13 +24,13 @@ pub(super) fn streaming_pid() -> Option<i32> {
         let (pid, ready) = ((*receiver).pid, (*receiver).ready_to_display);
         let streams = (*receiver).walRcvState == pg_sys::WalRcvState::WALRCV_STREAMING;
         pg_sys::SpinLockRelease(&raw mut (*receiver).mutex);
-        (pid != 0 && ready && streams).then_some(pid)
+        (pid != 0 && ready).then_some((pid, streams))
     }
 }
 
 /// Ends the WAL receiver as the startup process does, which then starts another one.
 pub(super) fn end(pid: i32) {
-    if streaming_pid() == Some(pid) {
+    if connected().is_some_and(|(present, _)| present == pid) {
         // SAFETY: sends a signal to a process of this server.
         unsafe { libc::kill(pid, libc::SIGTERM) };
     }
@@ -47,7 +47,7 @@ pub(super) fn has_reached_end_of_wal() -> bool {
 
 /// The startup process requests a WAL receiver only when it has replayed all WAL on the disk.
 fn was_requested() -> bool {
-    // SAFETY: as in `streaming_pid`.
+    // SAFETY: as in `connected`.
     unsafe {
         let receiver = pg_sys::WalRcv;
         pg_sys::SpinLockAcquire(&raw mut (*receiver).mutex);

@@ -21,9 +21,11 @@ use crate::sys;
 pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) -> Server {
     let role = facts::role();
     // This comes before the positions: WAL that arrives in between is then part of them.
+    let (is_running, connected) = (receiver::is_running(), receiver::connected());
     let receiver = WalReceiver {
-        is_running: receiver::is_running(),
-        streaming_pid: receiver::streaming_pid(),
+        is_running,
+        connected_pid: connected.map(|(pid, _)| pid),
+        streaming_pid: connected.and_then(|(pid, streams)| streams.then_some(pid)),
     };
     let (lsn, timeline) = facts::end_of_wal(role);
     let record_lsn = match role {

@@ -79,7 +79,7 @@ pub(super) struct Replication {
     quiet: Option<(u64, u64)>,
     /// The process id of the streaming WAL receiver, and since when it streams.
     streaming: Option<(i32, u64)>,
-    /// The WAL receiver that streamed when `primary_conninfo` was changed.
+    /// The WAL receiver that was connected when `primary_conninfo` was changed.
     former_receiver: Option<i32>,
     /// When WAL last arrived, or when the present primary was set.
     received_ns: u64,
@@ -160,6 +160,7 @@ impl Replication {
             Some((same, since_ns)) if same == pid => (pid, since_ns),
             _ => (pid, now_ns),
         });
+        let is_connecting = receiver.is_running && receiver.connected_pid.is_none();
         if let Some((_, since_ns)) = self.streaming {
             if now_ns.saturating_sub(since_ns) >= ACCEPTED_AFTER_NS {
                 self.received_ns = now_ns;
@@ -167,7 +168,7 @@ impl Replication {
         } else if server.recovery.is_delaying {
             // PostgreSQL starts a WAL receiver only after it has replayed all that it has.
             self.received_ns = now_ns;
-        } else if !receiver.is_running && now_ns.saturating_sub(self.retried_ns) >= RETRY_EVERY_NS {
+        } else if !is_connecting && now_ns.saturating_sub(self.retried_ns) >= RETRY_EVERY_NS {
             self.retried_ns = now_ns;
             to_do.actions.push(Action::WakeStartupProcess);
         }
@@ -228,15 +229,15 @@ impl Replication {
     }
 
     fn set_conninfo(&mut self, value: String, server: &Server, to_do: &mut Changes) {
-        self.former_receiver = server.receiver.streaming_pid;
+        self.former_receiver = server.receiver.connected_pid;
         to_do.set(CONNINFO, value);
     }
 
     /// Ends the WAL receiver that still uses the former settings. The startup process does this,
-    /// too, but not while it waits for conflicting queries.
+    /// too, but not while it waits for conflicting queries, nor if the receiver is idle.
     fn end_former_receiver(&mut self, server: &Server, to_do: &mut Changes) {
         if let Some(pid) = self.former_receiver.take()
-            && server.receiver.streaming_pid == Some(pid)
+            && server.receiver.connected_pid == Some(pid)
         {
             to_do.actions.push(Action::EndWalReceiver(pid));
         }

@@ -76,7 +76,9 @@ pub struct Server {
 pub struct WalReceiver {
     /// It runs, or the server is about to start it: more WAL may arrive.
     pub is_running: bool,
-    /// Its process id, once it streams.
+    /// Its process id, once it has connected.
+    pub connected_pid: Option<i32>,
+    /// The same while it streams. Otherwise, it waits for the startup process.
     pub streaming_pid: Option<i32>,
 }
 

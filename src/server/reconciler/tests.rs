@@ -21,7 +21,11 @@ fn standby() -> Server {
         node: node(2),
         system_identifier: 7,
         role: Some(PgRole::Standby),
-        receiver: WalReceiver { is_running: true, streaming_pid: Some(50) },
+        receiver: WalReceiver {
+            is_running: true,
+            connected_pid: Some(50),
+            streaming_pid: Some(50),
+        },
         lsn: 900,
         timeline: 3,
         history: Some(Vec::new()),
@@ -144,6 +148,18 @@ fn the_wal_receiver_of_the_former_primary_is_ended() {
     assert!(reconciler.plan(&server).actions.contains(&end));
     server.admin_worker = AdminWorker::Idle;
     assert!(!reconciler.plan(&server).actions.contains(&end));
+}
+
+/// PostgreSQL keeps it, with its connection to the former primary.
+#[test]
+fn an_idle_wal_receiver_is_ended_for_a_pause() {
+    let mut server = standby();
+    server.receiver.streaming_pid = None;
+    let mut reconciler = reconciler(desired(DesiredRole::PausedStandby));
+    reconciler.plan(&server);
+    server.settings.primary_conninfo.clear();
+    server.admin_worker = AdminWorker::Finished(Ok(()));
+    assert!(reconciler.plan(&server).actions.contains(&Action::EndWalReceiver(50)));
 }
 
 #[test]
@@ -544,6 +560,8 @@ fn a_standby_without_a_wal_receiver_tries_again_twice_a_second() {
     server.now_ns += 500 * MS;
     server.receiver.is_running = true;
     assert!(!wakes(&server).0, "a receiver is starting");
+    server.receiver.connected_pid = Some(50);
+    assert!(wakes(&server).0, "it has connected during the promotion, and found no WAL");
 }
 
 /// The primary ends the connection after the receiver has begun to stream.

@@ -246,6 +246,7 @@ impl World {
             role: pg.role,
             receiver: WalReceiver {
                 is_running: pg.receiver.is_some(),
+                connected_pid: pg.receiver.map(|receiver| receiver.stream as i32),
                 streaming_pid: pg.receiver.map(|receiver| receiver.stream as i32),
             },
             lsn,
