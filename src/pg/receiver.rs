@@ -12,9 +12,8 @@ pub(super) fn is_running() -> bool {
     unsafe { pg_sys::WalRcvRunning() }
 }
 
-/// The process id of a WAL receiver that has connected, and whether it streams. One that the
-/// primary refuses ends soon. One that requests WAL which the primary does not have remains, and
-/// mostly waits.
+/// The process id of a WAL receiver that has connected, and whether it streams. If the primary does
+/// not have the requested WAL, the receiver stays connected, but is idle.
 pub(super) fn connected() -> Option<(i32, bool)> {
     // SAFETY: the postmaster created it, and it stays mapped. The lock guards what is read, and
     // nothing can raise between taking and releasing it.

@@ -78,7 +78,7 @@ pub struct WalReceiver {
     pub is_running: bool,
     /// Its process id, once it has connected.
     pub connected_pid: Option<i32>,
-    /// The same while it streams. Otherwise, it waits for the startup process.
+    /// Its process id while it streams. An idle WAL receiver is connected, but does not stream.
     pub streaming_pid: Option<i32>,
 }
 

@@ -150,7 +150,7 @@ fn the_wal_receiver_of_the_former_primary_is_ended() {
     assert!(!reconciler.plan(&server).actions.contains(&end));
 }
 
-/// PostgreSQL keeps it, with its connection to the former primary.
+/// PostgreSQL does not end an idle WAL receiver when `primary_conninfo` changes.
 #[test]
 fn an_idle_wal_receiver_is_ended_for_a_pause() {
     let mut server = standby();

@@ -88,7 +88,7 @@ pub struct Plan {
     pub candidate: Option<u32>,
     /// The primary that the change replaces.
     pub replaces: Option<u32>,
-    /// A statement with which a dry run lets the local server check the change.
+    /// The statement that a dry run executes on the local server to check the change.
     pub check: Option<String>,
 }
 
