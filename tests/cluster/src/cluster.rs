@@ -285,6 +285,13 @@ impl Cluster {
         self.nodes.iter_mut().try_for_each(Node::await_stop)
     }
 
+    /// Kills these servers at the same moment. Between two kills, the others would have time for
+    /// an election or a promotion.
+    pub fn kill_together(&mut self, ids: &[u32]) {
+        ids.iter().for_each(|id| self.node(*id).pause());
+        ids.iter().for_each(|id| self.node_mut(*id).kill_all());
+    }
+
     /// Waits until all nodes that are shutting down have stopped.
     pub fn await_stopping(&mut self) -> Result<()> {
         self.nodes.iter_mut().filter(|node| node.is_stopping()).try_for_each(Node::await_stop)

@@ -375,7 +375,7 @@ fn an_election_forced_without_a_quorum_keeps_the_term() {
             let (leader, at) = cluster.leader()?;
             let asked = if led { leader } else { others(leader)[0] };
             let rest = others(asked);
-            rest.iter().for_each(|id| cluster.node_mut(*id).kill());
+            cluster.kill_together(&rest);
             let node = cluster.node(asked);
             let mut session = node.session()?;
             wait_for("there is no leader", SOON, || {

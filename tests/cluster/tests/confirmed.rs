@@ -73,9 +73,7 @@ fn a_standby_with_an_older_copy_of_its_data_does_not_count() {
         cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
         sleep(STORED_AFTER);
 
-        for id in [1, 2] {
-            cluster.node_mut(id).kill_all();
-        }
+        cluster.kill_together(&[1, 2]);
         end_receiver(&behind);
         fs::remove_dir_all(&data).map_err(Failure::while_doing("remove the data"))?;
         fs::rename(&copy, &data).map_err(Failure::while_doing("restore the data"))?;

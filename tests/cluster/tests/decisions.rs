@@ -111,8 +111,7 @@ fn the_standby_with_all_acknowledged_commits_is_promoted_after_its_restart() {
         for _ in 0..100 {
             session.run("INSERT INTO t VALUES (1)")?;
         }
-        cluster.node_mut(old).kill_all();
-        cluster.node_mut(has).kill_all();
+        cluster.kill_together(&[old, has]);
         // The cut stays, because the kernel still sends data of a killed server.
         none_is_promoted(cluster, &[lacks])?;
         equal(rows(cluster.node(lacks))?.as_deref(), Some("0"), "rows on the other standby")?;

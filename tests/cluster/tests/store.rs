@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use pgraft_cluster::check::{SOON, equal, expect, is_error};
-use pgraft_cluster::{Cluster, Failure, Options, Process, Result, Session, Stop};
+use pgraft_cluster::{Cluster, Failure, Options, Process, Result, Session};
 use pgraft_cluster::{wait_for, with};
 use rustix::process::Signal;
 
@@ -329,9 +329,7 @@ fn without_a_quorum_only_local_reads_succeed_and_all_slots_are_freed() {
             let mut session = cluster.node(survivor).session()?;
             Ok(session.is_true("SELECT pgraft_kv_exists('there', false)")?.then_some(()))
         })?;
-        for id in [leader, others[1]] {
-            cluster.node_mut(id).stop(Stop::Immediate)?;
-        }
+        cluster.kill_together(&[leader, others[1]]);
         let port = cluster.node(survivor).place.pg_port;
         let mut session = Session::connect(port)?;
         session.run("SET pgraft.command_timeout = '1s'")?;

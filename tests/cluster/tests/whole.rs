@@ -57,8 +57,7 @@ fn after_a_power_failure_the_standby_with_the_most_wal_is_promoted() {
         })?;
         // The nodes store the position of the primary once a second.
         sleep(Duration::from_millis(2500));
-        cluster.node_mut(primary).kill_all();
-        cluster.node_mut(current).kill_all();
+        cluster.kill_together(&[primary, current]);
         cluster.node_mut(current).spawn()?;
         let replay = await_process(cluster.node(current), "startup")?;
         replay.pause();
