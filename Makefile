@@ -28,7 +28,7 @@ PGRX_FLAGS = --ignore-rust-version
 
 # Clusters for trying and testing use programs with few optimizations, which build faster.
 LIBRARY_PROFILE = release
-RAMD_PROFILE = release
+RAMD_PROFILE = small
 QUICKLY = LIBRARY_PROFILE=quick RAMD_PROFILE=dev DESTDIR=
 
 # The recursive call sets the major version for the rules below.
