@@ -376,8 +376,9 @@ fn a_cluster_that_needs_a_later_version_is_refused() {
     let future = framed(|out| out.extend_from_slice(b"PGRAFT\0\x01\0\x07\0\x09{\"new\": true}"));
     let told = scene.attack(|c| &c.handshakes_refused, |node| vec![caller(node, &future)]);
     assert_eq!(told[0], answer_frame(&HelloAnswer::Refused(Refusal::Version)));
-    let line = "its cluster needs pgraft 1.6 or later, and this node has version 1.2";
-    assert_eq!(log_lines(line).len(), 1);
+    let own = Version::LATEST;
+    let line = format!("its cluster needs pgraft 1.6 or later, and this node has version {own}");
+    assert_eq!(log_lines(&line).len(), 1);
     scene.end();
 }
 

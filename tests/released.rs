@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use pgraft::cluster::{Answer, ClusterState, Request, Version};
-use pgraft::raft::Payload;
+use pgraft::raft::{NodeId, Payload};
 use pgraft::storage::{FileDisk, Identity, Storage};
 use pgraft::wire::{self, Packet, ProofAnswer, Proofs, Wire};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 fn samples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
 }
 
 fn json(name: &str) -> Value {
-    let text = fs::read_to_string(samples().join("3fbd204").join(name)).unwrap();
+    let text = fs::read_to_string(samples().join(name)).unwrap();
     serde_json::from_str(&text).unwrap()
 }
 
@@ -49,12 +49,23 @@ fn open(dir: &Path) -> (Identity, ClusterState) {
 /// The keys, as `pgraft_kv` shows them.
 fn keys(state: &ClusterState) -> Value {
     let item = |(key, item): (&String, &pgraft::cluster::Item)| {
-        serde_json::json!({
+        json!({
             "key": key, "value": item.value, "version": item.version,
             "mod_index": item.mod_index.0, "term": item.term.0,
         })
     };
     state.store.items().map(item).collect()
+}
+
+/// Compares the members with a file of rows of `pgraft_get_nodes()`.
+fn assert_members(state: &ClusterState, file: &str) {
+    for (member, expected) in state.members.values().zip(json(file).as_array().unwrap()) {
+        assert_eq!(member.id.get(), expected["node_id"].as_u64().unwrap() as u32);
+        assert_eq!(member.name, expected["name"]);
+        assert_eq!(member.voter, expected["voter"]);
+        assert_eq!(member.pg_address.as_ref().unwrap().to_string(), expected["pg_address"]);
+    }
+    assert_eq!(state.members.len(), 3);
 }
 
 #[test]
@@ -63,17 +74,9 @@ fn directories_of_pgraft_1_0_open_with_all_members_and_keys() {
         let (identity, state) = open(&samples().join(format!("3fbd204/node{node}/raft")));
         assert_eq!(identity.node.get(), node);
         assert_eq!(identity.cluster, state.uuid);
-        assert_eq!(keys(&state), json("expected-kv.json"), "node {node}");
+        assert_eq!(keys(&state), json("3fbd204/expected-kv.json"), "node {node}");
         assert_eq!((state.version, state.paused), (Version::V1_0, true));
-        let members = json("expected-members.json");
-        for (member, expected) in state.members.values().zip(members.as_array().unwrap()) {
-            assert_eq!(member.id.get(), expected["node_id"].as_u64().unwrap() as u32);
-            assert_eq!(member.name, expected["name"]);
-            assert_eq!(member.voter, expected["voter"]);
-            let address = member.pg_address.as_ref().unwrap().to_string();
-            assert_eq!(address, expected["pg_address"]);
-        }
-        assert_eq!(state.members.len(), 3);
+        assert_members(&state, "3fbd204/expected-members.json");
     }
 }
 
@@ -101,13 +104,47 @@ fn a_directory_of_pgraft_1_2_opens_with_its_witness_and_settings() {
 }
 
 #[test]
+fn directories_of_pgraft_1_2_open_with_all_members_keys_and_settings() {
+    for node in 1..=3 {
+        let (identity, state) = open(&samples().join(format!("d7f967c/node{node}/raft")));
+        assert_eq!((identity.node.get(), identity.cluster), (node, state.uuid));
+        assert_eq!(state.version, Version::V1_2);
+        let values = state.store.items().map(|(key, item)| (key, item.value.as_str()));
+        assert_eq!(Value::from_iter(values), json("d7f967c/expected-kv.json"), "node {node}");
+        assert_members(&state, "d7f967c/expected-members.json");
+        let expected = json("d7f967c/expected-config.json");
+        let expected = expected.as_array().unwrap().iter();
+        let expected = expected.map(|row| json!([row["name"], row["value"], row["node_id"]]));
+        let settings = state.settings.all();
+        let settings = settings.map(|(name, value, of)| json!([name, value, of.map(NodeId::get)]));
+        assert_eq!(Value::from_iter(settings), Value::from_iter(expected));
+    }
+}
+
+#[test]
+fn a_directory_that_was_founded_by_pgraft_1_3_opens_with_its_version() {
+    let (identity, state) = open(&samples().join("1.3/raft"));
+    assert_eq!(identity.cluster, state.uuid);
+    assert_eq!((state.version, state.members.len()), (Version::V1_3, 3));
+}
+
+#[test]
+fn released_sql_scripts_are_unchanged() {
+    for name in ["1.0.0", "1.0.0--1.1.0", "1.1.0--1.2.0"] {
+        let read =
+            |folder| fs::read(samples().join(format!("{folder}/pgraft--{name}.sql"))).unwrap();
+        assert!(read("d7f967c") == read("../../sql"), "{name}");
+    }
+}
+
+#[test]
 fn a_directory_whose_first_segments_were_dropped_opens() {
     let dir = tempfile::tempdir().unwrap();
     let archive = samples().join("3fbd204/dropped-segments-node3-raft.tar.gz");
     let tar = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(tar.unwrap().success());
     let (_, state) = open(&dir.path().join("raft"));
-    assert_eq!(keys(&state), json("expected-dropped-segments-kv.json"));
+    assert_eq!(keys(&state), json("3fbd204/expected-dropped-segments-kv.json"));
 }
 
 #[test]
@@ -169,12 +206,14 @@ fn commands_and_messages_have_the_encoding_of_pgraft_1_0() {
 }
 
 #[test]
-fn every_setting_of_pgraft_1_0_is_known() {
-    let text = fs::read_to_string(samples().join("3fbd204/pgraft.conf")).unwrap();
-    let settings = text.lines().filter_map(|line| line.trim_start_matches('#').split_once(" = "));
-    let keys: Vec<&str> = settings.map(|(key, _)| key).filter(|key| !key.contains(' ')).collect();
-    assert!(keys.len() > 20, "{keys:?}");
-    for key in keys {
-        assert!(pgraft::config::KEYS.contains(&key), "{key}");
+fn every_released_setting_is_known() {
+    for release in ["3fbd204", "d7f967c"] {
+        let text = fs::read_to_string(samples().join(release).join("pgraft.conf")).unwrap();
+        let lines = text.lines().filter_map(|line| line.trim_start_matches('#').split_once(" ="));
+        let keys: Vec<&str> = lines.map(|(key, _)| key).filter(|key| !key.contains(' ')).collect();
+        assert!(keys.len() > 20, "{keys:?}");
+        for key in keys {
+            assert!(pgraft::config::KEYS.contains(&key), "{key}");
+        }
     }
 }

@@ -46,6 +46,8 @@ pub enum Command {
         cluster: Uuid,
         /// The first members, all voters.
         members: Vec<Member>,
+        /// The first cluster version. It is 1.0 if a founder is older than pgraft 1.3.
+        version: Version,
     },
     /// A node joins as a learner. It may have been removed before.
     AddLearner {
@@ -238,7 +240,9 @@ impl ClusterState {
         self.applied = entry.index;
         match command {
             None => Applied::Nothing,
-            Some(Command::Genesis { cluster, members }) => self.form(cluster, members),
+            Some(Command::Genesis { cluster, members, version }) => {
+                self.form(cluster, members, version)
+            }
             // Before the cluster is formed, there is nothing to change.
             Some(_) if self.uuid.is_none() => Applied::Nothing,
             // A standby site has no commits about which it could promise anything.
@@ -422,11 +426,12 @@ impl ClusterState {
         }
     }
 
-    fn form(&mut self, cluster: Uuid, members: Vec<Member>) -> Applied {
+    fn form(&mut self, cluster: Uuid, members: Vec<Member>, version: Version) -> Applied {
         if self.uuid.is_some() {
             return Applied::Nothing;
         }
         self.uuid = Some(cluster);
+        self.version = self.version.max(version);
         let voters = members.into_iter().map(|member| (member.id, member.joining(true)));
         self.members = voters.collect();
         Applied::Formed

@@ -18,8 +18,10 @@ impl Version {
     /// Adds nodes that vote without a server, [`super::Command::SetSettings`] and
     /// [`super::Command::SetSite`].
     pub const V1_2: Version = Version::of(1, 2);
+    /// Adds the version to [`super::Command::Genesis`].
+    pub const V1_3: Version = Version::of(1, 3);
     /// The latest version that this build supports.
-    pub const LATEST: Version = Version::V1_2;
+    pub const LATEST: Version = Version::V1_3;
 
     /// The version with this name. Older builds name later versions by the same rule.
     const fn of(major: u8, minor: u8) -> Version {

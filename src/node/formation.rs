@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::{Command, Member, Uuid, Version};
 use crate::raft::{Entry, EntryId, LogIndex, Membership, NodeId, Payload, Term};
-use crate::wire::Packet;
+use crate::wire::{Packet, encode_command};
 
 use super::context::{Context, command_of};
 use super::effects::Effects;
-use super::member_records::{own_record, record_of};
+use super::member_records::{own_record, record_of, version_of};
 
 /// The nodes that a new node sees, according to itself.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -134,11 +134,12 @@ fn write_genesis<E: Effects>(cx: &mut Context<E>, nodes: BTreeSet<NodeId>) {
     let record = |&node| if node == own { own_record(cx) } else { record_of(cx, node) };
     // Without a record, a connection has just closed. The next call tries again.
     let Some(members) = nodes.iter().map(record).collect::<Option<Vec<Member>>>() else { return };
+    let Some(version) = version_of(cx, nodes.iter().copied()) else { return };
     let cluster = Uuid::from_random(cx.fx.random_bytes());
     let names: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
     let (name, names) = (&cx.config.cluster_id, names.join(", "));
     log::info!("forming cluster \"{name}\" ({cluster}) of {names}");
-    let command = cx.encode(&Command::Genesis { cluster, members });
+    let command = encode_command(&Command::Genesis { cluster, members, version }, version);
     let membership = Membership { voters: nodes, learners: BTreeSet::new() };
     let id = EntryId { term: Term(1), index: LogIndex(1) };
     bootstrap(cx, Entry { id, payload: Payload::Membership { membership, command } });

@@ -81,13 +81,21 @@ pub(super) fn raise_version<E: Effects>(cx: &mut Context<E>) {
 
 /// The latest version that all members support. `None`: one is not connected, and may be of any.
 pub(super) fn supported_version<E: Effects>(cx: &Context<E>) -> Option<Version> {
-    let supported = |node: &NodeId| match *node == cx.identity.node {
+    version_of(cx, cx.cluster.members.keys().copied())
+}
+
+/// The latest version that all of these nodes support, if they are connected.
+pub(super) fn version_of<E: Effects>(
+    cx: &Context<E>,
+    nodes: impl Iterator<Item = NodeId>,
+) -> Option<Version> {
+    let supported = |node| match node == cx.identity.node {
         // The library of its server may be older than ramd.
-        _ if cx.runner_of(*node) == Some(Runner::StandIn) => None,
+        _ if cx.runner_of(node) == Some(Runner::StandIn) => None,
         true => Some(cx.latest),
-        false => cx.peers.get(*node).map(|peer| peer.hello.versions.newest),
+        false => cx.peers.get(node).map(|peer| peer.hello.versions.newest),
     };
-    cx.cluster.members.keys().map(supported).min().flatten()
+    nodes.map(supported).min().flatten()
 }
 
 /// `known` with the data that a node may change about itself. A working address is kept, unless the

@@ -149,7 +149,11 @@ mod tests {
             roles: Default::default(),
         };
         let members = (1..=3).map(member).collect();
-        let genesis = Command::Genesis { cluster: Uuid::from_bytes([1; 16]), members };
+        let genesis = Command::Genesis {
+            cluster: Uuid::from_bytes([1; 16]),
+            members,
+            version: Default::default(),
+        };
         let named = primaries.iter().zip(1..).map(|(&(node, timeline), epoch)| {
             Command::SetPrimary { primary: Primary { node: id(node), epoch, timeline } }
         });

@@ -51,7 +51,7 @@ structs! {
 
 enums! {
     Command "kind of command" {
-        1 = Genesis { cluster, members },
+        1 = Genesis { cluster, members, version since V1_3 },
         2 = AddLearner { member },
         3 = Promote { node },
         4 = Remove { node },
@@ -317,7 +317,9 @@ pub fn encode_command(command: &Command, cluster: Version) -> Vec<u8> {
 pub fn decode_command(bytes: &[u8], latest: Version) -> Result<Command, DecodeError> {
     let (version, rest) = take_version(bytes, latest)?;
     match decode_of(version, rest)? {
-        Command::SetVersion { version } if version > latest => Err(DecodeError::Later(version)),
+        Command::SetVersion { version } | Command::Genesis { version, .. } if version > latest => {
+            Err(DecodeError::Later(version))
+        }
         command => Ok(command),
     }
 }

@@ -1,4 +1,3 @@
-CALL wait_until($$pgraft_cluster_version() = '1.2'$$);
 -- Members are added, compared and removed; the largest node id is a node like any other.
 SELECT pgraft_add_node('no-such-host.invalid:7400', 2147483647);
 SELECT node_id, address, is_leader, name, voter, is_self FROM pgraft_get_nodes() ORDER BY node_id;

@@ -190,8 +190,10 @@ mod tests {
     #[test]
     fn the_history_of_released_versions_is_read() {
         let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
-        for dir in ["3fbd204/node1", "3fbd204/node2", "3fbd204/node3", "ab96afc/ramd-state"] {
-            let history = History::open(&samples.join(dir)).unwrap();
+        let nodes = |release| [1, 2, 3].map(|node| format!("{release}/node{node}"));
+        let dirs = ["3fbd204", "d7f967c"].into_iter().flat_map(nodes);
+        for dir in dirs.chain(["ab96afc/ramd-state".to_owned()]) {
+            let history = History::open(&samples.join(&dir)).unwrap();
             let text = fs::read_to_string(&history.path).unwrap();
             assert_eq!(history.latest(usize::MAX).len(), text.lines().count(), "{dir}");
         }

@@ -197,6 +197,8 @@ mod tests {
         let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
         let released = StateFile::open(&samples.join("3fbd204/node1")).unwrap().get();
         assert_eq!((released.paused, released.members.len()), (true, 3));
+        let released = StateFile::open(&samples.join("d7f967c/node1")).unwrap().get();
+        assert_eq!((released.settings_changed_at, released.members.len()), (226, 3));
 
         let dir = tempfile::tempdir().unwrap();
         let former = dir.path().join("memory.json");

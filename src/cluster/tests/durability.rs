@@ -24,9 +24,9 @@ fn allows(rule: &Rule, holders: &Nodes) -> bool {
 fn cluster(servers: i64, rule: &Rule) -> ClusterState {
     let members = (1..=servers).map(member).collect();
     let primary = Primary { node: node(1), epoch: 1, timeline: 1 };
-    let mut state =
-        after([Command::Genesis { cluster: uuid(0xc), members }, Command::SetPrimary { primary }]);
-    (state.synchronous, state.version) = (true, Version::V1_1);
+    let genesis = Command::Genesis { cluster: uuid(0xc), members, version: Version::V1_1 };
+    let mut state = after([genesis, Command::SetPrimary { primary }]);
+    state.synchronous = true;
     state.rule = Some(rule.clone()).filter(|rule| *rule != Rule::majority(&state.members, node(1)));
     state
 }

@@ -38,7 +38,8 @@ fn add(id: i64) -> Command {
 }
 
 fn genesis() -> Command {
-    Command::Genesis { cluster: uuid(0xc), members: vec![member(1), member(2), member(3)] }
+    let members = vec![member(1), member(2), member(3)];
+    Command::Genesis { cluster: uuid(0xc), members, version: Version::V1_0 }
 }
 
 /// A state after these commands, each at the next index.
@@ -84,7 +85,8 @@ fn a_cluster_is_formed_once() {
     assert_eq!(state.uuid, Some(uuid(0xc)));
     assert_eq!(state.members.keys().copied().collect::<Vec<_>>(), [1, 2, 3].map(node));
     assert!(state.members.values().all(|member| member.voter));
-    changes_nothing(&state, Command::Genesis { cluster: uuid(0xd), members: vec![member(9)] });
+    let (members, version) = (vec![member(9)], Version::LATEST);
+    changes_nothing(&state, Command::Genesis { cluster: uuid(0xd), members, version });
 }
 
 #[test]

@@ -23,4 +23,9 @@ mod types;
 // `cargo pgrx install` joins these scripts to one. `make install` copies them.
 extension_sql_file!("../../../sql/pgraft--1.0.0.sql", name = "install", bootstrap);
 extension_sql_file!("../../../sql/pgraft--1.0.0--1.1.0.sql", name = "update_1_1_0");
-extension_sql_file!("../../../sql/pgraft--1.1.0--1.2.0.sql", name = "update_1_2_0", finalize);
+extension_sql_file!(
+    "../../../sql/pgraft--1.1.0--1.2.0.sql",
+    name = "update_1_2_0",
+    requires = ["update_1_1_0"]
+);
+extension_sql_file!("../../../sql/pgraft--1.2.0--1.3.0.sql", name = "update_1_3_0", finalize);

@@ -98,7 +98,11 @@ impl Cluster {
             controller: Controller::default(),
         };
         let members = (1..=3).map(member).collect();
-        cluster.apply(Command::Genesis { cluster: Uuid::from_bytes([1; 16]), members });
+        cluster.apply(Command::Genesis {
+            cluster: Uuid::from_bytes([1; 16]),
+            members,
+            version: Default::default(),
+        });
         cluster
     }
 

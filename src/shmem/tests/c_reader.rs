@@ -62,7 +62,7 @@ fn the_header_and_the_documentation_describe_the_layout() {
     }
 }
 
-/// Programs that were written for the header of pgraft 1.0, and perhaps compiled with it.
+/// Programs that were written for a released header, and perhaps compiled with it.
 #[test]
 fn earlier_c_programs_compile_and_read_the_page() {
     let published = SysvPage::publish_at(key(10)).unwrap();
@@ -72,9 +72,10 @@ fn earlier_c_programs_compile_and_read_the_page() {
     let key_text = key(10).to_string();
     let now = values(&run(&[&key_text]));
     let layout = values(&run(&["layout"]));
-    let released = "tests/released/3fbd204";
-    for (name, include) in [("pgraft_1_0_source", "include"), ("pgraft_1_0_program", released)] {
-        let program = compile(name, &format!("{released}/read_page.c"), include);
+    let releases = ["tests/released/3fbd204", "tests/released/d7f967c"];
+    for (released, include) in releases.into_iter().flat_map(|of| [(of, "include"), (of, of)]) {
+        let name = format!("{released} with the header in {include}");
+        let program = compile("pgraft_released", &format!("{released}/read_page.c"), include);
         let run = |arg: &str| values(&Command::new(&program).arg(arg).output().unwrap());
         assert_eq!(run(&key_text), now, "{name}");
         for (field, offset) in run("layout") {

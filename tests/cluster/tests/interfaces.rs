@@ -7,19 +7,38 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::expect;
+use pgraft_cluster::check::{SOON, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, http, wait_for, with};
 use serde_json::Value;
 
 /// Three servers with their ramds have to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn samples() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../released/3fbd204/interfaces")
-}
+/// The interfaces of a release in `tests/released`.
+struct Samples(PathBuf);
 
-fn read(name: &str) -> Result<String> {
-    fs::read_to_string(samples().join(name)).map_err(Failure::while_doing(format!("read {name}")))
+impl Samples {
+    fn of(commit: &str) -> Samples {
+        let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        Samples(tests.join(format!("released/{commit}/interfaces")))
+    }
+
+    fn read(&self, name: &str) -> Result<String> {
+        fs::read_to_string(self.0.join(name)).map_err(Failure::while_doing(format!("read {name}")))
+    }
+
+    /// The texts of the files `PREFIX*.txt`, each with the rest of its name.
+    fn all(&self, prefix: &str) -> Result<Vec<(String, String)>> {
+        let mut found = Vec::new();
+        for file in fs::read_dir(&self.0).map_err(Failure::while_doing("list the samples"))? {
+            let name = file.map_err(Failure::while_doing("list the samples"))?.file_name();
+            let name = name.to_string_lossy();
+            if let Some(rest) = name.strip_prefix(prefix).and_then(|n| n.strip_suffix(".txt")) {
+                found.push((rest.to_owned(), self.read(&name)?));
+            }
+        }
+        expect(!found.is_empty(), || format!("there is no sample {prefix}*")).map(|()| found)
+    }
 }
 
 /// The fields of a JSON value with their types, such as `members[].name string`. Null fits any
@@ -61,25 +80,21 @@ fn has_fields(released: &str, now: &str, route: &str) -> Result<()> {
     Ok(())
 }
 
-fn routes(node: &Node) -> Result<()> {
-    let files = fs::read_dir(samples()).map_err(Failure::while_doing("list the samples"))?;
-    let names = files.flatten().filter_map(|file| file.file_name().into_string().ok());
-    for name in names {
-        let Some(route) = name.strip_prefix("GET-").and_then(|rest| rest.strip_suffix(".txt"))
-        else {
-            continue;
-        };
+fn routes(samples: &Samples, node: &Node) -> Result<()> {
+    for (route, released) in samples.all("GET-")? {
         let path = match route.strip_prefix("api_v1_") {
             Some(rest) => format!("/api/v1/{}", rest.replace('_', "/")),
             None => format!("/{route}"),
         };
         let now = Api::of(node).get(&path)?.text;
-        match route {
-            "metrics" => metrics(&read(&name)?, &now)?,
-            _ => has_fields(&read(&name)?, &now, &path)?,
+        match route.as_str() {
+            "metrics" => metrics(&released, &now)?,
+            _ => has_fields(&released, &now, &path)?,
         }
     }
-    Ok(())
+    let port = node.place.metrics_port.unwrap_or_default();
+    let now = http::get(&format!("{}:{port}", node.place.host), "/metrics")?;
+    metrics(&samples.read("pgraft-metrics.txt")?, &now.body)
 }
 
 /// Checks that each metric is there with its type and its labels.
@@ -107,20 +122,21 @@ fn options(help: &str) -> BTreeSet<&str> {
     words.chain(options).map(str::trim).filter(|word| !word.is_empty()).collect()
 }
 
-fn commands(node: &Node) -> Result<()> {
-    let commands = "completions doctor failover history init join logs pause reinit reload remove \
-                    restart resume start status stop switchover";
-    for command in ["help"].into_iter().chain(commands.split_whitespace()) {
-        let arguments = if command == "help" { vec!["--help"] } else { vec![command, "--help"] };
-        let (status, now) = node.pgraftctl(&arguments)?;
-        expect(status == 0, || now.clone())?;
-        let released = read(&format!("pgraftctl-{command}.txt"))?;
-        let missing: Vec<&str> = options(&released).difference(&options(&now)).copied().collect();
-        expect(missing.is_empty(), || format!("{command} lacks {missing:?}:\n{now}"))?;
-        // The exit statuses are documented there.
-        let statuses = released.split("Exit status").nth(1).and_then(|rest| rest.split('.').next());
-        expect(statuses.is_none_or(|statuses| now.contains(statuses)), || now.clone())?;
+/// Checks that the help of a command has the options and exit statuses that it had.
+fn has_options(released: &str, node: &Node, program: &str, command: &[&str]) -> Result<()> {
+    let now = node.run_program(program, &[command, &["--help"]].concat())?;
+    let missing: Vec<&str> = options(released).difference(&options(&now)).copied().collect();
+    expect(missing.is_empty(), || format!("{program} {command:?} lacks {missing:?}:\n{now}"))?;
+    let statuses = released.split("Exit status").nth(1).and_then(|rest| rest.split('.').next());
+    expect(statuses.is_none_or(|statuses| now.contains(statuses)), || now.clone())
+}
+
+fn commands(samples: &Samples, node: &Node) -> Result<()> {
+    for (command, released) in samples.all("pgraftctl-")? {
+        let command: Vec<&str> = command.split('-').filter(|word| *word != "help").collect();
+        has_options(&released, node, "pgraftctl", &command)?;
     }
+    has_options(&samples.read("ramd-help.txt")?, node, "ramd", &[])?;
     for command in [&["members"][..], &["switchover", "-c", "2", "--dry-run"]] {
         let (status, output) = node.pgraftctl(command)?;
         expect(status == 0, || output)?;
@@ -128,14 +144,14 @@ fn commands(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn functions(node: &Node) -> Result<()> {
+fn functions(samples: &Samples, node: &Node) -> Result<()> {
     let sql = "SELECT string_agg(p.oid::regprocedure || ' -> '
                       || CASE WHEN p.proretset THEN 'SETOF ' ELSE '' END
                       || p.prorettype::regtype, chr(10))
                  FROM pg_proc p JOIN pg_depend d ON d.objid = p.oid AND d.deptype = 'e'";
     let now = node.session()?.value(sql)?.unwrap_or_default();
     let now: BTreeSet<&str> = now.lines().collect();
-    let released = read("sql-functions.txt")?;
+    let released = samples.read("sql-functions.txt")?;
     let missing: Vec<&str> = released.lines().filter(|line| !now.contains(line)).collect();
     expect(missing.is_empty(), || format!("functions are missing: {missing:#?}, {now:#?}"))
 }
@@ -145,7 +161,6 @@ fn programs_for_released_versions_find_everything_that_they_use() {
     let options = Options { failover: true, metrics: true, ..Options::default() };
     with(Cluster::form_with_table("interfaces", options), |cluster| {
         let _ramds = cluster.start_ramds("")?;
-        // The samples come from a standby whose cluster had former primaries.
         let node = cluster.node(2);
         let is_ready = || {
             for path in ["/api/v1/cluster/health", "/replica"] {
@@ -157,11 +172,17 @@ fn programs_for_released_versions_find_everything_that_they_use() {
         wait_for("all servers and ramds run", START_TIMEOUT, is_ready)?;
         node.change(&["switchover", "--to", "node3", "--yes"])?;
         wait_for("the standbys follow node 3", START_TIMEOUT, is_ready)?;
-        routes(node)?;
-        let port = node.place.metrics_port.unwrap_or_default();
-        let now = http::get(&format!("{}:{port}", node.place.host), "/metrics")?;
-        metrics(&read("pgraft-metrics.txt")?, &now.body)?;
-        commands(node)?;
-        functions(cluster.node(3))
+        // The samples come from clusters that had former primaries: those of 1.0 from a standby,
+        // and those of 1.2 from a primary whose ramd had executed a command.
+        let primary = cluster.node(3);
+        primary.change(&["start", "node3", "--yes"])?;
+        let (v1_0, v1_2) = (Samples::of("3fbd204"), Samples::of("d7f967c"));
+        for (samples, asked) in [(&v1_0, node), (&v1_2, primary)] {
+            // Some values appear when the node has measured them.
+            wait_for("the routes have all fields", SOON, || routes(samples, asked).map(Some))?;
+            commands(samples, node)?;
+            functions(samples, primary)?;
+        }
+        has_options(&v1_2.read("witness-help.txt")?, node, "pgraft-witness", &[])
     });
 }

@@ -3,12 +3,13 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use pgraft::cluster::{Change, Command, Version};
+use pgraft::cluster::{Change, Command, Runner, Version};
 use pgraft::raft::{AppendResult, Body, Entry, Message};
 use pgraft::shmem::NodeState;
 use pgraft::wire::Packet;
 use pgraft_simulation::{Mix, World, command_of};
 
+use crate::failover::servers;
 use crate::{add, roles, three_with};
 
 /// Three nodes with pgraft 1.0 that take a snapshot after every ten entries.
@@ -37,6 +38,40 @@ fn restart_as(world: &mut World, node: u32, build: Version) {
 
 fn versions(world: &World) -> [Version; 3] {
     [1, 2, 3].map(|node| world.cluster(node).version)
+}
+
+#[test]
+fn a_cluster_is_founded_at_the_latest_version_of_its_founders() {
+    let mut world = World::calm(1, Mix { stand_ins: true, ..servers() });
+    for node in 1..=3 {
+        world.boot(node, &[1, 2, 3]);
+    }
+    // Node 3 stops before any node has applied an entry.
+    world.wait_for("node 3 is a member", 5000, |world| world.runs_as(3, NodeState::Member));
+    assert_eq!(world.leader(), None);
+    world.kill(3);
+    world.wait_for_leader();
+    world.run_ms(3000);
+    assert_eq!(world.runner(3), Some(Runner::StandIn));
+    assert_eq!(versions(&world), [Version::LATEST; 3]);
+}
+
+#[test]
+fn founders_of_different_versions_agree_on_the_cluster_version() {
+    for older in [Version::V1_0, Version::V1_2] {
+        for old in 1..=3 {
+            let mut world = World::calm(old.into(), Mix::calm());
+            world.boot(old, &[1, 2, 3]);
+            world.kill(old);
+            world.set_build(old, older);
+            for node in 1..=3 {
+                world.boot(node, &[1, 2, 3]);
+            }
+            world.wait_for_leader();
+            world.run_ms(1500);
+            assert_eq!(versions(&world), [older; 3]);
+        }
+    }
 }
 
 #[test]
