@@ -369,7 +369,7 @@ impl Cluster {
         self.network.as_mut().ok_or_else(|| Failure::new("this cluster's network cannot be cut"))
     }
 
-    /// The table of `make cluster-status`.
+    /// A table with the state of each node.
     pub fn table(&self) -> String {
         crate::table(&self.nodes)
     }
@@ -419,9 +419,7 @@ impl Cluster {
             raft_port: self.ports.base + RAFT_PORTS + offset,
             // Unique because the ports are; the offset avoids keys of other programs.
             shmem_key: 0x5067_0000 + i32::from(self.ports.base + offset),
-            ramd_conf: String::new(),
             metrics_port: self.options.metrics.then_some(self.ports.base + METRICS_PORTS + offset),
-            api_port: None,
         };
         Ok(Node::new(place, &self.install, &self.home.account))
     }

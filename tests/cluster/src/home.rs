@@ -16,8 +16,6 @@ pub struct Home {
     pub account: Account,
     /// The folder. The account can enter it.
     pub folder: PathBuf,
-    /// The link in `target/` if the folder is in `/var/tmp`.
-    pub aside_of: Option<PathBuf>,
 }
 
 impl Home {
@@ -38,7 +36,7 @@ impl Home {
                 .map_err(Failure::while_doing(format!("make \"{}\"", wanted.display())))?;
             // The servers create files beside their own folders.
             account.own(&wanted)?;
-            return Ok(Home { account, folder: wanted, aside_of: None });
+            return Ok(Home { account, folder: wanted });
         }
         let folder = aside().join(name);
         fs::create_dir_all(&folder)
@@ -58,17 +56,7 @@ impl Home {
             std::os::unix::fs::symlink(&folder, &wanted)
                 .map_err(Failure::while_doing(format!("link \"{}\"", wanted.display())))?;
         }
-        Ok(Home { account, folder, aside_of: Some(wanted) })
-    }
-
-    /// Removes the folder, and the link to it.
-    pub fn remove(&self) -> Result<()> {
-        remove_folder(&self.folder)?;
-        match &self.aside_of {
-            Some(link) => fs::remove_file(link)
-                .map_err(Failure::while_doing(format!("remove \"{}\"", link.display()))),
-            None => Ok(()),
-        }
+        Ok(Home { account, folder })
     }
 }
 

@@ -10,6 +10,8 @@ use crate::{Account, Failure, Result};
 /// An installed PostgreSQL.
 #[derive(Clone, Debug)]
 pub struct Install {
+    /// The program that describes it.
+    pub pg_config: PathBuf,
     /// The folder of PostgreSQL's programs. The servers' account can enter it.
     pub bin: PathBuf,
     /// The major version.
@@ -53,7 +55,13 @@ impl Install {
             .parse()
             .map_err(Failure::while_doing(format!("read the version \"{version}\"")))?;
         let library = Path::new(&ask("--pkglibdir")?).join("pgraft.so");
-        Ok(Install { bin: ask("--bindir")?.into(), major, version, library })
+        Ok(Install {
+            pg_config: pg_config.into(),
+            bin: ask("--bindir")?.into(),
+            major,
+            version,
+            library,
+        })
     }
 
     /// The path of a program.

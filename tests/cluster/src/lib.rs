@@ -1,9 +1,8 @@
-//! PostgreSQL servers with pgraft on one machine, for tests and `make cluster`.
+//! PostgreSQL servers with pgraft on one machine, for tests and benchmarks.
 //!
 //! A test creates a [`Cluster`], whose servers have their own ports and folders, so that tests can
 //! run in parallel. Dropping the cluster, also by a panic, stops the servers and removes their
-//! files. After a failure the logs are kept. `make cluster` uses the same [`Node`]s in a permanent
-//! folder.
+//! files. After a failure the logs are kept.
 //!
 //! Processes are never found by name. A server is the process in `postmaster.pid` whose working
 //! directory is the data directory.
@@ -39,7 +38,7 @@ mod ramd;
 pub mod random;
 mod reigns;
 mod rejoin;
-mod repair;
+mod repetitions;
 mod session;
 mod small_disk;
 mod status;
@@ -63,7 +62,7 @@ pub use process::Process;
 pub use ramd::{API_TOKEN, Ramd};
 pub use reigns::{Reign, Reigns};
 pub use rejoin::Rejoined;
-pub use repair::bring_up;
+pub use repetitions::repetitions;
 pub use session::{Notice, Row, Session, SqlError};
 pub use small_disk::SmallDisk;
 pub use status::{Status, leader_of, table};

@@ -22,6 +22,13 @@ const END_AT_MOST: Duration = Duration::from_secs(5);
 
 /// The recommended settings.
 const INSTALLED: &str = include_str!("../../../conf/postgresql.conf");
+/// Whether a server has replayed the WAL in its own directory, or waits with that on purpose. A
+/// standby accepts connections as soon as it is consistent, which may be an earlier state than a
+/// test has seen before the restart.
+const HAS_REPLAYED: &str = "\
+    SELECT NOT pg_is_in_recovery() OR pg_last_wal_receive_lsn() IS NOT NULL
+        OR EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup'
+                      AND wait_event ~ '^Recovery(WalStream|RetrieveRetry|ApplyDelay|Pause)')";
 /// A line of pg_hba.conf.
 const REJECT_REPLICATION: &str = "host replication all all reject\n";
 /// On Linux, `sun_path` has 108 bytes, including a zero at the end.
@@ -44,12 +51,8 @@ pub struct Place {
     pub raft_port: u16,
     /// `postgresql_shmem_key`.
     pub shmem_key: i32,
-    /// Further lines of ramd.conf.
-    pub ramd_conf: String,
     /// The port for metrics, if enabled.
     pub metrics_port: Option<u16>,
-    /// The port of ramd's API; `None`: a port derived from `pg_port`.
-    pub api_port: Option<u16>,
 }
 
 impl Place {
@@ -63,9 +66,7 @@ impl Place {
             pg_port: 0,
             raft_port: 0,
             shmem_key: 0,
-            ramd_conf: String::new(),
             metrics_port: None,
-            api_port: None,
         }
     }
 }
@@ -463,7 +464,7 @@ impl Node {
         }
     }
 
-    /// Whether the server accepts connections according to postmaster.pid.
+    /// Whether the server accepts connections, and has all the data that it had before.
     fn says_ready(&self) -> bool {
         let file = fs::read_to_string(self.data().join("postmaster.pid")).unwrap_or_default();
         // The file of a killed postmaster has the status "ready" until the next one replaces it.
@@ -472,10 +473,11 @@ impl Node {
             return false;
         }
         let status = file.lines().nth(7).unwrap_or_default().trim();
-        // An inconsistent standby has the status "standby", too, so only a connection can tell.
+        // The status of a standby does not tell how far it has got.
+        let has_replayed = |mut session: Session| session.is_true(HAS_REPLAYED).unwrap_or(false);
         match status {
-            "ready" => true,
-            "standby" => self.session().is_ok(),
+            "ready" if !self.data().join("standby.signal").exists() => true,
+            "ready" | "standby" => self.session().is_ok_and(has_replayed),
             _ => false,
         }
     }

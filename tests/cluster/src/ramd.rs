@@ -40,7 +40,7 @@ impl Node {
 
     /// The port of ramd's API.
     pub fn api_port(&self) -> u16 {
-        self.place.api_port.unwrap_or(self.place.pg_port + API_PORTS)
+        self.place.pg_port + API_PORTS
     }
 
     /// `host:port` of the API. The host is that of the server, so that a partition affects both.
@@ -168,7 +168,7 @@ impl Node {
         if self.is_ramd_running() {
             return Ok(());
         }
-        self.configure_ramd(&self.place.ramd_conf)?;
+        self.configure_ramd("")?;
         let pid_file = format!("--pid-file={}", self.ramd_pid_file().display());
         let output = self.run_ramd(&["--daemonize", &pid_file])?;
         match output.status.success() {

@@ -1,24 +1,33 @@
 //! `make cluster` creates a cluster, and repairs it regardless of which servers and ramds are down.
 
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Command;
 
-use pgraft_cluster::check::{SOON, expect};
-use pgraft_cluster::{Cluster, Failure, Options, Result, Stop, bring_up, with};
-
-/// A call that has something to wait for takes longer.
-const QUICK: Duration = Duration::from_secs(8);
-/// The combinations are divided among this many clusters, because repairs mostly wait.
-const CLUSTERS: usize = 4;
+use pgraft_cluster::check::{SOON, equal, expect};
+use pgraft_cluster::{Cluster, Failure, Options, Result, Stop, repetitions, with};
 
 /// Creates the folders of three nodes without any files of a server.
-fn places(number: usize) -> Result<Cluster> {
-    let options = Options { nodes: 0, metrics: true, ..Options::default() };
-    let mut cluster = Cluster::prepare(&format!("make-cluster-{number}"), options)?;
+fn places(name: &str) -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(name, Options { nodes: 0, ..Options::default() })?;
     for _ in 0..3 {
         cluster.add_place()?;
     }
     Ok(cluster)
+}
+
+/// Runs the script of `make cluster` with the folder and the ports of the nodes.
+fn local(cluster: &Cluster, command: &str) -> Result<String> {
+    let first = &cluster.node(1).place;
+    let output = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("local"))
+        .arg(command)
+        .env("PG_CONFIG", &cluster.install().pg_config)
+        .env("CLUSTER_FOLDER", first.folder.parent().unwrap_or(&first.folder))
+        .env("CLUSTER_PORT", first.pg_port.to_string())
+        .env_remove("CLUSTER_SHAPE")
+        .output()
+        .map_err(Failure::while_doing("run tests/cluster/local"))?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    expect(output.status.success(), || format!("{command}: {text}")).map(|()| text)
 }
 
 /// The nodes whose servers and ramds are down. Bit 0 is the primary; the others follow by id.
@@ -31,6 +40,7 @@ struct Down {
 /// Ends these servers and ramds, and starts them again with one call.
 fn repair(cluster: &mut Cluster, down: Down) -> Result<()> {
     let primary = cluster.await_primary(SOON)?;
+    println!("primary {primary}, {down:?}");
     let others = (1..=3).filter(|id| *id != primary);
     let ids: Vec<u32> = std::iter::once(primary).chain(others).collect();
     let of = |set: u8| ids.iter().enumerate().filter(move |(bit, _)| set >> bit & 1 == 1);
@@ -44,42 +54,33 @@ fn repair(cluster: &mut Cluster, down: Down) -> Result<()> {
             _ => cluster.node_mut(*id).stop(Stop::Fast)?,
         }
     }
-    let began = Instant::now();
-    bring_up(cluster.nodes(), None)?;
-    println!("primary {primary}, {down:?}: {:?}", began.elapsed());
-    let again = Instant::now();
-    bring_up(cluster.nodes(), None)?;
-    expect(again.elapsed() < QUICK, || format!("{:?} to do nothing", again.elapsed()))
+    local(cluster, "up")?;
+    cluster.settled_primary(SOON)?;
+    let again = local(cluster, "up")?;
+    expect(!again.contains("starting ramd") && !again.contains("starting PostgreSQL"), || again)
 }
 
 #[test]
 fn make_cluster_restarts_all_stopped_servers_and_daemons() {
-    let all = (0..8).flat_map(|servers| (0..8).map(move |ramds| Down { servers, ramds }));
-    let all = Mutex::new(all);
-    let next = || all.lock().expect("no thread panics here").next();
-    std::thread::scope(|scope| {
-        for number in 0..CLUSTERS {
-            scope.spawn(move || {
-                with(places(number), |cluster| {
-                    bring_up(cluster.nodes(), None)?;
-                    std::iter::from_fn(next).try_for_each(|down| repair(cluster, down))
-                });
-            });
-        }
+    // The primary and a standby are each down with their ramd, without it, and not at all.
+    let some = vec![(0b001, 0b010), (0b011, 0b001), (0b110, 0b111), (0b111, 0b111)];
+    let all = (0..8).flat_map(|servers| (0..8).map(move |ramds| (servers, ramds))).collect();
+    with(places("make-cluster"), |cluster| {
+        local(cluster, "up")?;
+        let mut combinations = repetitions(some, all).into_iter();
+        combinations.try_for_each(|(servers, ramds)| repair(cluster, Down { servers, ramds }))
     });
 }
 
 #[test]
-fn make_cluster_starts_a_cluster_whose_folder_was_moved() {
-    with(places(CLUSTERS), |cluster| {
-        bring_up(cluster.nodes(), None)?;
+fn make_cluster_stops_a_cluster_and_starts_it_in_a_folder_that_was_moved() {
+    with(places("make-cluster-moved"), |cluster| {
+        local(cluster, "up")?;
         let primary = cluster.await_primary(SOON)?;
         cluster.node(primary).session()?.run("CREATE TABLE kept ()")?;
-        for id in 1..=3 {
-            cluster.node(id).end_ramd()?;
-            cluster.node_mut(id).stop(Stop::Immediate)?;
-        }
-        let moved = cluster.make_folder("moved")?;
+        local(cluster, "stop")?;
+        equal(cluster.running().count(), 0, "servers that run")?;
+        let moved = cluster.make_folder("moved here")?;
         for name in ["secret", "node1", "node2", "node3"] {
             std::fs::rename(cluster.folder().join(name), moved.join(name))
                 .map_err(Failure::while_doing(format!("move {name}")))?;
@@ -87,12 +88,14 @@ fn make_cluster_starts_a_cluster_whose_folder_was_moved() {
         for node in cluster.nodes_mut() {
             node.place.folder = moved.join(format!("node{}", node.id()));
         }
-        bring_up(cluster.nodes(), None)?;
+        local(cluster, "up")?;
         let primary = cluster.await_primary(SOON)?;
         let mut session = cluster.node(primary).session()?;
         session.run("TABLE kept")?;
         expect(session.is_true("SELECT count(*) = 3 FROM pgraft_get_nodes()")?, || {
             "the moved nodes form another cluster".to_owned()
-        })
+        })?;
+        local(cluster, "clean")?;
+        expect(!moved.exists(), || "the files are still there".to_owned())
     });
 }
