@@ -31,20 +31,21 @@ LIBRARY_PROFILE = release
 RAMD_PROFILE = small
 QUICKLY = LIBRARY_PROFILE=quick RAMD_PROFILE=dev DESTDIR=
 
-# The recursive call sets the major version for the rules below.
+# The recursive call sets the major version for the rules below. It builds the library and ramd at the
+# same time, because each build has long phases that use only one processor.
 all:
 	@major=$$(.ci/pg-major '$(PG_CONFIG)'); \
-	$(MAKE) build-for PG_CONFIG='$(PG_CONFIG)' PG_MAJOR="$$major"
+	$(MAKE) --jobs build-for PG_CONFIG='$(PG_CONFIG)' PG_MAJOR="$$major"
 
 install:
 	@major=$$(.ci/pg-major '$(PG_CONFIG)'); \
-	$(MAKE) install-for PG_CONFIG='$(PG_CONFIG)' PG_MAJOR="$$major"
+	$(MAKE) --jobs install-for PG_CONFIG='$(PG_CONFIG)' PG_MAJOR="$$major"
 
 # Debian packages for the major version of PG_CONFIG.
 DEB_DIR = $(TARGET)/deb
 deb:
 	@major=$$(.ci/pg-major '$(PG_CONFIG)'); \
-	$(MAKE) deb-for PG_CONFIG='$(PG_CONFIG)' PG_MAJOR="$$major"
+	$(MAKE) --jobs deb-for PG_CONFIG='$(PG_CONFIG)' PG_MAJOR="$$major"
 
 ifdef PG_MAJOR
 # Cargo gives the libraries for all major versions the same name.
@@ -61,15 +62,17 @@ build-for: $(LIBRARY) $(RAMD)
 # A program is as old as the start of its build, so a source that is saved meanwhile is newer.
 STARTED = $(@D)/.started
 
-$(RAMD): $(SOURCES) $(EMBEDDED)
+.PHONY: build-tools
+build-tools:
 	@.ci/need-build-tools
+
+$(RAMD): $(SOURCES) $(EMBEDDED) | build-tools
 	@mkdir -p '$(@D)'; touch '$(STARTED)'
 	cargo build --profile $(RAMD_PROFILE) --locked -p pgraft --bin ramd --target-dir '$(TARGET)'
 	@touch -r '$(STARTED)' '$@'
 
 # With these prerequisites `make && sudo make install` does not run cargo as root.
-$(LIBRARY): $(SOURCES)
-	@.ci/need-build-tools
+$(LIBRARY): $(SOURCES) | build-tools
 	@echo "building pgraft for PostgreSQL $(PG_MAJOR); the first build takes minutes ..."
 	@mkdir -p '$(@D)'; touch '$(STARTED)'
 	PGRX_PG_CONFIG_PATH='$(PG_CONFIG)' cargo build --profile $(LIBRARY_PROFILE) --locked \
@@ -110,12 +113,11 @@ uninstall:
 # another cluster, on ports from 6000 to 6032. Many shells have a PORT for other purposes.
 export CLUSTER_SHAPE = $(SHAPE)
 export CLUSTER_PORT = $(if $(filter command line,$(origin PORT)),$(PORT))
-CLUSTER = cargo run --quiet --locked -p pgraft-cluster --bin cluster --
+CLUSTER = tests/cluster/local
 
 cluster:
 	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
 	$(MAKE) install PG_CONFIG="$$pg_config" $(QUICKLY) >&2; \
-	echo "building the program that creates the cluster ..."; \
 	PG_CONFIG="$$pg_config" $(CLUSTER) up
 
 cluster-status:
