@@ -4,8 +4,7 @@ mod security;
 
 use super::*;
 use crate::random::Random;
-use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
 
 const SAMPLE: &str = include_str!("../../conf/pgraft.conf");
 /// The file in the guide, with its comments.
@@ -500,11 +499,10 @@ fn files_that_cannot_be_read_are_errors_with_a_hint() {
     fs::write(&file, format!("{GUIDE}#{}", "x".repeat(CONFIG_BYTES_MAX - GUIDE.len() - 1)))
         .unwrap();
     assert!(load().is_ok());
-    fs::set_permissions(&file, fs::Permissions::from_mode(0o000)).unwrap();
-    // Root can read every file.
-    if File::open(&file).is_err() {
-        assert!(matches!(load(), Err(Problem::Unreadable { .. })));
-    }
+    // Not even root can read a link to itself.
+    fs::remove_file(&file).unwrap();
+    std::os::unix::fs::symlink(&file, &file).unwrap();
+    assert!(matches!(load(), Err(Problem::Unreadable { .. })));
     fs::remove_file(&file).unwrap();
     fs::create_dir(&file).unwrap();
     assert_eq!(load(), Err(Problem::NotAFile));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgraft_cluster::chaos::{Activity, Chaos, Condition, Fault, Mode, Round, Target};
-use pgraft_cluster::{Failure, Result};
+use pgraft_cluster::{Failure, Result, repetitions};
 
 const SEED: u64 = 1;
 /// Longer than the lease and an election.
@@ -45,8 +45,9 @@ fn single(faults: &[(Fault, Target, Duration, bool)]) -> Vec<(Round, bool)> {
     faults.iter().map(|&(fault, on, hold, moves)| (Round::of(fault, on, hold), moves)).collect()
 }
 
-/// The faults, and two at the same time: some backends stop, and their node is isolated.
-fn rounds() -> Vec<(Round, bool)> {
+/// The faults, and two at the same time: some backends stop, and their node is isolated. Usually,
+/// each mode plays every other round, beginning with `first`.
+fn rounds(first: usize) -> Vec<(Round, bool)> {
     let mut rounds = single(&ROUNDS);
     let mut two = Round::of(Fault::StopBackends, Target::Primary, LONG);
     two.strikes.extend(Round::of(Fault::Isolate, Target::Primary, LONG).strikes);
@@ -54,7 +55,8 @@ fn rounds() -> Vec<(Round, bool)> {
     for (number, activity, standby) in CONDITIONS {
         rounds[number].0.condition = Some(Condition { activity, standby });
     }
-    rounds
+    let (first, step) = repetitions((first, 2), (0, 1));
+    rounds.into_iter().skip(first).step_by(step).collect()
 }
 
 fn play(name: &str, mode: Mode, rounds: Vec<(Round, bool)>) {
@@ -78,12 +80,12 @@ fn play(name: &str, mode: Mode, rounds: Vec<(Round, bool)>) {
 
 #[test]
 fn asynchronous_replication_loses_only_commits_in_the_loss_window() {
-    play("chaos-async", Mode::Async, rounds());
+    play("chaos-async", Mode::Async, rounds(1));
 }
 
 #[test]
 fn quorum_replication_loses_no_commit() {
-    play("chaos-quorum", Mode::Quorum, rounds());
+    play("chaos-quorum", Mode::Quorum, rounds(0));
 }
 
 #[test]

@@ -33,10 +33,8 @@ fn formed(name: &str, pgraft: &str) -> Result<Cluster> {
 #[test]
 fn after_a_crash_of_the_primary_one_standby_is_promoted_and_the_other_follows() {
     with(formed("failover-kill", ""), |cluster| {
-        let began = Instant::now();
         cluster.node_mut(1).kill();
-        let new = await_writes(cluster, &[2, 3])?;
-        println!("node {new} takes writes after {} ms", began.elapsed().as_millis());
+        let new = cluster.primary_after(1)?;
         await_streams(cluster.node(5 - new), cluster.node(new))?;
         // The former primary starts as a primary and commits nothing.
         cluster.node_mut(1).start()?;

@@ -1,7 +1,7 @@
 //! Commits during which the lease ends: the client gets a correct result in each case.
 
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pgraft_cluster::check::{SOON, await_fenced, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, Session, SqlError};
@@ -183,10 +183,8 @@ fn a_commit_waits_until_the_lease_is_renewed() {
         let wait = "SET pgraft.fence_wait = '1min'";
         let running = begin(node, wait, |session| session.run("INSERT INTO t VALUES (1)"))?;
         await_waiting(node, "PgraftFence", 1)?;
-        let began = Instant::now();
         worker.resume();
         outcome(running)??;
-        println!("committed {:?} after the worker went on", began.elapsed());
         expect(cluster.leader()?.0 == 1, || "another node leads".to_owned())
     });
 }

@@ -1,6 +1,6 @@
 //! Forming a cluster, elections, and changes of the members.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pgraft_cluster::check::{SOON, await_state, await_voters, equal, expect, leader_among};
 use pgraft_cluster::{Cluster, Node, Options, Status, Stop, holds_for, wait_for, with};
@@ -100,10 +100,8 @@ fn a_fourth_node_is_added_and_removed_through_a_follower() {
 fn a_killed_leader_is_replaced_and_comes_back_as_follower() {
     with(Cluster::form("killed-leader", Options::default()), |cluster| {
         let (old, term) = cluster.leader()?;
-        let began = Instant::now();
         cluster.node_mut(old).kill();
         let (new, later) = cluster.leader_after(term, SOON)?;
-        println!("node {new} leads in term {later} after {:?}", began.elapsed());
         expect(new != old, || format!("node {old}, which is down, leads in term {later}"))?;
 
         // After a restart the node continues without pgraft_start(), and the leader does not

@@ -169,19 +169,23 @@ fn clients_of_pgbouncer_see_no_error_in_a_switchover() {
             .env("PGBOUNCER_INI", &ini)
             .env("PGRAFT_URL", cluster.node(1).api_url())
             .env("PGRAFT_TOKEN_FILE", cluster.node(1).token_file());
-        if geteuid().is_root() {
-            equal(run(&mut hook).is_err(), true, "the hook fails with a file of root")?;
-            equal(cluster.await_primary(SOON)?, 1, "the primary")?;
-        }
-        // As on Debian, the directory belongs to root, and the file to the user of the server.
+        // As on Debian, the file belongs to the user of the server.
         pgraft_cluster::Account::choose()?.own(&ini)?;
+        let set_mode = |mode| {
+            fs::set_permissions(&ini, fs::Permissions::from_mode(mode))
+                .map_err(Failure::while_doing("set permissions"))
+        };
+        set_mode(0o444)?;
+        let refusal = run(&mut hook).err().map(|failure| failure.to_string()).unwrap_or_default();
+        expect(refusal.contains("hook: cannot write to /"), || format!("not refused: {refusal}"))?;
+        equal(cluster.await_primary(SOON)?, 1, "the primary")?;
+        set_mode(0o644)?;
         run(&mut hook)?;
         await_writes_on(cluster, 2)?;
         // If the client has ended, its error follows.
         let _ = stop.send(());
         let (written, longest) =
             writer.join().map_err(|_| Failure::new("the client panicked"))??;
-        println!("the longest statement took {longest:?}");
         // Other tests keep the machine busy.
         expect(longest < Duration::from_secs(2), || format!("a statement took {longest:?}"))?;
         let sql = "SELECT count(*) || ' ' || count(DISTINCT server) FROM passed";

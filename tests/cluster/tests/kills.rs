@@ -1,4 +1,4 @@
-//! Sends SIGKILL to workers, backends and postmasters, sixty times in random order, while the
+//! Sends SIGKILL to workers, backends and postmasters, many times in random order, while the
 //! membership changes. No confirmed change is lost, and no term has two leaders.
 
 mod logs;
@@ -6,15 +6,13 @@ mod logs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pgraft_cluster::check::{await_voters, equal, expect, members};
 use pgraft_cluster::random::{Random, seed};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, Session, Stop};
-use pgraft_cluster::{wait_for, with};
+use pgraft_cluster::{repetitions, wait_for, with};
 
-/// The number of kills of each kind.
-const KILLS: usize = 20;
 /// A killed server recovers in less than a second on an idle machine.
 const BACK_AT_MOST: Duration = Duration::from_secs(30);
 /// The load adds nodes that do not exist. Their ids and ports start here, above the range from
@@ -53,9 +51,7 @@ fn crashes_lose_no_change_and_no_term_has_two_leaders() {
         };
         let watch = std::thread::spawn(move || watch(&ports, &DONE));
 
-        let began = Instant::now();
         let killed = kill_all(cluster, &mut random);
-        println!("{} kills in {:?}", 3 * KILLS, began.elapsed());
         DONE.store(true, Ordering::Relaxed);
         let confirmed = join(load)?;
         let mut leaders = join(watch)?;
@@ -67,7 +63,8 @@ fn crashes_lose_no_change_and_no_term_has_two_leaders() {
             confirmed.updates,
             confirmed.failures,
         );
-        expect(confirmed.removed.len() >= 10, || "too few changes were confirmed".to_owned())?;
+        let is_enough = confirmed.removed.len() >= repetitions(3, 10);
+        expect(is_enough, || "too few changes were confirmed".to_owned())?;
 
         let commit = wait_until_idle(cluster)?;
         let sql = "SELECT n FROM load";
@@ -95,7 +92,7 @@ fn join<T>(thread: JoinHandle<T>) -> Result<T> {
 /// Executes all kills. Returns the kind of each process with its node.
 fn kill_all(cluster: &mut Cluster, random: &mut Random) -> Result<Vec<(u32, Victim)>> {
     let kinds = [Victim::Postmaster, Victim::Worker, Victim::Backend];
-    let mut order: Vec<Victim> = kinds.iter().flat_map(|kind| [*kind; KILLS]).collect();
+    let mut order: Vec<Victim> = kinds.repeat(repetitions(7, 20));
     random.shuffle(&mut order);
     let mut killed = Vec::new();
     for victim in order {

@@ -186,3 +186,17 @@ fn a_new_copy_shows_its_progress() {
         })
     });
 }
+
+#[test]
+fn groff_formats_the_man_pages_without_warnings() {
+    with(Cluster::prepare("man-pages", Options { nodes: 1, ..Options::default() }), |cluster| {
+        let (node, folder) = (cluster.node(1), cluster.make_folder("man")?);
+        node.run_program("pgraftctl", &["man", &folder.display().to_string()])?;
+        let mut groff = Command::new("sh");
+        groff.args(["-c", "groff -man -ww -Tascii *.1"]).current_dir(&folder);
+        let output = groff.output().map_err(Failure::while_doing("run groff"))?;
+        equal(&*String::from_utf8_lossy(&output.stderr), "", "warnings")?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        expect(text.contains("without data loss"), || text.to_string())
+    });
+}

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{self, SOON, await_did, equal, expect, ready};
@@ -90,18 +90,11 @@ fn a_killed_primary_becomes_a_standby_by_rewind() {
     with(formed("ramd-rewind"), |cluster| {
         let mut ramds = cluster.start_ramds("")?;
         write(cluster.node(1), 1000)?;
-        let began = Instant::now();
         cluster.kill_node(&mut ramds[0]);
         let new = cluster.primary_after(1)?;
         write(cluster.node(new), 500)?;
-        let restarted = Instant::now();
         ramds[0] = cluster.node(1).start_ramd()?;
         let now = await_complete(cluster)?;
-        println!(
-            "three healthy nodes again {} ms after the kill, {} ms after ramd's restart",
-            began.elapsed().as_millis(),
-            restarted.elapsed().as_millis(),
-        );
         let node = cluster.node(1);
         await_did(node, "rewind", "\"ok")?;
         equal(node.ramd_did("clone", ""), 0, "copies")?;
@@ -130,10 +123,8 @@ fn a_former_primary_is_copied_if_the_new_one_has_removed_the_wal() {
         cluster.kill_node(&mut ramds[0]);
         let new = cluster.primary_after(1)?;
         remove_wal(cluster.node(new), 1)?;
-        let restarted = Instant::now();
         ramds[0] = cluster.node(1).start_ramd()?;
         await_complete(cluster)?;
-        println!("repaired {} ms after ramd's restart", restarted.elapsed().as_millis());
         let node = cluster.node(1);
         equal(node.ramd_did("clone", "\"ok"), 1, "copies")?;
         equal(node.old_data().len(), 1, "the old data directory is kept")?;
@@ -370,8 +361,9 @@ fn a_hung_server_is_reported_and_restarted_after_the_timeout() {
         await_did(node, "postgres", "-> hung")?;
         let line = node.ramd_history().into_iter().find(|line| line.contains("-> hung"));
         let at = line.as_deref().and_then(|line| line.split(['{', ',', ':']).nth(2)?.parse().ok());
-        let took_ms = at.unwrap_or(0_u64).saturating_sub(stopped_ms);
-        println!("a hung server was reported after {took_ms} ms");
+        let took_ms = at.map(|at: u64| at.saturating_sub(stopped_ms));
+        // One probe times out after a second. The rest is for a busy machine.
+        expect(took_ms.is_some_and(|ms| ms < 4000), || format!("after {took_ms:?} ms: {line:?}"))?;
         // A server that responds again is not restarted.
         node.resume();
         await_did(node, "postgres", "hung -> running")?;
@@ -435,38 +427,36 @@ fn a_hung_primary_is_replaced_and_repaired() {
     });
 }
 
-/// Kills the ramd of node 1 repeatedly, at times from a fixed sequence, until the node is repaired.
-fn kill_until_repaired(cluster: &Cluster, ramd: &mut Ramd) -> Result<()> {
-    let sql = "SELECT EXISTS (SELECT FROM pg_stat_replication \
-               WHERE application_name = 'pgraft_1' AND state = 'streaming')";
-    let streams =
-        |node: &Node| node.session().is_ok_and(|mut session| session.is_true(sql).unwrap_or(false));
-    let mut kills = 0;
-    for step in 0..40_u64 {
-        if cluster.running().any(streams) {
-            break;
-        }
-        // Later each time, so that the repair makes progress.
-        let pause = Duration::from_millis(100 + step * 110 + step * step * 37 % 200);
-        std::thread::sleep(pause);
-        ramd.kill();
-        kills += 1;
-        *ramd = cluster.node(1).start_ramd()?;
-    }
-    println!("ramd was killed {kills} times");
-    Ok(())
-}
-
 #[test]
 fn a_repair_succeeds_although_ramd_is_killed_repeatedly() {
     with(formed("ramd-killed"), |cluster| {
-        let mut ramds = cluster.start_ramds("")?;
+        let holds = Holds::make(cluster.node(1))?;
+        cluster.node(1).configure_ramd(&holds.setting())?;
         write(cluster.node(1), 1000)?;
-        cluster.kill_node(&mut ramds[0]);
+        cluster.node_mut(1).kill_all();
         let new = cluster.primary_after(1)?;
         write(cluster.node(new), 100)?;
-        ramds[0] = cluster.node(1).start_ramd()?;
-        kill_until_repaired(cluster, &mut ramds[0])?;
+        // The kills begin with the repair, and go on until it has ended.
+        let node = cluster.node(1);
+        holds.hold("hold-before")?;
+        let mut ramd = node.start_ramd()?;
+        holds.await_held()?;
+        holds.release();
+        let (mut hits, mut pause) = (0, Duration::from_millis(10));
+        loop {
+            ramd.kill();
+            let is_repairing = !node.ramd_state_file().contains("\"repair\": \"none\"");
+            ramd = node.start_ramd()?;
+            if !is_repairing {
+                break;
+            }
+            hits += 1;
+            expect(pause < SOON, || format!("the repair has not ended after {hits} kills"))?;
+            std::thread::sleep(pause);
+            // Later each time, so that the repair makes progress.
+            pause = pause * 4 / 3;
+        }
+        expect(hits >= 3, || format!("only {hits} kills have interrupted the repair"))?;
         await_complete(cluster).map(drop)
     });
 }

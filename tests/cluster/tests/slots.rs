@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use pgraft_cluster::check::{SOON, await_process, await_value, equal, pause_sender};
 use pgraft_cluster::consumers::{Connector, Running};
-use pgraft_cluster::{Cluster, Node, Options, Result, Stop, holds_for, wait_for, with};
+use pgraft_cluster::{
+    Cluster, Node, Options, Result, Stop, holds_for, repetitions, wait_for, with,
+};
 
 const LOGICAL: &str = "wal_level = logical\nhot_standby_feedback = on\n";
 const READY: &str = "SELECT count(*) FROM pg_replication_slots \
@@ -54,7 +56,7 @@ fn await_all(connector: &Connector, last: u32) -> Result<()> {
 }
 
 #[test]
-fn three_consumers_lose_nothing_in_ten_failovers_and_ten_switchovers() {
+fn three_consumers_lose_nothing_in_failovers_and_switchovers() {
     with(formed("slots-moves", "", LOGICAL), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
         let conninfo = format!("{} dbname=postgres", cluster.conninfo());
@@ -82,7 +84,7 @@ fn three_consumers_lose_nothing_in_ten_failovers_and_ten_switchovers() {
         let mut receiver = Running::start(command)?;
 
         let mut primary = 1;
-        for round in 0..20 {
+        for round in 0..repetitions(3, 20) {
             let next = primary % 3 + 1;
             await_ready(cluster, primary, &[next, next % 3 + 1], "3", || receiver.keep())?;
             cluster.await_streaming(primary, SOON)?;

@@ -1,4 +1,4 @@
-//! A hundred faults while clients use the key/value store on all nodes. The results are
+//! Random faults while clients use the key/value store on all nodes. The results are
 //! linearizable, and all nodes have the same state in the end.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use pgraft_cluster::check::{await_voters, equal, expect};
 use pgraft_cluster::random::{Random, seed};
 use pgraft_cluster::{Cluster, Failure, Options, Result, Session, SqlError, Stop};
-use pgraft_cluster::{wait_for, with};
+use pgraft_cluster::{repetitions, wait_for, with};
 use pgraft_history::{History, Op, Ret};
 
 const CLIENTS: usize = 6;
@@ -31,13 +31,13 @@ enum Fault {
     Restart,
 }
 
-/// The number of faults of each kind, a hundred in total.
+/// The number of faults of each kind among twenty.
 const FAULTS: [(Fault, usize); 5] = [
-    (Fault::KillServer, 25),
-    (Fault::KillWorker, 25),
-    (Fault::PauseServer, 20),
-    (Fault::PauseWorker, 15),
-    (Fault::Restart, 15),
+    (Fault::KillServer, 5),
+    (Fault::KillWorker, 5),
+    (Fault::PauseServer, 4),
+    (Fault::PauseWorker, 3),
+    (Fault::Restart, 3),
 ];
 
 /// The state that the clients share.
@@ -49,7 +49,7 @@ struct Workload {
 }
 
 #[test]
-fn a_hundred_faults_leave_a_linearizable_history() {
+fn random_faults_leave_a_linearizable_history() {
     with(Cluster::form("store-faults", Options::default()), |cluster| {
         let seed = seed();
         let mut random = Random::new(seed);
@@ -65,7 +65,6 @@ fn a_hundred_faults_leave_a_linearizable_history() {
                 std::thread::spawn(move || Client::new(client, work, random).run())
             })
             .collect();
-        let began = Instant::now();
         let injected = inject_all(cluster, &mut random);
         work.done.store(true, Ordering::Relaxed);
         let mut refused = 0;
@@ -73,7 +72,7 @@ fn a_hundred_faults_leave_a_linearizable_history() {
             refused += client.join().map_err(|_| Failure::new("a client panicked"))?;
         }
         let injected = injected?;
-        println!("{injected:?} in {:?}", began.elapsed());
+        println!("{injected:?}");
 
         wait_until_idle(cluster)?;
         read_all(cluster, &work)?;
@@ -88,7 +87,9 @@ fn a_hundred_faults_leave_a_linearizable_history() {
             checked.unknown,
             checking.elapsed()
         );
-        expect(checked.known >= 500, || "too few operations succeeded".to_owned())?;
+        expect(checked.known >= repetitions(100, 500), || {
+            "too few operations succeeded".to_owned()
+        })?;
         for node in cluster.nodes() {
             let log = node.log();
             let bad = ["panicked", "PANIC", "lost data", "damaged", "terminated by signal 6"];
@@ -209,7 +210,7 @@ fn never_happened(error: &SqlError) -> bool {
 
 fn inject_all(cluster: &mut Cluster, random: &mut Random) -> Result<BTreeMap<Fault, usize>> {
     let mut order: Vec<Fault> =
-        FAULTS.iter().flat_map(|(fault, times)| vec![*fault; *times]).collect();
+        FAULTS.iter().flat_map(|(fault, times)| vec![*fault; times * repetitions(1, 5)]).collect();
     random.shuffle(&mut order);
     let mut injected = BTreeMap::new();
     for fault in order {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgraft_cluster::check::{SOON, await_did, await_streams, await_value, equal, expect};
 use pgraft_cluster::clock::now_ns;
 use pgraft_cluster::writer::{Kind, Pace, Writers};
-use pgraft_cluster::{Cluster, Failure, Options, Ramd, Result, holds_for, http, with};
+use pgraft_cluster::{Cluster, Failure, Options, Ramd, Result, holds_for, http, repetitions, with};
 
 const QUORUM: &str = "synchronous_mode = quorum\n";
 
@@ -185,13 +185,14 @@ fn a_former_primary_without_further_wal_needs_no_rewind() {
 }
 
 #[test]
-fn a_switchover_of_1_gb_stops_writes_no_longer_with_one_machine_down() {
+fn a_switchover_of_a_large_database_stops_writes_no_longer_with_one_machine_down() {
     with(formed("large", false, "raft_election_timeout_ms = 2000\n"), |cluster| {
         let mut session = cluster.node(1).session()?;
         // One row on each page keeps the WAL small.
         session.run("CREATE TABLE large (a text) WITH (fillfactor = 10)")?;
-        session.run("INSERT INTO large SELECT repeat('x', 500) FROM generate_series(1, 131072)")?;
-        await_value(cluster.node(1), "SELECT pg_relation_size('large') >> 30", "1")?;
+        let pages = repetitions(1 << 13, 1 << 17);
+        let rows = format!("SELECT repeat('x', 500) FROM generate_series(1, {pages})");
+        session.run(&format!("INSERT INTO large {rows}"))?;
         cluster.await_streaming(1, SOON)?;
         let mut ramds = cluster.start_healthy("")?;
         let writers = Writers::start(cluster, cluster.node(1), &[Kind::Insert], Pace::default())?;

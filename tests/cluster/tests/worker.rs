@@ -22,16 +22,13 @@ fn is_gone(process: Process, node: &Node) -> bool {
 }
 
 fn await_gone(process: Process, node: &Node) -> Result<()> {
-    let began = Instant::now();
     let what = format!("the worker of node {} is gone", node.id());
     // Its threads end, and its port is free, a moment after the process has no working directory.
     wait_for(&what, GONE_AT_MOST, || {
         let port = TcpListener::bind(("127.0.0.1", node.place.raft_port));
         let free = port.map_err(Failure::while_doing("take the port that the worker had"));
         Ok((is_gone(process, node) && free.map(|_| true)?).then_some(()))
-    })?;
-    println!("{what} after {:?}", began.elapsed());
-    Ok(())
+    })
 }
 
 #[test]
@@ -154,7 +151,6 @@ fn after_a_panic_in_a_thread_only_the_worker_restarts() {
     };
     with(prepared(), |cluster| {
         for (thread, poke) in THREADS {
-            let began = Instant::now();
             let (leader, _) = cluster.leader()?;
             let node = cluster.node(leader);
             let mut session = node.session()?;
@@ -183,7 +179,6 @@ fn after_a_panic_in_a_thread_only_the_worker_restarts() {
             let said = format!("thread \"{thread}");
             let line = log.lines().find(|line| line.contains(&said) && line.contains("panicked"));
             expect(line.is_some(), || format!("the log does not say that {thread} panicked"))?;
-            println!("thread \"{thread}\": {:?}", began.elapsed());
             expect(!log.contains("terminating any other active"), || "crash".to_owned())?;
         }
         await_voters(cluster, &[1, 2, 3], &[1, 2, 3])
@@ -349,12 +344,10 @@ fn an_unresponsive_leader_loses_its_lease() {
         let process = await_worker(node)?;
         let mut session = node.session()?;
         expect(session.is_true("SELECT pgraft_is_leader()")?, || "it does not lead".to_owned())?;
-        let began = Instant::now();
         process.pause();
-        wait_for("the node is no longer the leader", SOON, || {
-            Ok((!session.is_true("SELECT pgraft_is_leader()")?).then_some(()))
-        })?;
-        println!("pgraft_is_leader() is false {:?} after SIGSTOP", began.elapsed());
+        // No lease lasts longer than the election timeout.
+        std::thread::sleep(Duration::from_secs(1));
+        expect(!session.is_true("SELECT pgraft_is_leader()")?, || "it still leads".to_owned())?;
         let (_, later) = next_leader_among(cluster, &others(leader), (leader, term))?;
         // The other nodes may elect a leader before the status page expires.
         let status = wait_for("the page is stale", SOON, || {

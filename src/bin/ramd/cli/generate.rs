@@ -54,16 +54,11 @@ mod tests {
     }
 
     #[test]
-    fn man_pages_have_no_errors() {
+    fn each_command_has_a_man_page() {
         let dir = tempfile::tempdir().unwrap();
         man_pages(dir.path()).unwrap();
-        let page = dir.path().join("pgraftctl-switchover.1");
-        assert!(dir.path().join("ramd.1").exists() && page.exists());
-        // Few test machines have groff.
-        let groff = Command::new("groff").args(["-man", "-ww", "-Tascii"]).arg(&page).output();
-        if let Ok(output) = groff {
-            let text = String::from_utf8_lossy(&output.stdout);
-            assert!(text.contains("without data loss") && output.stderr.is_empty(), "{output:?}");
-        }
+        assert!(dir.path().join("ramd.1").exists());
+        let page = std::fs::read_to_string(dir.path().join("pgraftctl-switchover.1")).unwrap();
+        assert!(page.contains("without data loss"), "{page}");
     }
 }
