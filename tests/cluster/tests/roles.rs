@@ -43,22 +43,10 @@ fn await_check(node: &Node, path: &str, status: u16) -> Result<()> {
     })
 }
 
-fn reconfigure(cluster: &Cluster, lines: &str) -> Result<()> {
-    let settings: Vec<_> = lines.lines().filter_map(|line| line.split_once(" = ")).collect();
-    for node in cluster.nodes() {
-        node.write_pgraft_conf(&node.pgraft_conf_with(&settings)?)?;
-        node.reload();
-    }
-    Ok(())
-}
-
 /// Does what the section with this heading says, and waits for the output that it shows.
 fn follow(cluster: &Cluster, page: &str, heading: &str) -> Result<()> {
     let section = page.split("# ").find(|text| text.starts_with(heading)).expect(heading);
     for block in section.replace("db", "node").split("```").skip(1).step_by(2) {
-        if let Some(settings) = block.strip_prefix("ini") {
-            reconfigure(cluster, settings)?;
-        }
         for example in block.split("$ sudo pgraftctl ").skip(1) {
             let (command, shown) = example.split_once('\n').expect("a line");
             let arguments: Vec<&str> = command.split(' ').collect();
