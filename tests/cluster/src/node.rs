@@ -15,6 +15,8 @@ use crate::{Account, Failure, Install, Process, Result, Session, wait_for};
 
 /// An idle machine needs a second, without recovery.
 const START_AT_MOST: Duration = Duration::from_secs(60);
+/// An idle machine needs some milliseconds.
+const WORKER_AT_MOST: Duration = Duration::from_secs(10);
 /// A fast shutdown checkpoints and lets standbys catch up.
 const STOP_AT_MOST: Duration = Duration::from_secs(60);
 /// The deadline for the shutdown of a server whose data is not needed.
@@ -427,7 +429,20 @@ impl Node {
         }
         ready.map_err(|failure| {
             Failure::new(format!("{failure}, its log ends with:\n{}", self.log_tail(15)))
-        })
+        })?;
+        self.await_start_of_worker();
+        Ok(())
+    }
+
+    /// Waits for the worker, which starts after the server accepts connections. Some tests have no
+    /// extension, refuse logins, or keep the worker from starting, so none of this is an error.
+    fn await_start_of_worker(&self) {
+        let Ok(mut session) = self.session() else { return };
+        let is_starting =
+            "SELECT last_error = 'the pgraft worker is not running' FROM pgraft_status()";
+        let _ = wait_for("the worker runs", WORKER_AT_MOST, || {
+            Ok((!session.is_true(is_starting).unwrap_or(false)).then_some(()))
+        });
     }
 
     /// Starts the postmaster and does not wait for it.

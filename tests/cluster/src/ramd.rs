@@ -58,14 +58,13 @@ impl Node {
         self.place.folder.join("token")
     }
 
-    /// Writes ramd.conf with the required settings, short intervals, and the lines in `more`.
+    /// Writes ramd.conf with the required settings, short pauses after failures, and the lines in `more`.
     pub fn configure_ramd(&self, more: &str) -> Result<()> {
         let text = format!(
             "postgresql_data_directory = {data}\n\
              pgraft_config_file = {pgraft}\n\
              postgresql_log_file = {log}\n\
              ramd_state_directory = {state}\n\
-             monitor_interval_ms = 200\n\
              retry_interval_ms = 500\n\
              retry_interval_max_ms = 3000\n\
              ramd_log_level = debug\n\

@@ -175,7 +175,7 @@ fn programs_for_released_versions_find_everything_that_they_use() {
         // The samples come from clusters that had former primaries: those of 1.0 from a standby,
         // and those of 1.2 from a primary whose ramd had executed a command.
         let primary = cluster.node(3);
-        primary.change(&["start", "node3", "--yes"])?;
+        primary.change(&["reload", "node3"])?;
         let (v1_0, v1_2) = (Samples::of("3fbd204"), Samples::of("d7f967c"));
         for (samples, asked) in [(&v1_0, node), (&v1_2, primary)] {
             // Some values appear when the node has measured them.

@@ -76,6 +76,7 @@ impl Clients {
     fn check(&self, node: &Node, check: &str, status: i32) -> Result<()> {
         wait_for(&format!("{check} on node {} is {status}", node.id()), SOON, || {
             let output = Command::new(&self.check_patroni)
+                .env_remove("PYTHONDONTWRITEBYTECODE")
                 .args(["-e", &node.api_url()])
                 .args(check.split(' '))
                 .output()

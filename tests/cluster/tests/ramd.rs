@@ -608,8 +608,8 @@ fn ramd_reports_starts_and_stops_of_the_server() {
             Ok(node.ramd_state_file().contains("\"paused\": true").then_some(()))
         })?;
         cluster.node_mut(3).stop(Stop::Fast)?;
-        // ramd looks at its server every 200 ms.
-        holds_for("the server is down during the pause", Duration::from_secs(2), || {
+        // ramd looks at its server every second.
+        holds_for("the server is down during the pause", Duration::from_secs(3), || {
             Ok(!cluster.node(3).is_running())
         })?;
         cluster.node(1).session()?.run("SELECT pgraft_resume()")?;

@@ -48,10 +48,7 @@ fn idle(ramd: &Ramd) -> Result<Vec<Row>> {
     let memory = format!("{:.1} MB", kilobytes / 1024.0);
     Ok(vec![
         Row::aimed("ramd: resident memory", memory, "< 10 MB", kilobytes < 10240.0),
-        Row::plain(
-            "ramd, asking its server five times a second (the default is once): of a core",
-            format!("{share:.2} %"),
-        ),
+        Row::plain("ramd, which asks its server once a second: of a core", format!("{share:.2} %")),
     ])
 }
 
