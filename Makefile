@@ -21,7 +21,10 @@ SOURCES := Cargo.toml Cargo.lock $(shell find src -name '*.rs')
 NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 
 .PHONY: all install uninstall deb cluster cluster-status cluster-stop cluster-clean
-.PHONY: test test-fast test-units test-simulation test-cluster test-sql test-packages test-pgrx test-migration test-images simulate simulate-bugs mutants fuzz corpus site demo chaos bench bench-drivers lint clean help
+.PHONY: test test-all test-release test-fast test-units test-simulation test-seeds test-promises
+.PHONY: test-cluster test-versions test-sql test-packages test-pgrx test-migration test-images
+.PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos bench bench-patroni bench-drivers
+.PHONY: lint clean help
 
 # pgrx declares Rust 1.96, but also builds with 1.95.
 PGRX_FLAGS = --ignore-rust-version
@@ -30,6 +33,10 @@ PGRX_FLAGS = --ignore-rust-version
 LIBRARY_PROFILE = release
 RAMD_PROFILE = small
 QUICKLY = LIBRARY_PROFILE=quick RAMD_PROFILE=dev DESTDIR=
+
+# Installs the quick build, and begins a command that finds it in PG_CONFIG.
+WITH_PGRAFT = pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
+	$(MAKE) install PG_CONFIG="$$pg_config" $(QUICKLY) >&2; PG_CONFIG="$$pg_config"
 
 # The recursive call sets the major version for the rules below. It builds the library and ramd at the
 # same time, because each build has long phases that use only one processor.
@@ -116,9 +123,7 @@ export CLUSTER_PORT = $(if $(filter command line,$(origin PORT)),$(PORT))
 CLUSTER = tests/cluster/local
 
 cluster:
-	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
-	$(MAKE) install PG_CONFIG="$$pg_config" $(QUICKLY) >&2; \
-	PG_CONFIG="$$pg_config" $(CLUSTER) up
+	@$(WITH_PGRAFT) $(CLUSTER) up
 
 cluster-status:
 	@PG_CONFIG='$(DEV_PG_CONFIG)' $(CLUSTER) status
@@ -129,11 +134,21 @@ cluster-stop:
 cluster-clean:
 	@PG_CONFIG='$(DEV_PG_CONFIG)' $(CLUSTER) clean
 
-# The simulator has no deadlines, so it runs while the tests with servers wait.
-test: test-units
-	@.ci/idle $(MAKE) test-simulation & trap 'kill $$!' INT TERM; \
-	status=0; $(MAKE) test-cluster || status=$$?; wait $$!; exit $$status
+# These tests need neither root nor other packages than the build.
+test: test-fast test-promises
+	@echo "The tests have passed. make test-all runs the others, too."
+
+# Needs root, and installs what the tests need.
+test-all: test-fast test-seeds test-cluster test-versions test-packages test-pgrx test-migration \
+	test-images
 	@echo "All tests have passed."
+
+# The same with more repetitions and larger databases, all cluster tests on each version of
+# PostgreSQL, and the upgrades from all releases.
+test-release: export PGRAFT_THOROUGH = 1
+test-release:
+	@$(MAKE) test-all OF_VERSIONS='all()'
+	@for release in $(OLDER_RELEASES); do $(MAKE) test-packages FROM="$$release"; done
 
 # The deliberate bugs that a few seeds find.
 SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBeforeCommit TwoChanges \
@@ -145,17 +160,24 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 # Tests without PostgreSQL.
 test-fast: test-units test-simulation
 
+# ramd looks for libpq in ../lib, and then among the libraries of the machine.
 test-units:
-	@/sbin/ldconfig -p | grep -q libpq.so.5 || .ci/need-packages libpq5
+	@mkdir -p '$(TARGET)/debug'; /sbin/ldconfig -p | grep libpq.so.5 >/dev/null || \
+		ln -sfn "$$('$(DEV_PG_CONFIG)' --libdir)" '$(TARGET)/debug/lib'
 ifdef NEXTEST
-	cargo nextest run --locked -p pgraft -p pgraft-history --no-fail-fast
+	cargo nextest run --locked -p pgraft -p pgraft-history --no-fail-fast --status-level fail
 else
-	cargo test --locked -p pgraft -p pgraft-history --all-targets
+	cargo test --locked -p pgraft -p pgraft-history --all-targets --quiet
 endif
-	cargo test --locked --doc --quiet
+	cargo test --locked -p pgraft -p pgraft-history --doc --quiet
+
+# All targets of the simulator share one build. The deliberate bugs are off until one is chosen.
+SIMULATION = --locked --profile sim -p pgraft-simulation --features deliberate-bugs
 
 test-simulation:
-	cargo test --locked --profile sim -p pgraft-simulation --quiet
+	cargo test $(SIMULATION) --quiet
+
+test-seeds:
 	@$(MAKE) simulate SEEDS=1000 MINUTES= NODES=5
 	@$(MAKE) simulate-bugs SEEDS=120 BUGS='$(SMOKE_BUGS)'
 
@@ -166,11 +188,11 @@ test-simulation:
 # THREADS=1 uses one core.
 export SEEDS MINUTES NODES SEED TRACE THREADS BUGS
 simulate:
-	@cargo run --locked --profile sim -p pgraft-simulation --bin simulate
+	@cargo run $(SIMULATION) --bin simulate
 
 # Reports how many seeds find each deliberate bug (src/bugs.rs). BUGS='A B' selects bugs.
 simulate-bugs:
-	@cargo run --locked --profile sim -p pgraft-simulation --features deliberate-bugs --bin bugs
+	@cargo run $(SIMULATION) --bin bugs
 
 # Checks that the fast tests notice small changes of the code (.cargo/mutants.toml). All changes take
 # hours.
@@ -182,42 +204,53 @@ mutants:
 	@cargo mutants --output '$(TARGET)' $(if $(SHARD),--shard $(SHARD) --sharding round-robin) \
 		$(foreach files,$(MUTATE),--file '$(files)')
 
+# Runs tests with servers: $(call cluster_tests,OPTIONS OF CARGO,OPTIONS OF NEXTEST,NAMES OF TESTS)
+ifdef NEXTEST
+cluster_tests = cargo nextest run --locked -p pgraft-cluster $(1) \
+	--config-file tests/cluster/nextest.toml $(2) -- $(3)
+else
+cluster_tests = cargo test --locked -p pgraft-cluster $(1) -- --test-threads=3 $(3)
+endif
+
+# The files and the names of the tests in tests/cluster/promises.
+promises = $(shell awk '/^\t/ { print $$$(1) }' tests/cluster/promises | sort --unique)
+
+test-promises:
+	@$(WITH_PGRAFT) $(call cluster_tests,$(addprefix --test=,$(call promises,1)),,$(call promises,2))
+
 # Tests SQL functions by PostgreSQL's pg_regress. UPDATE_EXPECT=1 accepts the new output.
-test-sql: TESTS = binary(sql)
-test-sql: test-cluster
-
-# Tests with PostgreSQL servers. TESTS='binary(fence)' selects a file.
 export UPDATE_EXPECT
-test-cluster:
-	@[ -x /usr/sbin/ip ] || [ -x /sbin/ip ] || .ci/need-packages iproute2
-	@[ -x /usr/sbin/haproxy ] || .ci/need-packages haproxy
-	@[ -x /usr/sbin/pgbouncer ] || .ci/need-packages pgbouncer
-	@[ -x /usr/bin/barman ] || .ci/need-packages barman
-	@for tool in pgbackrest vip-manager; do .ci/fetch-postgres $$tool >/dev/null; done
-	@[ -x /usr/bin/openssl ] || .ci/need-packages openssl
-	@[ -e /usr/share/zoneinfo/Europe/Berlin ] || .ci/need-packages tzdata
-	@[ -x /usr/bin/chromedriver ] || \
-		.ci/need-packages chromium chromium-driver fonts-dejavu-core
-	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
-	$(MAKE) install PG_CONFIG="$$pg_config" $(QUICKLY); \
-	export PG_CONFIG="$$pg_config"; \
-	echo "testing clusters of $$("$$pg_config" --version); all tests take about 35 minutes ..."; \
-	if [ -n '$(NEXTEST)' ]; then \
-		cargo nextest run --locked -p pgraft-cluster --config-file tests/cluster/nextest.toml \
-			-E '$(or $(TESTS),all())'; \
-	else \
-		cargo test --locked -p pgraft-cluster -- --test-threads=2; \
-	fi
+test-sql:
+	@$(WITH_PGRAFT) $(call cluster_tests,--test=sql)
 
-# Installs the packages of the first release on three Debian servers in containers by the commands of
-# docs/operations/install.md, and upgrades them. Needs root.
-FIRST_RELEASE = 3fbd204
+# All tests with PostgreSQL servers. TESTS='binary(fence)' selects a file. Needs root.
+# SKIP_PROMISES=1 leaves out what `make test` has run.
+SKIPPED = $(if $(SKIP_PROMISES),$(addprefix --skip ,$(call promises,2)))
+test-cluster:
+	@.ci/need-test-tools
+	@$(WITH_PGRAFT) $(call cluster_tests,,-E '$(or $(TESTS),all())',$(SKIPPED))
+
+# The tests of code that depends on the version of PostgreSQL, on the versions other than 18.
+OF_VERSIONS = binary(sql) | binary(fence) | binary(promotion) | binary(rejoin) | $\
+	test(/after_a_crash_of_the_primary|synchronous_commits_wait|a_fast_shutdown_of|$\
+	a_crash_at_the_end_of_a_segment_stops|a_standby_with_a_conflicting_query|$\
+	neither_a_timeout_nor|paused_standbys_replay|standbys_follow_the_log|the_worker_ends_with|$\
+	a_killed_primary_becomes|a_former_primary_replaces_its_slot|a_server_is_empty/)
+test-versions:
+	@for major in 17 19; do \
+		$(MAKE) test-cluster PG_CONFIG="$$(.ci/fetch-postgres $$major)" TESTS='$(OF_VERSIONS)'; \
+	done
+
+# Installs the packages of a release on three Debian servers in containers by the commands of
+# docs/operations/install.md, and upgrades them. Needs root. FROM selects the commit of the release.
+FROM = d7f967c
+OLDER_RELEASES = 3fbd204
 test-packages: export DPKG_DEB_COMPRESSOR_TYPE = none
 test-packages:
 	@pg_config="$$(.ci/fetch-postgres 17)"; packages='$(TARGET)/test-packages'; \
 	$(MAKE) deb PG_CONFIG="$$pg_config" $(QUICKLY) DEB_DIR="$$packages/new"; \
-	.ci/debian/build-released $(FIRST_RELEASE) "$$pg_config" '$(TARGET)' "$$packages/old"; \
-	tests/packages/run "$$packages/old" "$$packages/new"
+	.ci/debian/build-released $(FROM) "$$pg_config" '$(TARGET)' "$$packages/$(FROM)"; \
+	tests/packages/run "$$packages/$(FROM)" "$$packages/new"
 
 # Installs pgraft as people install extensions with pgrx.
 test-pgrx:
@@ -268,9 +301,7 @@ site:
 
 # Kills the primary of three servers while a client writes, and prints a timeline.
 demo:
-	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
-	$(MAKE) install PG_CONFIG="$$pg_config" $(QUICKLY) >&2; \
-	PG_CONFIG="$$pg_config" cargo run --quiet --locked -p pgraft-cluster --bin demo
+	@$(WITH_PGRAFT) cargo run --quiet --locked -p pgraft-cluster --bin demo
 
 # Injects random faults into PostgreSQL servers with clients. Needs root:
 #   make chaos MINUTES=20 MODE=quorum  with synchronous replication; the default is MODE=async
@@ -279,23 +310,22 @@ demo:
 export MODE ROUNDS
 chaos:
 	@[ -x /usr/sbin/ip ] || [ -x /sbin/ip ] || .ci/need-packages iproute2
-	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
-	$(MAKE) install PG_CONFIG="$$pg_config" $(QUICKLY) >&2; \
-	PG_CONFIG="$$pg_config" cargo run --quiet --locked -p pgraft-cluster --bin chaos
+	@$(WITH_PGRAFT) cargo run --quiet --locked -p pgraft-cluster --bin chaos
 
 bench:
 	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
 	$(MAKE) install PG_CONFIG="$$pg_config" DESTDIR=; \
 	PG_CONFIG="$$pg_config" cargo run --release --locked -p pgraft-cluster --bin bench -- $(FIGURES)
 
+bench-patroni:
+	@$(MAKE) bench FIGURES='patroni moves=5'
+
 # Measures how long clients with different drivers cannot write after the primary has lost its
 # network (docs/clients.md). Needs root.
 bench-drivers:
 	@[ -x /usr/sbin/ip ] || [ -x /sbin/ip ] || .ci/need-packages iproute2
 	@[ -x /usr/sbin/haproxy ] || .ci/need-packages haproxy
-	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
-	$(MAKE) install PG_CONFIG="$$pg_config" $(QUICKLY) >&2; \
-	PG_CONFIG="$$pg_config" tests/drivers/run '$(TARGET)/drivers'
+	@$(WITH_PGRAFT) tests/drivers/run '$(TARGET)/drivers'
 
 # The last check uses the profile of test clusters to share the PostgreSQL bindings with them.
 lint:
@@ -317,9 +347,14 @@ help:
 	@echo "make cluster-status   show their state; fails if a server does not respond"
 	@echo "make cluster-stop     stop them; make cluster starts them again"
 	@echo "make cluster-clean    stop them and remove their files"
-	@echo "make test             run test-fast and test-cluster on PostgreSQL 18 (or PG_CONFIG)"
-	@echo "make test-fast        run the tests without PostgreSQL"
-	@echo "make test-cluster     run the tests with PostgreSQL servers; TESTS='binary(fence)'"
+	@echo "make test             run test-fast and test-promises, in a few minutes and without root"
+	@echo "make test-all         run all tests; needs root, and installs packages"
+	@echo "make test-release     run all tests with long repetitions"
+	@echo "make test-fast        run the tests without PostgreSQL servers"
+	@echo "make test-promises    test the SQL functions and each promise of the README on real servers"
+	@echo "make test-seeds       simulate 1,000 clusters, and look for some deliberate bugs"
+	@echo "make test-cluster     run all tests with PostgreSQL servers; TESTS='binary(fence)'"
+	@echo "make test-versions    run some of them on PostgreSQL 17 and 19"
 	@echo "make test-sql         run tests/sql by pg_regress; UPDATE_EXPECT=1 accepts new output"
 	@echo "make test-packages    install the packages on three Debian servers in containers"
 	@echo "make test-pgrx        install pgraft by cargo pgrx"
@@ -334,6 +369,7 @@ help:
 	@echo "make demo             kill a primary while a client writes, and show a timeline"
 	@echo "make chaos            inject faults into servers; MINUTES=20 MODE=quorum SEED=17 NODES=5"
 	@echo "make bench            measure the figures of docs/performance.md; FIGURES='kills moves=5'"
+	@echo "make bench-patroni    measure the failovers of pgraft and Patroni in one run"
 	@echo "make bench-drivers    measure how long clients of a silent primary cannot write"
 	@echo "make lint             check the format, and run clippy with warnings denied"
 	@echo "make clean            remove the build directory"

@@ -1,4 +1,4 @@
-//! Checks the links in the documentation: their files and headings exist.
+//! Checks that the files, headings and promises exist to which the documentation and others refer.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -100,6 +100,21 @@ fn pages_that_the_code_mentions_exist() {
         missing.extend(pages.filter(|page| !top.join(page).exists()).map(str::to_owned));
     }
     assert!(missing.is_empty(), "missing pages: {missing:?}");
+}
+
+#[test]
+fn make_test_has_tests_for_promises_of_the_readme() {
+    let top = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let read = |file: &str| fs::read_to_string(top.join(file)).expect(file);
+    let readme = read("README.md").split_whitespace().collect::<Vec<_>>().join(" ");
+    for line in read("tests/cluster/promises").lines() {
+        if let Some(promise) = line.strip_prefix("> ") {
+            assert!(readme.contains(promise), "README.md does not say: {promise}");
+        } else if let Some((file, test)) = line.strip_prefix('\t').and_then(|l| l.split_once(' ')) {
+            let tests = read(&format!("tests/cluster/tests/{file}.rs"));
+            assert!(tests.contains(&format!("#[test]\nfn {test}(")), "{file}.rs lacks {test}");
+        }
+    }
 }
 
 #[test]
