@@ -2,7 +2,6 @@
 //! copy, starts pgraft on it, and adds the node to the cluster. With `follow`, the node founds a
 //! standby site instead. Each step can be repeated after an interruption.
 
-use std::fs;
 use std::net::UdpSocket;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use super::rejoin::{Method, Rejoin, replace_by_copy};
 use super::site::{SiteChange, change, check_pairing};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
+use crate::observe::directory::is_empty;
 use crate::observe::primary::{self, Primary, PrimarySearch};
 use crate::observe::server::Server;
 use crate::observe::site;
@@ -32,7 +32,7 @@ pub fn prepare(daemon: &Daemon, server: &Server) -> Result<()> {
     if server.has_data() || daemon.state.get().joining.is_some() {
         return Ok(());
     }
-    if fs::read_dir(&settings.data).is_ok_and(|mut entries| entries.next().is_some()) {
+    if !is_empty(&settings.data)? {
         return Err(Error::JoinDirectoryNotEmpty(settings.data.clone()));
     }
     if settings.pgraft_config.starts_with(&settings.data) {

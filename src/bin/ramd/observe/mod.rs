@@ -3,6 +3,7 @@
 
 pub mod checkpoint;
 pub mod control_data;
+pub mod directory;
 pub mod monitor;
 pub mod page;
 pub mod primary;

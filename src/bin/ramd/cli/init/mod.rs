@@ -4,6 +4,7 @@
 //! - `plan` — what will be done, and the part that can be undone
 //! - `start` — the part that continues if the command is repeated
 //! - `server` — finds the server, and decides what happens to its data
+//! - `contents` — whether the server has data
 //! - `cluster` — the cluster to join
 //! - `join_string` — what a member passes to a new server
 //! - `files` — the configuration files
@@ -11,6 +12,7 @@
 //! - `witness` — the same for `pgraft-witness init`
 
 mod cluster;
+mod contents;
 mod files;
 mod join_string;
 mod plan;

@@ -14,9 +14,10 @@ use super::join_string::{JoinString, Secrets};
 use super::server::{self, Facts, Method, Server};
 use super::service::{self, FormerUnit};
 use super::start::FormerSlot;
-use super::{Options, host, refused, sandbox, sql_failure};
+use super::{Options, contents, host, refused, sandbox, sql_failure};
 use crate::cli::Failure;
 use crate::clock::unix_ms;
+use crate::observe::directory::is_empty;
 use crate::settings::beside;
 
 pub struct Plan {
@@ -47,7 +48,8 @@ impl Plan {
             Some(join) => Cluster::read(&mut cluster::connect(join)?)?,
             None => Cluster { name: options.cluster.clone(), ..Cluster::default() },
         };
-        let method = server::method(&facts, source.map(|_| cluster.system_identifier))?;
+        let system = source.map(|_| cluster.system_identifier);
+        let method = server::method(&facts, system, || contents::find(&server))?;
         check(&server, &facts, method, &cluster)?;
         if options.follow.is_some() {
             if method != Method::Copy || cluster.name == options.cluster {
@@ -109,6 +111,12 @@ impl Plan {
 
     /// Changes the files, and stops the server.
     pub fn execute(mut self) -> Result<Option<FormerSlot>, Failure> {
+        // The user may have taken a long time to confirm the plan.
+        if self.method == Method::Copy
+            && let found @ [_, ..] = &contents::find(&self.server)[..]
+        {
+            return Err(server::own_data(found));
+        }
         let changes = self.changes()?;
         files::create_directories(&files::missing_directories(&self.node), &self.server.owner)?;
         files::write(&changes)?;
@@ -178,8 +186,7 @@ fn check(server: &Server, facts: &Facts, method: Method, cluster: &Cluster) -> R
             "Remove the setting. synchronous_mode in pgraft.conf replaces it.",
         ));
     }
-    let has_state = fs::read_dir(files::RAFT_DATA).is_ok_and(|mut found| found.next().is_some());
-    if has_state {
+    if !is_empty(Path::new(files::RAFT_DATA)).map_err(|error| refused(error, ""))? {
         return Err(refused(
             format!("\"{}\" has the state of another node", files::RAFT_DATA),
             "If this server left its cluster, delete the contents of the directory.",

@@ -19,8 +19,8 @@ use crate::observe::server::{Postmaster, parse_pid_file};
 use crate::observe::sql::FIND_PGRAFT;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The first object ID that is not from initdb (access/transam.h).
-const FIRST_NORMAL_OID: u32 = 16384;
+/// The most objects that a message names.
+const NAMED_MAX: usize = 10;
 
 /// A running server.
 pub struct Server {
@@ -53,13 +53,18 @@ impl Server {
         })
     }
 
+    /// Connects to the database of the extension.
+    pub fn connect(&self) -> Result<Connection, QueryError> {
+        self.connect_to("postgres")
+    }
+
     /// Connects as the superuser through the Unix socket. The server asks the kernel for the user
     /// of this process (authentication method `peer`).
-    pub fn connect(&self) -> Result<Connection, QueryError> {
+    pub fn connect_to(&self, database: &str) -> Result<Connection, QueryError> {
         let port = self.postmaster.port.unwrap_or_default().to_string();
         let hosts = self.postmaster.hosts(&self.data).join(",");
         let own = [("host", hosts.as_str()), ("port", &port)];
-        let more = [("user", self.owner.name.as_str()), ("dbname", "postgres")];
+        let more = [("user", self.owner.name.as_str()), ("dbname", database)];
         let conninfo = own.into_iter().chain(more).fold(Conninfo::default(), with).to_string();
         let failed =
             |error: nix::Error| QueryError { message: error.to_string(), ..<_>::default() };
@@ -114,7 +119,6 @@ pub struct Facts {
     pub version: u32,
     pub system_identifier: i64,
     pub in_recovery: bool,
-    pub next_oid: u32,
     /// Whether the extension is installed.
     pub has_pgraft: bool,
     pub config_file: PathBuf,
@@ -133,7 +137,6 @@ const FACTS: &str = "\
       current_setting('server_version_num')::int / 10000 AS version, \
       (SELECT system_identifier FROM pg_control_system()), \
       pg_is_in_recovery() AS in_recovery, \
-      (SELECT next_oid::bigint FROM pg_control_checkpoint()), \
       EXISTS (SELECT FROM pg_available_extensions WHERE name = 'pgraft') AS has_pgraft, \
       current_setting('config_file') AS config_file, \
       current_setting('hba_file') AS hba_file, \
@@ -149,14 +152,7 @@ const FACTS: &str = "\
 
 impl Facts {
     pub fn read(server: &mut Connection) -> Result<Facts, QueryError> {
-        // The control file has the next object ID of the latest checkpoint.
-        server.query("CHECKPOINT")?;
         json(server, FACTS)
-    }
-
-    /// Whether nothing was created since initdb: no table, role, function, or database.
-    fn is_empty(&self) -> bool {
-        self.next_oid <= FIRST_NORMAL_OID
     }
 }
 
@@ -182,28 +178,53 @@ pub enum Method {
 }
 
 /// Decides what to do with the local data directory. `system` is the system identifier of the
-/// cluster to join.
-pub fn method(local: &Facts, system: Option<i64>) -> Result<Method, Failure> {
-    match system {
-        None if !local.in_recovery => Ok(Method::Create),
-        None => Err(refused(
+/// cluster to join. `contents` describes the data of the local server.
+pub fn method(
+    local: &Facts,
+    system: Option<i64>,
+    contents: impl FnOnce() -> Vec<String>,
+) -> Result<Method, Failure> {
+    let is_same_system = system == Some(local.system_identifier);
+    match (system, local.in_recovery) {
+        (None, false) => Ok(Method::Create),
+        (None, true) => Err(refused(
             "this server is a standby",
             "Run `pgraftctl init` on its primary first, and on this server the command that it \
              prints.",
         )),
-        // Machines that were created from one image have the same system identifier.
-        Some(_) if local.is_empty() && !local.in_recovery => Ok(Method::Copy),
-        Some(system) if system == local.system_identifier && local.in_recovery => Ok(Method::Adopt),
-        Some(system) if system == local.system_identifier => Err(refused(
-            "this server has the data of the cluster's primary, but is not a standby",
-            "Make it a standby, or create an empty database with initdb, which a copy replaces.",
-        )),
-        Some(_) => Err(refused(
-            "this server has data of its own, which joining the cluster would delete",
-            "If you do not need the data, create an empty database with initdb, on Debian with \
-             pg_dropcluster and pg_createcluster.",
-        )),
+        (Some(_), true) if is_same_system => Ok(Method::Adopt),
+        (Some(_), true) => Err(own_data(&["the data of another primary".to_owned()])),
+        (Some(_), false) => match contents() {
+            // Machines that were created from one image have the same system identifier.
+            found if found.is_empty() => Ok(Method::Copy),
+            found if is_same_system => Err(refused(
+                format!(
+                    "this server has the data of the cluster's primary, but is not a standby:{}",
+                    list(&found)
+                ),
+                "Make it a standby, or create an empty database with initdb, which a copy replaces.",
+            )),
+            found => Err(own_data(&found)),
+        },
     }
+}
+
+/// The refusal to replace these objects by a copy.
+pub fn own_data(found: &[String]) -> Failure {
+    refused(
+        format!(
+            "this server has data of its own, which joining the cluster would delete:{}",
+            list(found)
+        ),
+        "If you do not need the data, create an empty database with initdb, on Debian with \
+         pg_dropcluster and pg_createcluster.",
+    )
+}
+
+fn list(objects: &[String]) -> String {
+    let more = (objects.len() > NAMED_MAX).then_some("and more");
+    let lines = objects.iter().take(NAMED_MAX).map(String::as_str).chain(more);
+    lines.map(|line| format!("\n  {line}")).collect()
 }
 
 #[cfg(test)]
@@ -212,22 +233,23 @@ mod tests {
 
     #[test]
     fn only_an_empty_database_is_replaced_by_a_copy() {
-        let empty = Facts { system_identifier: 1, next_oid: 14_000, ..Facts::default() };
-        let used = Facts { next_oid: 24_576, ..empty.clone() };
-        let standby = |facts: &Facts| Facts { in_recovery: true, ..facts.clone() };
-        for (local, system, expected) in [
-            (&empty, None, Some(Method::Create)),
-            (&used, None, Some(Method::Create)),
-            (&standby(&used), None, None),
-            (&empty, Some(2), Some(Method::Copy)),
-            (&empty, Some(1), Some(Method::Copy)),
-            (&used, Some(2), None),
-            (&standby(&used), Some(2), None),
-            (&used, Some(1), None),
-            (&standby(&used), Some(1), Some(Method::Adopt)),
-            (&standby(&empty), Some(1), Some(Method::Adopt)),
+        let primary = Facts { system_identifier: 1, ..Facts::default() };
+        let standby = Facts { in_recovery: true, ..primary.clone() };
+        let (empty, used) = (Vec::new(), vec!["role shop".to_owned()]);
+        for (local, contents, system, expected) in [
+            (&primary, &empty, None, Some(Method::Create)),
+            (&primary, &used, None, Some(Method::Create)),
+            (&standby, &used, None, None),
+            (&primary, &empty, Some(2), Some(Method::Copy)),
+            (&primary, &empty, Some(1), Some(Method::Copy)),
+            (&primary, &used, Some(2), None),
+            (&standby, &used, Some(2), None),
+            (&standby, &empty, Some(2), None),
+            (&primary, &used, Some(1), None),
+            (&standby, &used, Some(1), Some(Method::Adopt)),
+            (&standby, &empty, Some(1), Some(Method::Adopt)),
         ] {
-            let found = method(local, system);
+            let found = method(local, system, || contents.clone());
             assert_eq!(found.as_ref().ok(), expected.as_ref(), "{local:?} {system:?}");
             // Each refusal says what to do.
             assert!(found.err().is_none_or(|failure| failure.message.contains("\nhint: ")));
