@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write};
+use std::net::ToSocketAddrs;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use nix::unistd::{Gid, Uid, User, setegid, seteuid};
 use pgraft::config::Config;
 
 use super::cluster::{Cluster, Member};
-use super::join_string::Secrets;
+use super::secrets::Secrets;
 use super::server::{Facts, Method, Server};
 use super::{refused, sandbox};
 use crate::cli::Failure;
@@ -67,11 +68,10 @@ pub fn changes(
     facts: &Facts,
     method: Method,
 ) -> Result<Vec<Change>, Failure> {
-    let passfile = format!("*:*:*:{ROLE}:{}\n", secrets.password);
     let mut changes = vec![
         Change::secret(SECRET, format!("{}\n", secrets.secret)),
         Change::secret(TOKEN, format!("{}\n", secrets.token)),
-        Change::secret(PASSFILE, passfile),
+        Change::secret(PASSFILE, secrets.passfile()),
         Change::file("/etc/pgraft/pgraftctl.conf", format!("token_file = {TOKEN}\n"), 0o600),
         Change::file(RAMD_CONF, ramd_conf(node, server, facts), 0o600),
     ];
@@ -125,15 +125,17 @@ pub fn pgraft_conf(node: &Node) -> Result<Change, Failure> {
     let mut text = format!(
         "{HEADER}. docs/configuration.md describes all settings.\n\
          raft_node_id = {id}\n\
-         node_name = {name}\n\
+         node_name = {}\n\
          raft_cluster_id = {}\n\
          raft_advertise_address = {}\n\
          raft_data_dir = {RAFT_DATA}\n\
          authentication_token_file = {SECRET}\n\
          replication_conninfo = user={ROLE} passfile={PASSFILE}\n",
-        cluster.name,
+        value(name),
+        value(&cluster.name),
         raft_address(host)
     );
+    text += bind_line(host);
     // Without other members, the node forms a cluster.
     if !cluster.members.is_empty() {
         let members: Vec<String> = cluster.members.iter().map(Member::address).collect();
@@ -150,15 +152,35 @@ pub fn raft_address(host: &str) -> String {
     if host.contains(':') { format!("[{host}]:7400") } else { format!("{host}:7400") }
 }
 
+/// The line of pgraft.conf without which a node could not be reached at this host; may be empty.
+pub fn bind_line(host: &str) -> &'static str {
+    if needs_ipv6(host) { "raft_bind_address = ::\n" } else { "" }
+}
+
+/// Whether a host has only IPv6 addresses.
+fn needs_ipv6(host: &str) -> bool {
+    let addresses = (host, 0).to_socket_addrs();
+    addresses.is_ok_and(|mut addresses| addresses.all(|address| address.is_ipv6()))
+}
+
+/// A value in pgraft.conf or ramd.conf, in quotes if it needs them.
+pub fn value(text: &str) -> String {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c)) {
+        return text.to_owned();
+    }
+    let escape = |c: char| match c {
+        '"' | '\\' => format!("\\{c}"),
+        _ if c.is_control() => format!("\\u{:04x}", u32::from(c)),
+        _ => c.to_string(),
+    };
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+}
+
 fn ramd_conf(node: &Node, server: &Server, facts: &Facts) -> String {
-    let mut text = format!(
-        "{HEADER}. docs/ramd.md describes all settings.\n\
-         postgresql_bin_directory = {}\n\
-         postgresql_data_directory = {}\n",
-        server.bin.display(),
-        server.data.display()
-    );
-    let mut add = |key: &str, value: &str| text += &format!("{key} = {value}\n");
+    let mut text = format!("{HEADER}. docs/ramd.md describes all settings.\n");
+    let mut add = |key: &str, setting: &str| text += &format!("{key} = {}\n", value(setting));
+    add("postgresql_bin_directory", &server.bin.display().to_string());
+    add("postgresql_data_directory", &server.data.display().to_string());
     if !facts.config_file.starts_with(&server.data) {
         add("postgresql_config_file", &facts.config_file.display().to_string());
     }
@@ -167,7 +189,7 @@ fn ramd_conf(node: &Node, server: &Server, facts: &Facts) -> String {
     }
     add("postgresql_user", ROLE);
     add("pgraft_config_file", PGRAFT_CONF);
-    add("http_bind_address", "0.0.0.0");
+    add("http_bind_address", if needs_ipv6(&node.host) { "::" } else { "0.0.0.0" });
     add("http_token_file", TOKEN);
     if let Some(member) = &node.copy_from {
         add(if node.cluster.members.is_empty() { "follow" } else { "join" }, member);
@@ -220,20 +242,6 @@ fn debian_log(config_file: &Path) -> Option<PathBuf> {
     let cluster = folder.strip_prefix("/etc/postgresql").ok()?.to_str()?.replace('/', "-");
     let log = PathBuf::from(format!("/var/log/postgresql/postgresql-{cluster}.log"));
     log.exists().then_some(log)
-}
-
-impl Secrets {
-    /// Reads the files that an earlier call has written.
-    pub fn read() -> Result<Secrets, Failure> {
-        let line = |path: &str| {
-            let text = read(Path::new(path))?.unwrap_or_default();
-            Ok(text.lines().next().unwrap_or_default().to_owned())
-        };
-        // The first four fields are host, port, database and user.
-        let login = line(PASSFILE)?;
-        let password = login.splitn(5, ':').last().unwrap_or_default().to_owned();
-        Ok(Secrets { secret: line(SECRET)?, token: line(TOKEN)?, password })
-    }
 }
 
 /// The content of a file. `None`: it does not exist.
@@ -358,7 +366,7 @@ mod tests {
         Node {
             id: 2,
             name: "db2".into(),
-            host: "db2".into(),
+            host: "10.0.0.2".into(),
             copy_from: Some("db1:5432".into()),
             network: "samenet".into(),
             cluster: Cluster { name: "shop".into(), members, ..Cluster::default() },
@@ -377,15 +385,19 @@ mod tests {
         let new = |name: &str| Cluster { name: name.into(), ..Cluster::default() };
         let first = parse(&Node { host: "::1".into(), cluster: new("shop"), ..node() });
         assert!(first.peer_addresses.is_empty(), "the first node forms a cluster of its own");
+        assert_eq!((config.bind_address.as_str(), first.bind_address.as_str()), ("0.0.0.0", "::"));
+        let name = r#"#it's"a\b""#;
+        assert_eq!(parse(&Node { cluster: new(name), ..node() }).cluster_id, name);
         assert!(pgraft_conf(&Node { cluster: new("my shop"), ..node() }).is_err());
         let server = Server {
             postmaster: parse_pid_file("1\n").unwrap(),
-            data: "/data/main".into(),
+            data: "/data/Ann's #1".into(),
             bin: "/usr/lib/postgresql/18/bin".into(),
             owner: User::from_uid(Uid::current()).unwrap().unwrap(),
         };
         let facts = Facts { config_file: "/etc/p/postgresql.conf".into(), ..Facts::default() };
         let settings = Settings::for_tests(&ramd_conf(&node(), &server, &facts));
+        assert_eq!(settings.data, server.data);
         assert_eq!(settings.config_file, Some(facts.config_file));
         assert_eq!(settings.join.as_ref().unwrap().to_string(), "db1:5432");
         let connection = settings.own(pgraft::conninfo::Conninfo::default());

@@ -6,7 +6,7 @@
 //! - `server` — finds the server, and decides what happens to its data
 //! - `contents` — whether the server has data
 //! - `cluster` — the cluster to join
-//! - `join_string` — what a member passes to a new server
+//! - `join_string`, `secrets` — what a member passes to a new server
 //! - `files` — the configuration files
 //! - `service`, `sandbox` — systemd
 //! - `witness` — the same for `pgraft-witness init`
@@ -17,6 +17,7 @@ mod files;
 mod join_string;
 mod plan;
 mod sandbox;
+mod secrets;
 mod server;
 mod service;
 mod start;
@@ -67,6 +68,7 @@ pub struct Options {
 }
 
 fn host(text: &str) -> Result<String, String> {
+    let text = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     let address = Address::new(text, 7400).map_err(|error| error.to_string())?;
     Ok(address.host().to_owned())
 }

@@ -10,7 +10,8 @@ use pgraft::sys::libpq::Connection;
 
 use super::cluster::{self, Cluster};
 use super::files::{self, Change, Node};
-use super::join_string::{JoinString, Secrets};
+use super::join_string::JoinString;
+use super::secrets::Secrets;
 use super::server::{self, Facts, Method, Server};
 use super::service::{self, FormerUnit};
 use super::start::FormerSlot;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use pgraft::cluster::Address;
 use pgraft::config::Config;
 
-use super::join_string::{JoinString, Secrets};
+use super::join_string::JoinString;
+use super::secrets::{Secrets, read_password};
 use super::server::{Facts, Server};
 use super::{cluster, files, refused, service, sql_failure};
 use crate::cli::change::ProgressLine;
@@ -15,6 +16,7 @@ use crate::cli::client::Client;
 use crate::cli::{Connection, Exit, Failure, print};
 use crate::clock::unix_ms;
 use crate::history::{History, Kind};
+use crate::observe::sql::literal;
 use crate::settings::Settings;
 
 /// Creates the role of ramd and the standbys, and the extension.
@@ -44,7 +46,7 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
     if settings.follow.is_some() {
         progress.wait(data, "SELECT role FROM pgraft_get_site() WHERE serial > 1")?;
     } else if settings.join.is_none() {
-        create_or_adopt(&mut progress, data, &config)?;
+        create_or_adopt(&mut progress, &settings, &config)?;
     } else if is_new {
         eprintln!("ramd copies the primary. This continues if you interrupt the command.");
     }
@@ -55,7 +57,7 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
     let (name, cluster) = (&config.node_name, &config.cluster_id);
     print(&format!("{name} is a member of the cluster \"{cluster}\".\n"));
     if !is_new {
-        let command = join_command(&config, data)?;
+        let command = join_command(&settings, &config)?;
         print(&format!(
             "\nTo add another server, install the packages there, and run:\n\n  {command}\n\n\
              Keep this command secret. `sudo pgraftctl init` shows it again.\n"
@@ -65,13 +67,18 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
 }
 
 /// Starts pgraft on a server that keeps its data.
-fn create_or_adopt(progress: &mut Progress, data: &Path, config: &Config) -> Result<(), Failure> {
+fn create_or_adopt(
+    progress: &mut Progress,
+    settings: &Settings,
+    config: &Config,
+) -> Result<(), Failure> {
+    let data = settings.data.as_path();
     if progress.wait(data, "SELECT pg_is_in_recovery()")? == "t" {
         // The extension comes from the primary.
         progress.wait(data, "SELECT extname FROM pg_extension WHERE extname = 'pgraft'")?;
     } else {
-        let password = Secrets::read()?.password.replace('\'', "''");
-        query(data, &ROLE.replace("{password}", &password))?;
+        let password = literal(Some(&read_password(settings, config)?));
+        query(data, &ROLE.replace("'{password}'", &password))?;
     }
     // If the first node has lost its Raft state, it must not form a second cluster.
     let is_founder = config.peer_addresses.is_empty();
@@ -213,17 +220,11 @@ impl Progress {
 }
 
 /// The command that adds another server.
-fn join_command(config: &Config, data: &Path) -> Result<String, Failure> {
-    let port = Server::find(Some(data))?.postmaster.port.unwrap_or_default();
+fn join_command(settings: &Settings, config: &Config) -> Result<String, Failure> {
+    let port = Server::find(Some(&settings.data))?.postmaster.port.unwrap_or_default();
     let host = config.advertise_address.as_ref().map_or("", Address::host);
     let member = Address::new(host, port);
     let member = member.map_err(|error| refused(error, "Set raft_advertise_address."))?;
-    let join = JoinString { member, secrets: Secrets::read()? };
-    match join.to_string().parse::<JoinString>() {
-        Ok(read) if read == join => Ok(format!("sudo pgraftctl init --join '{join}'")),
-        _ => Err(refused(
-            "the command for other servers cannot contain the secrets in \"/etc/pgraft\"",
-            "Use secrets of at least 16 letters and digits.",
-        )),
-    }
+    let join = JoinString { member, secrets: Secrets::read(settings, config)? };
+    Ok(format!("sudo pgraftctl init --join '{join}'"))
 }

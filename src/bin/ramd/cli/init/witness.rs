@@ -16,6 +16,7 @@ use pgraft::security::Secret;
 use pgraft::sys::effective_uid;
 
 use super::cluster::{self, Cluster, Member};
+use super::files::{bind_line, value};
 use super::join_string::JoinString;
 use super::plan::name_and_host;
 use super::{host, join_string, refused, service};
@@ -103,7 +104,8 @@ fn configuration(
     secret: &str,
 ) -> String {
     let members: Vec<String> = cluster.members.iter().map(Member::address).collect();
-    let (cluster, port, members) = (&cluster.name, address.port(), members.join(","));
+    let (port, members, bind) = (address.port(), members.join(","), bind_line(address.host()));
+    let [name, cluster, secret] = [name, &cluster.name, secret].map(value);
     format!(
         "# Written by pgraft-witness init. docs/configuration.md describes all settings.\n\
          raft_node_id = {id}\n\
@@ -111,9 +113,10 @@ fn configuration(
          raft_cluster_id = {cluster}\n\
          raft_port = {port}\n\
          raft_advertise_address = {address}\n\
+         {bind}\
          raft_peer_addresses = {members}\n\
          raft_data_dir = /var/lib/pgraft-witness/{port}\n\
-         authentication_token = '{secret}'\n"
+         authentication_token = {secret}\n"
     )
 }
 
