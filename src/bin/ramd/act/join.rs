@@ -111,6 +111,7 @@ fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
     let known = |row: Row| {
         let mut columns = row.into_iter().flatten();
         let (id, pg_address) = (columns.next()?.parse().ok()?, columns.next()?);
+        let pg_address = site::reachable(Address::parse(&pg_address).ok()?, member).to_string();
         Some(KnownMember { id, pg_address, ..KnownMember::default() })
     };
     let members = rows.into_iter().filter_map(known).collect();

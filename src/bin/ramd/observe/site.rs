@@ -126,7 +126,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
             streams: *streams == "t",
             end,
         },
-        servers: addresses(servers),
+        servers: addresses(servers).into_iter().map(|own| reachable(own, address)).collect(),
         timeline: timeline.parse().ok()?,
         lsn: lsn.parse().ok()?,
         replayed_unix_ms: replayed.parse().ok(),
@@ -134,6 +134,16 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         has_logical_slots: logical == "t",
         is_candidate: candidate == "t",
     })
+}
+
+/// The address of a server for this machine, if the server at `asked` has named it. The first node
+/// of a cluster calls itself `localhost` until another node connects to it, unless it has
+/// `raft_advertise_address`.
+pub fn reachable(named: Address, asked: &Address) -> Address {
+    match named.host() {
+        "localhost" => Address::new(asked.host(), named.port()).unwrap_or(named),
+        _ => named,
+    }
 }
 
 fn addresses(list: &str) -> Vec<Address> {
