@@ -201,9 +201,7 @@ fn filters_requests_and_callbacks_work_as_in_patroni() {
             })
         };
         answers("tag_zone=west&tag_nofailover=False&replication_state=streaming&lag=1GB", 200)?;
-        ["tag_zone=east", "tag_rack=1", "colour=red"]
-            .into_iter()
-            .try_for_each(|filter| answers(filter, 503))?;
+        ["tag_zone=east", "tag_rack=1"].into_iter().try_for_each(|filter| answers(filter, 503))?;
         cluster.node(1).reject_replication()?;
         cluster
             .node(1)

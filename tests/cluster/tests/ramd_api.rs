@@ -97,7 +97,10 @@ fn health_checks_show_the_role_of_each_server() {
             ("/replica", 200),
             ("/read-only", 200),
             ("/replica?lag=100MB", 200),
-            ("/replica?lag=much", 400),
+            ("/replica/?lag=much&x=1", 200),
+            ("/readiness?mode=write", 200),
+            ("/standby_leader", 503),
+            ("/patroni/", 200),
             ("/sync", 503),
             ("/async", 200),
             ("/health", 200),
@@ -113,6 +116,9 @@ fn health_checks_show_the_role_of_each_server() {
             }
         }
         equal(api(cluster, 1).post("/primary", "")?.status, 405, "POST")?;
+        // A final slash does not change which action a request asks for.
+        let answer = api(cluster, 1).post("/switchover/?dry_run=true", r#"{"leader": "node1"}"#)?;
+        says(&answer, "move the primary from node1")?;
         let body = api(cluster, 1).get("/primary")?.body;
         equal(&body["role"], &Value::from("primary"), "role")?;
         expect(body["xlog"]["location"].as_u64().is_some_and(|lsn| lsn > 0), || body.to_string())?;
@@ -196,6 +202,9 @@ fn lag_limits_apply(cluster: &Cluster) -> Result<()> {
     says(&behind, "bytes behind")?;
     statuses(cluster, 2, &[("/replica", 200), ("/replica?lag=1GB", 200), ("/read-only", 200)])?;
     statuses(cluster, 2, &[("/read-only?lag=100kB", 503)])?;
+    // Without a limit in the request, failover_max_lag applies.
+    await_status(cluster, 2, "/readiness", 503)?;
+    await_status(cluster, 2, "/readiness?mode=write", 200)?;
     cluster.node(2).session()?.run("SELECT pg_wal_replay_resume()")?;
     await_status(cluster, 2, "/replica?lag=100kB", 200).map(drop)
 }

@@ -119,6 +119,10 @@ fn each_site_fails_over_by_itself_and_one_server_follows_the_other() {
         await_value(east.cluster.node(3), &kept, "t")?;
 
         let old = west.leader()?;
+        for (path, status) in [("/leader", 200), ("/primary", 503), ("/replica", 503)] {
+            let answer = Api::of(west.cluster.node(old)).get(path)?;
+            expect(answer.status == status, || format!("{path}: {}", answer.text))?;
+        }
         west.first().change(&["switchover", "--yes"])?;
         let leader = west.leader()?;
         expect(leader != old, || "the leader is the same".to_owned())?;

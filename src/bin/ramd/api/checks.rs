@@ -1,8 +1,12 @@
 //! The health checks for load balancers, as questions to a [`Status`]. A load balancer ends all
 //! sessions after a no, so either a query or pgraft's page is enough for a yes.
+//!
+//! The paths and parameters are those of Patroni. docs/ramd-api.md lists the differences.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
+use pgraft::http::Request;
 use pgraft::shmem::Standing;
 
 use super::member::Role;
@@ -14,19 +18,21 @@ use crate::observe::snapshot::ServerInfo;
 pub enum Check {
     /// The server accepts writes.
     Primary,
-    /// The server is a standby that accepts queries.
+    /// The server accepts writes, or follows the other site.
+    Leader,
+    /// The server is a standby that accepts queries, and not the leader of a standby site.
     Replica,
     /// The server accepts queries.
     ReadOnly,
     /// The server is a standby for which commits may wait.
     Sync,
-    /// The server is the primary, or a standby for which commits may wait.
+    /// The server is the leader, or a standby for which commits may wait.
     ReadOnlySync,
     /// The server is a standby for which no commit waits.
     Async,
     /// The server responds.
     Health,
-    /// The server accepts writes, or streams from the primary.
+    /// The server is the leader, or streams from it without too much lag.
     Readiness,
     /// ramd observes its server.
     Liveness,
@@ -34,90 +40,142 @@ pub enum Check {
     SiteLeader,
 }
 
-impl Check {
-    pub fn at(path: &str) -> Option<Check> {
-        Some(match path {
-            "/" | "/primary" | "/read-write" | "/leader" | "/master" => Check::Primary,
-            "/replica" => Check::Replica,
-            "/read-only" => Check::ReadOnly,
-            "/sync" | "/synchronous" | "/quorum" => Check::Sync,
-            "/read-only-sync" | "/read-only-synchronous" | "/read-only-quorum" => {
-                Check::ReadOnlySync
+/// The parameters of a request for a check.
+#[derive(Default)]
+pub struct Query<'a> {
+    /// Names and values. As in Patroni, only the first value that is not empty counts.
+    parameters: BTreeMap<&'a str, &'a str>,
+    /// The limit of [`Check::Readiness`] for the lag, unless the request has one. In bytes.
+    failover_max_lag: Option<u64>,
+}
+
+impl Query<'_> {
+    pub fn new(request: &Request, failover_max_lag: Option<u64>) -> Query<'_> {
+        let mut parameters = BTreeMap::new();
+        for (name, value) in request.query.iter().filter(|(_, value)| !value.is_empty()) {
+            parameters.entry(name.as_str()).or_insert(value.as_str());
+        }
+        Query { parameters, failover_max_lag }
+    }
+
+    /// The maximum lag of a standby in bytes. As in Patroni, an invalid value is ignored.
+    fn lag_max(&self) -> Option<u64> {
+        parse_bytes(self.parameters.get("lag")?)
+    }
+
+    /// Applies `tag_NAME` and `replication_state`. As in Patroni, unknown parameters are ignored.
+    fn filter(&self, status: &Status) -> Result<(), Reason> {
+        let server = status.serving()?;
+        let state = if server.streaming { "streaming" } else { "in archive recovery" };
+        for (&name, &value) in &self.parameters {
+            let matches = match name.strip_prefix("tag_") {
+                Some(tag) => patroni::has_tag(status, tag, value),
+                None => name != "replication_state" || !server.in_recovery || value == state,
+            };
+            if !matches {
+                return Err(Reason::Filter(format!("{name}={value}")));
             }
-            "/async" | "/asynchronous" => Check::Async,
-            "/standby-leader" => Check::SiteLeader,
-            "/health" => Check::Health,
-            "/readiness" => Check::Readiness,
-            "/liveness" => Check::Liveness,
+        }
+        Ok(())
+    }
+}
+
+impl Check {
+    /// The check at this path, and its path in the statistics.
+    pub fn at(path: &str) -> Option<(&'static str, Check)> {
+        Some(match patroni::route(path) {
+            "/" => ("/", Check::Primary),
+            "/primary" | "/master" => ("/primary", Check::Primary),
+            "/read-write" => ("/read-write", Check::Primary),
+            "/leader" => ("/leader", Check::Leader),
+            "/standby-leader" | "/standby_leader" => ("/standby-leader", Check::SiteLeader),
+            "/replica" => ("/replica", Check::Replica),
+            "/read-only" => ("/read-only", Check::ReadOnly),
+            // Every synchronous standby counts for the quorum.
+            "/sync" | "/synchronous" | "/quorum" => ("/sync", Check::Sync),
+            "/read-only-sync" | "/read-only-synchronous" | "/read-only-quorum" => {
+                ("/read-only-sync", Check::ReadOnlySync)
+            }
+            "/async" | "/asynchronous" => ("/async", Check::Async),
+            "/health" => ("/health", Check::Health),
+            "/readiness" => ("/readiness", Check::Readiness),
+            "/liveness" => ("/liveness", Check::Liveness),
             _ => return None,
         })
     }
 
-    /// Applies a parameter of the query. To ignore an unknown one would send queries to the wrong
-    /// standbys. As in Patroni, none can hide the primary from writers.
-    pub fn filter(self, status: &Status, name: &str, value: &str) -> Result<(), Reason> {
-        let matches = match (name, name.strip_prefix("tag_")) {
-            _ if matches!(self, Check::Primary | Check::Liveness) => true,
-            ("lag" | "", _) => true,
-            ("replication_state", _) => {
-                let server = status.serving()?;
-                !server.in_recovery
-                    || value == if server.streaming { "streaming" } else { "in archive recovery" }
-            }
-            (_, Some(tag)) => patroni::has_tag(status, tag, value),
-            _ => return Err(Reason::UnknownFilter(name.to_owned())),
-        };
-        if matches { Ok(()) } else { Err(Reason::Filter(format!("{name}={value}"))) }
-    }
-
-    /// Executes the check. `lag_max` is the maximum lag of a standby in bytes.
-    pub fn run(self, status: &Status, lag_max: Option<u64>) -> Result<(), Reason> {
-        let is_writable = || status.check_writable().is_ok();
-        let standing = status.standing(status.snapshot.node_id);
-        let is_for_reads = !matches!(
-            self,
-            Check::Primary | Check::Health | Check::SiteLeader | Check::Readiness | Check::Liveness
-        );
-        if is_for_reads && status.snapshot.no_load_balance && !is_writable() {
-            return Err(Reason::NoLoadBalance);
-        }
+    /// Executes the check. No parameter hides a leader from the clients that ask for it.
+    pub fn run(self, status: &Status, query: &Query<'_>) -> Result<(), Reason> {
+        let is_leader = status.leads_site() || status.check_writable().is_ok();
+        let filter = || query.filter(status);
         match self {
-            Check::Primary => status.check_writable(),
-            Check::Replica => replica(status, lag_max).map(drop),
-            Check::ReadOnly | Check::ReadOnlySync if is_writable() => Ok(()),
-            Check::ReadOnly => replica(status, lag_max).map(drop),
-            Check::Sync | Check::ReadOnlySync => {
-                is_synchronous(status, &*replica(status, lag_max)?)
-            }
-            Check::Async => match is_synchronous(status, &*replica(status, lag_max)?) {
-                Ok(()) => Err(Reason::Synchronous),
-                Err(_) => Ok(()),
-            },
-            Check::Health => status.serving().map(drop),
-            Check::Readiness if is_writable() => Ok(()),
-            Check::Readiness => match replica(status, lag_max)?.streaming {
-                false if !standing.is_some_and(Standing::is_held_back) => Err(Reason::NotStreaming),
-                _ => Ok(()),
-            },
+            Check::Leader | Check::Readiness if is_leader => Ok(()),
+            Check::Primary | Check::Leader => status.check_writable(),
             Check::SiteLeader => status.leads_site().then_some(()).ok_or(Reason::NotSiteLeader),
+            Check::Readiness => readiness(status, query),
+            // A failed check makes Kubernetes restart the container, which a pause must prevent.
+            Check::Liveness if status.snapshot.paused => Ok(()),
             Check::Liveness => status.check_fresh(),
+            Check::Health => filter(),
+            Check::ReadOnly | Check::ReadOnlySync if is_leader => filter(),
+            Check::Replica | Check::ReadOnly => replica(status, query).and_then(|_| filter()),
+            Check::Sync | Check::ReadOnlySync => {
+                is_synchronous(status, &*replica(status, query)?).and_then(|()| filter())
+            }
+            Check::Async => match is_synchronous(status, &*replica(status, query)?) {
+                Ok(()) => Err(Reason::Synchronous),
+                Err(_) => filter(),
+            },
         }
     }
 }
 
-fn replica(status: &Status, lag_max: Option<u64>) -> Result<Cow<'_, ServerInfo>, Reason> {
+/// The server, if it is a standby that follows another server of this cluster.
+fn local_standby(status: &Status) -> Result<Cow<'_, ServerInfo>, Reason> {
     let server = status.serving()?;
-    if !server.in_recovery {
-        let is_deposed = status.role() == Role::Deposed;
-        return Err(if is_deposed { Reason::IsDeposed } else { Reason::IsPrimary });
+    match status.role() {
+        Role::Replica if status.leads_site() => Err(Reason::IsSiteLeader),
+        Role::Replica => Ok(server),
+        Role::Deposed => Err(Reason::IsDeposed),
+        _ => Err(Reason::IsPrimary),
     }
-    if let Some(lag_max) = lag_max {
-        let bytes = status.lag_bytes()?;
-        if bytes > lag_max {
-            return Err(Reason::Behind { bytes });
-        }
+}
+
+/// The server, if it is a standby to which load balancers may send queries.
+fn replica<'a>(status: &'a Status, query: &Query<'_>) -> Result<Cow<'a, ServerInfo>, Reason> {
+    let server = local_standby(status)?;
+    if status.snapshot.no_load_balance {
+        return Err(Reason::NoLoadBalance);
+    }
+    if let Some(lag_max) = query.lag_max() {
+        check_lag(status.lag_bytes()?, lag_max)?;
     }
     Ok(server)
+}
+
+/// Whether a standby streams without too much lag. A standby that is delayed, or only reads the
+/// archive, lags on purpose, so only a limit in the request applies to it.
+fn readiness(status: &Status, query: &Query<'_>) -> Result<(), Reason> {
+    let server = local_standby(status)?;
+    let is_held_back = status.standing(status.snapshot.node_id).is_some_and(Standing::is_held_back);
+    if !server.streaming && !is_held_back {
+        return Err(Reason::NotStreaming);
+    }
+    let (lag, lag_max) = match (query.lag_max(), server.lag_bytes.zip(query.failover_max_lag)) {
+        (Some(lag_max), _) => (status.lag_bytes()?, lag_max),
+        (None, Some(by_default)) if !is_held_back => by_default,
+        (None, _) => return Ok(()),
+    };
+    // With mode=write, only the WAL that the standby has not received counts.
+    let ignored = match query.parameters.get("mode") {
+        Some(&"write") => server.received_lsn.saturating_sub(server.lsn),
+        _ => 0,
+    };
+    check_lag(lag.saturating_sub(ignored), lag_max)
+}
+
+fn check_lag(bytes: u64, bytes_max: u64) -> Result<(), Reason> {
+    if bytes > bytes_max { Err(Reason::Behind { bytes }) } else { Ok(()) }
 }
 
 /// Whether the standby is in the rule for commits. In pgraft 1.0, all voters are.
@@ -135,11 +193,11 @@ pub fn is_synchronous(status: &Status, server: &ServerInfo) -> Result<(), Reason
     }
 }
 
-/// Parses `10MB`, `16kB`, `1GiB`, or a number of bytes.
-pub fn parse_bytes(text: &str) -> Option<u64> {
-    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 = text[..end].parse().ok()?;
-    let unit: u64 = match text[end..].trim().to_ascii_lowercase().as_str() {
+/// Parses `10MB`, `1.5 GB`, `16KiB`, or a number of bytes. A negative number counts as 0.
+fn parse_bytes(text: &str) -> Option<u64> {
+    let text = text.trim();
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit: u64 = match text[number.len()..].to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "k" | "kb" | "kib" => 1 << 10,
         "m" | "mb" | "mib" => 1 << 20,
@@ -147,7 +205,8 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
         "t" | "tb" | "tib" => 1 << 40,
         _ => return None,
     };
-    number.checked_mul(unit)
+    let number: f64 = number.trim_end().parse().ok()?;
+    number.is_finite().then(|| (number * unit as f64).round() as u64)
 }
 
 #[cfg(test)]
@@ -156,6 +215,8 @@ mod tests {
     use crate::api::samples::*;
     use crate::observe::page::{Page, PageError};
     use crate::observe::snapshot::ServerState;
+    use pgraft::cluster::Roles;
+    use pgraft::http::{Limits, read_head};
     use pgraft::shmem::{Fence, FenceMode, NodeState};
 
     const SECOND: u64 = 1_000_000_000;
@@ -173,13 +234,138 @@ mod tests {
             "/liveness",
         ];
         for path in ALL {
-            let result = Check::at(path).unwrap().run(status, None);
+            let result = ask(status, path).unwrap();
             assert_eq!(result.is_ok(), paths.contains(&path), "{path}: {result:?}");
         }
     }
 
+    fn run(check: Check, status: &Status, lag_max: Option<u64>) -> Result<(), Reason> {
+        let lag = lag_max.map(|bytes| bytes.to_string());
+        let parameters = lag.iter().map(|lag| ("lag", lag.as_str())).collect();
+        check.run(status, &Query { parameters, failover_max_lag: None })
+    }
+
     fn reason(check: Check, status: &Status, lag_max: Option<u64>) -> Reason {
-        check.run(status, lag_max).unwrap_err()
+        run(check, status, lag_max).unwrap_err()
+    }
+
+    /// The result of a request to a node whose `failover_max_lag` is 1MB. `None`: not found.
+    fn ask(status: &Status, target: &str) -> Option<Result<(), Reason>> {
+        let text = format!("GET {target} HTTP/1.0\r\n\r\n");
+        let request = read_head(text.as_bytes(), &Limits::default()).unwrap().unwrap().request;
+        let (_, check) = Check::at(&request.path)?;
+        Some(check.run(status, &Query::new(&request, Some(1 << 20))))
+    }
+
+    fn change_standing(status: &mut Status, change: impl FnOnce(&mut Standing)) {
+        let id = status.snapshot.node_id;
+        let roles = Roles { zone: "west".to_owned(), ..Roles::default() };
+        let mut standing = Standing { id, roles, ..Standing::default() };
+        change(&mut standing);
+        page_of(status).view.standings = vec![standing];
+    }
+
+    /// A node of each kind, all in the zone "west".
+    fn nodes() -> Vec<(&'static str, Status)> {
+        let node = |name, mut status: Status, change: fn(&mut Standing)| {
+            change_standing(&mut status, change);
+            (name, status)
+        };
+        let mut fenced = primary();
+        page_of(&mut fenced).fence.mode = FenceMode::Closed;
+        // It has received all WAL, but has not replayed the last 2MB.
+        let mut behind = standby();
+        change_server(&mut behind, |server| {
+            server.lsn -= 2 << 20;
+            server.lag_bytes = Some(2 << 20);
+        });
+        let mut hidden = standby();
+        change_snapshot(&mut hidden, |snapshot| snapshot.no_load_balance = true);
+        let mut detached = standby();
+        change_server(&mut detached, |server| server.streaming = false);
+        vec![
+            node("primary", primary(), |_| {}),
+            node("fenced", fenced, |_| {}),
+            node("site", site_leader(), |_| {}),
+            node("async", standby(), |_| {}),
+            node("sync", standby(), |own| own.is_synchronous = true),
+            node("hidden", hidden, |own| own.roles.load_balance = false),
+            node("behind", behind.clone(), |_| {}),
+            node("delayed", behind, |own| own.is_delayed = true),
+            node("detached", detached, |_| {}),
+        ]
+    }
+
+    #[test]
+    fn paths_and_parameters_mean_what_they_mean_in_patroni() {
+        const ALL: &str = "primary fenced site async sync hidden behind delayed detached";
+        const REPLICAS: &str = "async sync behind delayed detached";
+        const READERS: &str = "primary site async sync behind delayed detached";
+        const READY: &str = "primary site async sync hidden delayed";
+        // Requests, and the nodes that answer them with 200.
+        let table = [
+            ("/ /primary /read-write /master /primary/ //primary /read-write/ /?x=1", "primary"),
+            ("/primary?lag=0 /primary?lag=much /primary?tag_zone=east", "primary"),
+            ("/leader /leader/ //leader /leader?tag_zone=east /leader?lag=0", "primary site"),
+            ("/standby-leader /standby_leader /standby-leader/", "site"),
+            ("/standby_leader?tag_zone=east /standby-leader?lag=0&x=1", "site"),
+            ("/replica /replica/ /replica?x=1 /replica?lag= /replica?lag=much", REPLICAS),
+            ("/replica?lag=2MB /replica?lag=2.5MB /replica?lag=2097152", REPLICAS),
+            ("/replica?lag=1MB /replica?lag=4kB /replica?lag=&lag=1MB", "async sync detached"),
+            ("/replica?lag=1MB&lag=1GB /replica?lag=1MB&mode=write", "async sync detached"),
+            ("/replica?lag=4095 /replica?lag=-1", ""),
+            ("/replica?tag_zone=west /replica?tag_zone=west&tag_zone=east", REPLICAS),
+            ("/replica?tag_zone= /replica?tag_nofailover=false", REPLICAS),
+            ("/replica?tag_zone=east /replica?tag_zone=west&tag_rack=1", ""),
+            ("/replica?replication_state=streaming", "async sync behind delayed"),
+            ("/read-only /read-only/ /read-only?x=1 /read-only?tag_zone=west", READERS),
+            ("/read-only?lag=0 /read-only-sync?lag=0", "primary site"),
+            ("/read-only?tag_zone=east /read-only-sync?tag_zone=east", ""),
+            ("/sync /synchronous /quorum /sync?x=1 /sync?tag_zone=west", "sync"),
+            ("/sync?lag=0 /quorum?tag_zone=east /async?tag_zone=east", ""),
+            ("/read-only-sync /read-only-synchronous /read-only-quorum", "primary site sync"),
+            ("/async /asynchronous /async?x=1", "async behind delayed detached"),
+            ("/async?lag=1MB", "async detached"),
+            ("/health /health/ /health?x=1 /health?lag=0 /health?tag_zone=west", ALL),
+            ("/health?tag_zone=east", ""),
+            ("/liveness /liveness/ /liveness?lag=much /liveness?tag_zone=east", ALL),
+            ("/readiness /readiness/ /readiness?mode=apply /readiness?mode=other", READY),
+            ("/readiness?x=1 /readiness?lag=much /readiness?tag_zone=east", READY),
+            ("/readiness?lag=1MB", "primary site async sync hidden"),
+            ("/readiness?lag=0", "primary site"),
+            ("/readiness?lag=2MB", "primary site async sync hidden behind delayed"),
+            ("/readiness?mode=write", "primary site async sync hidden behind delayed"),
+            ("/readiness?mode=write&lag=0", "primary site behind delayed"),
+        ];
+        let nodes = nodes();
+        let mut wrong = Vec::new();
+        for (targets, expected) in table {
+            for target in targets.split(' ') {
+                let passing = nodes.iter().filter(|(_, node)| ask(node, target) == Some(Ok(())));
+                let passing = Vec::from_iter(passing.map(|(name, _)| *name)).join(" ");
+                if passing != expected {
+                    wrong.push(format!("{target}: [{passing}] instead of [{expected}]"));
+                }
+            }
+        }
+        assert!(wrong.is_empty(), "{wrong:#?}");
+    }
+
+    /// Patroni looks for these words anywhere in the path.
+    #[test]
+    fn a_path_that_only_contains_the_name_of_a_check_does_not_exist() {
+        for target in ["/not-primary", "/primary/x", "/x/leader", "/replicas", "/healthz"] {
+            assert_eq!(ask(&primary(), target), None, "{target}");
+        }
+    }
+
+    #[test]
+    fn ramd_counts_as_alive_while_automatic_failover_is_paused() {
+        let mut status = standby();
+        change_snapshot(&mut status, |snapshot| snapshot.taken_ns -= 3 * SECOND);
+        assert!(ask(&status, "/liveness").unwrap().is_err());
+        change_snapshot(&mut status, |snapshot| snapshot.paused = true);
+        assert_eq!(ask(&status, "/liveness"), Some(Ok(())));
     }
 
     #[test]
@@ -195,7 +381,7 @@ mod tests {
         let mut status = primary();
         let Fence { from_ns, until_ns, .. } = status.page.as_ref().unwrap().fence;
         status.now_ns = until_ns - 1;
-        assert_eq!(Check::Primary.run(&status, None), Ok(()));
+        assert_eq!(run(Check::Primary, &status, None), Ok(()));
         status.now_ns = until_ns;
         let ended = Reason::NotAccepted(FenceMode::Open);
         assert_eq!(reason(Check::Primary, &status, None), ended);
@@ -269,7 +455,7 @@ mod tests {
         // The latest probe was before the promotion.
         let mut promoted = primary();
         change_server(&mut promoted, |server| server.in_recovery = true);
-        assert_eq!(Check::Primary.run(&promoted, None), Ok(()));
+        assert_eq!(run(Check::Primary, &promoted, None), Ok(()));
         page_of(&mut promoted).fence.mode = FenceMode::Paused;
         assert_eq!(reason(Check::Primary, &promoted, None), Reason::IsStandby);
     }
@@ -278,11 +464,11 @@ mod tests {
     fn without_a_fence_the_lease_of_the_leader_decides() {
         let mut status = primary();
         page_of(&mut status).fence = Fence::default();
-        assert_eq!(Check::Primary.run(&status, None), Ok(()));
+        assert_eq!(run(Check::Primary, &status, None), Ok(()));
         let with = |change: fn(&mut Page)| {
             let mut status = status.clone();
             change(page_of(&mut status));
-            Check::Primary.run(&status, None)
+            run(Check::Primary, &status, None)
         };
         assert!(with(|page| set_leader(page, 2)).is_err());
         assert!(with(|page| set_state(page, NodeState::Stopped)).is_err());
@@ -292,7 +478,7 @@ mod tests {
     #[test]
     fn a_standby_with_too_much_or_unknown_lag_is_not_a_replica() {
         let status = standby();
-        assert_eq!(Check::Replica.run(&status, Some(4096)), Ok(()));
+        assert_eq!(run(Check::Replica, &status, Some(4096)), Ok(()));
         let behind = Reason::Behind { bytes: 4096 };
         assert_eq!(reason(Check::Replica, &status, Some(4095)), behind);
         assert_eq!(reason(Check::ReadOnly, &status, Some(0)), behind);
@@ -312,9 +498,9 @@ mod tests {
     fn only_a_streaming_voter_in_synchronous_mode_is_synchronous() {
         let mut status = standby();
         change_snapshot(&mut status, |snapshot| snapshot.synchronous = true);
-        assert_eq!(Check::Sync.run(&status, None), Ok(()));
-        assert_eq!(Check::ReadOnlySync.run(&status, None), Ok(()));
-        assert_eq!(Check::ReadOnlySync.run(&primary(), None), Ok(()));
+        assert_eq!(run(Check::Sync, &status, None), Ok(()));
+        assert_eq!(run(Check::ReadOnlySync, &status, None), Ok(()));
+        assert_eq!(run(Check::ReadOnlySync, &primary(), None), Ok(()));
         assert_eq!(reason(Check::Async, &status, None), Reason::Synchronous);
         change_server(&mut status, |server| server.streaming = false);
         assert_eq!(reason(Check::Sync, &status, None), Reason::NotStreaming);
@@ -326,13 +512,19 @@ mod tests {
 
     #[test]
     fn sizes_are_parsed_with_their_units() {
-        for (text, bytes) in [("0", 0), ("10MB", 10 << 20), ("16 kB", 16 << 10), ("1GiB", 1 << 30)]
-        {
+        for (text, bytes) in [
+            ("0", 0),
+            ("-1", 0),
+            ("1e6", 1_000_000),
+            ("10MB", 10 << 20),
+            ("16 kB", 16 << 10),
+            ("1.5MB", 3 << 19),
+            ("1GiB", 1 << 30),
+            ("9999999999TB", u64::MAX),
+        ] {
             assert_eq!(parse_bytes(text), Some(bytes), "{text}");
         }
-        for invalid in
-            ["", "MB", "-1", "10 apples", "1.5MB", "99999999999999999999", "9999999999TB"]
-        {
+        for invalid in ["", "MB", "10 apples", "1,5MB", "inf", "nan B", "10 µB"] {
             assert_eq!(parse_bytes(invalid), None, "{invalid}");
         }
     }

@@ -65,7 +65,7 @@ use crate::observe::sql::Client;
 use crate::settings::Settings;
 use crate::threads;
 use auth::Token;
-use checks::{Check, parse_bytes};
+use checks::{Check, Query};
 pub use cluster::Cluster;
 pub use findings::WATCH;
 pub use member::{Member, Role, State};
@@ -229,7 +229,8 @@ impl Service for ApiService {
     }
 
     fn delay(&self, request: &Request) -> Duration {
-        match v1::needs_token(request) || patroni::CHANGES.contains(&request.path.as_str()) {
+        let route = patroni::route(&request.path);
+        match v1::needs_token(request) || patroni::CHANGES.contains(&route) {
             true => self.0.token.delay(request),
             false => Duration::ZERO,
         }
@@ -238,13 +239,13 @@ impl Service for ApiService {
 
 /// Returns the path for the statistics and the answer.
 fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
-    let path = request.path.as_str();
+    let path = patroni::route(&request.path);
     // Load balancers and Prometheus may use host names that this node does not know.
     let is_monitoring = path == "/metrics" || Check::at(path).is_some();
     if !is_monitoring && let Err(refusal) = hosts::check(api, request) {
         return ("other", refusal);
     }
-    if path.starts_with("/api/v1/") {
+    if request.path.starts_with("/api/v1/") {
         return v1::answer(api, request);
     }
     if let Some(path) = patroni::CHANGES.into_iter().find(|change| *change == path) {
@@ -256,23 +257,6 @@ fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
     }
     type Get = fn(&Api, &Request) -> Response;
     let (path, get): (&'static str, Get) = match path {
-        "/" => ("/", check),
-        "/primary" => ("/primary", check),
-        "/read-write" => ("/read-write", check),
-        // Patroni's names for the primary, for example in vip-manager.
-        "/leader" | "/master" => ("/leader", check),
-        "/replica" => ("/replica", check),
-        "/read-only" => ("/read-only", check),
-        // Every synchronous standby counts for the quorum.
-        "/sync" | "/synchronous" | "/quorum" => ("/sync", check),
-        "/read-only-sync" | "/read-only-synchronous" | "/read-only-quorum" => {
-            ("/read-only-sync", check)
-        }
-        "/async" | "/asynchronous" => ("/async", check),
-        "/standby-leader" => ("/standby-leader", check),
-        "/health" => ("/health", check),
-        "/readiness" => ("/readiness", check),
-        "/liveness" => ("/liveness", check),
         // Monitoring of Patroni asks for it.
         "/patroni" => {
             ("/patroni", |api, _| envelope::json(200, &node::json(&Status::now(api), None)))
@@ -284,8 +268,11 @@ fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
         "/openapi.yaml" => {
             ("/openapi.yaml", |_, _| Response::new(200, "application/yaml", OPENAPI))
         }
-        "/ui" | "/ui/" => ("/ui", |_, _| page()),
-        _ => return ("other", Response::not_found()),
+        "/ui" => ("/ui", |_, _| page()),
+        _ => match Check::at(path) {
+            Some((path, _)) => (path, check),
+            None => return ("other", Response::not_found()),
+        },
     };
     match request.method {
         Method::Post => (path, Response::method_not_allowed("GET, HEAD, OPTIONS")),
@@ -312,18 +299,12 @@ fn page() -> Response {
 }
 
 fn check(api: &Api, request: &Request) -> Response {
-    let Some(check) = Check::at(&request.path) else { return Response::not_found() };
-    let lag_max = request.param("lag").map(parse_bytes);
-    if lag_max == Some(None) {
-        let reason = "lag must be a number of bytes, such as 1048576, 16kB or 10MB";
-        return envelope::json(400, &json!({ "reason": reason }));
-    }
+    let Some((_, check)) = Check::at(&request.path) else { return Response::not_found() };
+    // Only this check needs the settings, which take longer to get than the status.
+    let settings = (check == Check::Readiness).then(|| api.daemon.pgraft_in_force());
+    let query = Query::new(request, settings.and_then(|settings| settings.failover_max_lag));
     let status = Status::now(api);
-    let filter = |(name, value): &(String, String)| check.filter(&status, name, value);
-    match check
-        .run(&status, lag_max.flatten())
-        .and_then(|()| request.query.iter().try_for_each(filter))
-    {
+    match check.run(&status, &query) {
         Ok(()) => envelope::json(200, &node::json(&status, None)),
         Err(reason) => envelope::json(503, &node::json(&status, Some(&reason))),
     }

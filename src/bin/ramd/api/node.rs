@@ -16,7 +16,7 @@ pub fn json(status: &Status, reason: Option<&Reason>) -> Value {
     let mut body = Map::new();
     let mut put = |key: &str, value: Value| drop(body.insert(key.to_owned(), value));
     put("state", json!(status.server_state()));
-    put("role", json!(status.role()));
+    put("role", if status.leads_site() { json!("standby_leader") } else { json!(status.role()) });
     if let Some(reason) = reason {
         put("reason", json!(reason.to_string()));
     }
@@ -90,5 +90,6 @@ mod tests {
         assert_eq!(body["reason"], "this server is a standby");
         assert_eq!(body["xlog"]["received_location"], 0x500_0000);
         assert_eq!(body["lag_bytes"], 4096);
+        assert_eq!(json(&site_leader(), None)["role"], "standby_leader");
     }
 }

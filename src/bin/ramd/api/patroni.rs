@@ -11,7 +11,7 @@ use pgraft::metrics::Metric;
 use pgraft::timeline_history::file_name;
 use serde_json::{Value, json};
 
-use super::checks::Check;
+use super::checks::{Check, Query};
 use super::cluster::Cluster;
 use super::envelope::ApiError;
 use super::member::State;
@@ -28,10 +28,20 @@ pub const VERSION: &str = "4.0.0";
 /// The paths of its changes.
 pub const CHANGES: [&str; 5] = ["/switchover", "/failover", "/restart", "/reinitialize", "/reload"];
 
-/// Answers a POST to one of these.
+/// A path without slashes at its end, and with only one at its start. Clients that append
+/// `/leader` to a URL with a final slash ask for `//leader`.
+pub fn route(path: &str) -> &str {
+    let start = path.len() - path.trim_start_matches('/').len();
+    match path[start.saturating_sub(1)..].trim_end_matches('/') {
+        "" => "/",
+        route => route,
+    }
+}
+
+/// Answers a POST to one of the [`CHANGES`].
 pub fn change(api: &Arc<Api>, request: &Request) -> Result<Response, ApiError> {
     let own = |command| Change::Server { command, node: api.daemon.pgraft.node_id.to_string() };
-    let change = match request.path.as_str() {
+    let change = match route(&request.path) {
         "/switchover" => body::patroni_switchover(&request.body)?,
         "/failover" => body::patroni_failover(&request.body)?,
         "/reinitialize" => {
@@ -151,7 +161,7 @@ pub fn metrics(status: &Status) -> Vec<Metric> {
     let position = |lsn: Option<u64>| lsn.unwrap_or(0) as f64;
     let version = server.map_or(0.0, |server| f64::from(server.version));
     let timeline = server.map_or(0.0, |server| f64::from(server.timeline));
-    let is_synchronous = Check::Sync.run(status, None).is_ok();
+    let is_synchronous = Check::Sync.run(status, &Query::default()).is_ok();
     let (number, flag) = (Metric::gauge, Metric::flag);
     let metrics = [
         flag("patroni_postgres_running", server.is_some(), "Whether the server responds"),
@@ -162,7 +172,11 @@ pub fn metrics(status: &Status) -> Vec<Metric> {
             "Whether the server accepts writes",
         ),
         flag("patroni_standby_leader", status.leads_site(), "Whether it leads a standby site"),
-        flag("patroni_replica", standby.is_some(), "Whether the server is a standby"),
+        flag(
+            "patroni_replica",
+            standby.is_some() && !status.leads_site(),
+            "Whether the server is a standby that does not lead a site",
+        ),
         flag("patroni_sync_standby", is_synchronous, "Whether commits may wait for this standby"),
         flag("patroni_quorum_standby", is_synchronous, "The same"),
         number(
@@ -249,6 +263,9 @@ mod tests {
         }
         for line in ["patroni_primary 0", "patroni_replica 1", "patroni_postgres_streaming 1"] {
             has(&standby(), line);
+        }
+        for line in ["patroni_primary 0", "patroni_replica 0", "patroni_standby_leader 1"] {
+            has(&site_leader(), line);
         }
     }
 }

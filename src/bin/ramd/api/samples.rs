@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use pgraft::cluster::Address;
-use pgraft::cluster::PgRole;
+use pgraft::cluster::{Address, PgRole, SiteRole};
 use pgraft::shmem::{
     ConsensusStatus, Fence, FenceMode, MemberView, NodeState, PeerCounters, RaftRole, View,
 };
@@ -53,6 +52,15 @@ pub fn standby() -> Status {
     let mut page = page(RaftRole::Follower);
     page.fence.mode = FenceMode::Closed;
     status(2, server, page)
+}
+
+/// Node 1 of a standby site: the Raft leader, whose server follows the other site.
+pub fn site_leader() -> Status {
+    let server = standby().server().unwrap().clone();
+    let mut page = page(RaftRole::Leader);
+    page.fence.mode = FenceMode::Closed;
+    (page.view.node_id, page.view.site.role) = (1, SiteRole::Standby);
+    status(1, server, page)
 }
 
 fn status(node_id: u32, info: ServerInfo, page: Page) -> Status {

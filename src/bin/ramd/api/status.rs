@@ -45,6 +45,7 @@ pub enum Reason {
     IsStandby,
     IsPrimary,
     IsDeposed,
+    IsSiteLeader,
     OtherPrimary(u32),
     NoLease,
     NotSiteLeader,
@@ -58,7 +59,6 @@ pub enum Reason {
     Behind { bytes: u64 },
     LagUnknown,
     Filter(String),
-    UnknownFilter(String),
 }
 
 impl fmt::Display for Reason {
@@ -83,6 +83,7 @@ impl fmt::Display for Reason {
             Reason::IsStandby => "this server is a standby",
             Reason::IsPrimary => "this server is the primary",
             Reason::IsDeposed => "this server is a former primary",
+            Reason::IsSiteLeader => "this server leads a standby site",
             Reason::OtherPrimary(id) => return write!(f, "node {id} is the primary"),
             Reason::NoLease => "this node has no valid lease as Raft leader",
             Reason::NotAccepted(FenceMode::Open) => "the time window for commits has ended",
@@ -101,7 +102,6 @@ impl fmt::Display for Reason {
             Reason::Synchronous => "commits may wait for this standby",
             Reason::Behind { bytes } => return write!(f, "this standby is {bytes} bytes behind"),
             Reason::Filter(name) => return write!(f, "this node does not match \"{name}\""),
-            Reason::UnknownFilter(name) => return write!(f, "unknown filter \"{name}\""),
             Reason::LagUnknown => "the lag of this standby is unknown",
         })
     }
