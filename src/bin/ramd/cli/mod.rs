@@ -125,7 +125,8 @@ pub enum Command {
     Switchover {
         #[command(flatten)]
         connection: Connection,
-        /// The id or name of the next primary. Default: the most advanced standby.
+        /// The id or name of the next primary. Default: the standby with the highest priority,
+        /// unless it is far behind.
         #[arg(short, long, short_alias = 'c', visible_alias = "candidate", value_name = "NODE")]
         to: Option<String>,
         /// Refuse the switchover if this node is not the primary.
