@@ -1,4 +1,4 @@
-//! Measures writes to etcd on the same machine, for comparison with pgraft's key/value store.
+//! Runs etcd on the same machine, for Patroni and for a comparison with pgraft's key/value store.
 //!
 //! Each client has one connection and sends one request after another, as pgbench does. A client
 //! library would need more CPU time than etcd itself, and gRPC needs only a few frames of HTTP/2
@@ -16,48 +16,59 @@ const READY_AT_MOST: Duration = Duration::from_secs(30);
 /// Three servers, each with a port for clients and one for the others.
 const SERVERS: u16 = 3;
 
+/// With these arguments, `setpriv` runs a program that ends even if the benchmark is killed.
+pub const SETPRIV: &str = "/usr/bin/setpriv";
+pub const DIE_WITH_PARENT: [&str; 2] = ["--pdeathsig", "KILL"];
+
 /// Three etcd servers with default settings. They are killed when the value is dropped.
 pub struct Etcd {
     /// As etcd prints it.
     pub version: String,
-    servers: Vec<Child>,
-    /// The address of the leader.
+    /// Each server, and the command that starts it.
+    servers: Vec<(Child, Command)>,
+    /// The port of the first server.
+    port: u16,
+    /// The address of the first leader.
     leader: String,
 }
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        for server in &mut self.servers {
-            let _ = server.kill(); // it may have ended already
-            let _ = server.wait(); // the status is not needed
-        }
+        self.servers.iter_mut().for_each(|(server, _)| kill(server));
     }
 }
 
+/// Sends SIGKILL, and waits until the process has ended.
+pub fn kill(process: &mut Child) {
+    let _ = process.kill(); // it may have ended already
+    let _ = process.wait(); // the status is not needed
+}
+
 impl Etcd {
-    /// Starts the servers on six ports from `port` on. `None`: etcd is not installed.
-    pub fn start(folder: &Path, port: u16) -> Result<Option<Etcd>> {
-        let Ok(output) = Command::new("etcd").arg("--version").output() else { return Ok(None) };
+    /// Starts the servers on six ports from `port` on. `None`: the program is not installed.
+    pub fn start(program: &Path, folder: &Path, port: u16) -> Result<Option<Etcd>> {
+        let Ok(output) = Command::new(program).arg("--version").output() else { return Ok(None) };
         let version = String::from_utf8_lossy(&output.stdout);
         let version = version.lines().next().unwrap_or_default().replace("etcd Version:", "etcd");
         let url = |number: u16| format!("http://127.0.0.1:{}", port + number);
         let cluster: Vec<String> =
             (0..SERVERS).map(|n| format!("etcd{n}={}", url(SERVERS + n))).collect();
-        let mut etcd = Etcd { version, servers: Vec::new(), leader: String::new() };
+        let mut etcd = Etcd { version, servers: Vec::new(), port, leader: String::new() };
         for number in 0..SERVERS {
             let name = format!("etcd{number}");
             let (clients, peers) = (url(number), url(SERVERS + number));
-            let mut command = Command::new("etcd");
-            command.args(["--log-level", "error", "--name", &name, "--data-dir"]);
-            command.arg(folder.join(&name));
+            let mut command = Command::new(SETPRIV);
+            command.args(DIE_WITH_PARENT).arg(program);
+            command.args(["--logger", "zap", "--log-level", "error", "--name", &name]);
+            command.arg("--data-dir").arg(folder.join(&name));
             command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
             command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
             command.args(["--initial-cluster", &cluster.join(",")]).stdin(Stdio::null());
-            etcd.servers.push(command.spawn().map_err(Failure::while_doing("start etcd"))?);
+            let server = command.spawn().map_err(Failure::while_doing("start etcd"))?;
+            etcd.servers.push((server, command));
         }
         etcd.leader = wait_for("a leader of etcd", READY_AT_MOST, || {
-            for number in 0..SERVERS {
-                let address = format!("127.0.0.1:{}", port + number);
+            for address in etcd.addresses() {
                 let metrics = http::get(&address, "/metrics")?.body;
                 if metrics.contains("\netcd_server_is_leader 1") {
                     return Ok(Some(address));
@@ -66,6 +77,23 @@ impl Etcd {
             Ok(None)
         })?;
         Ok(Some(etcd))
+    }
+
+    /// The addresses for clients.
+    pub fn addresses(&self) -> Vec<String> {
+        (0..SERVERS).map(|number| format!("127.0.0.1:{}", self.port + number)).collect()
+    }
+
+    /// Kills one server. The first has the index 0.
+    pub fn kill(&mut self, index: usize) {
+        kill(&mut self.servers[index].0);
+    }
+
+    /// Starts a server that was killed.
+    pub fn restart(&mut self, index: usize) -> Result<()> {
+        let (server, command) = &mut self.servers[index];
+        *server = command.spawn().map_err(Failure::while_doing("start etcd"))?;
+        Ok(())
     }
 
     /// Puts values for some seconds. Returns the time that each write took, in milliseconds.

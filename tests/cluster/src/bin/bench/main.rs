@@ -11,6 +11,8 @@ mod fence;
 mod idle;
 mod machine;
 mod moves;
+mod outages;
+mod patroni;
 mod pgbench;
 mod primary;
 mod proposal;
@@ -35,7 +37,7 @@ type Measure = fn() -> Result<Vec<Row>>;
 
 /// The measurements, in the order of the table. The idle cluster is the first one, because it needs
 /// a quiet machine, and the writes of the others reach the disk with a delay.
-const FIGURES: [(&str, Measure); 13] = [
+const FIGURES: [(&str, Measure); 14] = [
     ("idle", idle::measure),
     ("core", core::measure),
     ("proposal", proposal::measure),
@@ -46,6 +48,7 @@ const FIGURES: [(&str, Measure); 13] = [
     ("kills", primary::all_kills),
     ("partitions", primary::partitions),
     ("switchovers", primary::switchovers),
+    ("patroni", outages::measure),
     ("fence", fence::measure),
     ("ramd", ramd::measure),
     ("scale", scale::measure),

@@ -11,12 +11,12 @@ use crate::setup;
 
 const READY_AT_MOST: Duration = Duration::from_secs(60);
 /// A restarted node does not vote for an election timeout. After this time it votes again.
-const SETTLE: Duration = Duration::from_millis(1500);
+pub const SETTLE: Duration = Duration::from_millis(1500);
 /// Spreads the moves over the time between two heartbeats.
 const HEARTBEAT_MS: u32 = 100;
 /// The pauses of the writers on each node. A measured time is too long by at most one pause and the
 /// response time.
-const PACE: Pace =
+pub const PACE: Pace =
     Pace { pause: Duration::from_millis(2), pause_after_failure: Duration::from_millis(2) };
 
 /// An action that moves the primary away from this node.

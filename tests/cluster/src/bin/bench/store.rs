@@ -7,7 +7,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use pgraft_cluster::{Account, Cluster, Failure, Node, Result, Session};
@@ -61,7 +61,8 @@ pub fn measure() -> Result<Vec<Row>> {
 
 fn measure_on(cluster: &mut Cluster) -> Result<Vec<Row>> {
     setup::make_leader(cluster, LEADER)?;
-    let etcd = Etcd::start(cluster.folder(), cluster.node(LEADER).place.pg_port + ETCD_PORTS)?;
+    let etcd_port = cluster.node(LEADER).place.pg_port + ETCD_PORTS;
+    let etcd = Etcd::start(Path::new("etcd"), cluster.folder(), etcd_port)?;
     let mut etcd_runs: [Run; 2] = Default::default();
     let account = Account::choose()?;
     let script = cluster.folder().join("put.sql");
