@@ -8,13 +8,15 @@ use std::path::Path;
 
 use crate::error::{Error, Result};
 
+const NAME: &str = "ramd.lock";
+
 /// The lock file in the state directory, which contains ramd's process id.
 #[derive(Debug)]
 pub struct LockFile(File);
 
 impl LockFile {
     pub fn lock(state_dir: &Path) -> Result<LockFile> {
-        let path = state_dir.join("ramd.lock");
+        let path = state_dir.join(NAME);
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o640);
         let mut file = options.open(&path).map_err(Error::file("open", &path))?;
@@ -25,6 +27,12 @@ impl LockFile {
             return Err(Error::AlreadyRunning { path, pid: pid.trim().parse().ok() });
         }
         Ok(LockFile(file))
+    }
+
+    /// Whether a ramd runs with this state directory.
+    pub fn is_locked(state_dir: &Path) -> bool {
+        File::open(state_dir.join(NAME))
+            .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
     /// Writes the process id. Called once the process has its final id.

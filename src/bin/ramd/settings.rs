@@ -201,6 +201,11 @@ impl Settings {
             .collect()
     }
 
+    /// The log of a ramd in the background, which has no terminal for its messages.
+    pub fn daemon_log(&self) -> PathBuf {
+        self.log_file.clone().unwrap_or_else(|| self.state.join("ramd.log"))
+    }
+
     fn api_scheme(&self) -> &'static str {
         if self.http_tls.is_some() { "https" } else { "http" }
     }

@@ -55,9 +55,7 @@ pub fn run(options: &Options) -> Result<()> {
     let pgraft = Config::load(&settings.pgraft_config)?;
     validate::check(&settings, &pgraft)?;
     logging::start(settings.log_level);
-    // In the background there is no terminal for messages.
-    let default_log = options.daemonize.then(|| settings.state.join("ramd.log"));
-    let log_file = settings.log_file.clone().or(default_log);
+    let log_file = options.daemonize.then(|| settings.daemon_log()).or(settings.log_file.clone());
     if let Some(file) = &log_file {
         logging::redirect_to(file).map_err(Error::file("open", file))?;
     }

@@ -64,7 +64,7 @@ impl Cluster {
         json(member, SQL).map_err(|error| sql_failure("could not read the members", error))
     }
 
-    fn member_at(&self, address: &str) -> Option<&Member> {
+    pub fn member_at(&self, address: &str) -> Option<&Member> {
         self.members.iter().find(|member| member.address() == address)
     }
 
@@ -121,10 +121,13 @@ pub fn add_node(member: &mut Connection, address: &str) -> Result<u32, Failure> 
     }
 }
 
-/// Removes a node that has not joined.
-pub fn remove_node(join: &JoinString, id: u32) -> Result<(), Failure> {
-    let removed = connect(join)?.query(&format!("SELECT pgraft_remove_node({id})"));
-    removed.map(drop).map_err(|error| sql_failure("could not remove the node", error))
+/// Removes a node that has not joined because of `failure`, which is returned with the result.
+pub fn undo_add_node(join: &JoinString, id: u32, failure: Failure) -> Failure {
+    let sql = format!("SELECT pgraft_remove_node({id})");
+    match connect(join).is_ok_and(|mut member| member.query(&sql).is_ok()) {
+        true => failure,
+        false => failure.and(&format!("The cluster still has node {id}. Remove it.")),
+    }
 }
 
 #[cfg(test)]

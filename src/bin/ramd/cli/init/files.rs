@@ -1,18 +1,18 @@
 //! The files that `pgraftctl init` changes: what it will write, shown before it does so.
 
-use std::fs::{self, OpenOptions, Permissions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::net::ToSocketAddrs;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use nix::unistd::{Gid, Uid, User, setegid, seteuid};
 use pgraft::config::Config;
 
+use super::access::{as_owner_of, may_write};
 use super::cluster::{Cluster, Member};
 use super::secrets::Secrets;
 use super::server::{Facts, Method, Server};
-use super::{refused, sandbox};
+use super::{refused, sandbox, systemd};
 use crate::cli::Failure;
 
 /// This file is written last. Its existence means that the server is configured.
@@ -75,9 +75,11 @@ pub fn changes(
         Change::file("/etc/pgraft/pgraftctl.conf", format!("token_file = {TOKEN}\n"), 0o600),
         Change::file(RAMD_CONF, ramd_conf(node, server, facts), 0o600),
     ];
-    let unit = sandbox::drop_in(server, facts, &node.cluster.tablespaces);
-    let file = "/etc/systemd/system/ramd.service.d/pgraft.conf";
-    changes.push(Change::file(file, format!("{HEADER}.\n{unit}"), 0o644));
+    if systemd::is_running() {
+        let unit = sandbox::drop_in(server, facts, &node.cluster.tablespaces);
+        let file = "/etc/systemd/system/ramd.service.d/pgraft.conf";
+        changes.push(Change::file(file, format!("{HEADER}.\n{unit}"), 0o644));
+    }
     changes.extend(postgresql_changes(node, facts)?);
     if method == Method::Copy {
         // The copy replaces them.
@@ -208,9 +210,7 @@ fn settings(node: &Node, facts: &Facts) -> String {
             let others = others.filter(|library| !library.is_empty() && *library != "pgraft");
             let all: Vec<&str> = others.chain(["pgraft"]).collect();
             text += &format!("{LIBRARIES} = '{}'\n", all.join(", "));
-        } else if !facts.chosen.iter().any(|own| own == name)
-            && !node.cluster.limits.contains_key(name)
-        {
+        } else if !keeps(facts, name) && !node.cluster.limits.contains_key(name) {
             text += &format!("{line}\n");
         }
     }
@@ -221,6 +221,11 @@ fn settings(node: &Node, facts: &Facts) -> String {
         }
     }
     text
+}
+
+/// Whether the administrator's value of a setting stays in force.
+pub fn keeps(facts: &Facts, name: &str) -> bool {
+    name != LIBRARIES && facts.chosen.iter().any(|own| own == name)
 }
 
 fn includes_conf_d(config: &str) -> bool {
@@ -282,8 +287,23 @@ impl Change {
         format!("\n{action} {path}:\n{lines}")
     }
 
-    /// Writes a text to the file, as the owner of its directory. So a link that this user has made
-    /// leads to no file that only root may change.
+    /// Fails if the file could not be written.
+    pub fn check(&self) -> Result<(), Failure> {
+        let result = match self.path.parent().filter(|folder| folder.exists()) {
+            Some(folder) => as_owner_of(folder, || may_write(&self.path)),
+            None => may_write(&self.path),
+        };
+        result.map_err(|error| {
+            let message = format!("cannot write \"{}\": {error}", self.path.display());
+            refused(message, "The owner of its directory must be allowed to write it.")
+        })
+    }
+
+    pub fn apply(&self) -> Result<(), Failure> {
+        self.write(&self.after).map_err(|error| failed("write", &self.path, &error))
+    }
+
+    /// Writes a text to the file, as the owner of its directory.
     fn write(&self, text: &str) -> io::Result<()> {
         let folder = self.path.parent().unwrap_or(Path::new("/"));
         fs::create_dir_all(folder)?;
@@ -305,41 +325,19 @@ impl Change {
     }
 }
 
-fn as_owner_of<T>(folder: &Path, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let owner = fs::metadata(folder)?;
-    let (own_uid, own_gid) = (Uid::effective(), Gid::effective());
-    setegid(Gid::from_raw(owner.gid()))?;
-    seteuid(Uid::from_raw(owner.uid()))?;
-    let result = action();
-    seteuid(own_uid)?;
-    setegid(own_gid)?;
-    result
+/// The directories that belong to the user of the PostgreSQL server.
+pub fn directories(cluster: &Cluster) -> impl Iterator<Item = PathBuf> {
+    ["/etc/pgraft", RAFT_DATA].map(PathBuf::from).into_iter().chain(cluster.tablespaces.clone())
 }
 
-/// The missing directories that belong to the user of the PostgreSQL server.
 pub fn missing_directories(node: &Node) -> Vec<PathBuf> {
-    let own = ["/etc/pgraft", RAFT_DATA].map(PathBuf::from);
-    let all = own.into_iter().chain(node.cluster.tablespaces.clone());
-    all.filter(|directory| !directory.exists()).collect()
-}
-
-pub fn create_directories(directories: &[PathBuf], owner: &User) -> Result<(), Failure> {
-    for directory in directories {
-        let created = fs::create_dir_all(directory).and_then(|()| {
-            fs::set_permissions(directory, Permissions::from_mode(0o700))?;
-            lchown(directory, Some(owner.uid.as_raw()), Some(owner.gid.as_raw()))
-        });
-        created.map_err(|error| failed("create", directory, &error))?;
-    }
-    Ok(())
+    directories(&node.cluster).filter(|directory| !directory.exists()).collect()
 }
 
 /// Makes all changes, or none.
 pub fn write(changes: &[Change]) -> Result<(), Failure> {
     for (at, change) in changes.iter().enumerate() {
-        if let Err(error) = change.write(&change.after) {
-            return Err(undo(&changes[..=at], failed("write", &change.path, &error)));
-        }
+        change.apply().map_err(|failure| undo(&changes[..=at], failure))?;
     }
     Ok(())
 }
@@ -357,6 +355,8 @@ pub fn undo(changes: &[Change], failure: Failure) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use nix::unistd::{Uid, User};
+
     use super::*;
     use crate::observe::server::parse_pid_file;
     use crate::settings::Settings;

@@ -2,15 +2,20 @@
 //! creates a cluster, or joins one (docs/operations/install.md).
 //!
 //! - `plan` — what will be done, and the part that can be undone
+//! - `checks` — the reasons to refuse a plan
 //! - `start` — the part that continues if the command is repeated
 //! - `server` — finds the server, and decides what happens to its data
 //! - `contents` — whether the server has data
 //! - `cluster` — the cluster to join
 //! - `join_string`, `secrets` — what a member passes to a new server
 //! - `files` — the configuration files
-//! - `service`, `sandbox` — systemd
-//! - `witness` — the same for `pgraft-witness init`
+//! - `access` — users, and what they may write
+//! - `service` — starts ramd, with or without systemd
+//! - `systemd`, `sandbox` — the units
+//! - `witness`, `witness_service` — the same for `pgraft-witness init`
 
+mod access;
+mod checks;
 mod cluster;
 mod contents;
 mod files;
@@ -21,7 +26,9 @@ mod secrets;
 mod server;
 mod service;
 mod start;
+mod systemd;
 pub mod witness;
+mod witness_service;
 
 use std::fmt::Display;
 use std::io::stdin;
@@ -29,7 +36,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use pgraft::cluster::Address;
-use pgraft::sys::effective_uid;
 use pgraft::sys::libpq::QueryError;
 
 use super::change::confirm;
@@ -94,8 +100,8 @@ fn sql_failure(action: &str, error: QueryError) -> Failure {
 }
 
 pub fn run(options: &Options) -> Result<Exit, Failure> {
-    if effective_uid() != 0 {
-        return Err(refused("only root can configure a server", "Use sudo."));
+    if systemd::is_running() && !access::is_root() {
+        return Err(refused("only root can configure a server for systemd", "Use sudo."));
     }
     if Path::new(files::PGRAFT_CONF).exists() {
         if !Path::new(files::SECRET).exists() {

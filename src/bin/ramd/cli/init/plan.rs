@@ -3,8 +3,7 @@
 
 use std::fs;
 use std::net::{ToSocketAddrs, UdpSocket};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
-use std::path::Path;
+use std::path::PathBuf;
 
 use pgraft::sys::libpq::Connection;
 
@@ -13,12 +12,11 @@ use super::files::{self, Change, Node};
 use super::join_string::JoinString;
 use super::secrets::Secrets;
 use super::server::{self, Facts, Method, Server};
-use super::service::{self, FormerUnit};
 use super::start::FormerSlot;
-use super::{Options, contents, host, refused, sandbox, sql_failure};
+use super::systemd::{self, FormerUnit};
+use super::{Options, access, checks, contents, host, refused, sandbox, service, sql_failure};
 use crate::cli::Failure;
 use crate::clock::unix_ms;
-use crate::observe::directory::is_empty;
 use crate::settings::beside;
 
 pub struct Plan {
@@ -31,14 +29,13 @@ pub struct Plan {
     join: Option<JoinString>,
     /// The cluster has the new node.
     is_added: bool,
+    /// The place to which the empty database was moved.
+    set_aside: Option<PathBuf>,
 }
 
 impl Plan {
-    /// Examines the server and the cluster.
+    /// Examines the server and the cluster, and fails if the plan could not be executed.
     pub fn new(options: &Options) -> Result<Plan, Failure> {
-        if !options.mode.dry_run {
-            service::check()?;
-        }
         let server = Server::find(options.data_directory.as_deref())?;
         let could_not = |error| sql_failure("could not examine the server", error);
         let mut local = server.connect().map_err(could_not)?;
@@ -51,7 +48,7 @@ impl Plan {
         };
         let system = source.map(|_| cluster.system_identifier);
         let method = server::method(&facts, system, || contents::find(&server))?;
-        check(&server, &facts, method, &cluster)?;
+        checks::server(&server, &facts, method, &cluster)?;
         if options.follow.is_some() {
             if method != Method::Copy || cluster.name == options.cluster {
                 return Err(refused(
@@ -75,7 +72,35 @@ impl Plan {
             network: options.network.clone(),
             cluster,
         };
-        Ok(Plan { server, local, facts, method, node, secrets, join, is_added: false })
+        let (is_added, set_aside) = (false, None);
+        let mut plan =
+            Plan { server, local, facts, method, node, secrets, join, is_added, set_aside };
+        if systemd::is_running() && !options.mode.dry_run {
+            // The administrator may just have corrected the unit.
+            systemd::reload()?;
+        }
+        plan.check_machine()?;
+        Ok(plan)
+    }
+
+    fn check_machine(&mut self) -> Result<(), Failure> {
+        checks::network(&self.node.network)?;
+        checks::directories(&self.server, self.method, &self.node.cluster)?;
+        for change in self.changes()?.into_iter().chain([files::pgraft_conf(&self.node)?]) {
+            change.check()?;
+        }
+        checks::ports(&self.facts, &FormerUnit::of(&self.server))?;
+        self.check_configuration(false)
+    }
+
+    /// Checks the files of PostgreSQL and systemd, before or after the changes are written.
+    fn check_configuration(&mut self, is_written: bool) -> Result<(), Failure> {
+        let is_replaced =
+            self.method == Method::Copy && self.facts.config_file.starts_with(&self.server.data);
+        if !is_replaced {
+            checks::configuration(&mut self.local, &self.facts, is_written)?;
+        }
+        if systemd::is_running() { systemd::check_unit(&self.server) } else { Ok(()) }
     }
 
     /// The changes of files except for pgraft.conf.
@@ -100,13 +125,21 @@ impl Plan {
         let directories = directories.map(|path| format!("Create directory {}\n", path.display()));
         let changes = self.changes()?.into_iter().chain([files::pgraft_conf(node)?]);
         let changes: String = directories.chain(changes.map(|change| change.show())).collect();
+        let start = match systemd::is_running() {
+            true => sandbox::warning(&self.facts),
+            false => service::instructions()? + "\n",
+        };
+        let options = match self.facts.options.join(", ") {
+            names if names.is_empty() => names,
+            names => format!(
+                "warning: ramd starts PostgreSQL without its present command line, which sets \
+                 {names}. Make sure that postgresql.conf has these settings before you continue.\n"
+            ),
+        };
         Ok(format!(
             "The PostgreSQL {} server in {data} becomes node {} of the cluster \"{}\".\n\
-             {data_is}\n{slot}\n{changes}\n{}",
-            self.facts.version,
-            node.id,
-            node.cluster.name,
-            sandbox::warning(&self.facts)
+             {data_is}\n{slot}\n{changes}\n{start}{options}",
+            self.facts.version, node.id, node.cluster.name,
         ))
     }
 
@@ -118,9 +151,11 @@ impl Plan {
         {
             return Err(server::own_data(found));
         }
-        let changes = self.changes()?;
-        files::create_directories(&files::missing_directories(&self.node), &self.server.owner)?;
+        let (mut changes, last) = (self.changes()?, files::pgraft_conf(&self.node)?);
+        access::create_directories(&files::missing_directories(&self.node), &self.server.owner)?;
         files::write(&changes)?;
+        // `hand_over` writes this file, and an error removes it with the others.
+        changes.push(last);
         let unit = FormerUnit::of(&self.server);
         match self.hand_over(&unit) {
             Ok(()) => Ok(FormerSlot::new(&self.facts, self.join)),
@@ -129,8 +164,10 @@ impl Plan {
     }
 
     fn hand_over(&mut self, unit: &FormerUnit) -> Result<(), Failure> {
-        check_files(&mut self.local)?;
-        service::check_unit(&self.server)?;
+        if systemd::is_running() {
+            systemd::reload()?;
+        }
+        self.check_configuration(true)?;
         if let Some(join) = &self.join {
             // Another server that joins at the same time may have taken the number.
             let own = files::raft_address(&self.node.host);
@@ -139,86 +176,41 @@ impl Plan {
         }
         unit.stop(&self.server)?;
         if self.method == Method::Copy {
-            set_aside(&self.server.data)?;
+            self.set_database_aside()?;
         }
         // From now on, the server counts as configured.
-        files::write(&[files::pgraft_conf(&self.node)?])
+        files::pgraft_conf(&self.node)?.apply()
     }
 
-    fn undo(&self, changes: &[Change], unit: &FormerUnit, failure: Failure) -> Failure {
-        let mut failure = files::undo(changes, failure);
-        if Server::find(Some(&self.server.data)).is_err() && !unit.start() {
+    /// Moves the empty database away, so that ramd can copy the primary. ramd names previous data
+    /// directories in the same way.
+    fn set_database_aside(&mut self) -> Result<(), Failure> {
+        let data = self.server.data.clone();
+        let old = beside(&data, &format!("old-{}", unix_ms() / 1000));
+        fs::rename(&data, &old).map_err(|error| {
+            let (data, old) = (data.display(), old.display());
+            refused(format!("could not move \"{data}\" to \"{old}\": {error}"), "")
+        })?;
+        self.set_aside = Some(old);
+        access::create_directories(&[data], &self.server.owner)
+    }
+
+    fn undo(&self, changes: &[Change], unit: &FormerUnit, mut failure: Failure) -> Failure {
+        // This replaces the new directory, which is empty.
+        if let Some(old) = &self.set_aside
+            && let Err(error) = fs::rename(old, &self.server.data)
+        {
+            failure = failure.and(&format!("could not move \"{}\" back: {error}", old.display()));
+        }
+        failure = files::undo(changes, failure);
+        if Server::find(Some(&self.server.data)).is_err() && !unit.start(&self.server) {
             failure = failure.and("PostgreSQL is stopped.");
         }
-        if let Some(join) = self.join.as_ref().filter(|_| self.is_added) {
-            let id = self.node.id;
-            if cluster::remove_node(join, id).is_err() {
-                failure = failure.and(&format!("The cluster still has node {id}. Remove it."));
-            }
+        match self.join.as_ref().filter(|_| self.is_added) {
+            Some(join) => cluster::undo_add_node(join, self.node.id, failure),
+            None => failure,
         }
-        failure
     }
-}
-
-/// Checks that the server can be a member of the cluster.
-fn check(server: &Server, facts: &Facts, method: Method, cluster: &Cluster) -> Result<(), Failure> {
-    let version = facts.version;
-    if !facts.has_pgraft {
-        return Err(refused(
-            format!("pgraft is not installed for PostgreSQL {version}"),
-            format!("On Debian, install the package postgresql-{version}-pgraft."),
-        ));
-    }
-    if method != Method::Create && cluster.version != version {
-        return Err(refused(
-            format!("this server has PostgreSQL {version}, the cluster {}", cluster.version),
-            "Install the same major version.",
-        ));
-    }
-    if method == Method::Copy && is_mount_point(&server.data) {
-        return Err(refused(
-            format!("a copy cannot replace \"{}\", a mount point", server.data.display()),
-            "Use a subdirectory of the mount point as the data directory.",
-        ));
-    }
-    if !facts.synchronous_standby_names.is_empty() {
-        return Err(refused(
-            "synchronous_standby_names is set, but the names of the standbys will change",
-            "Remove the setting. synchronous_mode in pgraft.conf replaces it.",
-        ));
-    }
-    if !is_empty(Path::new(files::RAFT_DATA)).map_err(|error| refused(error, ""))? {
-        return Err(refused(
-            format!("\"{}\" has the state of another node", files::RAFT_DATA),
-            "If this server left its cluster, delete the contents of the directory.",
-        ));
-    }
-    Ok(())
-}
-
-/// Errors in pg_hba.conf, and settings in other files that override the new ones.
-const FILE_ERRORS: &str = "\
-    SELECT format('line %s of %s overrides %s', sourceline, sourcefile, name) \
-    FROM (SELECT DISTINCT ON (name) * FROM pg_file_settings ORDER BY name, seqno DESC) latest \
-    WHERE name = 'shared_preload_libraries' AND setting !~ 'pgraft' \
-      OR name = 'listen_addresses' AND setting IN ('', 'localhost', '127.0.0.1') \
-    UNION ALL \
-    SELECT format('line %s of pg_hba.conf: %s', line_number, error) \
-    FROM pg_hba_file_rules WHERE error IS NOT NULL";
-
-fn check_files(local: &mut Connection) -> Result<(), Failure> {
-    let rows = local.query(FILE_ERRORS);
-    let rows = rows.map_err(|error| sql_failure("could not check the configuration", error))?;
-    let errors: Vec<String> = rows.into_iter().flatten().flatten().collect();
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(refused(errors.join("\n"), "Correct this, and run the command again.")),
-    }
-}
-
-fn is_mount_point(data: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    device(data) != data.parent().and_then(device)
 }
 
 /// The name of the node and its host, unless options give them.
@@ -244,19 +236,4 @@ fn own_address(name: &str) -> Option<String> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?;
     Some(socket.local_addr().ok()?.ip().to_string())
-}
-
-/// Moves the empty database away, so that ramd can copy the primary. ramd names previous data
-/// directories in the same way.
-fn set_aside(data: &Path) -> Result<(), Failure> {
-    let old = beside(data, &format!("old-{}", unix_ms() / 1000));
-    let moved = fs::metadata(data).and_then(|found| {
-        fs::rename(data, &old)?;
-        fs::DirBuilder::new().mode(0o700).create(data)?;
-        lchown(data, Some(found.uid()), Some(found.gid()))
-    });
-    moved.map_err(|error| {
-        let (data, old) = (data.display(), old.display());
-        refused(format!("could not move \"{data}\" to \"{old}\": {error}"), "")
-    })
 }

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use nix::unistd::{Uid, User, seteuid};
+use nix::unistd::{Uid, User};
 use pgraft::conninfo::Conninfo;
 use pgraft::sys::libpq::{Connection, QueryError};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::refused;
+use super::{access, refused};
 use crate::cli::Failure;
 use crate::observe::server::{Postmaster, parse_pid_file};
 use crate::observe::sql::FIND_PGRAFT;
@@ -49,7 +49,11 @@ impl Server {
         found.pop().ok_or_else(|| {
             let place = data.map(|data| format!(" in \"{}\"", data.display())).unwrap_or_default();
             let message = format!("no PostgreSQL server is running{place}");
-            refused(message, "Install PostgreSQL, and start it, also if it has no data yet.")
+            let hint = "Install PostgreSQL, and start it, also if it has no data yet.";
+            match access::is_root() {
+                true => refused(message, hint),
+                false => refused(message, format!("{hint} If another user runs it, use sudo.")),
+            }
         })
     }
 
@@ -66,19 +70,18 @@ impl Server {
         let own = [("host", hosts.as_str()), ("port", &port)];
         let more = [("user", self.owner.name.as_str()), ("dbname", database)];
         let conninfo = own.into_iter().chain(more).fold(Conninfo::default(), with).to_string();
-        let failed =
-            |error: nix::Error| QueryError { message: error.to_string(), ..<_>::default() };
-        seteuid(self.owner.uid).map_err(failed)?;
-        let connection = open(&conninfo);
-        seteuid(Uid::from_raw(0)).map_err(failed)?;
-        connection
+        access::as_user(self.owner.uid, self.owner.gid, || Ok(open(&conninfo)))
+            .map_err(|error| QueryError { message: error.to_string(), ..<_>::default() })?
     }
 
     /// One of its programs, which runs as its user.
     pub fn program(&self, name: &str) -> Command {
         use std::os::unix::process::CommandExt;
         let mut command = Command::new(self.bin.join(name));
-        command.uid(self.owner.uid.as_raw()).gid(self.owner.gid.as_raw()).current_dir("/");
+        if access::is_root() {
+            command.uid(self.owner.uid.as_raw()).gid(self.owner.gid.as_raw());
+        }
+        command.current_dir("/");
         command
     }
 }
@@ -130,6 +133,8 @@ pub struct Facts {
     pub settings: BTreeMap<String, String>,
     /// Those that do not have their defaults.
     pub chosen: Vec<String>,
+    /// Those that are on the command line of the server.
+    pub options: Vec<String>,
 }
 
 const FACTS: &str = "\
@@ -144,8 +149,9 @@ const FACTS: &str = "\
       current_setting('synchronous_standby_names') AS synchronous_standby_names, \
       current_setting('primary_slot_name') AS primary_slot_name, \
       json_object_agg(name, value) AS settings, \
-      coalesce(json_agg(name) FILTER (WHERE value <> boot_val), '[]') AS chosen \
-      FROM (SELECT name, boot_val, \
+      coalesce(json_agg(name) FILTER (WHERE value <> boot_val), '[]') AS chosen, \
+      coalesce(json_agg(name) FILTER (WHERE source = 'command line'), '[]') AS options \
+      FROM (SELECT name, boot_val, source, \
         CASE WHEN sourcefile LIKE '%/pgraft.conf' THEN boot_val ELSE setting END AS value \
         FROM pg_settings) settings \
     ) facts";
@@ -202,7 +208,8 @@ pub fn method(
                     "this server has the data of the cluster's primary, but is not a standby:{}",
                     list(&found)
                 ),
-                "Make it a standby, or create an empty database with initdb, which a copy replaces.",
+                "Make it a standby, or create an empty database with initdb, which a copy \
+                 replaces.",
             )),
             found => Err(own_data(&found)),
         },

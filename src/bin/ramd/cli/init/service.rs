@@ -1,119 +1,102 @@
-//! Hands the server over from its own systemd unit to ramd's.
+//! Starts ramd and watches its start: by systemd if the machine has it, else in the background.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
-use super::refused;
-use super::server::Server;
+use super::files::RAMD_CONF;
+use super::{refused, systemd};
 use crate::cli::Failure;
+use crate::lock::LockFile;
+use crate::settings::Settings;
 
-pub const RAMD: &str = "ramd.service";
+/// So often may systemd start ramd again before the command gives up.
+const RESTARTS_MAX: u32 = 5;
 
-/// Fails if systemd does not know ramd.
-pub fn check() -> Result<(), Failure> {
-    run(Command::new("systemctl").args(["cat", RAMD])).map(drop)
+/// A ramd that was started.
+pub enum Ramd {
+    Unit { restarts_before: u32 },
+    Background { state: PathBuf, log: PathBuf },
 }
 
-/// Fails if ramd's unit could not start, or not as the user of the server.
-pub fn check_unit(server: &Server) -> Result<(), Failure> {
-    run(Command::new("systemctl").arg("daemon-reload"))?;
-    let property = |name: &str| {
-        let value = run(Command::new("systemctl").args(["show", "--value", "-p", name, RAMD]))?;
-        Ok(value.trim().to_owned())
-    };
-    let (state, user) = (property("LoadState")?, property("User")?);
-    let (start, writable) = (property("ExecStart")?, property("ReadWritePaths")?);
-    let program = start.split(' ').find_map(|word| word.strip_prefix("path="));
-    let mut needed = writable.split(' ').chain(program).filter(|path| path.starts_with('/'));
-    let problem = match needed.find(|path| !Path::new(path).exists()) {
-        _ if state != "loaded" => format!("its state is \"{state}\""),
-        Some(path) => format!("\"{path}\" does not exist"),
-        None if ["", "root", &server.owner.name].contains(&user.as_str()) => return Ok(()),
-        None => format!("its user is {user}, but that of the server {}", server.owner.name),
-    };
-    Err(refused(
-        format!("{RAMD} cannot start: {problem}"),
-        "Correct it with `systemctl edit ramd`.",
-    ))
-}
-
-/// The systemd unit that has started the server until now. `None`: a user or another program has.
-pub struct FormerUnit(Option<String>);
-
-impl FormerUnit {
-    pub fn of(server: &Server) -> FormerUnit {
-        let groups = fs::read_to_string(format!("/proc/{}/cgroup", server.postmaster.pid));
-        FormerUnit(groups.ok().and_then(|groups| unit(&groups)))
-    }
-
-    /// Stops the server, also after the next start of the machine.
-    pub fn stop(&self, server: &Server) -> Result<(), Failure> {
-        self.systemctl(["stop"], ["disable", "--now"])?;
-        // Another program, such as Patroni, may have started it in that unit.
-        if Server::find(Some(&server.data)).is_ok() {
-            let mut pg_ctl = server.program("pg_ctl");
-            run(pg_ctl.args(["stop", "--mode=fast", "--timeout=600", "-D"]).arg(&server.data))?;
+impl Ramd {
+    /// Starts ramd, unless it runs.
+    pub fn start(settings: &Settings) -> Result<Ramd, Failure> {
+        if systemd::is_running() {
+            systemd::enable(systemd::RAMD)?;
+            return Ok(Ramd::Unit { restarts_before: systemd::restarts() });
         }
-        Ok(())
+        let ramd = Ramd::Background { state: settings.state.clone(), log: settings.daemon_log() };
+        if !LockFile::is_locked(&settings.state) {
+            let mut command = Command::new(program()?);
+            command.args(["--daemonize", "--config", RAMD_CONF]).stdin(Stdio::null());
+            // The terminal's Ctrl-C is only for this command.
+            let output = command.process_group(0).output();
+            let output = output.map_err(|e| refused(format!("could not run ramd: {e}"), ""))?;
+            if !output.status.success() && !output.stderr.is_empty() {
+                let error = String::from_utf8_lossy(&output.stderr);
+                return Err(refused(format!("ramd does not start\n{}", error.trim()), ""));
+            }
+        }
+        // The errors after ramd has opened its log are there.
+        ramd.check().map(|()| ramd)
     }
 
-    /// Undoes `stop`. Returns false if that is not possible.
-    pub fn start(&self) -> bool {
-        self.0.is_some() && self.systemctl(["start"], ["enable", "--now"]).is_ok()
+    /// Fails if ramd has ended, or does so again and again.
+    pub fn check(&self) -> Result<(), Failure> {
+        let failure = || refused("ramd does not start", self.hint());
+        match self {
+            Ramd::Unit { restarts_before }
+                if systemd::restarts() >= restarts_before + RESTARTS_MAX =>
+            {
+                Err(failure())
+            }
+            Ramd::Background { state, log } if !LockFile::is_locked(state) => {
+                Err(failure().and(&end_of(log)))
+            }
+            _ => Ok(()),
+        }
     }
 
-    /// Debian's units are not enabled themselves, because start.conf decides about them.
-    fn systemctl(&self, debian: [&str; 1], other: [&str; 2]) -> Result<(), Failure> {
-        let Some(unit) = &self.0 else { return Ok(()) };
-        let arguments = if unit.contains('@') { &debian[..] } else { &other[..] };
-        run(Command::new("systemctl").args(arguments).arg(unit)).map(drop)
+    /// What to do after an error.
+    pub fn hint(&self) -> String {
+        let log = match self {
+            Ramd::Unit { .. } => "`journalctl --unit ramd`".to_owned(),
+            Ramd::Background { log, .. } => format!("\"{}\"", log.display()),
+        };
+        format!("See {log}. Remove the cause, and run `{}` again, which continues.", init_command())
     }
 }
 
-/// Starts a unit, now and whenever the machine starts.
-pub fn enable(unit: &str) -> Result<(), Failure> {
-    run(Command::new("systemctl").arg("daemon-reload"))?;
-    run(Command::new("systemctl").args(["enable", "--now", unit])).map(drop)
+/// The command as the present user types it.
+pub fn init_command() -> &'static str {
+    if super::access::is_root() { "sudo pgraftctl init" } else { "pgraftctl init" }
 }
 
-/// How often systemd has started ramd again.
-pub fn restarts() -> u32 {
-    let output = run(Command::new("systemctl").args(["show", "--property=NRestarts", RAMD]));
-    let count = output.ok().and_then(|text| text.trim().split_once('=')?.1.parse().ok());
-    count.unwrap_or(0)
+/// The last lines of a log.
+pub fn end_of(log: &Path) -> String {
+    let bytes = fs::read(log).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(3)..].join("\n")
 }
 
-/// The unit in `/proc/PID/cgroup`, such as `0::/system.slice/postgresql-18.service`.
-fn unit(groups: &str) -> Option<String> {
-    let mut names = groups.lines().flat_map(|line| line.split('/'));
-    names.find(|name| name.ends_with(".service") && !name.starts_with("user@")).map(str::to_owned)
+/// The path of ramd, which is installed beside this program.
+fn program() -> Result<PathBuf, Failure> {
+    let own = std::env::current_exe().unwrap_or_default();
+    Some(own.with_file_name("ramd")).filter(|ramd| ramd.is_file()).ok_or_else(|| {
+        let message = format!("there is no program ramd beside \"{}\"", own.display());
+        refused(message, "Install ramd, and make pgraftctl a link to it.")
+    })
 }
 
-/// Runs a program and returns its standard output.
-fn run(command: &mut Command) -> Result<String, Failure> {
-    let name = command.get_program().to_string_lossy().into_owned();
-    let output = command.output();
-    let output = output.map_err(|error| refused(format!("could not run {name}: {error}"), ""))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let error = String::from_utf8_lossy(&output.stderr);
-    let arguments = command.get_args().map(|argument| argument.to_string_lossy());
-    let arguments = arguments.collect::<Vec<_>>().join(" ");
-    Err(refused(format!("`{name} {arguments}` failed: {}", error.trim()), ""))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_unit_of_a_process_is_in_its_control_group() {
-        let debian = "0::/system.slice/system-postgresql.slice/postgresql@17-main.service\n";
-        assert_eq!(unit(debian).unwrap(), "postgresql@17-main.service");
-        assert_eq!(unit("0::/system.slice/ramd.service\n").unwrap(), RAMD);
-        assert_eq!(unit("0::/user.slice/user-0.slice/user@0.service/app.slice\n"), None);
-        assert_eq!(unit("0::/\n"), None);
-    }
+/// What the administrator of a machine without systemd has to arrange.
+pub fn instructions() -> Result<String, Failure> {
+    let ramd = program()?.display().to_string();
+    Ok(format!(
+        "This machine has no systemd, so ramd runs in the background until the machine stops.\n\
+         ramd starts PostgreSQL. After a reboot, let the machine run this command, and remove any\n\
+         other start of PostgreSQL:\n\n  {ramd} --daemonize\n"
+    ))
 }

@@ -1,5 +1,6 @@
 //! Starts ramd, and waits until this server is a member of the cluster. Each step can be repeated.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use pgraft::config::Config;
 use super::join_string::JoinString;
 use super::secrets::{Secrets, read_password};
 use super::server::{Facts, Server};
-use super::{cluster, files, refused, service, sql_failure};
+use super::service::{self, Ramd, init_command};
+use super::{cluster, files, refused, sql_failure, systemd};
 use crate::cli::change::ProgressLine;
 use crate::cli::client::Client;
 use crate::cli::{Connection, Exit, Failure, print};
@@ -22,7 +24,7 @@ use crate::settings::Settings;
 /// Creates the role of ramd and the standbys, and the extension.
 const ROLE: &str = include_str!("../../../../../conf/role.sql");
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// So often may an action of ramd fail, or ramd itself, before the command gives up.
+/// So often may an action of ramd fail before the command gives up.
 const FAILURES_MAX: u32 = 5;
 /// So often the server may answer that it is not ready: for a minute.
 const ANSWERS_MAX: u32 = 120;
@@ -41,8 +43,7 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
     let settings = Settings::load(Path::new(files::RAMD_CONF)).map_err(|e| refused(e, ""))?;
     let config = Config::load(Path::new(files::PGRAFT_CONF)).map_err(|e| refused(e, ""))?;
     let data = settings.data.as_path();
-    service::enable(service::RAMD)?;
-    let mut progress = Progress::new(&settings);
+    let mut progress = Progress::new(&settings, Ramd::start(&settings)?);
     if settings.follow.is_some() {
         progress.wait(data, "SELECT role FROM pgraft_get_site() WHERE serial > 1")?;
     } else if settings.join.is_none() {
@@ -56,11 +57,15 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
     }
     let (name, cluster) = (&config.node_name, &config.cluster_id);
     print(&format!("{name} is a member of the cluster \"{cluster}\".\n"));
+    if !systemd::is_running() {
+        print(&format!("\n{}", service::instructions()?));
+    }
     if !is_new {
         let command = join_command(&settings, &config)?;
         print(&format!(
-            "\nTo add another server, install the packages there, and run:\n\n  {command}\n\n\
-             Keep this command secret. `sudo pgraftctl init` shows it again.\n"
+            "\nTo add another server, install pgraft there, and run:\n\n  {command}\n\n\
+             Keep this command secret. `{}` shows it again.\n",
+            init_command()
         ));
     }
     Ok(Exit::Success)
@@ -135,19 +140,22 @@ struct Progress {
     state: PathBuf,
     /// The time of the last event that was shown.
     shown_unix_ms: u64,
-    restarts: u32,
+    /// How often each action has failed in a row. The history counts only equal messages.
+    failures: BTreeMap<String, u32>,
+    ramd: Ramd,
     /// For the local ramd.
     client: Option<Client>,
     copy: ProgressLine,
 }
 
 impl Progress {
-    fn new(settings: &Settings) -> Progress {
+    fn new(settings: &Settings, ramd: Ramd) -> Progress {
         let client = Client::new(&Connection::to(settings.own_url()));
         Progress {
             state: settings.state.clone(),
             shown_unix_ms: unix_ms(),
-            restarts: service::restarts(),
+            failures: BTreeMap::new(),
+            ramd,
             client: client.ok(),
             copy: ProgressLine::default(),
         }
@@ -178,8 +186,10 @@ impl Progress {
                 let reason = query(data, "SELECT last_error FROM pgraft_status()");
                 let failure = refused(
                     "PostgreSQL runs, but is not a member of the cluster yet",
-                    "Check that the servers reach each other on port 7400. `sudo pgraftctl init` \
-                     continues.",
+                    format!(
+                        "Check that the servers reach each other on port 7400. `{}` continues.",
+                        init_command()
+                    ),
                 );
                 return Err(failure.and(&reason.ok().flatten().unwrap_or_default()));
             }
@@ -197,11 +207,7 @@ impl Progress {
 
     /// Fails if ramd or one of its actions does so again and again.
     fn show(&mut self) -> Result<(), Failure> {
-        let hint = "See `journalctl --unit ramd`. Remove the cause, and run `sudo pgraftctl init` \
-                    again, which continues.";
-        if service::restarts() >= self.restarts + FAILURES_MAX {
-            return Err(refused("ramd does not start", hint));
-        }
+        self.ramd.check()?;
         let events = History::open(&self.state).map(|history| history.latest(10));
         for event in events.unwrap_or_default() {
             if event.kind != Kind::Action || event.unix_ms <= self.shown_unix_ms {
@@ -209,8 +215,10 @@ impl Progress {
             }
             self.shown_unix_ms = event.unix_ms;
             let text = format!("{}: {}", event.name, event.outcome);
-            if event.count >= u64::from(FAILURES_MAX) {
-                return Err(refused(text, hint));
+            let failures = self.failures.entry(event.name.clone()).or_default();
+            *failures = if event.has_succeeded() { 0 } else { *failures + 1 };
+            if *failures >= FAILURES_MAX || event.count >= u64::from(FAILURES_MAX) {
+                return Err(refused(text, self.ramd.hint()));
             }
             self.copy.show("");
             eprintln!("{text}");
@@ -226,5 +234,30 @@ fn join_command(settings: &Settings, config: &Config) -> Result<String, Failure>
     let member = Address::new(host, port);
     let member = member.map_err(|error| refused(error, "Set raft_advertise_address."))?;
     let join = JoinString { member, secrets: Secrets::read(settings, config)? };
-    Ok(format!("sudo pgraftctl init --join '{join}'"))
+    Ok(format!("{} --join '{join}'", init_command()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lock::LockFile;
+
+    #[test]
+    fn the_command_gives_up_although_each_failure_has_another_message() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().to_owned();
+        let settings = Settings::for_tests(&format!(
+            "postgresql_data_directory = /data\nramd_state_directory = {}\n",
+            state.display()
+        ));
+        let (_lock, history) = (LockFile::lock(&state).unwrap(), History::open(&state).unwrap());
+        let ramd = Ramd::Background { state, log: settings.daemon_log() };
+        let mut progress = Progress::new(&settings, ramd);
+        for attempt in 1..=FAILURES_MAX {
+            // Events of the same millisecond are not shown.
+            sleep(Duration::from_millis(2));
+            history.finished("join", "", &format!("process {attempt} failed"), Duration::ZERO);
+            assert_eq!(progress.show().is_err(), attempt == FAILURES_MAX);
+        }
+    }
 }

@@ -1,10 +1,10 @@
 //! `pgraft-witness init`: adds a witness on this machine to a cluster. Its files and its systemd
 //! unit have the name of its port, so that one machine can serve many clusters.
 
-use std::fs::OpenOptions;
-use std::io::Write;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
 use std::net::TcpListener;
-use std::os::unix::fs::{OpenOptionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,16 +13,17 @@ use nix::unistd::User;
 use pgraft::cluster::Address;
 use pgraft::config::Config;
 use pgraft::security::Secret;
-use pgraft::sys::effective_uid;
+use pgraft::sys::libpq::Connection;
 
 use super::cluster::{self, Cluster, Member};
 use super::files::{bind_line, value};
 use super::join_string::JoinString;
 use super::plan::name_and_host;
-use super::{host, join_string, refused, service};
+use super::witness_service::{self, STATE_DIRECTORY, USER, Witness};
+use super::{access, checks, host, join_string, refused, systemd};
 use crate::cli::{Failure, print};
 
-const USER: &str = "pgraft-witness";
+const CONFIG_DIRECTORY: &str = "/etc/pgraft-witness";
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Subcommand, Debug)]
@@ -56,36 +57,43 @@ impl Setup {
 
 /// After an error, the same command continues.
 fn init(options: &Options) -> Result<(), Failure> {
-    if effective_uid() != 0 {
+    if !access::is_root() {
         return Err(refused("only root can configure a witness", "Use sudo."));
     }
+    let user = User::from_name(USER).ok().flatten().ok_or_else(|| {
+        let hint = format!("Install the package pgraft-witness, or run `useradd --system {USER}`.");
+        refused(format!("user \"{USER}\" does not exist"), hint)
+    })?;
     let (port, mut member) = (options.port, cluster::connect(&options.join)?);
-    let path = PathBuf::from(format!("/etc/pgraft-witness/{port}.conf"));
-    let in_use = || refused(format!("port {port} is in use"), "Choose another one with --port.");
-    if !path.exists() {
-        TcpListener::bind(("0.0.0.0", port)).map_err(|_| in_use())?;
-        let (name, host) = name_and_host(options.name.as_deref(), options.address.as_deref())?;
-        let address = Address::new(&host, port).map_err(|error| refused(error, ""))?;
-        let found = Cluster::read(&mut member)?;
-        let text = |id| configuration(id, &name, &address, &found, &options.join.secrets.secret);
-        Config::parse(&path, &text(1)).map_err(|error| refused(&error, error.hint()))?;
-        write(&path, &text(cluster::add_node(&mut member, &address.to_string())?))?;
+    let path = PathBuf::from(format!("{CONFIG_DIRECTORY}/{port}.conf"));
+    let is_new = !path.exists();
+    witness_service::prepare(port, &user)?;
+    if is_new {
+        add(options, &mut member, &path, &user)?;
     }
     let config = Config::load(&path).map_err(|error| refused(&error, error.hint()))?;
-    let address = config.advertise_address.as_ref().map(Address::to_string);
-    let is_own = |other: &&Member| Some(other.address()) == address;
-    let unit = format!("pgraft-witness@{port}");
     if config.security.token != Secret::new(&options.join.secrets.secret) {
-        return Err(in_use());
+        return Err(in_use(port));
     }
-    service::enable(&unit)?;
+    let address = config.advertise_address.as_ref().map_or(String::new(), Address::to_string);
+    // Whether the witness votes. `None`: it is not a member.
+    let mut votes = || Ok(Cluster::read(&mut member)?.member_at(&address).map(|own| own.voter));
+    if !is_new && votes()?.is_none() {
+        return Err(refused(
+            format!("the witness in \"{}\" was removed from the cluster", path.display()),
+            format!(
+                "To set up a new one, stop it, and delete this file and \"{}\".",
+                config.data_dir.display()
+            ),
+        ));
+    }
+    let mut witness = Witness::start(port, &path, &user)?;
     let deadline = Instant::now() + JOIN_TIMEOUT;
-    while !Cluster::read(&mut member)?.members.iter().find(is_own).is_some_and(|own| own.voter) {
+    while votes()? != Some(true) {
+        witness.check()?;
         if Instant::now() >= deadline {
-            return Err(refused(
-                "the witness has no vote yet",
-                format!("The servers must reach port {port}. See `journalctl --unit {unit}`."),
-            ));
+            let hint = format!("The servers must reach port {port}. See {}.", witness.log());
+            return Err(refused("the witness has no vote yet", hint));
         }
         std::thread::sleep(Duration::from_millis(200));
     }
@@ -93,7 +101,45 @@ fn init(options: &Options) -> Result<(), Failure> {
         "{} is a witness of the cluster \"{}\".\n",
         config.node_name, config.cluster_id
     ));
+    if !systemd::is_running() {
+        print(&format!("\n{}", witness_service::instructions(&path)));
+    }
     Ok(())
+}
+
+fn in_use(port: u16) -> Failure {
+    refused(format!("port {port} is in use"), "Choose another one with --port.")
+}
+
+/// Writes the configuration, and adds the witness to the cluster. The file gets its name last, so
+/// its existence means that both have happened.
+fn add(
+    options: &Options,
+    member: &mut Connection,
+    path: &Path,
+    user: &User,
+) -> Result<(), Failure> {
+    let port = options.port;
+    TcpListener::bind(("0.0.0.0", port)).map_err(|_| in_use(port))?;
+    checks::no_raft_state(&Path::new(STATE_DIRECTORY).join(port.to_string()))?;
+    let (name, host) = name_and_host(options.name.as_deref(), options.address.as_deref())?;
+    let address = Address::new(&host, port).map_err(|error| refused(error, ""))?;
+    let found = Cluster::read(member)?;
+    let text = |id| configuration(id, &name, &address, &found, &options.join.secrets.secret);
+    let expected = text(found.next_id(&address.to_string())?);
+    Config::parse(path, &expected).map_err(|error| refused(&error, error.hint()))?;
+
+    let draft = path.with_extension("new");
+    let failed = |error| refused(format!("could not write \"{}\": {error}", path.display()), "");
+    let result = write(&draft, &expected, user).map_err(failed).and_then(|()| {
+        // Another node that joins at the same time may have taken the number.
+        let id = cluster::add_node(member, &address.to_string())?;
+        let written = write(&draft, &text(id), user).and_then(|()| fs::rename(&draft, path));
+        written.map_err(|error| cluster::undo_add_node(&options.join, id, failed(error)))
+    });
+    // The draft contains the secret. After a success, it does not exist.
+    let _ = fs::remove_file(&draft);
+    result
 }
 
 fn configuration(
@@ -115,22 +161,20 @@ fn configuration(
          raft_advertise_address = {address}\n\
          {bind}\
          raft_peer_addresses = {members}\n\
-         raft_data_dir = /var/lib/pgraft-witness/{port}\n\
+         raft_data_dir = {STATE_DIRECTORY}/{port}\n\
          authentication_token = {secret}\n"
     )
 }
 
 /// Writes a file that only the user of the witness can read.
-fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    let hint = "Install the package pgraft-witness.";
-    let user = User::from_name(USER)
-        .ok()
-        .flatten()
-        .ok_or_else(|| refused(format!("user \"{USER}\" does not exist"), hint))?;
-    let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    let written = created.and_then(|mut file| {
-        fchown(&file, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
-        file.write_all(text.as_bytes()).and_then(|()| file.sync_all())
-    });
-    written.map_err(|error| refused(format!("could not write \"{}\": {error}", path.display()), ""))
+fn write(path: &Path, text: &str, user: &User) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o755).create(CONFIG_DIRECTORY)?;
+    // If a file remains, the next call fails.
+    let _ = fs::remove_file(path);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    fchown(&file, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    // The directory may be closed to this user.
+    access::as_user(user.uid, user.gid, || fs::File::open(path).map(drop))
 }

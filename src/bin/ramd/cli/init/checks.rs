@@ -1,0 +1,173 @@
+//! Finds the reasons for which `pgraftctl init` would fail, before it changes anything. A dry run
+//! makes the same checks.
+
+use std::fs;
+use std::net::{IpAddr, TcpListener};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use pgraft::sys::libpq::Connection;
+
+use super::cluster::Cluster;
+use super::server::{Facts, Method, Server};
+use super::systemd::FormerUnit;
+use super::{access, files, refused, sql_failure};
+use crate::cli::Failure;
+use crate::observe::directory::is_empty;
+use crate::settings::beside;
+
+/// The default ports, which `pgraftctl init` does not change.
+const RAFT_PORT: u16 = 7400;
+const API_PORT: u16 = 8008;
+
+/// Checks that the server can be a member of the cluster.
+pub fn server(
+    server: &Server,
+    facts: &Facts,
+    method: Method,
+    cluster: &Cluster,
+) -> Result<(), Failure> {
+    let version = facts.version;
+    if !facts.has_pgraft {
+        return Err(refused(
+            format!("pgraft is not installed for PostgreSQL {version}"),
+            format!("On Debian, install the package postgresql-{version}-pgraft."),
+        ));
+    }
+    if method != Method::Create && cluster.version != version {
+        return Err(refused(
+            format!("this server has PostgreSQL {version}, the cluster {}", cluster.version),
+            "Install the same major version.",
+        ));
+    }
+    if method == Method::Copy && is_mount_point(&server.data) {
+        return Err(refused(
+            format!("a copy cannot replace \"{}\", a mount point", server.data.display()),
+            "Use a subdirectory of the mount point as the data directory.",
+        ));
+    }
+    if !facts.synchronous_standby_names.is_empty() {
+        return Err(refused(
+            "synchronous_standby_names is set, but the names of the standbys will change",
+            "Remove the setting. synchronous_mode in pgraft.conf replaces it.",
+        ));
+    }
+    Ok(())
+}
+
+fn is_mount_point(data: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    device(data) != data.parent().and_then(device)
+}
+
+/// Checks that pgraft and ramd, which run as the user of the server, can use their directories.
+pub fn directories(server: &Server, method: Method, cluster: &Cluster) -> Result<(), Failure> {
+    let owner = &server.owner;
+    for directory in files::directories(cluster) {
+        access::check_directory(&directory, owner)?;
+    }
+    let state = beside(&server.data, "ramd");
+    // ramd creates the copy and its own directory beside the data directory.
+    let parent = server.data.parent().filter(|_| method == Method::Copy || !state.exists());
+    access::check_directory(parent.unwrap_or(&state), owner)?;
+    no_raft_state(Path::new(files::RAFT_DATA))
+}
+
+/// Fails if a node has used this `raft_data_dir`.
+pub fn no_raft_state(directory: &Path) -> Result<(), Failure> {
+    match is_empty(directory).map_err(|error| refused(error, ""))? {
+        true => Ok(()),
+        false => Err(refused(
+            format!("\"{}\" has the state of another node", directory.display()),
+            "If that node has left its cluster, delete the contents of the directory.",
+        )),
+    }
+}
+
+/// Checks that no program has the ports, unless it stops together with the server.
+pub fn ports(facts: &Facts, unit: &FormerUnit) -> Result<(), Failure> {
+    for (port, user, becomes_free) in [
+        (RAFT_PORT, "pgraft", facts.libraries.contains("pgraft")),
+        // Patroni has the same port.
+        (API_PORT, "ramd", unit.is_of_other_program()),
+    ] {
+        if !becomes_free && let Err(error) = TcpListener::bind(("0.0.0.0", port)) {
+            return Err(refused(
+                format!("{user} needs port {port}: {error}"),
+                "Stop the program that listens on this port.",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the value of `--network`, if it is an IP address. Other words are host names or keywords
+/// for pg_hba.conf.
+pub fn network(text: &str) -> Result<(), Failure> {
+    let (address, bits) = text.split_once('/').unwrap_or((text, ""));
+    let bits_max = match address.parse() {
+        Ok(IpAddr::V4(_)) => Some(32),
+        Ok(IpAddr::V6(_)) => Some(128),
+        Err(_) if bits.is_empty() => return Ok(()),
+        Err(_) => None,
+    };
+    match bits.parse::<u8>().ok().zip(bits_max) {
+        Some((bits, bits_max)) if bits <= bits_max => Ok(()),
+        _ => Err(refused(
+            format!("invalid network \"{text}\""),
+            "Give one address and the length of its prefix, such as 10.0.0.0/16.",
+        )),
+    }
+}
+
+/// Errors in pg_hba.conf, and the lines that keep the server from being a member.
+const FILE_ERRORS: &str = "\
+    SELECT name, sourcefile LIKE '%/postgresql.auto.conf', \
+      format('line %s of %s sets %s to %L', sourceline, sourcefile, name, setting) \
+    FROM (SELECT DISTINCT ON (name) * FROM pg_file_settings ORDER BY name, seqno DESC) latest \
+    WHERE name = 'shared_preload_libraries' AND setting !~ 'pgraft' \
+      OR name = 'listen_addresses' AND setting IN ('', 'localhost', '127.0.0.1') \
+    UNION ALL \
+    SELECT NULL, true, format('line %s of pg_hba.conf: %s', line_number, error) \
+    FROM pg_hba_file_rules WHERE error IS NOT NULL";
+
+/// Checks PostgreSQL's configuration files. Until the changes are written, a setting counts only if
+/// they will not override it.
+pub fn configuration(
+    local: &mut Connection,
+    facts: &Facts,
+    are_changes_written: bool,
+) -> Result<(), Failure> {
+    let rows = local.query(FILE_ERRORS);
+    let rows = rows.map_err(|error| sql_failure("could not check the configuration", error))?;
+    let error = |row: Vec<Option<String>>| {
+        let [name, overrides_all, message] = row.try_into().ok()?;
+        let is_kept = name.is_some_and(|name| files::keeps(facts, &name));
+        message.filter(|_| are_changes_written || is_kept || overrides_all.as_deref() == Some("t"))
+    };
+    let errors: Vec<String> = rows.into_iter().filter_map(error).collect();
+    match errors.is_empty() {
+        true => Ok(()),
+        false => Err(refused(
+            errors.join("\n"),
+            "A member needs a valid pg_hba.conf, pgraft in shared_preload_libraries, and an \
+             address in listen_addresses that other servers reach. Correct the files, restart \
+             PostgreSQL, and run the command again.",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_network_is_an_address_with_a_prefix_or_a_name() {
+        for valid in ["samenet", ".example.net", "10.0.0.0/16", "fd00::/64", "10.0.0.0 255.0.0.0"] {
+            assert!(network(valid).is_ok(), "{valid}");
+        }
+        for invalid in ["10.0.0.1", "10.0.0.0/33", "db1/24", "10.0.0.0/16,10.1.0.0/16"] {
+            assert!(network(invalid).is_err(), "{invalid}");
+        }
+    }
+}
