@@ -227,6 +227,17 @@ create_cluster() {
 # Runs SQL on the server dbN.
 sql() { on "$1" sudo -u postgres psql -XAtqc "$2"; }
 
+# Waits until autovacuum has analyzed the catalogs on dbN, as it has when a person types the next
+# command. This takes seconds instead of a minute, because autovacuum runs more often meanwhile.
+await_autovacuum() {
+    sql "$1" "ALTER SYSTEM SET autovacuum_naptime = 1"
+    sql "$1" "SELECT pg_reload_conf()"
+    wait_until "autovacuum has analyzed template1 on db$1" on "$1" sudo -u postgres \
+        psql -XAtqc "SELECT 1 / count(last_autoanalyze) FROM pg_stat_all_tables" template1
+    sql "$1" "ALTER SYSTEM RESET autovacuum_naptime"
+    sql "$1" "SELECT pg_reload_conf()"
+}
+
 # Runs SQL on the server that accepts writes, as an application does.
 write() {
     on 2 psql -XAtqc "$1" "$(PAGE=install.md page 3 1) dbname=postgres user=shop password=shop"

@@ -1,0 +1,332 @@
+//! `pgraftctl init` and `pgraft-witness init` on machines without systemd, by the commands of
+//! docs/operations/install.md and witness.md. The commands use fixed paths and ports, so each
+//! machine has its own namespaces. Needs root.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use pgraft_cluster::check::{equal, expect};
+use pgraft_cluster::network::Network;
+use pgraft_cluster::{Account, Failure, Install, PortBlock, Result, wait_for};
+
+const INSTALL: &str = include_str!("../../../docs/operations/install.md");
+const WITNESS: &str = include_str!("../../../docs/operations/witness.md");
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The first process of a machine. The machine changes /etc and /var/lib in its own memory, and an
+/// empty /run hides systemd. The kernel ends all processes when standard input closes.
+const BOOT: &str = r#"
+    mount -t tmpfs -o mode=755 tmpfs /run
+    mount -t tmpfs tmpfs /var/log
+    for directory in /etc /var/lib; do
+        mkdir -p /run/changes$directory /run/work$directory
+        mount -t overlay overlay $directory \
+            -o lowerdir=$directory,upperdir=/run/changes$directory,workdir=/run/work$directory
+    done
+    echo "$NAME" >/proc/sys/kernel/hostname
+    echo "$HOSTS" >/run/hosts
+    mount --bind /run/hosts /etc/hosts
+    install -d -o "$OWNER" /run/postgresql /var/lib/shop
+    echo ready
+    read -r || true"#;
+
+/// Starts a server that is fresh from initdb. Autovacuum visits it sooner than by default.
+const START_SERVER: &str = r#"
+    initdb --no-sync --auth-local=peer --auth-host=scram-sha-256
+    printf '%s\n' "unix_socket_directories = '/run/postgresql'" 'fsync = off' \
+        'shared_buffers = 16MB' 'autovacuum_naptime = 1' >>$PGDATA/postgresql.conf
+    pg_ctl start --log=/var/lib/shop/log"#;
+
+/// The machines db1, db2 and so on in one network.
+struct Machines {
+    all: Vec<Machine>,
+    _network: Network,
+    _ports: PortBlock,
+}
+
+struct Machine {
+    /// `unshare`, the parent of the first process.
+    parent: Child,
+    install: Install,
+    /// The user of PostgreSQL.
+    owner: String,
+}
+
+impl Machines {
+    fn start(count: u32) -> Result<Machines> {
+        let ports = PortBlock::claim()?;
+        let mut network = Network::make(ports.number())?;
+        let hosts = (1..=count).map(|id| format!("{} db{id}\n", network.address(id)));
+        let hosts = hosts.fold("127.0.0.1 localhost\n".to_owned(), |all, line| all + &line);
+        let mut all = Vec::new();
+        for id in 1..=count {
+            network.add(id)?;
+            all.push(network.namespace(id).enter(|| Machine::start(id, &hosts))??);
+        }
+        Ok(Machines { all, _network: network, _ports: ports })
+    }
+
+    fn db(&self, id: usize) -> &Machine {
+        &self.all[id - 1]
+    }
+}
+
+impl Machine {
+    fn start(id: u32, hosts: &str) -> Result<Machine> {
+        let account = Account::choose()?;
+        let install = Install::find(&account)?;
+        let mut parent = Command::new("unshare")
+            .args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--mount-proc"])
+            .args(["bash", "-euc", BOOT])
+            .envs([("NAME", &*format!("db{id}")), ("HOSTS", hosts), ("OWNER", &account.name)])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(Failure::while_doing("run unshare"))?;
+        let line = parent.stdout.take().and_then(|out| BufReader::new(out).lines().next()?.ok());
+        let machine = Machine { parent, install, owner: account.name };
+        equal(line.as_deref(), Some("ready"), "the start of a machine")?;
+        Ok(machine)
+    }
+
+    /// Runs shell commands as a user. Returns whether they succeed, and their output.
+    fn run(&self, user: &str, commands: &str) -> Result<(bool, String)> {
+        let pid = self.parent.id();
+        let output = Command::new("nsenter")
+            .args([format!("--target={pid}"), format!("--pid=/proc/{pid}/ns/pid_for_children")])
+            .args(["--mount", "--uts", "--ipc", "--net", "runuser", "--user", user, "--", "env"])
+            .arg(format!("PATH={}:/usr/sbin:/usr/bin:/sbin:/bin", self.install.bin.display()))
+            .args(["PGDATA=/var/lib/shop/data", "PGHOST=/run/postgresql", "PGDATABASE=postgres"])
+            .args(["bash", "-ec", &format!("exec 2>&1\n{commands}")])
+            .env_clear()
+            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
+            .stdin(Stdio::null())
+            .output()
+            .map_err(Failure::while_doing("run nsenter"))?;
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        Ok((output.status.success(), text.trim().to_owned()))
+    }
+
+    fn succeed(&self, user: &str, commands: &str) -> Result<String> {
+        let (succeeded, output) = self.run(user, commands)?;
+        expect(succeeded, || format!("{commands}\nfailed: {output}"))?;
+        Ok(output)
+    }
+
+    fn as_root(&self, commands: &str) -> Result<String> {
+        self.succeed("root", commands)
+    }
+
+    fn as_owner(&self, commands: &str) -> Result<String> {
+        self.succeed(&self.owner, commands)
+    }
+
+    /// Checks that the commands fail with this reason.
+    fn refuses(&self, user: &str, commands: &str, reason: &str) -> Result<()> {
+        let (succeeded, output) = self.run(user, commands)?;
+        expect(!succeeded && output.contains(reason), || format!("not \"{reason}\": {output}"))
+    }
+
+    fn sql(&self, database: &str, sql: &str) -> Result<String> {
+        self.as_owner(&format!("psql -XAtq -v ON_ERROR_STOP=1 {database} <<'END'\n{sql}\nEND"))
+    }
+
+    fn await_true(&self, database: &str, sql: &str) -> Result<()> {
+        wait_for(sql, TIMEOUT, || Ok((self.sql(database, sql)? == "t").then_some(())))
+    }
+
+    /// Waits as long as a person would before the next command: until autovacuum has stored
+    /// statistics, which uses object IDs.
+    fn await_autovacuum(&self) -> Result<()> {
+        self.await_true("template1", "SELECT count(last_autoanalyze) > 0 FROM pg_stat_all_tables")
+    }
+
+    /// Creates a cluster, and returns the text for `--join` in its quotes.
+    fn init(&self) -> Result<String> {
+        let output = self.as_root(&page(INSTALL, "2. Create the cluster", 1, ""))?;
+        let join = output.lines().find_map(|line| Some(line.split_once("init --join ")?.1));
+        join.map(str::to_owned).ok_or_else(|| Failure::new(format!("no command in: {output}")))
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if let Ok((_, logs)) = self.run("root", "tail /var/lib/shop/data.ramd/*.log") {
+            eprintln!("{logs}"); // shown if the test fails
+        }
+        let _ = self.parent.wait(); // closes its standard input
+    }
+}
+
+/// The commands in a console block of a section, counted from 1, without sudo and questions.
+fn page(text: &str, section: &str, block: usize, join: &str) -> String {
+    let (_, section) = text.split_once(&format!("# {section}\n")).expect("the section");
+    let block = section.split("```console").nth(block).and_then(|rest| rest.split("```").next());
+    let commands = block.expect("the block").lines().filter_map(|l| l.trim().strip_prefix("$ "));
+    let commands = commands.collect::<Vec<_>>().join("\n").replace("sudo ", "");
+    commands.replace("pgraftctl init", "pgraftctl init --yes").replace("'db1:5432/...'", join)
+}
+
+const IS_STREAMING: &str = "SELECT status = 'streaming' FROM pg_stat_wal_receiver";
+/// Changes whenever a node is added or removed.
+const LOG_INDEX: &str = "SELECT commit_index FROM pgraft_status()";
+
+#[test]
+fn two_servers_and_a_witness_are_installed_without_systemd() -> Result<()> {
+    let machines = Machines::start(3)?;
+    let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
+    db2.as_owner(START_SERVER)?;
+    db1.as_owner(START_SERVER)?;
+    let plan = db1.as_root("pgraftctl init --dry-run")?;
+    expect(plan.contains("ramd --daemonize") && !plan.contains("/etc/systemd"), || plan.clone())?;
+    db1.init()?;
+
+    // The administrator chooses other secrets. A repeated command sets the password of the role.
+    db1.as_root(
+        r#"printf '%s\r\n' 'Zm9v/YmFy+YmF6/cXV4+Zm9vYmFy/w==' >/etc/pgraft/token
+        printf '%s\r\n' '# ramd' '*:*:*:pgraft:it'\''s \:a\\b/' >/etc/pgraft/passfile"#,
+    )?;
+    let join = db1.init()?;
+
+    // The user of the server needs no root, but the directories.
+    db2.await_autovacuum()?;
+    let index = db1.sql("postgres", LOG_INDEX)?;
+    let command = page(INSTALL, "2. Create the cluster", 2, &join);
+    db2.refuses(&db2.owner, &format!("{command} --dry-run"), "/etc/pgraft")?;
+    db2.as_root(&page(INSTALL, "Without systemd", 3, "").replace("postgres", &db2.owner))?;
+    db2.as_root("chmod a-w /var/lib/shop")?;
+    db2.refuses(&db2.owner, &command, "/var/lib/shop")?;
+    db2.as_root("chmod u+w /var/lib/shop")?;
+
+    // A witness that cannot write its file leaves the cluster alone, too.
+    let witness = page(WITNESS, "Without the package", 1, &join);
+    let (create_user, witness) = witness.split_once('\n').expect("two commands");
+    db3.refuses("root", witness, "user \"pgraft-witness\" does not exist")?;
+    db3.as_root(create_user)?;
+    db3.as_root("mkdir /etc/pgraft-witness; mount -t tmpfs -o ro tmpfs /etc/pgraft-witness")?;
+    db3.refuses("root", witness, "/etc/pgraft-witness")?;
+    db3.as_root("umount /etc/pgraft-witness; rmdir /etc/pgraft-witness")?;
+    equal(db1.sql("postgres", LOG_INDEX)?, index, "the Raft log after the refusals")?;
+
+    let output = db2.as_owner(&command)?;
+    expect(output.contains("db2 is a member") && output.contains("reboot"), || output.clone())?;
+    db2.await_true("postgres", IS_STREAMING)?;
+    equal(db2.as_owner("cat /etc/pgraft/token")?, "Zm9v/YmFy+YmF6/cXV4+Zm9vYmFy/w==".into(), "")?;
+    for _ in 0..2 {
+        db3.as_root(witness)?;
+    }
+
+    // db1 shuts down, and starts again as a standby.
+    db1.as_root(&page(INSTALL, "Without systemd", 2, ""))?;
+    db2.await_true("postgres", "SELECT pg_role = 'primary' AND NOT fenced FROM pgraft_status()")?;
+    db1.as_root(&page(INSTALL, "Without systemd", 1, ""))?;
+    db1.await_true("postgres", IS_STREAMING)
+}
+
+#[test]
+fn a_server_is_empty_only_if_it_has_nothing_but_what_initdb_creates() -> Result<()> {
+    let machines = Machines::start(2)?;
+    let [db1, db2] = [1, 2].map(|id| machines.db(id));
+    let allow_prepared = "echo 'max_prepared_transactions = 1' >>$PGDATA/postgresql.conf; pg_ctl";
+    db2.as_owner(&START_SERVER.replace("pg_ctl", allow_prepared))?;
+    db2.as_owner("mkdir /var/lib/shop/space")?;
+    db1.as_owner(START_SERVER)?;
+    let dry_run = format!("pgraftctl init --dry-run --join {}", db1.init()?);
+    db2.await_autovacuum()?;
+    db2.sql("postgres", "ALTER ROLE CURRENT_USER PASSWORD 'new'; CREATE TEMP TABLE gone ()")?;
+
+    let subscribe = "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p \
+                     WITH (connect = false, slot_name = NONE)";
+    let allow = |database, yes| format!("ALTER DATABASE {database} ALLOW_CONNECTIONS {yes};");
+    for (database, create, found, remove) in [
+        // The message leaves out its row type, its index and its TOAST table.
+        (
+            "postgres",
+            "CREATE TABLE t (a text PRIMARY KEY)",
+            "data of its own, which joining the cluster would delete:\n  \
+             table public.t in database postgres\nhint",
+            "DROP TABLE t",
+        ),
+        ("template1", "CREATE SCHEMA s", "schema s in database template1", "DROP SCHEMA s"),
+        ("postgres", "CREATE TYPE e AS ENUM ('a')", "type public.e", "DROP TYPE e"),
+        (
+            "postgres",
+            "CREATE VIEW information_schema.v AS SELECT",
+            "view information_schema.v",
+            "DROP VIEW information_schema.v",
+        ),
+        ("postgres", "SELECT lo_create(7)", "large object 7", "SELECT lo_unlink(7)"),
+        ("postgres", "CREATE EXTENSION pgraft", "extension pgraft", "DROP EXTENSION pgraft"),
+        ("postgres", "CREATE ROLE r", "role r", "DROP ROLE r"),
+        ("postgres", "CREATE DATABASE d ALLOW_CONNECTIONS false", "database d", "DROP DATABASE d"),
+        (
+            "postgres",
+            "CREATE TABLESPACE s LOCATION '/var/lib/shop/space'",
+            "tablespace s",
+            "DROP TABLESPACE s",
+        ),
+        ("postgres", subscribe, "subscription s", "DROP SUBSCRIPTION s"),
+        (
+            "postgres",
+            "SELECT pg_create_physical_replication_slot('s')",
+            "replication slot s",
+            "SELECT pg_drop_replication_slot('s')",
+        ),
+        (
+            "postgres",
+            "SELECT pg_replication_origin_create('o')",
+            "pg_replication_origin",
+            "SELECT pg_replication_origin_drop('o')",
+        ),
+        (
+            "postgres",
+            "BEGIN; CREATE TABLE t (); PREPARE TRANSACTION 'p'",
+            "prepared transaction p",
+            "ROLLBACK PREPARED 'p'",
+        ),
+        ("postgres", &allow("template1", false), "database template1", &allow("template1", true)),
+    ] {
+        db2.sql(database, create)?;
+        db2.refuses("root", &dry_run, found)?;
+        db2.sql(database, remove)?;
+    }
+    db2.as_root(&dry_run)?;
+
+    db2.sql("postgres", &allow("template0", true))?;
+    db2.sql("template0", "CREATE SCHEMA hidden")?;
+    db2.sql("postgres", &allow("template0", false))?;
+    db2.refuses("root", &dry_run, "database template0")
+}
+
+/// The first node does not know its address until another node connects.
+#[test]
+fn ramd_joins_a_first_node_that_advertises_no_address() -> Result<()> {
+    let machines = Machines::start(2)?;
+    let [db1, db2] = [1, 2].map(|id| machines.db(id));
+    let configure = |id: u32, more: &str| {
+        format!(
+            "cd /var/lib/shop; printf '%s\n' raft_node_id={id} raft_cluster_id=shop \
+               raft_data_dir=$PWD/raft replication_conninfo=user=$USER {more} >pgraft.conf"
+        )
+    };
+    db1.as_owner(&configure(1, ""))?;
+    let preload = r#"echo 'host all,replication all all trust' >$PGDATA/pg_hba.conf
+        echo 'local all all trust' >>$PGDATA/pg_hba.conf
+        printf '%s\n' "listen_addresses = '*'" "shared_preload_libraries = pgraft" \
+            "pgraft.config_file = '/var/lib/shop/pgraft.conf'" >>$PGDATA/postgresql.conf
+        pg_ctl"#;
+    db1.as_owner(&START_SERVER.replace("pg_ctl", preload))?;
+    db1.sql("postgres", "CREATE EXTENSION pgraft; SELECT pgraft_init(); SELECT pgraft_start()")?;
+    db1.await_true("postgres", "SELECT address = 'localhost' FROM pgraft_get_nodes()")?;
+
+    db2.as_owner(&configure(2, "raft_peer_addresses=db1:7400"))?;
+    db2.as_owner(
+        "cd /var/lib/shop; printf '%s\n' postgresql_data_directory=$PGDATA postgresql_user=$USER \
+           pgraft_config_file=$PWD/pgraft.conf >ramd.conf
+        ramd --daemonize --config=ramd.conf --join=db1:5432",
+    )?;
+    let both = "SELECT count(*) = 2 FROM pgraft_get_nodes() WHERE voter AND address <> 'localhost'";
+    db1.await_true("postgres", both)?;
+    db2.await_true("postgres", IS_STREAMING)
+}
