@@ -147,7 +147,7 @@ test-all: test-fast test-seeds test-cluster test-versions test-packages test-pgr
 # PostgreSQL, and the upgrades from all releases.
 test-release: export PGRAFT_THOROUGH = 1
 test-release:
-	@$(MAKE) test-all OF_VERSIONS='all()'
+	@$(MAKE) test-all OF_VERSIONS='all()' IN_MEMORY=
 	@for release in $(OLDER_RELEASES); do $(MAKE) test-packages FROM="$$release"; done
 
 # The deliberate bugs that a few seeds find.
@@ -205,11 +205,14 @@ mutants:
 		$(foreach files,$(MUTATE),--file '$(files)')
 
 # Runs tests with servers: $(call cluster_tests,OPTIONS OF CARGO,OPTIONS OF NEXTEST,NAMES OF TESTS)
+# Their files are in /dev/shm if that is large enough. IN_MEMORY= keeps them on disk.
+IN_MEMORY = 1
 ifdef NEXTEST
-cluster_tests = cargo nextest run --locked -p pgraft-cluster $(1) \
+cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) cargo nextest run --locked -p pgraft-cluster $(1) \
 	--config-file tests/cluster/nextest.toml $(2) -- $(3)
 else
-cluster_tests = cargo test --locked -p pgraft-cluster $(1) -- --test-threads=3 $(3)
+cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) cargo test --locked -p pgraft-cluster $(1) -- \
+	--test-threads=3 $(3)
 endif
 
 # The files and the names of the tests in tests/cluster/promises.
@@ -237,9 +240,10 @@ OF_VERSIONS = binary(sql) | binary(fence) | binary(promotion) | binary(rejoin) |
 	neither_a_timeout_nor|paused_standbys_replay|standbys_follow_the_log|the_worker_ends_with|$\
 	a_killed_primary_becomes|a_former_primary_replaces_its_slot|a_server_is_empty/)
 test-versions:
-	@for major in 17 19; do \
-		$(MAKE) test-cluster PG_CONFIG="$$(.ci/fetch-postgres $$major)" TESTS='$(OF_VERSIONS)'; \
-	done
+	@status=0; for major in 17 19; do \
+		pg_config="$$(.ci/fetch-postgres $$major)"; \
+		$(MAKE) test-cluster PG_CONFIG="$$pg_config" TESTS='$(OF_VERSIONS)' || status=$$?; \
+	done; exit $$status
 
 # Installs the packages of a release on three Debian servers in containers by the commands of
 # docs/operations/install.md, and upgrades them. Needs root. FROM selects the commit of the release.

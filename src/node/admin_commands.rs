@@ -392,7 +392,7 @@ impl<E: Effects> Operator<'_, E> {
     }
 
     /// Hands leadership off to the voter with the longest log. On a primary, the role goes to the
-    /// standby that has received the most WAL. `None`: no node can take it.
+    /// best standby for a switchover. `None`: no node can take it.
     fn hand_off_to_best(&mut self) -> Option<Step> {
         // At a shutdown, PostgreSQL's WAL senders wait until the standbys have all WAL, and the
         // next leader names the primary.

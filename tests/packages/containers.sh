@@ -197,8 +197,8 @@ run_page() {
         expected+=$(code_block output "$section" "$block")$'\n'
     done
     output=$(run "$n" "$commands" 2>&1 | tee --append /dev/stderr) || return
-    missing=$(diff --minimal <(comparable <<<"$expected") <(comparable <<<"$output") | grep '^<') ||
-        return 0
+    missing=$(diff --minimal <(comparable <<<"$expected") <(comparable <<<"$output")) || true
+    missing=$(grep '^<' <<<"$missing") || return 0
     echo "$TEST: the output lacks these lines of the page:"$'\n'"$missing" >&2
     return 1
 }

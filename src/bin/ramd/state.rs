@@ -85,7 +85,7 @@ pub struct Scheduled {
     pub unix_ms: u64,
     /// A switchover takes place only if this node is still the primary.
     pub leader: Option<u32>,
-    /// The next primary of a switchover; `None`: the most advanced standby.
+    /// The next primary of a switchover; `None`: pgraft chooses.
     pub candidate: Option<String>,
 }
 

@@ -438,6 +438,9 @@ impl Node {
     /// extension, refuse logins, or keep the worker from starting, so none of this is an error.
     fn await_start_of_worker(&self) {
         let Ok(mut session) = self.session() else { return };
+        if !session.is_true("SELECT to_regproc('pgraft_status') IS NOT NULL").unwrap_or(false) {
+            return;
+        }
         let is_starting =
             "SELECT last_error = 'the pgraft worker is not running' FROM pgraft_status()";
         let _ = wait_for("the worker runs", WORKER_AT_MOST, || {

@@ -145,10 +145,12 @@ fn commands(samples: &Samples, node: &Node) -> Result<()> {
 }
 
 fn functions(samples: &Samples, node: &Node) -> Result<()> {
-    let sql = "SELECT string_agg(p.oid::regprocedure || ' -> '
-                      || CASE WHEN p.proretset THEN 'SETOF ' ELSE '' END
-                      || p.prorettype::regtype, chr(10))
-                 FROM pg_proc p JOIN pg_depend d ON d.objid = p.oid AND d.deptype = 'e'";
+    // The samples have the result either as a type, or with its columns.
+    let sql = "SELECT string_agg(p.oid::regprocedure || ' -> ' || result, chr(10))
+                 FROM pg_proc p JOIN pg_depend d ON d.objid = p.oid AND d.deptype = 'e',
+                      unnest(ARRAY[pg_get_function_result(p.oid),
+                                   CASE WHEN p.proretset THEN 'SETOF ' ELSE '' END
+                                   || p.prorettype::regtype]) AS result";
     let now = node.session()?.value(sql)?.unwrap_or_default();
     let now: BTreeSet<&str> = now.lines().collect();
     let released = samples.read("sql-functions.txt")?;

@@ -118,7 +118,7 @@ fn health_checks_show_the_role_of_each_server() {
         equal(api(cluster, 1).post("/primary", "")?.status, 405, "POST")?;
         // A final slash does not change which action a request asks for.
         let answer = api(cluster, 1).post("/switchover/?dry_run=true", r#"{"leader": "node1"}"#)?;
-        says(&answer, "move the primary from node1")?;
+        says(&answer, "move the primary from node 1")?;
         let body = api(cluster, 1).get("/primary")?.body;
         equal(&body["role"], &Value::from("primary"), "role")?;
         expect(body["xlog"]["location"].as_u64().is_some_and(|lsn| lsn > 0), || body.to_string())?;

@@ -9,12 +9,10 @@ use std::time::{Duration, Instant};
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{SOON, equal, expect};
 use pgraft_cluster::haproxy::check_shipped;
-use pgraft_cluster::{Cluster, Failure, Haproxy, Options, Session, wait_for, with};
+use pgraft_cluster::{Cluster, Failure, Haproxy, Options, Session, repetitions, wait_for, with};
 
 /// A rewind, with starts and pauses, on a busy machine.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
-/// The number of failovers, unless PGRAFT_FAILOVERS is set.
-const FAILOVERS: u32 = 3;
 
 /// The results of the client.
 #[derive(Debug, Default)]
@@ -76,8 +74,7 @@ fn haproxy_accepts_the_sample_configuration() {
 
 #[test]
 fn haproxy_sends_writes_only_to_the_primary() {
-    let failovers = std::env::var("PGRAFT_FAILOVERS").ok().and_then(|text| text.parse().ok());
-    let failovers: u32 = failovers.unwrap_or(FAILOVERS);
+    let failovers: u32 = repetitions(2, 10);
     let pgraft = "synchronous_mode = quorum\n".to_owned();
     let options = Options { failover: true, pgraft, ..Options::default() };
     with(Cluster::form_with_table("haproxy", options), |cluster| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{SOON, await_did, await_value, await_version, equal, expect};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
-use pgraft_cluster::{Cluster, Node, Options, Process, Ramd, Result, wait_for, with};
+use pgraft_cluster::{Cluster, Node, Options, Process, Ramd, Result, repetitions, wait_for, with};
 
 const ROWS: &str = "SELECT concat(string_agg(a::text, ' ' ORDER BY a)) FROM t";
 const PROMOTE: &[&str] = &["site", "promote", "--yes"];
@@ -228,7 +228,7 @@ fn of_two_promotions_at_once_at_most_one_succeeds() {
         )?;
         let sites = [east.first(), west.first()];
         let writers = || sites.into_iter().filter(|site| site.is_open_primary());
-        for _ in 0..3 {
+        for _ in 0..repetitions(1, 3) {
             writers().try_for_each(|site| site.change(&["site", "demote", "--yes"]).map(drop))?;
             sites[0].await_output(&["status"], "no site accepts writes: pgraftctl site promote")?;
             std::thread::scope(|scope| {

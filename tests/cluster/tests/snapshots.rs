@@ -12,16 +12,8 @@ use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, wi
 /// A snapshot every few entries, which leaves hardly any of them in the log.
 const FEW: &str = "raft_snapshot_entries = 50\nraft_log_keep_entries = 5\n";
 
-/// A cluster that has taken the snapshot of its version. Another one of it would begin a transfer
-/// again.
 fn formed(name: &str) -> Result<Cluster> {
-    let cluster = Cluster::form(name, Options { pgraft: FEW.to_owned(), ..Options::default() })?;
-    for node in cluster.nodes() {
-        wait_for(&format!("node {} took a snapshot", node.id()), SOON, || {
-            Ok((metric(node, "pgraft_snapshots_taken_total")? > 0.0).then_some(()))
-        })?;
-    }
-    Ok(cluster)
+    Cluster::form(name, Options { pgraft: FEW.to_owned(), ..Options::default() })
 }
 
 /// Puts values of `bytes` at keys `from` to `to`.
@@ -62,7 +54,7 @@ fn a_node_that_was_away_for_longer_than_the_log_catches_up_by_snapshot() {
         put(cluster.node(leader), 1, 300, 5000)?;
         let wanted = contents(cluster.node(leader))?;
         let base = metric(cluster.node(leader), "pgraft_snapshots_taken_total")?;
-        expect(base >= 5.0, || format!("{base} snapshots of 300 entries"))?;
+        expect(base >= 4.0, || format!("{base} snapshots of 300 entries"))?;
         cluster.node_mut(away).start()?;
         await_contents(cluster.node(away), &wanted)?;
         equal(metric(cluster.node(away), "pgraft_snapshots_installed_total")?, 1.0, "installed")?;

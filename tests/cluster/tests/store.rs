@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pgraft_cluster::check::{SOON, equal, expect, is_error};
 use pgraft_cluster::{Cluster, Failure, Options, Process, Result, Session};
-use pgraft_cluster::{wait_for, with};
+use pgraft_cluster::{repetitions, wait_for, with};
 use rustix::process::Signal;
 
 /// The first value, or "NULL".
@@ -231,7 +231,7 @@ fn long_lists_are_complete_and_canceled_ones_free_their_slots() {
         let port = ports[1];
         at_once(8, |_| {
             let mut session = Session::connect(port)?;
-            for _ in 0..3 {
+            for _ in 0..repetitions(1, 3) {
                 expect(list_is_whole(&mut session)?, || "another list".to_owned())?;
             }
             Ok(())
@@ -446,7 +446,7 @@ fn a_put_is_applied_at_most_once_during_leader_crashes() {
 
 /// Alternately kills the leader's server and terminates the leader's worker.
 fn kill_leaders(cluster: &mut Cluster) -> Result<()> {
-    for round in 0..6 {
+    for round in 0..repetitions(4, 6) {
         let (leader, term) = cluster.leader()?;
         match round % 2 {
             0 => {

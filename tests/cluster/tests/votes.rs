@@ -30,7 +30,8 @@ fn survives_each_loss(name: &str, witness: bool, pgraft: &str) {
         let mut ramds = cluster.start_healthy("")?;
         let writers = Writers::start(cluster, cluster.node(1), &[Kind::Insert], Pace::default())?;
         let mut primary = 1;
-        for lost in [1, 1, 3, 2] {
+        // Node 1 is first the primary, and then a standby. Node 3 may be the witness.
+        for lost in [1, 1, 3, 2].into_iter().take(repetitions(2 + usize::from(witness), 4)) {
             writers.ledger().await_commit(primary, SOON)?;
             let mut ramd = ramds.get_mut(lost as usize - 1);
             ramd.iter_mut().for_each(|ramd| ramd.kill());

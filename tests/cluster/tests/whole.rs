@@ -8,7 +8,9 @@ use pgraft_cluster::check::{self, SOON, await_fenced, await_process, equal, expe
 use pgraft_cluster::clock::now_ns;
 use pgraft_cluster::random::{Random, seed};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
-use pgraft_cluster::{Cluster, Node, Options, Result, Stop, holds_for, wait_for, with};
+use pgraft_cluster::{
+    Cluster, Node, Options, Result, Stop, holds_for, repetitions, wait_for, with,
+};
 
 /// The settings for clusters that lose no commit.
 fn quorum() -> Options {
@@ -183,7 +185,7 @@ fn a_cluster_survives_repeated_restarts_of_all_servers() {
     with(Cluster::form("storms", quorum()), |cluster| {
         let (_, writers) = writing(cluster)?;
         // Each kill makes PostgreSQL restart all processes.
-        for _ in 0..5 {
+        for _ in 0..repetitions(2, 5) {
             let ids = [1, 2, 3];
             let old = ids.map(|id| cluster.node(id).worker());
             old.iter().flatten().for_each(|worker| worker.kill());
@@ -197,7 +199,7 @@ fn a_cluster_survives_repeated_restarts_of_all_servers() {
         writers.ledger().await_commit(primary, SOON)?;
 
         let mut random = Random::new(seed());
-        for _ in 0..3 {
+        for _ in 0..repetitions(1, 3) {
             let mut ids = [1, 2, 3];
             random.shuffle(&mut ids);
             for id in ids {

@@ -314,7 +314,7 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
         None if is_lost => String::new(),
         None => " without data loss".to_owned(),
     };
-    let text = format!("replace {} by the most advanced standby{how}", name(primary));
+    let text = format!("replace {} by the best standby{how}", name(primary));
     let executor = Executor::LeaderServer("SELECT pgraft_force_election()".to_owned());
     Ok(Plan { replaces: Some(primary.id), ..Plan::new(text, executor) })
 }

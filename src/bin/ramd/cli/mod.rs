@@ -145,7 +145,8 @@ pub enum Command {
     Failover {
         #[command(flatten)]
         connection: Connection,
-        /// The id or name of the next primary. Default: the most advanced standby.
+        /// The id or name of the next primary. Default: the standby with the most WAL if the
+        /// primary is lost, and otherwise as in a switchover.
         #[arg(short, long, short_alias = 'c', visible_alias = "candidate", value_name = "NODE")]
         to: Option<String>,
         #[command(flatten)]
