@@ -7,6 +7,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use pgraft_cluster::{Cluster, Failure, Node, Result, fetch_tool, http, wait_for};
+use rustix::process::{getpid, set_child_subreaper};
 use serde_json::json;
 
 use crate::etcd::{DIE_WITH_PARENT, Etcd, SETPRIV};
@@ -57,6 +58,7 @@ pub struct Patroni {
 impl Drop for Patroni {
     fn drop(&mut self) {
         self.daemons.iter_mut().for_each(crate::etcd::kill);
+        let _ = set_child_subreaper(None); // it succeeded before
     }
 }
 
@@ -71,6 +73,9 @@ impl Patroni {
         let version = first.account.run(&program, &["--version"])?;
         let versions = format!("{} with {}", version.trim(), etcd.version);
         let mut patroni = Patroni { versions, program, daemons: Vec::new(), etcd };
+        // Patroni takes a zombie for a running postmaster, and the init process of a container may
+        // leave zombies for seconds. So the benchmark adopts the postmasters, and waits for them.
+        set_child_subreaper(Some(getpid())).map_err(Failure::while_doing("adopt processes"))?;
         for node in cluster.nodes() {
             node.write_private("patroni.yml", &configuration(node, &patroni.etcd, settings))?;
             patroni.daemons.push(patroni.spawn(node)?);
