@@ -7,6 +7,7 @@ add_machine() {
     start_server "$1"
     wait_until "PostgreSQL runs on db$1" on "$1" pg_isready
     PAGE=install.md run_page "$1" 1 2
+    await_autovacuum "$1"
 }
 
 # Kills the machine dbN, and removes its files.
