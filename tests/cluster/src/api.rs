@@ -62,6 +62,7 @@ impl Api {
         let response = match method {
             "HEAD" => self.agent.head(url).call(),
             "OPTIONS" => self.agent.options(url).call(),
+            "DELETE" => self.agent.delete(url).call(),
             _ => self.agent.get(url).call(),
         };
         answer(response, path)

@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 
 use crate::api::Api;
@@ -43,7 +45,9 @@ impl Browser {
         fs::create_dir_all(folder).map_err(Failure::while_doing("make a folder"))?;
         let mut driver = Command::new(DRIVER)
             .arg("--port=0")
-            .envs([("HOME", folder), ("TMPDIR", folder)])
+            // Not TMPDIR, in which Chromium creates a socket, whose path must be short.
+            .env("HOME", folder)
+            .process_group(0)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
@@ -54,7 +58,8 @@ impl Browser {
             let (_, port) = line.split_once("started successfully on port ")?;
             port.trim_end_matches('.').parse::<u16>().ok()
         });
-        let api = Api::at(&format!("http://127.0.0.1:{}", port.unwrap_or_default()), SOON);
+        // On a busy machine, the start of the browser takes half a minute.
+        let api = Api::at(&format!("http://127.0.0.1:{}", port.unwrap_or_default()), 4 * SOON);
         let mut browser = Browser { driver, api, session: "/session".to_owned() };
         let arguments = [
             "--headless=new",
@@ -180,9 +185,10 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Chromium would outlive its driver.
-        let _ = self.devtools("Browser.close", &json!({}));
-        let _ = self.driver.kill(); // it may have ended already
+        // The driver removes the temporary files of the browser, if that has started.
+        let _ = self.api.status("DELETE", &self.session);
+        // Chromium would outlive its driver. Both may have ended already.
+        let _ = kill_process_group(Pid::from_child(&self.driver), Signal::KILL);
         let _ = self.driver.wait(); // the status is not needed
     }
 }

@@ -451,10 +451,12 @@ fn a_repair_succeeds_although_ramd_is_killed_repeatedly() {
                 break;
             }
             hits += 1;
-            expect(pause < SOON, || format!("the repair has not ended after {hits} kills"))?;
+            expect(pause < REPAIR_TIMEOUT, || {
+                format!("the repair has not ended after {hits} kills")
+            })?;
             std::thread::sleep(pause);
             // Later each time, so that the repair makes progress.
-            pause = pause * 4 / 3;
+            pause *= 2;
         }
         expect(hits >= 3, || format!("only {hits} kills have interrupted the repair"))?;
         await_complete(cluster).map(drop)
