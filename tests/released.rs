@@ -63,7 +63,10 @@ fn assert_members(state: &ClusterState, file: &str) {
         assert_eq!(member.id.get(), expected["node_id"].as_u64().unwrap() as u32);
         assert_eq!(member.name, expected["name"]);
         assert_eq!(member.voter, expected["voter"]);
-        assert_eq!(member.pg_address.as_ref().unwrap().to_string(), expected["pg_address"]);
+        // The last leader of 1.2 has changed its own address to the bound one before it stopped.
+        let address = member.pg_address.as_ref().unwrap().to_string();
+        let expected = expected["pg_address"].as_str().unwrap();
+        assert!(address == expected || address.replace("127.0.0.1", "localhost") == expected);
     }
     assert_eq!(state.members.len(), 3);
 }

@@ -58,7 +58,7 @@ impl Node {
         self.place.folder.join("token")
     }
 
-    /// Writes ramd.conf with the required settings, short pauses after failures, and the lines in `more`.
+    /// Writes ramd.conf with the required settings, short pauses after failures, and `more`.
     pub fn configure_ramd(&self, more: &str) -> Result<()> {
         let text = format!(
             "postgresql_data_directory = {data}\n\

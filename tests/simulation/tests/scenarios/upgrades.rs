@@ -52,8 +52,10 @@ fn a_cluster_is_founded_at_the_latest_version_of_its_founders() {
     world.kill(3);
     world.wait_for_leader();
     world.run_ms(3000);
-    assert_eq!(world.runner(3), Some(Runner::StandIn));
-    assert_eq!(versions(&world), [Version::LATEST; 3]);
+    assert_eq!([1, 2].map(|node| world.cluster(node).version), [Version::LATEST; 2]);
+    world.kill(2);
+    world.run_ms(1000);
+    assert_eq!(world.runner(2), Some(Runner::StandIn));
 }
 
 #[test]
