@@ -42,6 +42,13 @@ impl LockFile {
     }
 }
 
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        // Another process may get this id. If the file stays as it is, it is at least unlocked.
+        let _ = self.0.set_len(0);
+    }
+}
+
 /// Locks the data directory, because two ramds may have different state directories.
 pub fn lock_data_directory(path: &Path) -> Result<File> {
     let file = File::open(path).map_err(Error::file("open", path))?;

@@ -56,12 +56,13 @@ pub fn run(options: &Options) -> Result<()> {
     validate::check(&settings, &pgraft)?;
     logging::start(settings.log_level);
     let log_file = options.daemonize.then(|| settings.daemon_log()).or(settings.log_file.clone());
-    if let Some(file) = &log_file {
-        logging::redirect_to(file).map_err(Error::file("open", file))?;
-    }
     let daemon = Daemon::new(settings, pgraft, state, history);
     daemon.lock_data_directory()?;
     let listener = api::Listener::open(&daemon.settings)?;
+    // The errors until here, such as a port that is in use, go to whoever has started ramd.
+    if let Some(file) = &log_file {
+        logging::redirect_to(file).map_err(Error::file("open", file))?;
+    }
     if options.daemonize {
         go_to_background().map_err(Error::system("run in the background"))?;
     }

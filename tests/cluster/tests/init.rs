@@ -214,7 +214,7 @@ fn two_servers_and_a_witness_are_installed_without_systemd() -> Result<()> {
     db2.await_true("postgres", IS_STREAMING)?;
     equal(db2.as_owner("cat /etc/pgraft/token")?, "Zm9v/YmFy+YmF6/cXV4+Zm9vYmFy/w==".into(), "")?;
     for _ in 0..2 {
-        db3.as_root(witness)?;
+        db3.as_root(&format!("umask 077; {witness}"))?;
     }
 
     // db1 shuts down, and starts again as a standby.
@@ -297,6 +297,43 @@ fn a_server_is_empty_only_if_it_has_nothing_but_what_initdb_creates() -> Result<
     db2.sql("template0", "CREATE SCHEMA hidden")?;
     db2.sql("postgres", &allow("template0", false))?;
     db2.refuses("root", &dry_run, "database template0")
+}
+
+#[test]
+fn a_server_that_joins_keeps_what_belongs_to_its_machine() -> Result<()> {
+    let machines = Machines::start(2)?;
+    let [db1, db2] = [1, 2].map(|id| machines.db(id));
+    // The port and the superuser's password are in the environment, and a comment is in Latin-1.
+    let start = r#"echo secret >/var/lib/shop/password
+        initdb --no-sync --auth=scram-sha-256 --pwfile=/var/lib/shop/password \
+            --waldir=/var/lib/shop/wal
+        printf '%b\n' "unix_socket_directories = '/run/postgresql'" 'fsync = off' '# Gr\xfc\xdfe' \
+            "listen_addresses = 'localhost,$(cat /proc/sys/kernel/hostname)'" >>$PGDATA/postgresql.conf
+        PGPORT=5433 pg_ctl start --log=/var/lib/shop/log"#;
+    let with_login = |commands: &str| format!("export PGPORT=5433 PGPASSWORD=secret\n{commands}");
+    db1.as_owner(start)?;
+    db2.as_owner(start)?;
+    db1.refuses("root", "pgraftctl init --yes", "Set PGPASSWORD")?;
+    let output = db1.as_root(&with_login("pgraftctl init --yes"))?;
+    let join = output.lines().find_map(|line| Some(line.split_once("init --join ")?.1));
+    let join = with_login(&format!("pgraftctl init --yes --join {}", join.unwrap_or_default()));
+    db2.refuses("root", &format!("{join} --name db1"), "has the name \"db1\" already")?;
+
+    // A forgotten --join creates a second cluster, which the page says how to undo.
+    db2.as_root(&with_login("pgraftctl init --yes"))?;
+    db2.refuses("root", &join, "belongs to another cluster")?;
+    db2.as_root(&page(INSTALL, "Without systemd", 2, ""))?;
+    db2.as_root(&page(INSTALL, "Undo a cluster that was created by mistake", 1, ""))?;
+    db2.as_owner(&format!("rm -r $PGDATA /var/lib/shop/wal; {start}"))?;
+
+    db2.as_root(&join)?;
+    let own = db2.as_owner(&with_login("psql -XAtc 'SHOW listen_addresses' -h db2"));
+    expect(own.is_err_and(|refusal| refusal.to_string().contains("pg_hba.conf")), || {
+        "db2 does not listen on its own address".to_owned()
+    })?;
+    let wal = db2.as_owner("readlink $PGDATA/pg_wal")?;
+    expect(wal.starts_with("/var/lib/shop/wal/"), || wal.clone())?;
+    db1.as_owner(r"grep -q $'Gr\xfc\xdfe' $PGDATA/postgresql.conf").map(drop)
 }
 
 /// The first node does not know its address until another node connects.

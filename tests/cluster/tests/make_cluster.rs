@@ -1,5 +1,6 @@
 //! `make cluster` creates a cluster, and repairs it regardless of which servers and ramds are down.
 
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
@@ -75,12 +76,19 @@ fn make_cluster_restarts_all_stopped_servers_and_daemons() {
 #[test]
 fn make_cluster_stops_a_cluster_and_starts_it_in_a_folder_that_was_moved() {
     with(places("make-cluster-moved"), |cluster| {
+        let api = TcpListener::bind(("127.0.0.1", cluster.node(1).place.pg_port + 20));
+        let api = api.map_err(Failure::while_doing("take the port of ramd"))?;
+        let refusal = local(cluster, "up").err().map(|failure| failure.to_string());
+        expect(refusal.as_ref().is_some_and(|text| text.contains("in use")), || {
+            format!("{refusal:?}")
+        })?;
+        drop(api);
         local(cluster, "up")?;
         let primary = cluster.await_primary(SOON)?;
         cluster.node(primary).session()?.run("CREATE TABLE kept ()")?;
         local(cluster, "stop")?;
         equal(cluster.running().count(), 0, "servers that run")?;
-        let moved = cluster.make_folder("moved here")?;
+        let moved = cluster.make_folder("moved #2")?;
         for name in ["secret", "node1", "node2", "node3"] {
             std::fs::rename(cluster.folder().join(name), moved.join(name))
                 .map_err(Failure::while_doing(format!("move {name}")))?;

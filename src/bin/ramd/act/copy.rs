@@ -257,10 +257,13 @@ impl Copier<'_> {
             }
         }
         let (mut more, is_new) = (Vec::new(), self.daemon.state.get().joining.is_some());
-        match is_new {
-            // A new member has no files of its own, only this setting.
-            true => more.push(("pgraft.config_file", settings.pgraft_config.display().to_string())),
-            false => copy_own(&self.own, copy)?,
+        if is_new {
+            // A new member has no files of its own, only these settings.
+            more.push(("pgraft.config_file", settings.pgraft_config.display().to_string()));
+            let addresses = super::new_directory::listen_addresses(&settings.data)?;
+            more.extend(addresses.map(|value| ("listen_addresses", value)));
+        } else {
+            copy_own(&self.own, copy)?;
         }
         if !standby::enable_restore(self.daemon, self.server, copy)? || is_new {
             more.extend(of_program.map(|command| (RESTORE_COMMAND, command)));

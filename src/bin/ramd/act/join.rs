@@ -9,12 +9,11 @@ use pgraft::cluster::Address;
 use pgraft::numbered::Numbered;
 use pgraft::shmem::NodeState;
 
-use super::control;
 use super::rejoin::{Method, Rejoin, replace_by_copy};
 use super::site::{SiteChange, change, check_pairing};
+use super::{control, new_directory};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
-use crate::observe::directory::is_empty;
 use crate::observe::primary::{self, Primary, PrimarySearch};
 use crate::observe::server::Server;
 use crate::observe::site;
@@ -32,7 +31,7 @@ pub fn prepare(daemon: &Daemon, server: &Server) -> Result<()> {
     if server.has_data() || daemon.state.get().joining.is_some() {
         return Ok(());
     }
-    if !is_empty(&settings.data)? {
+    if !new_directory::is_unused(&settings.data)? {
         return Err(Error::JoinDirectoryNotEmpty(settings.data.clone()));
     }
     if settings.pgraft_config.starts_with(&settings.data) {

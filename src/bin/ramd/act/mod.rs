@@ -22,6 +22,7 @@ mod files;
 pub mod hooks;
 pub mod interrupted;
 pub mod join;
+pub mod new_directory;
 mod own_files;
 mod policy;
 mod progress;

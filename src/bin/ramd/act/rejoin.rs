@@ -361,8 +361,7 @@ impl Rejoin<'_> {
 pub fn replace_by_copy(daemon: &Daemon, server: &Server) -> Result<()> {
     control::stop(daemon, server, Shutdown::Fast)?;
     let settings = &daemon.settings;
-    // The empty directory of a new member is not kept. This fails if the directory is not empty.
-    let _ = fs::remove_dir(&settings.data);
+    super::new_directory::remove_if_unused(&settings.data);
     replace_data_directory(settings, daemon.state.get().untested_copy)?;
     daemon.lock_data_directory()?;
     finish_replacement(settings, &daemon.state)?;

@@ -69,6 +69,11 @@ pub fn check_directory(directory: &Path, user: &User) -> Result<(), Failure> {
     })
 }
 
+/// Lets files get the modes that their readers need, although root may have a strict umask.
+pub fn ignore_umask() {
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+}
+
 /// Creates directories to which only `owner` has access.
 pub fn create_directories(directories: &[PathBuf], owner: &User) -> Result<(), Failure> {
     for directory in directories {

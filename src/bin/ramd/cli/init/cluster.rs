@@ -24,11 +24,15 @@ pub struct Cluster {
     /// The primary's settings that a standby must at least have to replay WAL.
     pub limits: BTreeMap<String, u32>,
     pub tablespaces: Vec<PathBuf>,
+    pub listen_addresses: String,
+    /// Whether `ALTER SYSTEM` has set that, so that it is in each copy.
+    pub is_listen_altered: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Member {
     pub id: u32,
+    pub name: Option<String>,
     pub host: String,
     pub port: u16,
     pub voter: bool,
@@ -40,7 +44,10 @@ const SQL: &str = "\
       (SELECT system_identifier FROM pg_control_system()), \
       current_setting('server_version_num')::int / 10000 AS version, \
       (SELECT json_agg(json_build_object('id', node_id, 'host', address, 'port', port, \
-        'voter', voter)) FROM pgraft_get_nodes()) AS members, \
+        'name', name, 'voter', voter)) FROM pgraft_get_nodes()) AS members, \
+      current_setting('listen_addresses') AS listen_addresses, \
+      EXISTS (SELECT FROM pg_settings WHERE name = 'listen_addresses' \
+        AND sourcefile LIKE '%/postgresql.auto.conf') AS is_listen_altered, \
       (SELECT json_object_agg(name, setting::int) FROM pg_settings WHERE name IN \
         ('max_connections', 'max_worker_processes', 'max_wal_senders', \
         'max_prepared_transactions', 'max_locks_per_transaction')) AS limits, \
@@ -66,6 +73,18 @@ impl Cluster {
 
     pub fn member_at(&self, address: &str) -> Option<&Member> {
         self.members.iter().find(|member| member.address() == address)
+    }
+
+    /// Fails if a member at another address has this name, by which commands find a node.
+    pub fn check_name(&self, name: &str, address: &str) -> Result<(), Failure> {
+        let has_name = |m: &&Member| m.name.as_deref() == Some(name) && m.address() != address;
+        self.members.iter().find(has_name).map_or(Ok(()), |member| {
+            Err(refused(
+                format!("node {} of the cluster has the name \"{name}\" already", member.id),
+                "Choose another one with --name. If this machine replaces that node, first remove \
+                 the node with `pgraftctl remove`.",
+            ))
+        })
     }
 
     /// The number for the node at this address.
@@ -136,7 +155,8 @@ mod tests {
 
     #[test]
     fn a_new_node_gets_the_next_number_and_keeps_it_in_another_attempt() {
-        let member = |id, host: &str, voter| Member { id, host: host.into(), port: 7400, voter };
+        let member =
+            |id, host: &str, voter| Member { id, host: host.into(), port: 7400, voter, name: None };
         let members = vec![member(1, "db1", true), member(4, "db4", false)];
         let cluster = Cluster { members, ..Cluster::default() };
         assert_eq!(cluster.next_id("db2:7400").unwrap(), 5);

@@ -46,8 +46,9 @@ pub struct Node {
 /// A new file, or a new version of one.
 pub struct Change {
     path: PathBuf,
-    before: Option<String>,
-    after: String,
+    /// PostgreSQL's files may have any encoding.
+    before: Option<Vec<u8>>,
+    after: Vec<u8>,
     mode: u32,
     part: Part,
 }
@@ -98,24 +99,27 @@ fn postgresql_changes(node: &Node, facts: &Facts) -> Result<Vec<Change>, Failure
     let config = read(&facts.config_file)?.unwrap_or_default();
     let folder = facts.config_file.parent().unwrap_or(Path::new("/"));
     let settings = settings(node, facts);
-    if includes_conf_d(&config) {
+    let text = String::from_utf8_lossy(&config);
+    if includes_conf_d(&text) {
         changes.push(Change::file(folder.join("conf.d/pgraft.conf"), settings, 0o644));
-    } else if !config.contains(HEADER) {
-        let after = format!("{config}\n{settings}");
+    } else if !text.contains(HEADER) {
+        let after = [&config[..], b"\n", settings.as_bytes()].concat();
         changes.push(Change::lines(&facts.config_file, after, "Add at the end of", settings));
     }
     let hba = read(&facts.hba_file)?.unwrap_or_default();
     let lines = hba_lines(&node.network);
-    if !hba.contains(&lines) {
+    if !String::from_utf8_lossy(&hba).contains(&lines) {
         // The first line that matches a connection counts.
-        let after = format!("{lines}\n{hba}");
+        let after = [lines.as_bytes(), b"\n", &hba].concat();
         changes.push(Change::lines(&facts.hba_file, after, "Add at the top of", lines));
     }
     // Debian starts the servers whose start.conf says `auto`.
     let start = folder.join("start.conf");
     if let Some(text) = read(&start)? {
-        let manual = text.lines().map(|line| if line.trim() == "auto" { "manual" } else { line });
-        let manual = manual.fold(String::new(), |text, line| text + line + "\n");
+        let lines = text.split_inclusive(|byte| *byte == b'\n');
+        let manual =
+            lines.map(|line| if line.trim_ascii() == b"auto" { b"manual\n" } else { line });
+        let manual = manual.flatten().copied().collect();
         changes.push(Change::lines(&start, manual, "Replace the last line of", "manual".into()));
     }
     Ok(changes)
@@ -214,6 +218,10 @@ fn settings(node: &Node, facts: &Facts) -> String {
             text += &format!("{line}\n");
         }
     }
+    // ramd starts the server without its present command line and environment.
+    if facts.options.iter().any(|name| name == "port") {
+        text += &format!("port = {}\n", facts.settings["port"]);
+    }
     for (name, least) in &node.cluster.limits {
         let own = facts.settings.get(name).and_then(|own| own.parse::<u32>().ok());
         if own.is_some_and(|own| own < *least) {
@@ -250,8 +258,8 @@ fn debian_log(config_file: &Path) -> Option<PathBuf> {
 }
 
 /// The content of a file. `None`: it does not exist.
-fn read(path: &Path) -> Result<Option<String>, Failure> {
-    match fs::read_to_string(path) {
+fn read(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
+    match fs::read(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failed("read", path, &error)),
@@ -264,24 +272,28 @@ fn failed(action: &str, path: &Path, error: &dyn std::fmt::Display) -> Failure {
 
 impl Change {
     fn file(path: impl Into<PathBuf>, after: String, mode: u32) -> Change {
-        Change { path: path.into(), before: None, after, mode, part: Part::All }
+        Change { path: path.into(), before: None, after: after.into(), mode, part: Part::All }
     }
 
     fn secret(path: &str, after: String) -> Change {
         Change { part: Part::Secret, ..Change::file(path, after, 0o600) }
     }
 
-    fn lines(path: &Path, after: String, action: &'static str, lines: String) -> Change {
-        Change { part: Part::Lines(action, lines), ..Change::file(path, after, 0o600) }
+    fn lines(path: &Path, after: Vec<u8>, action: &'static str, lines: String) -> Change {
+        Change {
+            after,
+            part: Part::Lines(action, lines),
+            ..Change::file(path, String::new(), 0o600)
+        }
     }
 
     pub fn show(&self) -> String {
-        let path = self.path.display();
+        let (path, all) = (self.path.display(), String::from_utf8_lossy(&self.after));
         let (action, lines) = match (&self.part, &self.before) {
             (Part::Secret, _) => return format!("Create {path} with a secret\n"),
-            (Part::Lines(action, lines), _) => (*action, lines),
-            (Part::All, None) => ("Create", &self.after),
-            (Part::All, Some(_)) => ("Replace", &self.after),
+            (Part::Lines(action, lines), _) => (*action, lines.as_str()),
+            (Part::All, None) => ("Create", &*all),
+            (Part::All, Some(_)) => ("Replace", &*all),
         };
         let lines: String = lines.lines().map(|line| format!("    {line}\n")).collect();
         format!("\n{action} {path}:\n{lines}")
@@ -304,14 +316,14 @@ impl Change {
     }
 
     /// Writes a text to the file, as the owner of its directory.
-    fn write(&self, text: &str) -> io::Result<()> {
+    fn write(&self, text: &[u8]) -> io::Result<()> {
         let folder = self.path.parent().unwrap_or(Path::new("/"));
         fs::create_dir_all(folder)?;
         as_owner_of(folder, || {
             let mut options = OpenOptions::new();
             options.write(true).create(true).truncate(true).mode(self.mode);
             let mut file = options.open(&self.path)?;
-            file.write_all(text.as_bytes())?;
+            file.write_all(text)?;
             file.sync_all()
         })
     }
@@ -362,7 +374,8 @@ mod tests {
     use crate::settings::Settings;
 
     fn node() -> Node {
-        let members = vec![Member { id: 1, host: "db1".into(), port: 7400, voter: true }];
+        let members =
+            vec![Member { id: 1, host: "db1".into(), port: 7400, voter: true, name: None }];
         Node {
             id: 2,
             name: "db2".into(),
@@ -376,7 +389,8 @@ mod tests {
     #[test]
     fn pgraft_and_ramd_accept_their_files() {
         let parse = |node: &Node| {
-            Config::parse(Path::new(PGRAFT_CONF), &pgraft_conf(node).unwrap().after).unwrap()
+            let text = String::from_utf8(pgraft_conf(node).unwrap().after).unwrap();
+            Config::parse(Path::new(PGRAFT_CONF), &text).unwrap()
         };
         let config = parse(&node());
         assert_eq!((config.node_id.get(), config.node_name.as_str()), (2, "db2"));

@@ -103,12 +103,16 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if systemd::is_running() && !access::is_root() {
         return Err(refused("only root can configure a server for systemd", "Use sudo."));
     }
+    access::ignore_umask();
     if Path::new(files::PGRAFT_CONF).exists() {
         if !Path::new(files::SECRET).exists() {
             return Err(refused(
                 format!("this server is configured already: \"{}\" exists", files::PGRAFT_CONF),
                 "`pgraftctl init` does not change a configuration that it has not written.",
             ));
+        }
+        if let Some(join) = options.join.as_ref().or(options.follow.as_ref()) {
+            start::check_cluster(join)?;
         }
         eprintln!("This server is configured already. Its files stay as they are.");
         if options.mode.dry_run {

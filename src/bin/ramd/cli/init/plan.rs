@@ -15,6 +15,7 @@ use super::server::{self, Facts, Method, Server};
 use super::start::FormerSlot;
 use super::systemd::{self, FormerUnit};
 use super::{Options, access, checks, contents, host, refused, sandbox, service, sql_failure};
+use crate::act::new_directory;
 use crate::cli::Failure;
 use crate::clock::unix_ms;
 use crate::settings::beside;
@@ -38,7 +39,12 @@ impl Plan {
     pub fn new(options: &Options) -> Result<Plan, Failure> {
         let server = Server::find(options.data_directory.as_deref())?;
         let could_not = |error| sql_failure("could not examine the server", error);
-        let mut local = server.connect().map_err(could_not)?;
+        let mut local = server.connect().map_err(|mut error| {
+            if error.message.contains("password") {
+                error.hint = "Set PGPASSWORD to the password of the superuser.".to_owned();
+            }
+            could_not(error)
+        })?;
         let facts = Facts::read(&mut local).map_err(could_not)?;
         let join = options.join.clone();
         let source = join.as_ref().or(options.follow.as_ref());
@@ -59,6 +65,7 @@ impl Plan {
             (cluster.name, cluster.members) = (options.cluster.clone(), Vec::new());
         }
         let (name, host) = name_and_host(options.name.as_deref(), options.address.as_deref())?;
+        cluster.check_name(&name, &files::raft_address(&host))?;
         let secrets = match source {
             Some(join) => join.secrets.clone(),
             None => Secrets::create().map_err(|error| refused(error, ""))?,
@@ -95,12 +102,27 @@ impl Plan {
 
     /// Checks the files of PostgreSQL and systemd, before or after the changes are written.
     fn check_configuration(&mut self, is_written: bool) -> Result<(), Failure> {
-        let is_replaced =
-            self.method == Method::Copy && self.facts.config_file.starts_with(&self.server.data);
-        if !is_replaced {
+        if !self.is_configuration_replaced() {
             checks::configuration(&mut self.local, &self.facts, is_written)?;
         }
         if systemd::is_running() { systemd::check_unit(&self.server) } else { Ok(()) }
+    }
+
+    fn is_configuration_replaced(&self) -> bool {
+        self.method == Method::Copy && self.facts.config_file.starts_with(&self.server.data)
+    }
+
+    /// The `listen_addresses` of this server, if a copy of the primary would have other ones.
+    fn addresses_to_keep(&self) -> Option<&str> {
+        const NAME: &str = "listen_addresses";
+        let own = self.facts.settings.get(NAME).map_or("", String::as_str);
+        let own = if ["", "localhost", "127.0.0.1"].contains(&own) { "*" } else { own };
+        let primary = &self.node.cluster;
+        let would_change = match primary.is_listen_altered || self.is_configuration_replaced() {
+            true => primary.listen_addresses != own,
+            false => self.facts.altered.iter().any(|name| name == NAME),
+        };
+        (self.method == Method::Copy && would_change).then_some(own)
     }
 
     /// The changes of files except for pgraft.conf.
@@ -115,6 +137,9 @@ impl Plan {
             Method::Adopt => "It is a standby of the primary already, and keeps its data.",
             Method::Copy => "Its database is empty. A copy of the primary replaces it.",
         };
+        let addresses = self.addresses_to_keep().map_or(String::new(), |addresses| {
+            format!("The copy gets listen_addresses = '{addresses}' in postgresql.auto.conf.\n")
+        });
         let slot = match FormerSlot::new(&self.facts, self.join.clone()) {
             Some(slot) => {
                 format!("Its replication slot \"{}\" is replaced by another.\n", slot.name)
@@ -129,16 +154,19 @@ impl Plan {
             true => sandbox::warning(&self.facts),
             false => service::instructions()? + "\n",
         };
-        let options = match self.facts.options.join(", ") {
+        // The new settings have the port.
+        let options = self.facts.options.iter().map(String::as_str).filter(|name| *name != "port");
+        let options = match options.collect::<Vec<_>>().join(", ") {
             names if names.is_empty() => names,
             names => format!(
-                "warning: ramd starts PostgreSQL without its present command line, which sets \
-                 {names}. Make sure that postgresql.conf has these settings before you continue.\n"
+                "warning: ramd starts PostgreSQL without its present command line and \
+                 environment, which set {names}. Make sure that postgresql.conf has these settings \
+                 before you continue.\n"
             ),
         };
         Ok(format!(
             "The PostgreSQL {} server in {data} becomes node {} of the cluster \"{}\".\n\
-             {data_is}\n{slot}\n{changes}\n{start}{options}",
+             {data_is}\n{addresses}{slot}\n{changes}\n{start}{options}",
             self.facts.version, node.id, node.cluster.name,
         ))
     }
@@ -187,20 +215,27 @@ impl Plan {
     fn set_database_aside(&mut self) -> Result<(), Failure> {
         let data = self.server.data.clone();
         let old = beside(&data, &format!("old-{}", unix_ms() / 1000));
+        let wal = data.join("pg_wal").canonicalize().ok().filter(|wal| !wal.starts_with(&data));
         fs::rename(&data, &old).map_err(|error| {
             let (data, old) = (data.display(), old.display());
             refused(format!("could not move \"{data}\" to \"{old}\": {error}"), "")
         })?;
         self.set_aside = Some(old);
-        access::create_directories(&[data], &self.server.owner)
+        let owner = &self.server.owner;
+        access::create_directories(std::slice::from_ref(&data), owner)?;
+        let prepare = || new_directory::prepare(&data, self.addresses_to_keep(), wal.as_deref());
+        access::as_user(owner.uid, owner.gid, prepare).map_err(|error| {
+            refused(format!("could not write to \"{}\": {error}", data.display()), "")
+        })
     }
 
     fn undo(&self, changes: &[Change], unit: &FormerUnit, mut failure: Failure) -> Failure {
-        // This replaces the new directory, which is empty.
-        if let Some(old) = &self.set_aside
-            && let Err(error) = fs::rename(old, &self.server.data)
-        {
-            failure = failure.and(&format!("could not move \"{}\" back: {error}", old.display()));
+        if let Some(old) = &self.set_aside {
+            new_directory::remove_if_unused(&self.server.data);
+            if let Err(error) = fs::rename(old, &self.server.data) {
+                let old = old.display();
+                failure = failure.and(&format!("could not move \"{old}\" back: {error}"));
+            }
         }
         failure = files::undo(changes, failure);
         if Server::find(Some(&self.server.data)).is_err() && !unit.start(&self.server) {

@@ -133,8 +133,10 @@ pub struct Facts {
     pub settings: BTreeMap<String, String>,
     /// Those that do not have their defaults.
     pub chosen: Vec<String>,
-    /// Those that are on the command line of the server.
+    /// Those that are on the command line of the server, or in its environment.
     pub options: Vec<String>,
+    /// Those that `ALTER SYSTEM` has set.
+    pub altered: Vec<String>,
 }
 
 const FACTS: &str = "\
@@ -150,8 +152,11 @@ const FACTS: &str = "\
       current_setting('primary_slot_name') AS primary_slot_name, \
       json_object_agg(name, value) AS settings, \
       coalesce(json_agg(name) FILTER (WHERE value <> boot_val), '[]') AS chosen, \
-      coalesce(json_agg(name) FILTER (WHERE source = 'command line'), '[]') AS options \
-      FROM (SELECT name, boot_val, source, \
+      coalesce(json_agg(name) FILTER (WHERE source IN ('command line', 'environment variable')), \
+        '[]') AS options, \
+      coalesce(json_agg(name) FILTER (WHERE sourcefile LIKE '%/postgresql.auto.conf'), '[]') \
+        AS altered \
+      FROM (SELECT name, boot_val, source, sourcefile, \
         CASE WHEN sourcefile LIKE '%/pgraft.conf' THEN boot_val ELSE setting END AS value \
         FROM pg_settings) settings \
     ) facts";

@@ -31,6 +31,13 @@ impl Ramd {
         if !LockFile::is_locked(&settings.state) {
             let mut command = Command::new(program()?);
             command.args(["--daemonize", "--config", RAMD_CONF]).stdin(Stdio::null());
+            // These are for this command, such as the password of the superuser, and would be
+            // missing after a reboot.
+            for (name, _) in std::env::vars_os() {
+                if name.to_string_lossy().starts_with("PG") {
+                    command.env_remove(name);
+                }
+            }
             // The terminal's Ctrl-C is only for this command.
             let output = command.process_group(0).output();
             let output = output.map_err(|e| refused(format!("could not run ramd: {e}"), ""))?;

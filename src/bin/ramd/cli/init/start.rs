@@ -38,10 +38,28 @@ const IS_MEMBER: &str = "\
     WHERE s.state = 'member' AND n.voter AND (pg_is_in_recovery() OR NOT s.fenced)";
 const REMOVED_ID: &str = "SELECT node_id FROM pgraft_status() WHERE state = 'removed'";
 
-/// `is_new`: this server has just joined a cluster.
-pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failure> {
+fn load() -> Result<(Settings, Config), Failure> {
     let settings = Settings::load(Path::new(files::RAMD_CONF)).map_err(|e| refused(e, ""))?;
     let config = Config::load(Path::new(files::PGRAFT_CONF)).map_err(|e| refused(e, ""))?;
+    Ok((settings, config))
+}
+
+/// Fails unless this server is configured for the cluster that has printed this text. The names of
+/// clusters are often equal, but their secrets are not.
+pub fn check_cluster(join: &JoinString) -> Result<(), Failure> {
+    let (settings, config) = load()?;
+    if Secrets::read(&settings, &config)?.secret == join.secrets.secret {
+        return Ok(());
+    }
+    Err(refused(
+        format!("this server belongs to another cluster than {}", join.member),
+        "If that cluster was created by mistake, docs/operations/install.md says how to undo it.",
+    ))
+}
+
+/// `is_new`: this server has just joined a cluster.
+pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failure> {
+    let (settings, config) = load()?;
     let data = settings.data.as_path();
     let mut progress = Progress::new(&settings, Ramd::start(&settings)?);
     if settings.follow.is_some() {
@@ -171,6 +189,13 @@ impl Progress {
                     return Ok(value);
                 }
                 Ok(None) => answers += 1,
+                Err(failure) if failure.message.contains("password") => {
+                    return Err(failure.and(&format!(
+                        "Set PGPASSWORD to the password of the superuser, which a copy has from \
+                         the primary, and run `{}` again.",
+                        init_command()
+                    )));
+                }
                 // The server does not run yet. A copy of the primary may take hours.
                 Err(_) => self.show_copy(),
             }

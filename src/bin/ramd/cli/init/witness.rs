@@ -60,6 +60,7 @@ fn init(options: &Options) -> Result<(), Failure> {
     if !access::is_root() {
         return Err(refused("only root can configure a witness", "Use sudo."));
     }
+    access::ignore_umask();
     let user = User::from_name(USER).ok().flatten().ok_or_else(|| {
         let hint = format!("Install the package pgraft-witness, or run `useradd --system {USER}`.");
         refused(format!("user \"{USER}\" does not exist"), hint)
@@ -125,6 +126,7 @@ fn add(
     let (name, host) = name_and_host(options.name.as_deref(), options.address.as_deref())?;
     let address = Address::new(&host, port).map_err(|error| refused(error, ""))?;
     let found = Cluster::read(member)?;
+    found.check_name(&name, &address.to_string())?;
     let text = |id| configuration(id, &name, &address, &found, &options.join.secrets.secret);
     let expected = text(found.next_id(&address.to_string())?);
     Config::parse(path, &expected).map_err(|error| refused(&error, error.hint()))?;
