@@ -142,6 +142,8 @@ pub fn value(settings: &Settings, server: &Server, name: &str) -> Result<String>
     command.args(["-C", name, "-D"]).arg(&settings.data);
     if let Some(file) = &settings.config_file {
         command.arg("-c").arg(format!("config_file={}", file.display()));
+        // The file may name the data directory, but `settings` may be those of a copy.
+        command.arg("-c").arg(format!("data_directory={}", settings.data.display()));
     }
     output(&mut command).map(|text| text.trim().to_owned())
 }

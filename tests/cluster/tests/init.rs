@@ -307,8 +307,8 @@ fn a_server_that_joins_keeps_what_belongs_to_its_machine() -> Result<()> {
     let start = r#"echo secret >/var/lib/shop/password
         initdb --no-sync --auth=scram-sha-256 --pwfile=/var/lib/shop/password \
             --waldir=/var/lib/shop/wal
-        printf '%b\n' "unix_socket_directories = '/run/postgresql'" 'fsync = off' '# Gr\xfc\xdfe' \
-            "listen_addresses = 'localhost,$(cat /proc/sys/kernel/hostname)'" >>$PGDATA/postgresql.conf
+        printf '%b\n' "unix_socket_directories = '/run/postgresql'" '# Gr\xfc\xdfe' \
+            "listen_addresses = 'localhost,$(uname -n)'" >>$PGDATA/postgresql.conf
         PGPORT=5433 pg_ctl start --log=/var/lib/shop/log"#;
     let with_login = |commands: &str| format!("export PGPORT=5433 PGPASSWORD=secret\n{commands}");
     db1.as_owner(start)?;
@@ -334,6 +334,44 @@ fn a_server_that_joins_keeps_what_belongs_to_its_machine() -> Result<()> {
     let wal = db2.as_owner("readlink $PGDATA/pg_wal")?;
     expect(wal.starts_with("/var/lib/shop/wal/"), || wal.clone())?;
     db1.as_owner(r"grep -q $'Gr\xfc\xdfe' $PGDATA/postgresql.conf").map(drop)
+}
+
+#[test]
+fn a_server_joins_while_a_copied_one_is_the_primary() -> Result<()> {
+    let machines = Machines::start(3)?;
+    let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
+    let with = |line: &str| {
+        START_SERVER
+            .replace("pg_ctl", &format!("echo \"{line}\" >>$PGDATA/postgresql.conf; pg_ctl"))
+    };
+    let again = |start: String| format!("pg_ctl stop; rm -r $PGDATA; {start}");
+    db1.as_owner(&with("hot_standby = off"))?;
+    db1.refuses("root", "pgraftctl init --yes", "cannot have hot_standby = off")?;
+    db1.as_owner(&again(with("listen_addresses = '127.0.0.1,::1'")))?;
+    db1.refuses("root", "pgraftctl init --yes", "sets listen_addresses")?;
+    db1.as_owner(&again(START_SERVER.to_owned()))?;
+    db1.as_root(&format!("install -d -o {} /var/lib/space", db1.owner))?;
+    db1.sql("postgres", "CREATE TABLESPACE s LOCATION '/var/lib/space'")?;
+    let text = db1.init()?;
+    let join = format!("pgraftctl init --yes --join {text}");
+    db1.refuses("root", &format!("pgraftctl init --cluster west --follow {text}"), "belongs to")?;
+
+    db2.as_owner(&with("listen_addresses = 'db2'"))?;
+    db2.as_root(&join)?;
+    db2.await_true("postgres", IS_STREAMING)?;
+    wait_for("a switchover", TIMEOUT, || {
+        db1.as_root("pgraftctl switchover -y --to db2").map(Some)
+    })?;
+
+    // The server finds its pg_hba.conf only by the option -D.
+    let outside = r#"etc=/var/lib/shop/etc; mkdir $etc
+        mv $PGDATA/{postgresql,pg_hba,pg_ident}.conf $etc
+        printf '%s\n' "data_directory = '$PGDATA'" 'port = 5433' >>$etc/postgresql.conf
+        pg_ctl -D $etc"#;
+    db3.as_owner(&START_SERVER.replace("pg_ctl", outside))?;
+    db3.as_root(&format!("pgraftctl init --yes --join {}", db2.init()?))?;
+    let own = "psql -XAt -p 5433 -c 'SHOW listen_addresses' -c 'SHOW hba_file'";
+    equal(db3.as_owner(own)?.as_str(), "*\n/var/lib/shop/etc/pg_hba.conf", "the settings of db3")
 }
 
 /// The first node does not know its address until another node connects.

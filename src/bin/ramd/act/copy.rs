@@ -23,6 +23,8 @@ use crate::observe::server::Server;
 use crate::observe::sql::first_value;
 use crate::observe::wal::has_diverged;
 use crate::program::Program;
+use crate::settings::Settings;
+use crate::validate;
 
 pub struct Copier<'a> {
     pub daemon: &'a Daemon,
@@ -256,12 +258,17 @@ impl Copier<'_> {
                 rename(&original, &file)?;
             }
         }
+        let own = super::new_directory::own_settings(&settings.data)?;
         let (mut more, is_new) = (Vec::new(), self.daemon.state.get().joining.is_some());
         if is_new {
             // A new member has no files of its own, only these settings.
             more.push(("pgraft.config_file", settings.pgraft_config.display().to_string()));
-            let addresses = super::new_directory::listen_addresses(&settings.data)?;
-            more.extend(addresses.map(|value| ("listen_addresses", value)));
+            let of_copy = Settings { data: copy.to_owned(), ..Settings::clone(settings) };
+            for (name, value) in &own {
+                if !validate::value(&of_copy, self.server, name).is_ok_and(|now| now == *value) {
+                    more.push((name, value.clone()));
+                }
+            }
         } else {
             copy_own(&self.own, copy)?;
         }

@@ -35,4 +35,4 @@ pub mod stand_in;
 pub mod standby;
 mod start_options;
 mod swap;
-mod tablespaces;
+pub mod tablespaces;

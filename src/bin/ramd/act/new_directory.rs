@@ -2,6 +2,7 @@
 //! `pgraftctl init` has kept of the empty database: the parts that belong to this machine, and must
 //! not come from the primary.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
@@ -9,23 +10,27 @@ use std::path::Path;
 
 use crate::error::{Error, Result};
 
-/// A file with the value of `listen_addresses`.
-const LISTEN_ADDRESSES: &str = "pgraft.listen_addresses";
+/// A file with the settings of this machine, in JSON.
+const SETTINGS: &str = "pgraft.own_settings";
 /// A link to the disk for WAL.
 const WAL: &str = "pg_wal";
 
-/// Notes the addresses on which the copy has to listen, and the directory for its WAL.
-pub fn prepare(data: &Path, listen_addresses: Option<&str>, wal: Option<&Path>) -> io::Result<()> {
-    listen_addresses.map_or(Ok(()), |value| fs::write(data.join(LISTEN_ADDRESSES), value))?;
+/// Values by the names of their settings.
+pub type OwnSettings = BTreeMap<String, String>;
+
+/// Notes the settings that the copy must have, and the directory for its WAL.
+pub fn prepare(data: &Path, settings: &OwnSettings, wal: Option<&Path>) -> io::Result<()> {
+    fs::write(data.join(SETTINGS), serde_json::to_vec(settings)?)?;
     wal.map_or(Ok(()), |wal| symlink(wal, data.join(WAL)))
 }
 
-pub fn listen_addresses(data: &Path) -> Result<Option<String>> {
-    let path = data.join(LISTEN_ADDRESSES);
-    match fs::read_to_string(&path) {
-        Ok(value) => Ok(Some(value)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Error::file("read", &path)(error)),
+pub fn own_settings(data: &Path) -> Result<OwnSettings> {
+    let path = data.join(SETTINGS);
+    match fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(OwnSettings::new()),
+        read => read
+            .and_then(|json| Ok(serde_json::from_slice(&json)?))
+            .map_err(Error::file("read", &path)),
     }
 }
 
@@ -36,8 +41,7 @@ pub fn is_unused(data: &Path) -> Result<bool> {
         entries => entries.and_then(Iterator::collect::<io::Result<Vec<_>>>),
     };
     let is_prepared = |entry: &fs::DirEntry| {
-        entry.file_name() == LISTEN_ADDRESSES
-            || (entry.file_name() == WAL && entry.path().is_symlink())
+        entry.file_name() == SETTINGS || (entry.file_name() == WAL && entry.path().is_symlink())
     };
     Ok(entries.map_err(Error::file("read", data))?.iter().all(is_prepared))
 }
@@ -45,7 +49,7 @@ pub fn is_unused(data: &Path) -> Result<bool> {
 /// Removes the directory if it is unused. Otherwise it stays, which the caller notices.
 pub fn remove_if_unused(data: &Path) {
     if is_unused(data).is_ok_and(|is_unused| is_unused) {
-        for name in [LISTEN_ADDRESSES, WAL] {
+        for name in [SETTINGS, WAL] {
             let _ = fs::remove_file(data.join(name));
         }
         let _ = fs::remove_dir(data);
@@ -62,8 +66,9 @@ mod tests {
         let (data, wal) = (dir.path().join("data"), dir.path().join("wal"));
         assert!(is_unused(&data).unwrap());
         [&data, &wal].into_iter().for_each(|folder| fs::create_dir(folder).unwrap());
-        prepare(&data, Some("db2"), Some(&wal)).unwrap();
-        assert_eq!(listen_addresses(&data).unwrap().as_deref(), Some("db2"));
+        let settings = [("port".to_owned(), "5433".to_owned())].into();
+        prepare(&data, &settings, Some(&wal)).unwrap();
+        assert_eq!(own_settings(&data).unwrap(), settings);
         fs::write(data.join("PG_VERSION"), "18").unwrap();
         remove_if_unused(&data);
         assert!(data.join(WAL).exists());

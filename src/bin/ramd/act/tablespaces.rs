@@ -113,7 +113,7 @@ pub fn mapping(old: &Path, new: &Path) -> String {
 }
 
 /// The location without the directory of an earlier copy.
-fn chosen_by_user(location: &Path) -> &Path {
+pub fn chosen_by_user(location: &Path) -> &Path {
     location.parent().filter(|_| is_from_copy(location)).unwrap_or(location)
 }
 

@@ -2,7 +2,7 @@
 //! makes the same checks.
 
 use std::fs;
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, TcpListener, ToSocketAddrs};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -45,6 +45,17 @@ pub fn server(
             format!("a copy cannot replace \"{}\", a mount point", server.data.display()),
             "Use a subdirectory of the mount point as the data directory.",
         ));
+    }
+    for (name, value) in
+        [("wal_level", "minimal"), ("max_wal_senders", "0"), ("hot_standby", "off")]
+    {
+        if facts.setting(name) == value {
+            return Err(refused(
+                format!("a member cannot have {name} = {value}"),
+                "Each member becomes a standby at some time, and has standbys at others. Remove \
+                 the setting, and restart PostgreSQL.",
+            ));
+        }
     }
     if !facts.synchronous_standby_names.is_empty() {
         return Err(refused(
@@ -120,15 +131,23 @@ pub fn network(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Errors in pg_hba.conf, and the lines that keep the server from being a member.
+/// Whether no other machine reaches a server with these `listen_addresses`.
+pub fn is_only_local(addresses: &str) -> bool {
+    addresses.split(',').map(str::trim).filter(|host| !host.is_empty()).all(|host| {
+        let resolved = (host != "*").then(|| (host, 0).to_socket_addrs().ok()).flatten();
+        resolved.is_some_and(|mut all| all.all(|address| address.ip().is_loopback()))
+    })
+}
+
+/// Errors in pg_hba.conf, and the lines that may keep the server from being a member.
 const FILE_ERRORS: &str = "\
-    SELECT name, sourcefile LIKE '%/postgresql.auto.conf', \
+    SELECT name, setting, sourcefile LIKE '%/postgresql.auto.conf', \
       format('line %s of %s sets %s to %L', sourceline, sourcefile, name, setting) \
     FROM (SELECT DISTINCT ON (name) * FROM pg_file_settings ORDER BY name, seqno DESC) latest \
     WHERE name = 'shared_preload_libraries' AND setting !~ 'pgraft' \
-      OR name = 'listen_addresses' AND setting IN ('', 'localhost', '127.0.0.1') \
+      OR name = 'listen_addresses' \
     UNION ALL \
-    SELECT NULL, true, format('line %s of pg_hba.conf: %s', line_number, error) \
+    SELECT NULL, NULL, true, format('line %s of pg_hba.conf: %s', line_number, error) \
     FROM pg_hba_file_rules WHERE error IS NOT NULL";
 
 /// Checks PostgreSQL's configuration files. Until the changes are written, a setting counts only if
@@ -141,7 +160,10 @@ pub fn configuration(
     let rows = local.query(FILE_ERRORS);
     let rows = rows.map_err(|error| sql_failure("could not check the configuration", error))?;
     let error = |row: Vec<Option<String>>| {
-        let [name, overrides_all, message] = row.try_into().ok()?;
+        let [name, value, overrides_all, message] = row.try_into().ok()?;
+        if name.as_deref() == Some("listen_addresses") && !is_only_local(&value?) {
+            return None;
+        }
         let is_kept = name.is_some_and(|name| files::keeps(facts, &name));
         message.filter(|_| are_changes_written || is_kept || overrides_all.as_deref() == Some("t"))
     };
@@ -160,6 +182,16 @@ pub fn configuration(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_must_listen_on_more_than_loopback_addresses() {
+        for local in ["", "localhost", "127.0.0.1,::1", "localhost, 127.0.1.1"] {
+            assert!(is_only_local(local), "{local}");
+        }
+        for reachable in ["*", "0.0.0.0", "::", "localhost,10.0.0.2"] {
+            assert!(!is_only_local(reachable), "{reachable}");
+        }
+    }
 
     #[test]
     fn a_network_is_an_address_with_a_prefix_or_a_name() {

@@ -12,6 +12,7 @@ use super::files::ROLE;
 use super::join_string::JoinString;
 use super::server::{json, open, with};
 use super::{refused, sql_failure};
+use crate::act::tablespaces::chosen_by_user;
 use crate::cli::Failure;
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -24,9 +25,8 @@ pub struct Cluster {
     /// The primary's settings that a standby must at least have to replay WAL.
     pub limits: BTreeMap<String, u32>,
     pub tablespaces: Vec<PathBuf>,
-    pub listen_addresses: String,
-    /// Whether `ALTER SYSTEM` has set that, so that it is in each copy.
-    pub is_listen_altered: bool,
+    /// Whether a copy of the data directory contains `postgresql.conf`.
+    pub has_config_in_data: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -45,9 +45,8 @@ const SQL: &str = "\
       current_setting('server_version_num')::int / 10000 AS version, \
       (SELECT json_agg(json_build_object('id', node_id, 'host', address, 'port', port, \
         'name', name, 'voter', voter)) FROM pgraft_get_nodes()) AS members, \
-      current_setting('listen_addresses') AS listen_addresses, \
-      EXISTS (SELECT FROM pg_settings WHERE name = 'listen_addresses' \
-        AND sourcefile LIKE '%/postgresql.auto.conf') AS is_listen_altered, \
+      starts_with(current_setting('config_file'), current_setting('data_directory') || '/') \
+        AS has_config_in_data, \
       (SELECT json_object_agg(name, setting::int) FROM pg_settings WHERE name IN \
         ('max_connections', 'max_worker_processes', 'max_wal_senders', \
         'max_prepared_transactions', 'max_locks_per_transaction')) AS limits, \
@@ -68,7 +67,12 @@ impl Member {
 
 impl Cluster {
     pub fn read(member: &mut Connection) -> Result<Cluster, Failure> {
-        json(member, SQL).map_err(|error| sql_failure("could not read the members", error))
+        let read = json::<Cluster>(member, SQL);
+        let mut cluster = read.map_err(|error| sql_failure("could not read the members", error))?;
+        for location in &mut cluster.tablespaces {
+            *location = chosen_by_user(location).to_owned();
+        }
+        Ok(cluster)
     }
 
     pub fn member_at(&self, address: &str) -> Option<&Member> {

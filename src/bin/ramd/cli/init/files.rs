@@ -25,6 +25,9 @@ pub const PASSFILE: &str = "/etc/pgraft/passfile";
 pub const ROLE: &str = "pgraft";
 pub const RAFT_DATA: &str = "/var/lib/pgraft";
 
+/// The settings that say where clients reach a server.
+pub const ADDRESSES: [&str; 3] = ["listen_addresses", "port", "unix_socket_directories"];
+
 const SETTINGS: &str = include_str!("../../../../../conf/postgresql.conf");
 const LIBRARIES: &str = "shared_preload_libraries";
 const HEADER: &str = "# Written by `pgraftctl init`";
@@ -81,7 +84,7 @@ pub fn changes(
         let file = "/etc/systemd/system/ramd.service.d/pgraft.conf";
         changes.push(Change::file(file, format!("{HEADER}.\n{unit}"), 0o644));
     }
-    changes.extend(postgresql_changes(node, facts)?);
+    changes.extend(postgresql_changes(node, facts, &server.data)?);
     if method == Method::Copy {
         // The copy replaces them.
         changes.retain(|change| !change.path.starts_with(&server.data));
@@ -94,12 +97,19 @@ pub fn changes(
 }
 
 /// The changes of PostgreSQL's own configuration.
-fn postgresql_changes(node: &Node, facts: &Facts) -> Result<Vec<Change>, Failure> {
+fn postgresql_changes(node: &Node, facts: &Facts, data: &Path) -> Result<Vec<Change>, Failure> {
     let mut changes = Vec::new();
     let config = read(&facts.config_file)?.unwrap_or_default();
     let folder = facts.config_file.parent().unwrap_or(Path::new("/"));
-    let settings = settings(node, facts);
+    let mut settings = settings(node, facts);
     let text = String::from_utf8_lossy(&config);
+    // By default, these files are in the directory of `-D`, for which ramd has the data directory.
+    for name in ["hba_file", "ident_file"] {
+        let is_set = text.lines().any(|line| line.trim_start().starts_with(name));
+        if !is_set && Path::new(facts.setting(name)).parent() != Some(data) {
+            settings += &line(facts, name);
+        }
+    }
     if includes_conf_d(&text) {
         changes.push(Change::file(folder.join("conf.d/pgraft.conf"), settings, 0o644));
     } else if !text.contains(HEADER) {
@@ -207,20 +217,20 @@ fn ramd_conf(node: &Node, server: &Server, facts: &Facts) -> String {
 /// what a standby needs to replay the WAL of its primary.
 fn settings(node: &Node, facts: &Facts) -> String {
     let mut text = format!("{HEADER}.\npgraft.config_file = '{PGRAFT_CONF}'\n");
-    for line in ["listen_addresses = '*'"].into_iter().chain(SETTINGS.lines().skip(1)) {
-        let name = line.split(' ').next().unwrap_or_default();
+    for recommended in ["listen_addresses = '*'"].into_iter().chain(SETTINGS.lines().skip(1)) {
+        let name = recommended.split(' ').next().unwrap_or_default();
         if name == LIBRARIES {
             let others = facts.libraries.split(',').map(str::trim);
             let others = others.filter(|library| !library.is_empty() && *library != "pgraft");
             let all: Vec<&str> = others.chain(["pgraft"]).collect();
             text += &format!("{LIBRARIES} = '{}'\n", all.join(", "));
         } else if !keeps(facts, name) && !node.cluster.limits.contains_key(name) {
-            text += &format!("{line}\n");
+            text += &format!("{recommended}\n");
         }
     }
     // ramd starts the server without its present command line and environment.
-    if facts.options.iter().any(|name| name == "port") {
-        text += &format!("port = {}\n", facts.settings["port"]);
+    for name in facts.options.iter().filter(|name| ADDRESSES.contains(&name.as_str())) {
+        text += &line(facts, name);
     }
     for (name, least) in &node.cluster.limits {
         let own = facts.settings.get(name).and_then(|own| own.parse::<u32>().ok());
@@ -229,6 +239,11 @@ fn settings(node: &Node, facts: &Facts) -> String {
         }
     }
     text
+}
+
+/// A line of postgresql.conf with the present value of a setting.
+fn line(facts: &Facts, name: &str) -> String {
+    format!("{name} = '{}'\n", facts.setting(name).replace('\\', "\\\\").replace('\'', "''"))
 }
 
 /// Whether the administrator's value of a setting stays in force.

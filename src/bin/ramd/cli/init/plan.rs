@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::net::{ToSocketAddrs, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use pgraft::sys::libpq::Connection;
 
@@ -15,7 +15,7 @@ use super::server::{self, Facts, Method, Server};
 use super::start::FormerSlot;
 use super::systemd::{self, FormerUnit};
 use super::{Options, access, checks, contents, host, refused, sandbox, service, sql_failure};
-use crate::act::new_directory;
+use crate::act::new_directory::{self, OwnSettings};
 use crate::cli::Failure;
 use crate::clock::unix_ms;
 use crate::settings::beside;
@@ -92,6 +92,13 @@ impl Plan {
 
     fn check_machine(&mut self) -> Result<(), Failure> {
         checks::network(&self.node.network)?;
+        if self.is_configuration_replaced() && !self.node.cluster.has_config_in_data {
+            return Err(refused(
+                "the configuration of this server is in its data directory, but a copy has none",
+                "Move the configuration files out of the data directory, as on the other servers, \
+                 and restart PostgreSQL.",
+            ));
+        }
         checks::directories(&self.server, self.method, &self.node.cluster)?;
         for change in self.changes()?.into_iter().chain([files::pgraft_conf(&self.node)?]) {
             change.check()?;
@@ -112,17 +119,19 @@ impl Plan {
         self.method == Method::Copy && self.facts.config_file.starts_with(&self.server.data)
     }
 
-    /// The `listen_addresses` of this server, if a copy of the primary would have other ones.
-    fn addresses_to_keep(&self) -> Option<&str> {
-        const NAME: &str = "listen_addresses";
-        let own = self.facts.settings.get(NAME).map_or("", String::as_str);
-        let own = if ["", "localhost", "127.0.0.1"].contains(&own) { "*" } else { own };
-        let primary = &self.node.cluster;
-        let would_change = match primary.is_listen_altered || self.is_configuration_replaced() {
-            true => primary.listen_addresses != own,
-            false => self.facts.altered.iter().any(|name| name == NAME),
+    /// The settings of this machine, which a copy of the primary must not change.
+    fn own_settings(&self) -> OwnSettings {
+        let files = ["ssl_cert_file", "ssl_key_file"].into_iter().filter(|name| {
+            // The copy replaces the files in the data directory.
+            let file = Path::new(self.facts.setting(name));
+            file.is_absolute() && !file.starts_with(&self.server.data)
+        });
+        let own = |name: &str| match self.facts.setting(name) {
+            value if name == "listen_addresses" && checks::is_only_local(value) => "*",
+            value => value,
         };
-        (self.method == Method::Copy && would_change).then_some(own)
+        let names = files::ADDRESSES.into_iter().chain(files);
+        names.map(|name| (name.to_owned(), own(name).to_owned())).collect()
     }
 
     /// The changes of files except for pgraft.conf.
@@ -137,9 +146,6 @@ impl Plan {
             Method::Adopt => "It is a standby of the primary already, and keeps its data.",
             Method::Copy => "Its database is empty. A copy of the primary replaces it.",
         };
-        let addresses = self.addresses_to_keep().map_or(String::new(), |addresses| {
-            format!("The copy gets listen_addresses = '{addresses}' in postgresql.auto.conf.\n")
-        });
         let slot = match FormerSlot::new(&self.facts, self.join.clone()) {
             Some(slot) => {
                 format!("Its replication slot \"{}\" is replaced by another.\n", slot.name)
@@ -154,8 +160,12 @@ impl Plan {
             true => sandbox::warning(&self.facts),
             false => service::instructions()? + "\n",
         };
-        // The new settings have the port.
-        let options = self.facts.options.iter().map(String::as_str).filter(|name| *name != "port");
+        let options = self
+            .facts
+            .options
+            .iter()
+            .map(String::as_str)
+            .filter(|name| !files::ADDRESSES.contains(name));
         let options = match options.collect::<Vec<_>>().join(", ") {
             names if names.is_empty() => names,
             names => format!(
@@ -166,7 +176,7 @@ impl Plan {
         };
         Ok(format!(
             "The PostgreSQL {} server in {data} becomes node {} of the cluster \"{}\".\n\
-             {data_is}\n{addresses}{slot}\n{changes}\n{start}{options}",
+             {data_is}\n{slot}\n{changes}\n{start}{options}",
             self.facts.version, node.id, node.cluster.name,
         ))
     }
@@ -223,7 +233,7 @@ impl Plan {
         self.set_aside = Some(old);
         let owner = &self.server.owner;
         access::create_directories(std::slice::from_ref(&data), owner)?;
-        let prepare = || new_directory::prepare(&data, self.addresses_to_keep(), wal.as_deref());
+        let prepare = || new_directory::prepare(&data, &self.own_settings(), wal.as_deref());
         access::as_user(owner.uid, owner.gid, prepare).map_err(|error| {
             refused(format!("could not write to \"{}\": {error}", data.display()), "")
         })

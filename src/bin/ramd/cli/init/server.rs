@@ -135,8 +135,6 @@ pub struct Facts {
     pub chosen: Vec<String>,
     /// Those that are on the command line of the server, or in its environment.
     pub options: Vec<String>,
-    /// Those that `ALTER SYSTEM` has set.
-    pub altered: Vec<String>,
 }
 
 const FACTS: &str = "\
@@ -153,10 +151,8 @@ const FACTS: &str = "\
       json_object_agg(name, value) AS settings, \
       coalesce(json_agg(name) FILTER (WHERE value <> boot_val), '[]') AS chosen, \
       coalesce(json_agg(name) FILTER (WHERE source IN ('command line', 'environment variable')), \
-        '[]') AS options, \
-      coalesce(json_agg(name) FILTER (WHERE sourcefile LIKE '%/postgresql.auto.conf'), '[]') \
-        AS altered \
-      FROM (SELECT name, boot_val, source, sourcefile, \
+        '[]') AS options \
+      FROM (SELECT name, boot_val, source, \
         CASE WHEN sourcefile LIKE '%/pgraft.conf' THEN boot_val ELSE setting END AS value \
         FROM pg_settings) settings \
     ) facts";
@@ -164,6 +160,11 @@ const FACTS: &str = "\
 impl Facts {
     pub fn read(server: &mut Connection) -> Result<Facts, QueryError> {
         json(server, FACTS)
+    }
+
+    /// The value of a setting; empty if this version has none with that name.
+    pub fn setting(&self, name: &str) -> &str {
+        self.settings.get(name).map_or("", String::as_str)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Starts ramd, and waits until this server is a member of the cluster. Each step can be repeated.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
@@ -45,9 +47,14 @@ fn load() -> Result<(Settings, Config), Failure> {
 }
 
 /// Fails unless this server is configured for the cluster that has printed this text. The names of
-/// clusters are often equal, but their secrets are not.
-pub fn check_cluster(join: &JoinString) -> Result<(), Failure> {
+/// clusters are often equal, but their secrets are not. Two sites have one secret, so `site` is the
+/// name that the second one must have.
+pub fn check_cluster(join: &JoinString, site: Option<&str>) -> Result<(), Failure> {
     let (settings, config) = load()?;
+    if site.is_some_and(|site| site != config.cluster_id) {
+        let message = format!("this server belongs to the cluster \"{}\"", config.cluster_id);
+        return Err(refused(message, "A second site needs servers of its own."));
+    }
     if Secrets::read(&settings, &config)?.secret == join.secrets.secret {
         return Ok(());
     }
@@ -73,6 +80,7 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
     if let Some(slot) = former_slot {
         slot.remove(config.node_id.get());
     }
+    check_listening(&own_address(&settings, &config)?)?;
     let (name, cluster) = (&config.node_name, &config.cluster_id);
     print(&format!("{name} is a member of the cluster \"{cluster}\".\n"));
     if !systemd::is_running() {
@@ -252,12 +260,33 @@ impl Progress {
     }
 }
 
-/// The command that adds another server.
-fn join_command(settings: &Settings, config: &Config) -> Result<String, Failure> {
+/// The address at which the other servers reach this one.
+fn own_address(settings: &Settings, config: &Config) -> Result<Address, Failure> {
     let port = Server::find(Some(&settings.data))?.postmaster.port.unwrap_or_default();
     let host = config.advertise_address.as_ref().map_or("", Address::host);
-    let member = Address::new(host, port);
-    let member = member.map_err(|error| refused(error, "Set raft_advertise_address."))?;
+    Address::new(host, port).map_err(|error| refused(error, "Set raft_advertise_address."))
+}
+
+/// Fails if the server refuses connections to its address: as the primary, it would have neither
+/// clients nor standbys. Other errors prove nothing, for example behind address translation.
+fn check_listening(own: &Address) -> Result<(), Failure> {
+    let addresses = (own.host(), own.port()).to_socket_addrs().into_iter().flatten();
+    let is_refused = |address| {
+        let connection = TcpStream::connect_timeout(&address, POLL_INTERVAL);
+        connection.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    if addresses.map(is_refused).min() != Some(true) {
+        return Ok(());
+    }
+    Err(refused(
+        format!("this server is a member, but PostgreSQL does not listen on {own}"),
+        "Correct listen_addresses, and restart the server with `pgraftctl restart`.",
+    ))
+}
+
+/// The command that adds another server.
+fn join_command(settings: &Settings, config: &Config) -> Result<String, Failure> {
+    let member = own_address(settings, config)?;
     let join = JoinString { member, secrets: Secrets::read(settings, config)? };
     Ok(format!("{} --join '{join}'", init_command()))
 }
