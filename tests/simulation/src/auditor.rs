@@ -150,12 +150,23 @@ impl Auditor {
         });
     }
 
-    /// Checks the roles of a server that a leader chooses by itself.
-    pub fn chosen(&mut self, state: &ClusterState, node: NodeId) {
-        let roles = state.members.roles(node);
-        let may = (roles.priority > 0 && roles.delay_ms == 0 && roles.source != Source::Archive)
-            || state.primary.is_some_and(|primary| primary.node == node);
-        self.check(may, "roles keep a server from promotion", || format!("n{node} has {roles:?}"));
+    /// The members whose roles allow a leader to choose them by itself.
+    pub fn eligible(state: &ClusterState) -> Vec<NodeId> {
+        let may = |node: &NodeId| {
+            let roles = state.members.roles(*node);
+            (roles.priority > 0 && roles.delay_ms == 0 && roles.source != Source::Archive)
+                || state.primary.is_some_and(|primary| primary.node == *node)
+        };
+        state.members.keys().copied().filter(may).collect()
+    }
+
+    /// Checks the roles of a server that a leader chooses by itself. The same step may apply a
+    /// change of roles after the choice, so those that were [`Auditor::eligible`] before it pass.
+    pub fn chosen(&mut self, before: &[NodeId], state: &ClusterState, node: NodeId) {
+        let may = before.contains(&node) || Auditor::eligible(state).contains(&node);
+        self.check(may, "roles keep a server from promotion", || {
+            format!("n{node} has {:?}", state.members.roles(node))
+        });
     }
 
     /// Records a commit that was acknowledged to a client. `at` is the host and the time.

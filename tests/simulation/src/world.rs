@@ -471,6 +471,7 @@ impl World {
         };
         let (known, cluster) = (up.consensus.replacement(), up.consensus.cluster());
         let (epoch_before, was_limited) = (cluster.epoch(), is_limited(cluster));
+        let eligible = Auditor::eligible(cluster);
         let batch = up.inbox.len().min(EVENTS_PER_BATCH);
         for event in up.inbox.drain(..batch) {
             if matches!(event, Event::Tick) {
@@ -508,7 +509,7 @@ impl World {
         };
         if let Some(replacement) = replacement.filter(|new| known != Some(*new) && decided(new)) {
             if let Some(up) = self.hosts[&host].up.as_ref().filter(|_| !replacement.manual) {
-                self.auditor.chosen(up.consensus.cluster(), replacement.node);
+                self.auditor.chosen(&eligible, up.consensus.cluster(), replacement.node);
             }
             let has = self.hosts.get(&replacement.node.get()).map_or(0, |host| host.pg.wal.len());
             let limit = max_lag.filter(|_| limited);
