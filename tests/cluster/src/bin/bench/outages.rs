@@ -10,7 +10,6 @@ use pgraft_cluster::check::await_version;
 use pgraft_cluster::clock::{ms_between, now_ns};
 use pgraft_cluster::writer::{Kind, Writers};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Ramd, Result, wait_for};
-use rustix::process::{Pid, WaitOptions, waitpid};
 
 use crate::moves::{self, PACE, SETTLE};
 use crate::patroni::{self, Patroni};
@@ -140,7 +139,6 @@ fn kill(
     writers: &Writers,
 ) -> Result<(f64, u32)> {
     let (processes, data) = (primary.processes(), primary.data());
-    let postmaster = primary.postmaster().and_then(|process| Pid::from_raw(process.pid as i32));
     let began_ns = now_ns();
     match victim {
         Victim::Postmaster => primary.kill(),
@@ -148,9 +146,6 @@ fn kill(
             daemons.kill(primary);
             primary.kill_all();
         }
-    }
-    if postmaster.is_some() {
-        let _ = waitpid(postmaster, WaitOptions::empty()); // fails if it has another parent
     }
     // A backend may outlive its postmaster for a moment. Its commits do not count.
     let ended_ns = wait_for("the processes of the server have ended", READY_AT_MOST, || {

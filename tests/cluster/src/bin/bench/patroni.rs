@@ -4,10 +4,11 @@
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::Child;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use pgraft_cluster::{Cluster, Failure, Node, Result, fetch_tool, http, wait_for};
-use rustix::process::{getpid, set_child_subreaper};
+use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, waitpid};
 use serde_json::json;
 
 use crate::etcd::{DIE_WITH_PARENT, Etcd, SETPRIV};
@@ -53,6 +54,8 @@ pub struct Patroni {
     /// In the order of the nodes.
     daemons: Vec<Child>,
     etcd: Etcd,
+    /// Its end stops [`reap_servers`].
+    _reaper: Sender<()>,
 }
 
 impl Drop for Patroni {
@@ -72,10 +75,12 @@ impl Patroni {
         let program = programs.join("patroni");
         let version = first.account.run(&program, &["--version"])?;
         let versions = format!("{} with {}", version.trim(), etcd.version);
-        let mut patroni = Patroni { versions, program, daemons: Vec::new(), etcd };
+        let (_reaper, stopped) = channel();
+        let mut patroni = Patroni { versions, program, daemons: Vec::new(), etcd, _reaper };
         // Patroni takes a zombie for a running postmaster, and the init process of a container may
         // leave zombies for seconds. So the benchmark adopts the postmasters, and waits for them.
         set_child_subreaper(Some(getpid())).map_err(Failure::while_doing("adopt processes"))?;
+        std::thread::spawn(move || reap_servers(&stopped));
         for node in cluster.nodes() {
             node.write_private("patroni.yml", &configuration(node, &patroni.etcd, settings))?;
             patroni.daemons.push(patroni.spawn(node)?);
@@ -113,6 +118,20 @@ impl Daemons for Patroni {
         self.etcd.restart(index)?;
         self.daemons[index] = self.spawn(node)?;
         Ok(())
+    }
+}
+
+/// Waits for the adopted processes of servers that have ended, until the channel closes.
+fn reap_servers(stopped: &Receiver<()>) {
+    let read = |file: String| std::fs::read_to_string(file).unwrap_or_default();
+    while stopped.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
+        for pid in read(format!("/proc/self/task/{}/children", std::process::id())).split(' ') {
+            if read(format!("/proc/{pid}/stat")).contains(" (postgres) Z ")
+                && let Some(pid) = pid.parse().ok().and_then(Pid::from_raw)
+            {
+                let _ = waitpid(Some(pid), WaitOptions::NOHANG); // the status is not needed
+            }
+        }
     }
 }
 
