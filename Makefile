@@ -178,7 +178,7 @@ test-simulation:
 	cargo test $(SIMULATION) --quiet
 
 test-seeds:
-	@$(MAKE) simulate SEEDS=1000 MINUTES= NODES=5
+	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,300) MINUTES= NODES=5
 	@$(MAKE) simulate-bugs SEEDS=120 BUGS='$(SMOKE_BUGS)'
 
 # Runs the production code on a virtual clock, network and disk (docs/testing.md):
@@ -356,7 +356,7 @@ help:
 	@echo "make test-release     run all tests with long repetitions"
 	@echo "make test-fast        run the tests without PostgreSQL servers"
 	@echo "make test-promises    test the SQL functions and each promise of the README on real servers"
-	@echo "make test-seeds       simulate 1,000 clusters, and look for some deliberate bugs"
+	@echo "make test-seeds       simulate 300 clusters, and look for some deliberate bugs"
 	@echo "make test-cluster     run all tests with PostgreSQL servers; TESTS='binary(fence)'"
 	@echo "make test-versions    run some of them on PostgreSQL 17 and 19"
 	@echo "make test-sql         run tests/sql by pg_regress; UPDATE_EXPECT=1 accepts new output"
