@@ -211,13 +211,14 @@ ifdef NEXTEST
 cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) cargo nextest run --locked -p pgraft-cluster $(1) \
 	--config-file tests/cluster/nextest.toml $(2) -- $(3)
 else
-cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) cargo test --locked -p pgraft-cluster $(1) -- \
-	--test-threads=3 $(3)
+cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) cargo test --locked -p pgraft-cluster $(1) \
+	--no-fail-fast -- --test-threads=3 $(3)
 endif
 
 # The files and the names of the tests in tests/cluster/promises.
 promises = $(shell awk '/^\t/ { print $$$(1) }' tests/cluster/promises | sort --unique)
 
+test-promises: export PGRAFT_WITHOUT_ROOT = 1
 test-promises:
 	@$(WITH_PGRAFT) $(call cluster_tests,$(addprefix --test=,$(call promises,1)),,$(call promises,2))
 

@@ -71,7 +71,10 @@ pub struct Network {
 impl Network {
     /// Creates an empty network. `block` must be unique on this machine.
     pub fn make(block: u16) -> Result<Network> {
-        if !rustix::process::geteuid().is_root() {
+        // `make test` must work for all users, also if CI runs it as root.
+        if !rustix::process::geteuid().is_root()
+            || std::env::var_os("PGRAFT_WITHOUT_ROOT").is_some()
+        {
             return Err(Failure::new(
                 "this test cuts networks, and makes network namespaces for it: run it as root",
             ));
