@@ -1,4 +1,11 @@
-/* pgraft 1.3.0: the SQL functions are those of 1.2.0. */
+/* pgraft 1.3.0: ids for new nodes. */
 
 -- complain if script is sourced in psql, rather than via ALTER EXTENSION
 \echo Use "ALTER EXTENSION pgraft UPDATE" to load this file. \quit
+
+CREATE FUNCTION pgraft_next_node_id() RETURNS integer
+AS 'MODULE_PATHNAME', 'pgraft_next_node_id_wrapper'
+LANGUAGE C VOLATILE PARALLEL UNSAFE;
+COMMENT ON FUNCTION pgraft_next_node_id() IS 'a node id that no member has, or has had';
+REVOKE ALL ON FUNCTION pgraft_next_node_id() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION pgraft_next_node_id() TO pg_monitor;

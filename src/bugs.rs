@@ -156,6 +156,14 @@ bugs! {
     NamesStillChanging = "synchronous names count as in force while a command changes them",
     /// Standbys may lack what was committed by the former setting.
     ConfirmedTooEarly = "commits count as confirmed before standbys have them",
+    /// The name of a slot is copied with a machine.
+    StrangerConfirms = "whoever has the slot of a member confirms commits",
+    /// The member cannot stream.
+    StrangerKeepsSlot = "a stranger that has the slot of a member is not disconnected",
+    /// A node id may be given out again.
+    SenderOutlivesMember = "the WAL sender of a removed node counts for the next one with its id",
+    /// The votes of stand-ins are no answers of servers.
+    StoppedWalIgnored = "a server is promoted although one that was shut down has more WAL",
     /// Standbys are refused.
     NoSlots = "no replication slots are created",
     /// PostgreSQL takes the first number without a history file.

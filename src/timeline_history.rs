@@ -12,7 +12,7 @@
 //! starts: PostgreSQL would choose the newest placeholder as the target and refuse to start.
 
 use crate::bugs::{self, Bug};
-use crate::cluster::{SWITCHES_MAX, Switch};
+use crate::cluster::{SWITCHES_MAX, SlotPosition, Switch};
 
 /// The longest history file that is read: a thousand lines with long reasons.
 pub const HISTORY_BYTES_MAX: u64 = 512 << 10;
@@ -69,6 +69,16 @@ pub fn gaps(files: &[(u32, bool)], current: u32, next: u32) -> Vec<u32> {
     (current + 1..next).filter(|number| files.iter().all(|(known, _)| known != number)).collect()
 }
 
+/// The failover that has undone changes which a consumer of logical decoding has received, if any.
+/// The consumer asks for the changes after `start_lsn`. Its slot is older than each switch that it
+/// has not confirmed, so a later `start_lsn` is from a timeline that was left, unless the consumer
+/// has `started_on` a later timeline since.
+pub fn switch_behind(history: &[Switch], slot: &SlotPosition, start_lsn: u64) -> Option<Switch> {
+    let is_ahead =
+        |switch: &&Switch| switch.timeline >= slot.started_on && switch.ends >= slot.confirmed_lsn;
+    history.iter().find(is_ahead).copied().filter(|switch| start_lsn > switch.ends)
+}
+
 /// Parses a history file as PostgreSQL does. `None` if it is invalid, or longer than a position can
 /// be.
 pub fn parse(text: &str) -> Option<Vec<Switch>> {
@@ -118,6 +128,28 @@ mod tests {
         }
         let long: String = (1..=SWITCHES_MAX + 1).map(|n| format!("{n} 0/{n:X}\n")).collect();
         assert_eq!(parse(&long), None);
+    }
+
+    #[test]
+    fn a_consumer_must_not_start_after_a_switch_that_it_has_not_passed() {
+        let history = [(1, 100), (2, 200)].map(|(timeline, ends)| Switch { timeline, ends });
+        // The position of the slot, its last timeline, the start, and the switch that is behind.
+        for (confirmed_lsn, started_on, start_lsn, behind) in [
+            (50, 0, 0, None),
+            (50, 0, 100, None),
+            (50, 0, 101, Some(100)),
+            (100, 1, 900, Some(100)),
+            (50, 2, 150, None),
+            (50, 2, 201, Some(200)),
+            (101, 0, 200, None),
+            (101, 0, 201, Some(200)),
+            (50, 3, 900, None),
+            (201, 0, 900, None),
+        ] {
+            let slot = SlotPosition { confirmed_lsn, started_on, ..SlotPosition::default() };
+            let found = switch_behind(&history, &slot, start_lsn).map(|switch| switch.ends);
+            assert_eq!(found, behind, "{slot:?}, {start_lsn}");
+        }
     }
 
     #[test]

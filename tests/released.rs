@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pgraft::cluster::{Answer, ClusterState, Request, Version};
+use pgraft::cluster::{Answer, ClusterState, Request, Version, WalPositions};
 use pgraft::raft::{NodeId, Payload};
 use pgraft::storage::{FileDisk, Identity, Storage};
 use pgraft::wire::{self, Packet, ProofAnswer, Proofs, Wire};
@@ -112,6 +112,8 @@ fn directories_of_pgraft_1_2_open_with_all_members_keys_and_settings() {
         let (identity, state) = open(&samples().join(format!("d7f967c/node{node}/raft")));
         assert_eq!((identity.node.get(), identity.cluster), (node, state.uuid));
         assert_eq!(state.version, Version::V1_2);
+        let wal = WalPositions::load(&samples().join(format!("d7f967c/node{node}/raft"))).unwrap();
+        assert!(wal.own_lsn > 0 && wal.own_stop == (0, 0), "{wal:?}");
         let values = state.store.items().map(|(key, item)| (key, item.value.as_str()));
         assert_eq!(Value::from_iter(values), json("d7f967c/expected-kv.json"), "node {node}");
         assert_members(&state, "d7f967c/expected-members.json");
@@ -129,6 +131,8 @@ fn a_directory_that_was_founded_by_pgraft_1_3_opens_with_its_version() {
     let (identity, state) = open(&samples().join("1.3/raft"));
     assert_eq!(identity.cluster, state.uuid);
     assert_eq!((state.version, state.members.len()), (Version::V1_3, 3));
+    let wal = WalPositions::load(&samples().join("1.3/raft")).unwrap();
+    assert!(wal.primary_stop_lsn > 0 && wal.own_stop.1 >= wal.primary_stop_lsn, "{wal:?}");
 }
 
 #[test]

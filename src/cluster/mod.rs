@@ -11,6 +11,7 @@ pub mod ranking;
 pub mod request;
 pub mod roles;
 pub mod server;
+pub mod server_message;
 pub mod sessions;
 pub mod settings;
 pub mod site;
@@ -32,6 +33,7 @@ pub use request::{
 };
 pub use roles::{RoleChange, Roles, Source};
 pub use server::{Impairment, PgRole, Ping, ServerReport, SlotReport, WalStatus, WalStatusRequest};
+pub use server_message::{Claim, ServerMessage, SlotPosition};
 pub use sessions::{OUTCOMES_MAX, Session, Sessions};
 pub use settings::{SettingChanges, SettingValues, SharedSettings};
 pub use site::{Site, SiteRole};
@@ -39,4 +41,4 @@ pub use state::{Applied, ClusterState, Command, Primary, TIMELINES_MAX, Timeline
 pub use store::{Change, Item, KEY_BYTES_MAX, LimitError, RequestId, Store, VALUE_BYTES_MAX};
 pub use uuid::Uuid;
 pub use version::Version;
-pub use wal_position::{SWITCHES_MAX, Switch, WalPosition};
+pub use wal_position::{SWITCHES_MAX, Switch, WalPosition, WalPositions};

@@ -41,6 +41,11 @@ pub enum NoPrimary {
         bytes: u64,
         limit: u64,
     },
+    BehindStopped {
+        node: NodeId,
+        stopped: NodeId,
+        bytes: u64,
+    },
     BestIsUnfit {
         node: NodeId,
         why: String,
@@ -95,9 +100,11 @@ impl NoPrimary {
             FailoverIsOff { .. } | RequestedIsUnfit { .. } | RequestedIsBehind { .. } => {
                 Remedy::Promote
             }
-            TooFarBehind { .. } | BestIsUnfit { .. } | NoCandidate { .. } | Other { .. } => {
-                Remedy::StartOrAcceptLoss
-            }
+            TooFarBehind { .. }
+            | BehindStopped { .. }
+            | BestIsUnfit { .. }
+            | NoCandidate { .. }
+            | Other { .. } => Remedy::StartOrAcceptLoss,
             NoneRuns | Several { .. } => Remedy::Decide,
         }
     }
@@ -112,8 +119,9 @@ impl NoPrimary {
             NoPrimary::Restores { .. } => {
                 format!("{self}; to promote a standby instead, run {PROMOTE}(node)")
             }
-            NoPrimary::TooFarBehind { node, primary, .. } => {
-                format!("{self}: start node {primary}, or accept the loss with {PROMOTE}({node})")
+            NoPrimary::TooFarBehind { node, primary: down, .. }
+            | NoPrimary::BehindStopped { node, stopped: down, .. } => {
+                format!("{self}: start node {down}, or accept the loss with {PROMOTE}({node})")
             }
             _ => self.to_string(),
         }
@@ -159,6 +167,10 @@ impl fmt::Display for NoPrimary {
             TooFarBehind { node, primary, bytes, limit } => format!(
                 "no primary: node {node}, the most advanced standby, lacks {bytes} bytes that \
                  node {primary} had, more than failover_max_lag ({limit})"
+            ),
+            BehindStopped { node, stopped, bytes } => format!(
+                "no primary: node {node} lacks {bytes} bytes of WAL that node {stopped} had when \
+                 it was shut down"
             ),
             BestIsUnfit { node, why } => format!(
                 "no primary: node {node} has the most WAL, but {why}, and no other server can \

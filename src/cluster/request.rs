@@ -36,6 +36,8 @@ pub enum NodeRequest {
     Change(Change),
     /// `pgraft_get_config()`
     Settings,
+    /// `pgraft_next_node_id()`
+    NextNodeId,
     /// The consensus thread forwards this to the leader.
     Admin(AdminRequest),
 }

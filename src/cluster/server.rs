@@ -81,6 +81,11 @@ pub struct ServerReport {
     pub slots: SlotReport,
     /// The generation in which the other site accepts writes, as ramd has noted it; 0: none.
     pub other_generation: u64,
+    /// On a primary, the end of the last commit that did not wait for standbys because of
+    /// `synchronous_commit`; 0: none.
+    pub unawaited_lsn: u64,
+    /// In the last report before a shutdown, how far a successor must have the WAL; otherwise 0.
+    pub stop_lsn: u64,
 }
 
 /// The replication slots of a server that outlast a failover (docs/operations/slots.md).

@@ -317,6 +317,12 @@ impl ClusterState {
         self.primary.map_or(0, |primary| primary.epoch)
     }
 
+    /// A node id that no member has, or has had.
+    pub fn next_node_id(&self) -> u64 {
+        let used = self.members.keys().chain(&self.removed);
+        used.max().map_or(0, |node| u64::from(node.get())) + 1
+    }
+
     /// Whether the promotion onto the primary's timeline is complete. No other promotion may begin
     /// this timeline, so a standby that is named with it cannot become the primary.
     pub fn is_promotion_complete(&self) -> bool {

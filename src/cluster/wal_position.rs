@@ -27,6 +27,27 @@ pub struct WalPosition {
     pub history: Vec<Switch>,
 }
 
+/// Positions in the WAL, which a node remembers after a restart and tells the other nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct WalPositions {
+    /// The epoch of the last primary.
+    pub epoch: u64,
+    /// The farthest position that this primary reported; 0 unknown.
+    pub primary_lsn: u64,
+    /// Its [`super::ServerReport::unawaited_lsn`].
+    pub primary_unawaited_lsn: u64,
+    /// Its [`super::ServerReport::stop_lsn`] at its last shutdown.
+    pub primary_stop_lsn: u64,
+    /// The timeline of `own_lsn`.
+    pub own_timeline: u32,
+    /// How far this node's server had replayed or written WAL; 0 unknown.
+    pub own_lsn: u64,
+    /// The timeline and the end of its WAL while it is shut down; otherwise zeros.
+    pub own_stop: (u32, u64),
+    /// The server lacked WAL that it had before.
+    pub is_incomplete: bool,
+}
+
 impl WalPosition {
     /// Where the timeline branches from its parent; `None` if it is the first.
     pub fn fork(&self) -> Option<Switch> {

@@ -21,7 +21,7 @@ use super::handshake::{self, Failed, Handshake};
 use super::log_limiter::{Kind, Source};
 use super::{BUFFER_BYTES, ConnId, Inner, NetEvent};
 use crate::backoff::Backoff;
-use crate::cluster::{Address, Version};
+use crate::cluster::{Address, ServerMessage, Version};
 use crate::queue::{Receiver, RecvTimeoutError, Sender, bounded};
 use crate::raft::{Body, NodeId, Payload};
 use crate::sys;
@@ -281,7 +281,10 @@ pub(super) fn weight(packet: &Packet) -> usize {
         },
         Packet::Genesis(genesis) => std::slice::from_ref(genesis),
         Packet::Report { no_primary, .. } => return SMALL + 2 * no_primary.len(),
-        Packet::Forming { .. } | Packet::WalStatusRequest(_) => &[],
+        Packet::Server(ServerMessage::FailoverSlots { slots, .. }) => {
+            return SMALL + 96 * slots.len();
+        }
+        Packet::Forming { .. } | Packet::WalStatusRequest(_) | Packet::Server(_) => &[],
         Packet::Members(members) => return SMALL + 32 * members.directories.len(),
         Packet::WalStatus { status, .. } => {
             return SMALL + status.blocker.len() + 16 * status.position.history.len();

@@ -275,14 +275,19 @@ impl<E: Effects> Operator<'_, E> {
             return refused(failures::is_the_primary(node));
         }
         if member.voter && !force {
+            let left: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != node).collect();
+            // A stand-in confirms no commits.
+            let needs_servers = cluster.synchronous && cluster.rule.is_none();
+            let counts = |voter: &&NodeId| {
+                self.cx.is_alive(**voter) && !(needs_servers && self.cx.is_serverless(**voter))
+            };
+            let alive = left.iter().filter(counts).count();
+            if !left.is_empty() && alive <= left.len() / 2 {
+                return refused(failures::would_lose_quorum(node, alive, left.len()));
+            }
             if !self.failover.may_change_voters(self.cx) {
                 // Acknowledged commits may not be on a majority of the remaining voters yet.
                 return Step::Next(Stage::Waiting);
-            }
-            let left: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != node).collect();
-            let alive = left.iter().filter(|voter| self.cx.is_alive(**voter)).count();
-            if !left.is_empty() && alive <= left.len() / 2 {
-                return refused(failures::would_lose_quorum(node, alive, left.len()));
             }
         }
         self.change_members(MembershipChange::Remove(node), &Command::Remove { node })

@@ -211,6 +211,9 @@ fn advance<E: Effects>(
     }
     (now_ns >= pending.deadline_ns).then(|| {
         let failure = match pending.stage {
+            Stage::Waiting if operator.cx.leads_knowingly() && operator.cx.has_server() => {
+                failures::leader_is_not_ready()
+            }
             Stage::Waiting => operator.cx.no_leader(),
             _ => failures::outcome_unknown(&operator.cx.unreached_text()),
         };

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{Address, Uuid};
+use crate::cluster::{Address, Uuid, WalPositions};
 use crate::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta};
 use crate::shmem::{ConsensusStatus, Counter, Fence, FenceMode, Histogram, PeerCounters, View};
-use crate::storage::{Identity, StorageError, WalPositions};
+use crate::storage::{Identity, StorageError};
 use crate::wire::{Hello, Packet};
 
 use super::event::ToMain;

@@ -1,11 +1,12 @@
 //! The events of the consensus thread, and its messages to the worker's main thread.
 
 use crate::cluster::{
-    Address, Answer, NodeRequest, Ping, ServerReport, SlotReport, WalStatus, WalStatusRequest,
+    Address, Answer, NodeRequest, Ping, ServerMessage, ServerReport, SlotReport, WalStatus,
+    WalStatusRequest,
 };
 use crate::config::Config;
 use crate::net::NetEvent;
-use crate::raft::SnapshotMeta;
+use crate::raft::{NodeId, SnapshotMeta};
 use crate::server::DesiredState;
 use crate::server::reconciler::Blocker;
 
@@ -48,6 +49,8 @@ pub enum Event {
     },
     /// The reason why this node's server cannot reach its desired state has changed.
     Blocker(Blocker),
+    /// The reconciler has a message for that of another member.
+    Tell(NodeId, ServerMessage),
     /// A probe of a PostgreSQL server has ended.
     Probed {
         /// The address.
@@ -84,6 +87,8 @@ pub enum ToMain {
     DesiredState(Box<DesiredState>),
     /// The slots of the primary, another server, have changed.
     PrimarySlots(SlotReport),
+    /// The reconciler of another member has sent a message.
+    Heard(NodeId, ServerMessage),
     /// A thread panicked. The worker has to end, so that the postmaster starts a new one.
     Panicked(String),
     /// The log could not be written. Consensus has to stop on this node.

@@ -7,7 +7,7 @@
 use crate::bugs::{self, Bug};
 use crate::cluster::{
     Address, Applied, ClusterState, Command, Done, Found, LeaderRequest, NoPrimary, NodeRequest,
-    Primary, Problems, Runner, ServerReport, Version,
+    Primary, Problems, Runner, ServerReport, Version, WalPositions,
 };
 use crate::config::Config;
 use crate::net::{ConnId, NetEvent, Proven};
@@ -17,7 +17,7 @@ use crate::raft::{
     SnapshotMeta, Term,
 };
 use crate::shmem::{Counter, Histogram};
-use crate::storage::{Identity, Recovered, StorageError, WalPositions};
+use crate::storage::{Identity, Recovered, StorageError};
 use crate::wire::{Hello, Packet, Refusal};
 
 use super::abdication::{Abdication, rank_voters};
@@ -33,6 +33,7 @@ use super::formation::{self, Formation, Sighting, names_directory};
 use super::log_messages::{log_applied, log_note};
 use super::member_records::{MemberRecords, promote_learner, raise_version};
 use super::peers::Peers;
+use super::server_messages;
 use super::snapshots::{Snapshots, state_of};
 use super::status::Status;
 use super::store_reads::StoreReads;
@@ -70,6 +71,8 @@ pub struct EventLoop<E: Effects> {
     known_commit: LogIndex,
     /// The change of the settings in the log that `cx.config` contains.
     settings_at: LogIndex,
+    /// When a member last refused this node as removed.
+    removed_ns: u64,
 }
 
 /// What a node starts with.
@@ -248,6 +251,7 @@ impl<E: Effects> EventLoop<E> {
             second_in_ticks: 1,
             known_commit,
             settings_at: LogIndex(0),
+            removed_ns: 0,
         })
     }
 
@@ -282,6 +286,7 @@ impl<E: Effects> EventLoop<E> {
             }
             Event::Flushed { lsn } => self.failover.on_flushed(cx, lsn),
             Event::Blocker(blocker) => self.failover.on_blocker(cx, blocker),
+            Event::Tell(node, message) => server_messages::send(cx, node, message),
             Event::Probed { address, ping } => self.failover.on_probed(cx, address, ping),
             Event::SnapshotStored(meta, outcome) => {
                 if let Err(error) = self.snapshots.on_stored(cx, meta, outcome) {
@@ -417,8 +422,11 @@ impl<E: Effects> EventLoop<E> {
         self.formation.announce_again();
         cx.fx.gauge(Counter::StoreKeys, cx.cluster.store.items().len() as u64);
         cx.fx.gauge(Counter::StoreBytes, cx.cluster.store.bytes());
-        if cx.removed && cx.cluster.members.contains_key(&cx.identity.node) && cx.raft.has_quorum()
-        {
+        // A removed node, too, counts its leader as heard for an election timeout.
+        let is_heard = cx.raft.has_quorum()
+            && cx.fx.now_ns()
+                > self.removed_ns + 2_000_000 * u64::from(cx.config.election_timeout_ms);
+        if cx.removed && cx.cluster.members.contains_key(&cx.identity.node) && is_heard {
             // The member that refused this node as removed knew less of the log.
             cx.removed = false;
             self.connections.dial(cx);
@@ -440,6 +448,10 @@ impl<E: Effects> EventLoop<E> {
             NodeRequest::Change(change) => self.writes.add(cx, token, change, deadline_ns),
             NodeRequest::Settings => {
                 let found = Found::Settings(cx.cluster.settings.clone());
+                cx.answers.push((token, Ok(Done { found, ..Done::new(true) })));
+            }
+            NodeRequest::NextNodeId => {
+                let found = Found::Value(Some(cx.cluster.next_node_id().to_string()));
                 cx.answers.push((token, Ok(Done { found, ..Done::new(true) })));
             }
             NodeRequest::ForceElection => {
@@ -549,7 +561,7 @@ impl<E: Effects> EventLoop<E> {
         let cx = &mut self.cx;
         if refusal == Refusal::Removed && !cx.removed && !cx.is_unformed() {
             log::warn!("this node was removed from cluster \"{}\"", cx.config.cluster_id);
-            cx.removed = true;
+            (cx.removed, self.removed_ns) = (true, cx.fx.now_ns());
         }
         cx.peers.refused(address, refusal);
         cx.status_changed = true;
@@ -578,6 +590,7 @@ impl<E: Effects> EventLoop<E> {
                 demand,
                 primary_wal,
                 reason,
+                positions,
             } => {
                 let sentence =
                     (!no_primary.is_empty()).then_some(NoPrimary::Other { text: no_primary });
@@ -588,6 +601,9 @@ impl<E: Effects> EventLoop<E> {
                 cx.status_changed |= peer.no_primary != no_primary;
                 (peer.synchronous, peer.demand) = (synchronous, demand);
                 peer.no_primary = no_primary;
+                if is_accepted {
+                    self.failover.learn_positions(from, positions);
+                }
                 match cx.is_serverless(from) {
                     _ if !is_accepted => {}
                     true => self.failover.learn_primary_wal(primary_wal),
@@ -613,6 +629,7 @@ impl<E: Effects> EventLoop<E> {
                 let sighting = Sighting { nodes, complete };
                 self.formation.on_report(cx, from, sighting, cluster);
             }
+            Packet::Server(message) => server_messages::receive(cx, from, message),
             Packet::Genesis(genesis) => formation::on_genesis(cx, from, genesis),
             Packet::WalStatusRequest(request) => {
                 self.failover.on_wal_status_request(cx, from, request);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Command, Demand, Impairment, NoPrimary, PgRole, Ping, Primary, Rule, ServerReport,
-    SlotReport, Version, WalPosition, WalStatus, WalStatusRequest,
+    Address, Command, Demand, Impairment, NoPrimary, PgRole, Ping, Primary, Rule, Runner,
+    ServerReport, SlotReport, Version, WalPosition, WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::primary::goal::{self, Goal};
 use crate::primary::{
@@ -17,7 +17,6 @@ use crate::raft::{EntryId, LogIndex, NodeId, ProposeError, RoleKind, Term};
 use crate::server::reconciler::Blocker;
 use crate::server::{DIVERGED, OwnServer};
 use crate::shmem::{Fence, FenceMode};
-use crate::storage::WalPositions;
 use crate::wire::Packet;
 
 use super::context::Context;
@@ -120,7 +119,7 @@ impl Failover {
             now = self.observe(cx);
         }
         let desired =
-            if cx.removed { self.own_server.leave() } else { self.own_server.update(&now) };
+            if cx.removed { self.own_server.leave(&now) } else { self.own_server.update(&now) };
         if let Some(desired) = desired {
             cx.fx.to_main(ToMain::DesiredState(Box::new(desired)));
         }
@@ -213,6 +212,11 @@ impl Failover {
             proposing: self.is_proposing(cx),
             voters: &cx.raft.membership().voters,
             nodes: nodes(cx),
+            stand_ins: cx
+                .peers
+                .iter()
+                .filter_map(|(node, peer)| (peer.hello.runner() == Runner::StandIn).then_some(node))
+                .collect(),
             common_version: cx
                 .peers
                 .iter()
@@ -305,6 +309,7 @@ impl Failover {
     /// The worker reports on this node's server. `run` adds what is wrong with it.
     pub(super) fn on_own_report<E: Effects>(&mut self, cx: &mut Context<E>, report: ServerReport) {
         self.observed_impairment = report.impairment;
+        self.known_wal.hear_own(&report);
         let ServerReport { impairment, resigns_in, .. } = cx.report;
         self.set_report(cx, ServerReport { impairment, resigns_in, ..report });
         self.on_report(cx, cx.identity.node, report);
@@ -336,6 +341,20 @@ impl Failover {
             cx.fx.to_main(ToMain::PrimarySlots(report.slots));
         }
         self.step(cx, Event::Reported { node, report });
+        if is_primary {
+            self.known_wal.hear_primary(cx.cluster.epoch(), &report);
+            self.controller.learn_positions(cx.identity.node, self.known_wal.positions());
+        }
+        if is_primary && report.stop_lsn != 0 {
+            // The next leader may have missed the report, and this node may be shut down next.
+            cx.broadcast(&self.report_packet(cx));
+            self.remember_wal(cx);
+        }
+    }
+
+    /// A member reports what it remembers.
+    pub(super) fn learn_positions(&mut self, node: NodeId, positions: WalPositions) {
+        self.controller.learn_positions(node, positions);
     }
 
     /// A node without a server reports how much WAL the primary had.
@@ -351,6 +370,7 @@ impl Failover {
         }
         let (epoch, lsn) = self.controller.primary_wal();
         self.known_wal.set_primary(epoch, lsn);
+        self.controller.learn_positions(cx.identity.node, self.known_wal.positions());
         let positions = self.known_wal.unstored();
         if positions.is_some_and(|positions| cx.fx.store_wal_positions(&positions)) {
             self.known_wal.storing();
@@ -462,10 +482,16 @@ impl Failover {
 
     /// The report on this node's server; from a leader, also the reason why there is no primary.
     pub(super) fn report_packet<E: Effects>(&self, cx: &Context<E>) -> Packet {
+        // Nodes before pgraft 1.3 get only its sentence.
+        let is_known = |reason: &&NoPrimary| {
+            cx.cluster.version >= Version::V1_3
+                || !matches!(reason, NoPrimary::BehindStopped { .. })
+        };
         Packet::Report {
             report: cx.report,
+            positions: self.known_wal.positions(),
             no_primary: self.controller.no_primary(),
-            reason: self.controller.reason().cloned(),
+            reason: self.controller.reason().filter(is_known).cloned(),
             applied: cx.cluster.applied,
             synchronous: Some(cx.config.synchronous),
             demand: cx.config.demand(&cx.cluster.members),
@@ -502,6 +528,7 @@ impl Failover {
             .into_iter()
             .filter(|part| !part.is_empty())
             .map(str::to_owned)
+            .chain(self.own_server.blocker.warnings.iter().cloned())
             .chain(cx.config.conninfo_error.clone())
             .collect()
     }

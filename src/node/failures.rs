@@ -101,6 +101,15 @@ pub(super) fn no_leader(cluster_id: &str, unreached: &str) -> Failure {
     )
 }
 
+pub(super) fn leader_is_not_ready() -> Failure {
+    failure(
+        FailureKind::Unavailable,
+        "the leader could not begin the change in time",
+        "Nothing was changed. It waits for an earlier change, or for standbys to catch up.",
+        "See pgraft_status() and pg_stat_replication on the primary, and try again.",
+    )
+}
+
 pub(super) fn outcome_unknown(unreached: &str) -> Failure {
     failure(
         FailureKind::OutcomeUnknown,

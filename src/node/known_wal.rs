@@ -6,8 +6,7 @@
 //! standby counts again when it has everything that the primary had after the replacement.
 
 use crate::bugs::{self, Bug};
-use crate::cluster::{ClusterState, PgRole, ServerReport};
-use crate::storage::WalPositions;
+use crate::cluster::{ClusterState, PgRole, ServerReport, WalPositions};
 
 /// Why a standby with an older copy of its data does not count.
 pub const LACKS_CONFIRMED_WAL: &str =
@@ -91,7 +90,42 @@ impl KnownWal {
 
     /// The primary of `epoch` had WAL up to there.
     pub fn set_primary(&mut self, epoch: u64, lsn: u64) {
-        (self.known.epoch, self.known.primary_lsn) = (epoch, lsn);
+        if let Some(known) = self.of_epoch(epoch) {
+            known.primary_lsn = lsn;
+        }
+    }
+
+    /// Takes a report of the primary of `epoch`.
+    pub fn hear_primary(&mut self, epoch: u64, report: &ServerReport) {
+        if let Some(known) = self.of_epoch(epoch) {
+            known.primary_unawaited_lsn = known.primary_unawaited_lsn.max(report.unawaited_lsn);
+            known.primary_stop_lsn = known.primary_stop_lsn.max(report.stop_lsn);
+        }
+    }
+
+    /// Takes a report of the own server. Its shutdown is remembered until it has more WAL.
+    pub fn hear_own(&mut self, report: &ServerReport) {
+        let has_more = report.receiving && (report.timeline, report.wal_lsn) > self.known.own_stop;
+        if report.stop_lsn != 0 {
+            self.known.own_stop = (report.timeline, report.stop_lsn);
+        } else if has_more || report.pg_role == Some(PgRole::Primary) {
+            self.known.own_stop = (0, 0);
+        }
+    }
+
+    /// The positions, unless they are about a later primary than that of `epoch`.
+    fn of_epoch(&mut self, epoch: u64) -> Option<&mut WalPositions> {
+        let known = &mut self.known;
+        if epoch > known.epoch {
+            (known.epoch, known.primary_lsn) = (epoch, 0);
+            (known.primary_unawaited_lsn, known.primary_stop_lsn) = (0, 0);
+        }
+        (epoch == known.epoch).then_some(known)
+    }
+
+    /// The positions.
+    pub fn positions(&self) -> WalPositions {
+        self.known
     }
 
     /// The positions, if they have changed since they were stored.

@@ -38,6 +38,7 @@ mod member_records;
 mod peers;
 mod quota;
 pub mod real;
+mod server_messages;
 pub mod serverless;
 mod snapshots;
 pub mod spawn;
@@ -52,15 +53,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{
-    Failure, FailureKind, NodeRequest, ServerReport, Version, WalStatus, WalStatusRequest,
+    Failure, FailureKind, NodeRequest, ServerMessage, ServerReport, Version, WalPositions,
+    WalStatus, WalStatusRequest,
 };
 use crate::config::Config;
 use crate::net::{self, Gate, Net, NetCounters, NetEvent};
 use crate::queue::{self, Receiver, RecvTimeoutError, Sender, TrySendError};
+use crate::raft::NodeId;
 use crate::security::Security;
 use crate::server::reconciler::Blocker;
 use crate::shmem::{Pages, StopCheck, StopDetector};
-use crate::storage::{DirLock, FileDisk, Identity, Storage, StorageError, WalPositions};
+use crate::storage::{DirLock, FileDisk, Identity, Storage, StorageError};
 use crate::sys;
 
 pub use crate::primary::Replacement;
@@ -286,6 +289,12 @@ impl NodeHandle {
     pub fn blocker(&self, blocker: Blocker) {
         // If the queue is full, the next change follows.
         let _ = self.events.try_send(Event::Blocker(blocker));
+    }
+
+    /// Sends a message of the reconciler to that of another member.
+    pub fn tell(&self, node: NodeId, message: ServerMessage) {
+        // If the queue is full, the reconciler repeats it.
+        let _ = self.events.try_send(Event::Tell(node, message));
     }
 
     /// Applies a reloaded `pgraft.conf`.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, TrySendError};
 
-use crate::cluster::{Address, Answer, Ping, Uuid};
+use crate::cluster::{Address, Answer, Ping, Uuid, WalPositions};
 use crate::net::{Gate, Net, NetCounters, probe};
 use crate::queue;
 use crate::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta};
@@ -16,7 +16,7 @@ use crate::shmem::{
     ConsensusStatus, Counter, Fence, FenceMode, Histogram, Pages, PeerCounters, StopCheck,
     StopDetector, View,
 };
-use crate::storage::{FileDisk, Identity, Storage, StorageError, WalPositions};
+use crate::storage::{FileDisk, Identity, Storage, StorageError};
 use crate::sys;
 use crate::wire::{Hello, Packet};
 
@@ -48,6 +48,10 @@ pub struct MainQueue {
 impl MainQueue {
     /// Queues `message` and wakes the main thread.
     pub fn push(&self, message: ToMain) {
+        // These are repeated, and must not fill the queue of a main thread that hangs.
+        if matches!(message, ToMain::Heard(..)) && self.sender.len() > TO_MAIN_MAX / 16 {
+            return;
+        }
         if let Err(TrySendError::Full(message)) = self.sender.try_send(message) {
             self.waker.wake();
             // If the main thread hangs for longer, the message is lost and its caller times out.

@@ -6,6 +6,8 @@
 //! - `command` — requests of backends to the worker
 //! - `functions` — the SQL functions, which the scripts in `sql/` declare
 //! - `fence` — prevents commits on servers that are not the primary
+//! - `sender` — tells the WAL senders of members from others, and guards logical decoding
+//! - `function_calls` — tells these two that a statement calls certain functions
 //! - `guc` — the settings in postgresql.conf
 //! - `latch` — the interruptible wait of a backend
 //! - `report` — converts failures to errors with SQLSTATEs
@@ -22,6 +24,7 @@ mod command;
 mod configuration;
 mod facts;
 mod fence;
+mod function_calls;
 mod functions;
 mod guc;
 mod latch;
@@ -29,6 +32,7 @@ mod memory;
 mod receiver;
 mod report;
 mod segment_end;
+mod sender;
 mod shared;
 mod slots;
 mod startup;
@@ -60,6 +64,7 @@ pub fn init() {
     // mode no worker could take the lease for which commits would wait.
     if !upgrading && is_server {
         fence::install();
+        function_calls::install();
         startup::install();
         worker::register();
     }

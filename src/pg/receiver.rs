@@ -27,6 +27,18 @@ pub(super) fn connected() -> Option<(i32, bool)> {
     }
 }
 
+/// The time in the last message from the WAL sender.
+pub(super) fn last_send_time() -> u64 {
+    // SAFETY: as in `connected`.
+    unsafe {
+        let receiver = pg_sys::WalRcv;
+        pg_sys::SpinLockAcquire(&raw mut (*receiver).mutex);
+        let time = (*receiver).lastMsgSendTime;
+        pg_sys::SpinLockRelease(&raw mut (*receiver).mutex);
+        time as u64
+    }
+}
+
 /// Ends the WAL receiver as the startup process does, which then starts another one.
 pub(super) fn end(pid: i32) {
     if connected().is_some_and(|(present, _)| present == pid) {

@@ -3,7 +3,7 @@
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use crate::cluster::{Done, Failure, FailureKind};
+use crate::cluster::{Done, Failure, FailureKind, Switch};
 
 /// The SQLSTATE of each kind of failure.
 fn sqlstate(kind: FailureKind) -> PgSqlErrorCode {
@@ -65,6 +65,48 @@ pub(super) fn shortened(text: &str) -> String {
 pub(super) fn raise_fenced(message: String, detail: &str, hint: &str) -> ! {
     let code = PgSqlErrorCode::ERRCODE_READ_ONLY_SQL_TRANSACTION;
     finish(ErrorReport::new(code, message, "pgraft"), detail, hint)
+}
+
+/// ERROR: the consumer of a slot wants to go on at a position that a failover has undone.
+pub(super) fn raise_consumer_ahead(slot: &str, start_lsn: u64, switch: Switch) -> ! {
+    let [start, end] =
+        [start_lsn, switch.ends].map(|lsn| format!("{:X}/{:X}", lsn >> 32, lsn as u32));
+    let message = format!(
+        "a failover has undone changes that the consumer of replication slot \"{slot}\" has \
+         received"
+    );
+    let detail = format!(
+        "The consumer asks for the changes after {start}, but timeline {} ended at {end}.",
+        switch.timeline
+    );
+    let hint = format!(
+        "Correct the data of the consumer, and let it start at {end}. See docs/operations/slots.md."
+    );
+    let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
+    finish(ErrorReport::new(code, message, "pgraft"), &detail, &hint)
+}
+
+/// ERROR: logical decoding has waited too long for members.
+pub(super) fn raise_not_on_members() -> ! {
+    let message = "cannot send changes that the standbys in \"synchronized_standby_slots\" have \
+                   not confirmed";
+    let detail = "A standby is disconnected, or its node has not vouched for the server that uses \
+                  its slot.";
+    let code = PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW;
+    finish(ErrorReport::new(code, message, "pgraft"), detail, "Try again.")
+}
+
+/// FATAL: the data directory has a copy of the file `backup_label` that pgraft writes.
+pub(super) fn fail_with_copied_label() {
+    let message = "file \"backup_label\" was written by pgraft in another data directory";
+    let detail = "This directory is a copy of a server that was not shut down. If it is a backup, \
+                  recovery without the label of that backup would corrupt it.";
+    let hint = "If you restore a backup, replace the file by the label that pg_backup_stop() has \
+                returned. If the server did not run while it was copied, delete the file. If \
+                another server is the primary, \"pgraftctl reinit\" replaces the data.";
+    let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
+    let report = ErrorReport::new(code, message, "pgraft").set_detail(detail).set_hint(hint);
+    report.report(PgLogLevel::FATAL);
 }
 
 /// WARNING with a detail.

@@ -2,7 +2,9 @@
 //! processes that it forks inherit it. Also wakes the worker and the backends.
 
 use std::ptr;
-use std::sync::atomic::{AtomicI32, AtomicPtr, AtomicU8, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{
+    AtomicI32, AtomicPtr, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering,
+};
 
 use pgrx::pg_sys;
 
@@ -10,6 +12,7 @@ use crate::config::Config;
 use crate::shmem::{Fence, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
+use super::sender::MemberSenders;
 use super::synchronous::{self, Reached};
 use super::{fence, guc, report, timelines};
 
@@ -57,6 +60,12 @@ pub(super) struct WorkerArea {
     /// The number of standbys that must have a commit while pgraft's `synchronous_standby_names` is
     /// in force.
     standbys_needed: AtomicU32,
+    /// [`crate::cluster::ServerReport::unawaited_lsn`]
+    pub(super) unawaited_lsn: AtomicU64,
+    /// The WAL senders that serve members.
+    pub(super) senders: MemberSenders,
+    /// Whether the server may start without pgraft.
+    pub(super) label: fence::Label,
     /// Notices that the machine was stopped.
     pub(super) stop_detector: StopDetector,
     /// The commands and the outcome of the admin worker.
@@ -151,10 +160,9 @@ unsafe extern "C-unwind" fn create_areas() {
     WORKER_AREA.store(area.cast(), Ordering::Relaxed);
     worker_area().procno.store(-1, Ordering::Relaxed);
     worker_area().stop_detector.reset();
+    worker_area().senders.init();
     // PostgreSQL creates shared memory before each recovery, also after a crash.
-    if let Err(error) = fence::prevent_start_without_pgraft(false) {
-        pgrx::log!("pgraft: {error}");
-    }
+    fence::allow_start();
     if let Err(text) = timelines::remove_stray() {
         pgrx::log!("pgraft: {text}");
     }
@@ -179,11 +187,6 @@ impl WorkerArea {
     /// PostgreSQL waits: commits could wait forever.
     pub(super) fn need_standbys(&self, count: u32) {
         self.standbys_needed.store(count, Ordering::Relaxed);
-    }
-
-    /// Whether commits wait for standbys that pgraft has set.
-    pub(super) fn needs_standbys(&self) -> bool {
-        self.standbys_needed.load(Ordering::Relaxed) > 0
     }
 
     /// Whether as many standbys as needed have reached `lsn`.

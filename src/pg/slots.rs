@@ -5,8 +5,8 @@ use std::ffi::CStr;
 use pgrx::pg_sys::ReplicationSlotInvalidationCause::RS_INVAL_NONE;
 use pgrx::pg_sys::{self, WaitEventActivity, WaitEventClient};
 
-use super::{facts, wait_events};
-use crate::server::reconciler::{Logical, LogicalSlot, Slot};
+use super::{facts, sender, wait_events};
+use crate::server::reconciler::{Logical, LogicalSlot, Slot, WalSender};
 
 /// Calls `read` for each slot, under its lock: it must neither raise nor allocate. Other
 /// sessions may create or drop slots at any time.
@@ -35,6 +35,11 @@ pub(super) fn physical() -> Vec<Slot> {
         .map(|(user, data)| Slot {
             name: name(&data),
             is_active: user.is_some(),
+            sender: senders().find(|sender| Some(sender.pid) == user).map(|found| WalSender {
+                pid: found.pid,
+                mark: sender::mark(found.pid),
+                serves_standby: found.apply != 0,
+            }),
             restart_lsn: data.restart_lsn,
             is_invalid: data.invalidated != RS_INVAL_NONE,
         })
@@ -49,8 +54,8 @@ pub(super) fn logical() -> Logical {
         is_active: user.is_some(),
         is_usable: data.invalidated == RS_INVAL_NONE
             && data.persistency == pg_sys::ReplicationSlotPersistency::RS_PERSISTENT,
-        // A `char` or a `bool`, by the version.
-        is_copy: i32::from(data.synced) != 0,
+        is_copy: is_copy(&data),
+        started_on: sender::started_on(&name(&data)),
         confirmed_lsn: data.confirmed_flush,
     });
     Logical {
@@ -60,7 +65,13 @@ pub(super) fn logical() -> Logical {
     }
 }
 
-fn name(slot: &pg_sys::ReplicationSlotPersistentData) -> String {
+/// Whether the slot was copied from another server. That remains so after a promotion.
+pub(super) fn is_copy(slot: &pg_sys::ReplicationSlotPersistentData) -> bool {
+    // A `char` or a `bool`, by the version.
+    i32::from(slot.synced) != 0
+}
+
+pub(super) fn name(slot: &pg_sys::ReplicationSlotPersistentData) -> String {
     // SAFETY: a name always ends with a zero byte.
     unsafe { CStr::from_ptr(slot.name.data.as_ptr()) }.to_string_lossy().into_owned()
 }
@@ -90,25 +101,35 @@ fn signal_waiting(events: &[u32], signal: i32) {
 pub(super) fn end_consumers() {
     use pg_sys::WalSndState::{WALSNDSTATE_CATCHUP, WALSNDSTATE_STREAMING};
     for sender in senders() {
-        // SAFETY: two numbers of an entry that stays in shared memory.
-        let (pid, state) = unsafe {
-            (
-                (&raw const (*sender).pid).read_volatile(),
-                (&raw const (*sender).state).read_volatile(),
-            )
-        };
-        if [WALSNDSTATE_CATCHUP, WALSNDSTATE_STREAMING].contains(&state) && !serves_member(pid) {
-            send(pid, libc::SIGTERM);
+        let streams = [WALSNDSTATE_CATCHUP, WALSNDSTATE_STREAMING].contains(&sender.state);
+        if streams && users_of_members().all(|pid| pid != sender.pid) {
+            send(sender.pid, libc::SIGTERM);
         }
     }
 }
 
-/// The entries for WAL senders, used or not.
-pub(super) fn senders() -> impl Iterator<Item = *mut pg_sys::WalSnd> {
-    // SAFETY: the array has max_wal_senders entries as long as the server runs.
+/// Sends a signal to the WAL sender with this process id, if it still runs.
+pub(super) fn signal_sender(pid: i32, signal: i32) {
+    if senders().any(|sender| sender.pid == pid) {
+        send(pid, signal);
+    }
+}
+
+/// The state of each WAL sender that runs.
+pub(super) fn senders() -> impl Iterator<Item = pg_sys::WalSnd> {
+    // SAFETY: the array has max_wal_senders entries as long as the server runs, each with a lock
+    // that guards what is read. Nothing can raise between taking and releasing it.
     unsafe {
         let first = (&raw mut (*pg_sys::WalSndCtl).walsnds).cast::<pg_sys::WalSnd>();
-        (0..pg_sys::max_wal_senders).map(move |n| first.offset(n as isize))
+        let all = (0..pg_sys::max_wal_senders).map(move |n| first.offset(n as isize));
+        let used = all.filter(|&sender| (&raw const (*sender).pid).read_volatile() != 0);
+        let copies = used.map(|sender| {
+            pg_sys::SpinLockAcquire(&raw mut (*sender).mutex);
+            let copy = sender.read();
+            pg_sys::SpinLockRelease(&raw mut (*sender).mutex);
+            copy
+        });
+        copies.filter(|sender| sender.pid != 0)
     }
 }
 
@@ -119,14 +140,17 @@ fn send(pid: i32, signal: i32) {
     }
 }
 
-/// Whether this WAL sender uses the slot of a member. Only one process can use a slot.
-pub(super) fn serves_member(pid: i32) -> bool {
+/// Whether the slot has the name of a member's.
+pub(super) fn is_of_member(slot: &pg_sys::ReplicationSlot) -> bool {
     const PREFIX: &[u8] = b"pgraft_";
-    let is_member = |slot: &pg_sys::ReplicationSlot| {
-        let name = slot.data.name.data.iter().map(|&letter| letter as u8);
-        user(slot) == Some(pid) && name.take(PREFIX.len()).eq(PREFIX.iter().copied())
-    };
-    each(is_member).any(|found| found)
+    let mut name = slot.data.name.data.iter().map(|&letter| letter as u8);
+    name.by_ref().take(PREFIX.len()).eq(PREFIX.iter().copied())
+        && name.next().is_some_and(|letter| letter.is_ascii_digit())
+}
+
+/// The processes that use the slots of members.
+pub(super) fn users_of_members() -> impl Iterator<Item = i32> {
+    each(|slot| user(slot).filter(|_| is_of_member(slot))).flatten()
 }
 
 /// The process that uses the slot.

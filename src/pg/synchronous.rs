@@ -65,31 +65,32 @@ pub(super) enum Reached {
     Applied = 2,
 }
 
-/// The position of each synchronous standby. Other programs and servers may have the
-/// application_name of a standby, and do not count: `pg_basebackup` and `pg_receivewal` apply no
-/// WAL, and a copy of a member's machine does not have its slot.
+/// The position of each synchronous standby that has vouched for its WAL sender. Other programs and
+/// servers may have its application_name and its slot, and do not count.
 pub(super) fn positions(reached: Reached) -> impl Iterator<Item = u64> {
-    slots::senders().filter_map(move |sender| {
-        // SAFETY: the entry stays in shared memory, and its lock guards what is read. Nothing can
-        // raise between taking and releasing it.
-        unsafe {
-            if (&raw const (*sender).pid).read_volatile() == 0 {
-                return None;
-            }
-            pg_sys::SpinLockAcquire(&raw mut (*sender).mutex);
-            let counts = (*sender).pid != 0
-                && (*sender).state == pg_sys::WalSndState::WALSNDSTATE_STREAMING
-                && (*sender).sync_standby_priority > 0
-                && (*sender).kind == pg_sys::ReplicationKind::REPLICATION_KIND_PHYSICAL
-                && (*sender).apply != 0;
-            let position = match reached {
-                Reached::Written => (*sender).write,
-                Reached::Flushed => (*sender).flush,
-                Reached::Applied => (*sender).apply,
-            };
-            let pid = (*sender).pid;
-            pg_sys::SpinLockRelease(&raw mut (*sender).mutex);
-            (counts && position != 0 && slots::serves_member(pid)).then_some(position)
-        }
-    })
+    let counts = |sender: &pg_sys::WalSnd| {
+        sender.state == pg_sys::WalSndState::WALSNDSTATE_STREAMING
+            && sender.sync_standby_priority > 0
+            && shared::worker_area().senders.is_vouched(sender.pid)
+    };
+    let position = move |sender: pg_sys::WalSnd| match reached {
+        Reached::Written => sender.write,
+        Reached::Flushed => sender.flush,
+        Reached::Applied => sender.apply,
+    };
+    slots::senders().filter(counts).map(position).filter(|position| *position != 0)
+}
+
+/// What the client of the WAL sender with this process id has flushed; 0 if there is no such
+/// sender.
+pub(super) fn flushed_by(pid: i32) -> u64 {
+    slots::senders().find(|sender| sender.pid == pid).map_or(0, |sender| sender.flush)
+}
+
+/// Whether `synchronous_commit` lets the commits of this process do without standbys.
+pub(super) fn is_waived() -> bool {
+    // SAFETY: a setting, read by this process's main thread.
+    unsafe {
+        pg_sys::synchronous_commit as u32 <= pg_sys::SyncCommitLevel::SYNCHRONOUS_COMMIT_LOCAL_FLUSH
+    }
 }

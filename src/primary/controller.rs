@@ -16,7 +16,7 @@ use super::successor::LostPrimary;
 use super::switchover::Switchover;
 use crate::cluster::{
     Address, Command, Impairment, NoPrimary, PgRole, Ping, Primary, ServerReport, Step, Switch,
-    WalStatus, WalStatusRequest,
+    WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::raft::NodeId;
 
@@ -134,6 +134,8 @@ pub struct Controller {
     heard_lsn: u64,
     /// The epoch and the farthest position that this node has stored, or learned from others.
     remembered: (u64, u64),
+    /// What each member, this one included, has last said that it remembers.
+    memories: BTreeMap<NodeId, WalPositions>,
     /// Members whose last report said that their server is being shut down, with the end of its
     /// WAL then.
     shutting_down: BTreeMap<NodeId, u64>,
@@ -226,6 +228,11 @@ impl Controller {
         self.remembered = self.remembered.max(wal);
     }
 
+    /// Takes in what a member remembers of its own server and of the primary.
+    pub fn learn_positions(&mut self, node: NodeId, positions: WalPositions) {
+        self.memories.insert(node, positions);
+    }
+
     /// The farthest WAL position that the primary of `epoch` reported to this process.
     pub fn heard_lsn(&self, epoch: u64) -> u64 {
         if self.epoch == epoch { self.heard_lsn } else { 0 }
@@ -275,7 +282,7 @@ impl Controller {
 
     fn on_report(&mut self, now: &Observed<'_>, node: NodeId, report: ServerReport) {
         match report.stopping {
-            true => self.shutting_down.insert(node, report.wal_lsn),
+            true => self.shutting_down.insert(node, report.wal_lsn.max(report.stop_lsn)),
             false => self.shutting_down.remove(&node),
         };
         if now.primary().is_some_and(|primary| primary.node == node) {
@@ -546,6 +553,7 @@ impl Controller {
             node: named.node,
             lsn: self.primary_lsn(now.cluster.epoch()),
             is_heard: self.heard_lsn != 0,
+            memories: &self.memories,
             still_answers: outage.probe.is_answering()
                 || now.report_of(named.node).impairment == Some(Impairment::WalStalled),
             refuses_leadership: self.refuses_leadership(),

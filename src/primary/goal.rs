@@ -9,6 +9,9 @@ use crate::bugs::{self, Bug};
 use crate::cluster::{Demand, Rule, Version};
 use crate::raft::NodeId;
 
+/// The [`shortfall`] of a primary that commits alone.
+pub const NO_STANDBY: &str = "commits wait for no standby, so no server can replace this one";
+
 /// Finds the rule for this node's server. A standby needs it as soon as it is promoted.
 #[derive(Debug, Default)]
 pub struct Goal {
@@ -89,7 +92,7 @@ pub fn shortfall(now: &Observed<'_>) -> Option<&'static str> {
     let text = if now.cluster.version < Version::V1_1 && demand != Demand::default() {
         "commits wait for a majority, because any other rule needs all nodes to run pgraft 1.1"
     } else if goal.needed == 0 {
-        "commits wait for no standby, so no server can replace this one"
+        NO_STANDBY
     } else if goal.standbys.is_empty() && demand.spans_zones {
         "commits wait for a synchronous standby in another zone, but the roles name none"
     } else if goal.standbys.is_empty() {

@@ -13,6 +13,7 @@
 //!    so that the lost primary cannot complete commits that the answers do not contain.
 //! 4. Once enough servers have answered, `candidates` finds the one that has the most of the
 //!    cluster's history. `successor` takes another one if its roles or its health demand that.
+//!    The leader does not choose while a server that is `absent` is known to have more WAL.
 //! 5. The leader proposes the new primary. With this log entry the decision is made: the epoch goes
 //!    up by one. The leader hands leadership to the node of the new primary.
 //! 6. Every node derives from the log what its own server should be (`crate::server`). Its
@@ -38,6 +39,7 @@
 //! (`src/node/failover.rs`).
 #![forbid(unsafe_code)]
 
+mod absent;
 mod candidates;
 mod controller;
 mod decoding;

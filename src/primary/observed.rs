@@ -45,7 +45,9 @@ pub struct Observed<'a> {
     pub voters: &'a BTreeSet<NodeId>,
     /// This node and its peers, except those that vote without a server.
     pub nodes: BTreeMap<NodeId, NodeStatus>,
-    /// The latest version that all of them support, as far as they are connected.
+    /// The peers for which a stand-in votes.
+    pub stand_ins: BTreeSet<NodeId>,
+    /// The latest version that all peers support, as far as they are connected.
     pub common_version: Version,
     /// The former leader's lease may last until then.
     pub lease_starts_ns: u64,

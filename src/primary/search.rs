@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use super::absent::Returning;
 use super::candidates::{Choice, blocker};
 use super::controller::{Action, name};
 use super::successor::{Fetch, LostPrimary};
@@ -52,6 +53,7 @@ pub(super) struct Search {
     /// The reasons of the servers that should pause replication and have not done so yet.
     not_paused: BTreeMap<NodeId, String>,
     fetch: Option<Fetch>,
+    returning: Returning,
 }
 
 /// The result of a step.
@@ -74,6 +76,7 @@ impl Search {
             lease_ended_round: 0,
             answers: BTreeMap::new(),
             not_paused: BTreeMap::new(),
+            returning: Returning::new(now_ns),
             fetch: None,
         }
     }
@@ -108,6 +111,7 @@ impl Search {
         let synchronous = now.cluster.synchronous;
         let asked = lost.asked_voters();
         self.forget_all_but(&asked);
+        self.returning.update(now, &self.answers);
         // WAL that a standby receives after the end of the former lease was not committed under
         // it. A receiver that lost the connection to its primary does not notice.
         let lease_ended = !synchronous && now_ns >= now.lease_starts_ns;
@@ -134,7 +138,7 @@ impl Search {
         let may_choose =
             may_choose && !self.answers.is_empty() && !lost.is_returning(self.started_ns);
         if may_choose {
-            match lost.choose(&self.answers, self.started_ns, &mut self.fetch) {
+            match lost.choose(&self.answers, &self.returning, &mut self.fetch) {
                 Ok(choice) => return self.replace(lost, choice, actions),
                 Err(reason) => result = SearchResult::Blocked(reason),
             }

@@ -6,13 +6,16 @@ use std::collections::BTreeMap;
 
 use log::Level;
 
+use super::absent::Returning;
 use super::candidates::{Choice, blocker, choose, diverged, shows_all_commits};
 use super::controller::Action;
 use super::observed::Observed;
 use super::outage::ManualFailover;
 use super::search::{PATIENCE_NS, Replacement};
 use crate::bugs::{self, Bug};
-use crate::cluster::{Impairment, NoPrimary, PgRole, Version, WalStatus};
+use crate::cluster::{
+    Impairment, NoPrimary, PgRole, Version, WalPosition, WalPositions, WalStatus,
+};
 use crate::raft::NodeId;
 
 /// A candidate that fetches no WAL from another standby for so long does without it, if it may.
@@ -26,6 +29,8 @@ pub(super) struct LostPrimary<'a> {
     pub(super) lsn: u64,
     /// Whether it has reported one since this node started.
     pub(super) is_heard: bool,
+    /// What the members remember of it, and of their own servers.
+    pub(super) memories: &'a BTreeMap<NodeId, WalPositions>,
     /// Its server still answers probes, so it may still send WAL.
     pub(super) still_answers: bool,
     /// It answers this leader, but does not take over leadership.
@@ -71,12 +76,10 @@ impl LostPrimary<'_> {
     /// only lost its worker still sends WAL, and a standby with more WAL than the next primary
     /// would have to be rewound. Standbys that are too far behind need that WAL.
     pub(super) fn must_stop_sending(&self, standbys: &[NodeId]) -> bool {
-        let is_near = |limit: u64| {
-            standbys
-                .iter()
-                .any(|node| self.now.report_of(*node).wal_lsn.saturating_add(limit) >= self.lsn)
-        };
-        self.still_answers && self.lag_limit().is_none_or(is_near)
+        let near_lsn = self.lag_limit().map_or(0, |limit| self.lsn.saturating_sub(limit));
+        let needed_lsn = near_lsn.max(self.remembered(|known| known.primary_stop_lsn));
+        self.still_answers
+            && standbys.iter().any(|node| self.now.report_of(*node).wal_lsn >= needed_lsn)
     }
 
     /// Whether each commit that the log promises to keep is in one of these answers.
@@ -90,7 +93,7 @@ impl LostPrimary<'_> {
     pub(super) fn choose(
         &self,
         answers: &BTreeMap<NodeId, WalStatus>,
-        search_started_ns: u64,
+        returning: &Returning,
         fetch: &mut Option<Fetch>,
     ) -> Result<Choice, NoPrimary> {
         let cluster = self.now.cluster;
@@ -103,26 +106,26 @@ impl LostPrimary<'_> {
             return self.prefer(candidate, best.node, answers);
         }
         let best = self.best_candidate(best.node, answers, fetch)?;
-        if let Some(node) = self.recovering(answers, best.node, search_started_ns) {
-            return Err(NoPrimary::StandbyRecovers {
-                node,
-                limit_ms: self.now.settings.crash_recovery_timeout_ms,
-            });
-        }
-        let missing = self.missing_bytes(answers, best.node);
-        match self.lag_limit().filter(|limit| self.manual.is_none() && missing > *limit) {
-            Some(limit) => Err(NoPrimary::TooFarBehind {
-                node: best.node,
-                primary: self.node,
-                bytes: missing,
-                limit,
-            }),
-            None => Ok(best),
-        }
+        let objection = self
+            .lacks_wal_of_stopped(answers, best.node)
+            .or_else(|| self.recovering(answers, best.node, returning))
+            .or_else(|| self.is_too_far_behind(answers, best.node));
+        objection.map_or(Ok(best), Err)
+    }
+
+    /// Why `node` must not be promoted because of `failover_max_lag`.
+    fn is_too_far_behind(
+        &self,
+        answers: &BTreeMap<NodeId, WalStatus>,
+        node: NodeId,
+    ) -> Option<NoPrimary> {
+        let bytes = self.missing_bytes(answers, node);
+        let limit = self.lag_limit().filter(|limit| self.manual.is_none() && bytes > *limit)?;
+        Some(NoPrimary::TooFarBehind { node, primary: self.node, bytes, limit })
     }
 
     /// Whether the server may be chosen without a request. The lost primary may remain the primary.
-    fn may_choose(&self, node: NodeId) -> bool {
+    pub(super) fn may_choose(&self, node: NodeId) -> bool {
         self.now.is_candidate(node) || node == self.node
     }
 
@@ -152,13 +155,12 @@ impl LostPrimary<'_> {
                 false => {
                     let is_usable = self.may_choose(foremost)
                         && impairment(foremost).is_none_or(Impairment::allows_promotion);
-                    let is_near = |limit| self.missing_bytes(answers, node) <= limit;
-                    !is_usable
-                        && self.prefer(node, foremost, answers).is_ok()
-                        && (self.manual.is_some() || self.lag_limit().is_none_or(is_near))
+                    !is_usable && self.prefer(node, foremost, answers).is_ok()
                 }
             };
-            if contained.contains_key(&foremost) || may_lack {
+            let is_near = self.is_too_far_behind(answers, node).is_none()
+                && self.lacks_wal_of_stopped(answers, node).is_none();
+            if contained.contains_key(&foremost) || (may_lack && is_near) {
                 return Ok(Choice::of(cluster, answers, node));
             }
         }
@@ -239,40 +241,29 @@ impl LostPrimary<'_> {
     fn lag_limit(&self) -> Option<u64> {
         let cluster = self.now.cluster;
         let is_member = cluster.members.contains_key(&self.node);
-        let limited = is_member && !cluster.synchronous && !bugs::on(Bug::LagIgnored);
+        let limited = is_member && !bugs::on(Bug::LagIgnored);
         self.now.settings.failover_max_lag.filter(|_| limited)
     }
 
-    /// The server that may have more WAL than `best`, but does not know yet how much. The leader
-    /// waits for it if it has not heard from the lost primary since its own start, as after a power
-    /// failure.
-    fn recovering(
-        &self,
-        answers: &BTreeMap<NodeId, WalStatus>,
-        best: NodeId,
-        search_started_ns: u64,
-    ) -> Option<NodeId> {
-        let patience_ns = u64::from(self.now.settings.crash_recovery_timeout_ms) * 1_000_000;
-        let waits = !self.now.cluster.synchronous
-            && self.manual.is_none()
-            && !self.is_heard
-            && (self.reported_lsn(answers) == 0 || self.missing_bytes(answers, best) > 0)
-            && self.now.now_ns < search_started_ns + patience_ns;
-        let mut unknown = answers.iter().filter(|(_, status)| status.position.timeline == 0);
-        unknown.find(|(node, _)| self.may_choose(**node)).filter(|_| waits).map(|(node, _)| *node)
-    }
-
-    /// How much WAL the lost primary had by its last report; 0 if no node knows one.
-    fn reported_lsn(&self, answers: &BTreeMap<NodeId, WalStatus>) -> u64 {
-        answers.values().map(|status| status.primary_lsn).fold(self.lsn, u64::max)
+    /// The end of the lost primary's commits that may be on no standby, by its last report; 0 if no
+    /// node knows one. If commits wait for standbys, the WAL after the last one that did not wait
+    /// has none that was acknowledged.
+    pub(super) fn reported_lsn(&self, answers: &BTreeMap<NodeId, WalStatus>) -> u64 {
+        match self.now.cluster.synchronous {
+            true => self.remembered(|known| known.primary_unawaited_lsn),
+            false => answers.values().map(|status| status.primary_lsn).fold(self.lsn, u64::max),
+        }
     }
 
     /// How much of that WAL `node` lacks.
-    fn missing_bytes(&self, answers: &BTreeMap<NodeId, WalStatus>, node: NodeId) -> u64 {
-        let reported = self.reported_lsn(answers);
-        let position = &answers[&node].position;
-        let end = self.now.cluster.end_of(position.timeline).unwrap_or(u64::MAX);
-        reported.saturating_sub(position.lsn.min(end))
+    pub(super) fn missing_bytes(&self, answers: &BTreeMap<NodeId, WalStatus>, node: NodeId) -> u64 {
+        self.bytes_after(&answers[&node].position, self.reported_lsn(answers))
+    }
+
+    /// How much of the lost primary's WAL up to `lsn` is not in `has`.
+    pub(super) fn bytes_after(&self, has: &WalPosition, lsn: u64) -> u64 {
+        let end = self.now.cluster.end_of(has.timeline).unwrap_or(u64::MAX);
+        lsn.saturating_sub(has.lsn.min(end))
     }
 
     pub(super) fn log_choice(
@@ -298,8 +289,8 @@ impl LostPrimary<'_> {
                 ),
             );
         }
-        if !self.now.cluster.synchronous {
-            let missing = self.missing_bytes(answers, node);
+        let missing = self.missing_bytes(answers, node);
+        if !self.now.cluster.synchronous || missing > 0 {
             log(
                 Level::Warn,
                 format!(
@@ -307,7 +298,8 @@ impl LostPrimary<'_> {
                      written after that report, up to one second before the loss, is not counted"
                 ),
             );
-        } else if !replacement.is_covered {
+        }
+        if self.now.cluster.synchronous && !replacement.is_covered {
             log(
                 Level::Warn,
                 format!(

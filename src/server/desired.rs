@@ -18,6 +18,8 @@ pub struct DesiredState {
     /// The other members. Each has a physical replication slot on this server, so that it can
     /// stream from here.
     pub slots: BTreeSet<NodeId>,
+    /// The nodes that were removed. They lose their slots.
+    pub removed: BTreeSet<NodeId>,
     /// The members that do not stream from the primary, and whether they do from this server. Only
     /// then do their slots keep WAL.
     pub indirect: BTreeMap<NodeId, bool>,
@@ -78,6 +80,8 @@ pub enum DesiredRole {
     ArchiveStandby,
     /// The server is a standby that receives no WAL until the next primary is named.
     PausedStandby,
+    /// The node was removed. Its server receives no WAL, and keeps none for others.
+    Removed,
 }
 
 /// The content of `synchronous_standby_names`.

@@ -108,6 +108,7 @@ impl OwnServer {
             && (&desired.indirect, desired.delay_ms) == (&indirect, delay_ms)
             && (self.settings_at, self.site_serial) == (settings_at, now.cluster.site.serial)
             && desired.failover_slots == failover_slots
+            && (desired.removed == now.cluster.removed || !knows_delay)
             && desired.slots.iter().copied().eq(slots());
         if is_unchanged {
             return None;
@@ -118,6 +119,7 @@ impl OwnServer {
         desired.settings = settings_at.map(|_| now.cluster.settings.postgresql(now.node));
         desired.permanent_slots = settings_at.map(|_| now.cluster.permanent_slots());
         desired.failover_slots = failover_slots;
+        desired.removed = now.cluster.removed.iter().copied().filter(|_| knows_delay).collect();
         desired.leads_site =
             now.cluster.site.follows() && now.primary().is_some_and(|named| named.node == now.node);
         if synchronous_standbys.is_some() {
@@ -126,11 +128,16 @@ impl OwnServer {
         Some(desired.clone())
     }
 
-    /// The state of a node that was removed, if it is new. Nothing would advance its slots.
-    pub fn leave(&mut self) -> Option<DesiredState> {
-        self.desired.permanent_slots.as_mut().filter(|slots| !slots.is_empty())?.clear();
-        self.settings_at = None;
-        Some(self.desired.clone())
+    /// The state of a node that was removed, if it is new. An entry that is not applied yet may add
+    /// the node again.
+    pub fn leave(&mut self, now: &Observed<'_>) -> Option<DesiredState> {
+        if self.desired.role == DesiredRole::Removed || !now.is_up_to_date {
+            return None;
+        }
+        let desired = &mut self.desired;
+        (desired.role, desired.epoch) = (DesiredRole::Removed, now.cluster.epoch().max(1));
+        desired.slots.clear();
+        Some(desired.clone())
     }
 
     fn failover_slots(&mut self, now: &Observed<'_>) -> Option<FailoverSlots> {

@@ -48,4 +48,3 @@ pub use location::{check_location, prepare_location};
 pub use lock::{Claim, DirLock, Vacancy};
 pub use log::{Recovered, Storage, TornTail};
 pub use snapshot::Snapshots;
-pub use wal_positions::WalPositions;

@@ -7,21 +7,7 @@ use std::path::Path;
 use super::disk::replace_file;
 use super::error::StorageError;
 use super::sealed::{self, Lines};
-
-/// Positions in the WAL, which a node remembers after a restart.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct WalPositions {
-    /// The epoch of the last primary.
-    pub epoch: u64,
-    /// The farthest position that this primary reported; 0 unknown.
-    pub primary_lsn: u64,
-    /// The timeline of `own_lsn`.
-    pub own_timeline: u32,
-    /// How far this node's server had replayed or written WAL; 0 unknown.
-    pub own_lsn: u64,
-    /// The server lacked WAL that it had before.
-    pub is_incomplete: bool,
-}
+use crate::cluster::WalPositions;
 
 impl WalPositions {
     /// Reads the file in `dir`. `None`: it is missing or damaged, and nothing is known.
@@ -29,7 +15,12 @@ impl WalPositions {
         let text = fs::read_to_string(dir.join("wal")).ok()?;
         let values = sealed::values(&text).ok()?;
         let number = |key| values.get(key)?.parse::<u64>().ok();
+        // pgraft 1.2 does not write these.
+        let optional = |key| number(key).unwrap_or(0);
         Some(WalPositions {
+            primary_unawaited_lsn: optional("primary_unawaited_lsn"),
+            primary_stop_lsn: optional("primary_stop_lsn"),
+            own_stop: (optional("own_stop_timeline").try_into().ok()?, optional("own_stop_lsn")),
             epoch: number("epoch")?,
             primary_lsn: number("primary_lsn")?,
             own_timeline: number("own_timeline")?.try_into().ok()?,
@@ -46,6 +37,10 @@ impl WalPositions {
         lines.add("own_timeline", self.own_timeline);
         lines.add("own_lsn", self.own_lsn);
         lines.add("is_incomplete", self.is_incomplete);
+        lines.add("primary_unawaited_lsn", self.primary_unawaited_lsn);
+        lines.add("primary_stop_lsn", self.primary_stop_lsn);
+        lines.add("own_stop_timeline", self.own_stop.0);
+        lines.add("own_stop_lsn", self.own_stop.1);
         replace_file(&dir.join("wal"), &lines.seal(), 0o600)
     }
 }

@@ -106,6 +106,7 @@ enums! {
         3 = Change(change),
         4 = Admin(request),
         5 = Settings,
+        6 = NextNodeId,
     };
     LeaderRequest "kind of request to the leader" {
         1 = Admin(request),

@@ -9,8 +9,9 @@ use super::codec::{Reader, Wire, Writer, rule};
 use super::layout::{enums, structs};
 use super::testing::Sample;
 use crate::cluster::{
-    Address, Answer, Demand, Impairment, LeaderRequest, NoPrimary, PgRole, Problems, Runner,
-    ServerReport, SlotReport, Uuid, Version, WalStatus, WalStatusRequest,
+    Address, Answer, Claim, Demand, Impairment, LeaderRequest, NoPrimary, PgRole, Problems, Runner,
+    ServerMessage, ServerReport, SlotPosition, SlotReport, Uuid, Version, WalPositions, WalStatus,
+    WalStatusRequest,
 };
 use crate::raft::{Entry, LogIndex, MEMBERS_MAX, Message, NodeId};
 use crate::random::Random;
@@ -173,6 +174,8 @@ pub enum Packet {
         primary_wal: (u64, u64),
         /// `no_primary` as a value.
         reason: Option<NoPrimary>,
+        /// What the sender remembers of the WAL of its server and of the primary.
+        positions: WalPositions,
     },
     /// The members of the cluster, for a node that has not applied their latest change.
     Members(Directories),
@@ -212,6 +215,8 @@ pub enum Packet {
         /// The answer.
         status: WalStatus,
     },
+    /// A message about the servers of the two nodes.
+    Server(ServerMessage),
 }
 
 /// The members of a cluster at a log index.
@@ -234,8 +239,13 @@ structs! {
         pg_role, wal_lsn, record_lsn, timeline, fork, receiving, stopping, restoring,
         names_in_force, names_confirmed, at_end_of_wal since V1_1, impairment since V1_1,
         resigns_in since V1_1, is_delayed since V1_1, slots since V1_2,
-        other_generation since V1_2,
+        other_generation since V1_2, unawaited_lsn since V1_3, stop_lsn since V1_3,
     };
+    WalPositions {
+        epoch, primary_lsn, primary_unawaited_lsn, primary_stop_lsn, own_timeline, own_lsn,
+        own_stop, is_incomplete,
+    };
+    SlotPosition { name: valid_name, confirmed_lsn, started_on };
     SlotReport { ready, names, can_synchronize, is_managed, progress, kept_lsn };
     WalStatusRequest { term, round, epoch, pause_replication, source since V1_1 };
     Problems { no_primary, of_node, of_server };
@@ -272,7 +282,7 @@ enums! {
         1 = Raft(message),
         2 = Report {
             report, no_primary, applied, synchronous since V1_1, demand since V1_1,
-            primary_wal since V1_2, reason since V1_2,
+            primary_wal since V1_2, reason since V1_2, positions since V1_3,
         },
         3 = Forward { request_id, request },
         4 = Answer { request_id, index, answer },
@@ -281,6 +291,17 @@ enums! {
         7 = WalStatusRequest(request),
         8 = WalStatus { request, status },
         9 = Members(members),
+        10 = Server(message),
+    };
+    ServerMessage "kind of message about a server" {
+        1 = Question { mark },
+        2 = Answer { mark, claim },
+        3 = FailoverSlots { timeline, slots },
+    };
+    Claim "claim to a WAL sender" {
+        1 = Own,
+        2 = Needed,
+        3 = Unused,
     };
     NoPrimary "reason for the lack of a primary" {
         1 = NoneRuns,
@@ -298,6 +319,7 @@ enums! {
         13 = RequestedIsBehind { node, best, bytes },
         14 = NoCandidate { why, servers },
         15 = Other { text },
+        16 = BehindStopped since V1_3 { node, stopped, bytes },
     };
     PgRole "role of a server" {
         1 = Primary,

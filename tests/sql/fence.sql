@@ -73,6 +73,8 @@ SELECT slot_name FROM pg_create_physical_replication_slot('physical', true);
 SELECT count(*) FROM pg_logical_slot_peek_binary_changes('decoded', NULL, NULL,
     'proto_version', '1', 'publication_names', 'none');
 SELECT pg_drop_replication_slot('decoded');
+
+-- The fate of a prepared transaction is decided on the primary.
 ROLLBACK PREPARED 'two';
 
 -- Errors of other statements keep their context.
@@ -82,6 +84,7 @@ COPY t FROM PROGRAM 'echo 1';
 SET pgraft.fence = off;
 INSERT INTO t VALUES (101);
 COMMIT PREPARED 'one';
+ROLLBACK PREPARED 'two';
 CALL insert_two(102);
 SELECT count(*) FROM t;
 RESET pgraft.fence;

@@ -25,6 +25,7 @@ SELECT * FROM pgraft_get_roles();
 SELECT pgraft_remove_node(2147483647);
 SELECT pgraft_remove_node(2147483647);
 SELECT pgraft_remove_node(4, true);
+SELECT pgraft_next_node_id() IS NULL AS highest_id_was_used;
 SELECT pgraft_transfer_leadership(4);
 SELECT node_id, voter FROM pgraft_get_nodes();
 

@@ -209,16 +209,22 @@ fn create_slot(name: &str, reserve: bool) -> Result<(), String> {
 
 fn advance_slot(name: &str, lsn: u64) -> Result<(), String> {
     let name = c_string(name)?;
-    let Found::Idle = find_slot(&name) else { return Ok(()) };
+    let found = find_slot(&name);
+    let (Found::Idle | Found::Failover) = found else { return Ok(()) };
     acquire(&name);
     // SAFETY: the calls of pg_replication_slot_advance() for the slot that this process holds.
     unsafe {
         let (slot, none) = (pg_sys::MyReplicationSlot, pg_sys::TransactionId::INVALID);
         pg_sys::SpinLockAcquire(&raw mut (*slot).mutex);
-        (*slot).data.restart_lsn = lsn;
-        // The feedback of a former client would hold back VACUUM on the primary.
-        ((*slot).data.xmin, (*slot).effective_xmin) = (none, none);
-        ((*slot).data.catalog_xmin, (*slot).effective_catalog_xmin) = (none, none);
+        if matches!(found, Found::Failover) {
+            // As if the consumer had reported it.
+            (*slot).data.confirmed_flush = lsn.max((*slot).data.confirmed_flush);
+        } else {
+            (*slot).data.restart_lsn = lsn;
+            // The feedback of a former client would hold back VACUUM on the primary.
+            ((*slot).data.xmin, (*slot).effective_xmin) = (none, none);
+            ((*slot).data.catalog_xmin, (*slot).effective_catalog_xmin) = (none, none);
+        }
         pg_sys::SpinLockRelease(&raw mut (*slot).mutex);
         pg_sys::ReplicationSlotMarkDirty();
         pg_sys::ReplicationSlotsComputeRequiredXmin(false);

@@ -12,7 +12,7 @@ use crate::pg::shared;
 use crate::shmem::{StatusPage, Verdict};
 
 use super::standbys::{self, Record};
-use super::{lost_lease, subscription, wait};
+use super::{lost_lease, wait};
 
 /// Whether the status page counts a commit of this process.
 static COUNTED_IN: AtomicBool = AtomicBool::new(false);
@@ -30,7 +30,7 @@ pub(super) fn is_under_way() -> bool {
 
 /// Starts a commit: returns when the fence lets it pass, or raises an error.
 pub(super) fn begin() {
-    // COMMIT PREPARED has passed already when its own transaction commits.
+    // The commit may have passed before other callbacks, or before COMMIT PREPARED.
     let Some(shared) = shared::get().filter(|_| !is_under_way()) else { return };
     match check(shared.page()) {
         Verdict::Pass { from_ns, until_ns } => pass(from_ns, until_ns),
@@ -103,7 +103,6 @@ fn disconnect_client() {
         // connection is closed already.
         unsafe { libc::shutdown(socket, libc::SHUT_RDWR) };
     }
-    subscription::end_unconfirmed();
     let code = PgSqlErrorCode::ERRCODE_T_R_STATEMENT_COMPLETION_UNKNOWN;
     let message = match socket {
         Some(_) => "pgraft: closed a client connection instead of confirming a commit",

@@ -2,15 +2,27 @@
 //! `shared_preload_libraries` was set for another extension.
 //!
 //! PostgreSQL does not start with a `backup_label` that it cannot read. The worker of a primary
-//! writes one, and the postmaster removes it when pgraft is loaded. Base backups and `pg_rewind`
-//! leave the file out, because each backup has its own. The server of an only member needs no such
-//! file: no other one can become the primary.
+//! writes one, and the postmaster removes it when pgraft is loaded. The server of an only member
+//! needs no such file: no other one can become the primary.
+//!
+//! A backup needs a label of its own, and is corrupt if it starts without that. Base backups and
+//! `pg_rewind` leave the file out, but other programs copy it. So the file does not exist between
+//! `pg_backup_start()` and `pg_backup_stop()`, and the postmaster removes no copy of it unless the
+//! server was shut down.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::mem::offset_of;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::time::UNIX_EPOCH;
 
-use crate::pg::guc;
-use crate::storage::{StorageError, remove_file, replace_file};
+use pgrx::pg_sys;
+
+use crate::cluster::Version;
+use crate::pg::{guc, report, shared};
+use crate::storage::remove_file;
 
 const TEXT: &str = "\
 This server belongs to a pgraft cluster, and does not start without pgraft.
@@ -18,20 +30,136 @@ Add pgraft to shared_preload_libraries.
 To use the server outside the cluster, delete this file and pgraft.member.
 ";
 
+/// Whether [`Label::backups`] counts this session.
+static IS_COUNTED: AtomicBool = AtomicBool::new(false);
+
+/// What decides about the file, in shared memory.
+#[repr(C)]
+pub(in crate::pg) struct Label {
+    is_wanted: AtomicBool,
+    /// pgraft 1.2 removes only a file that has nothing but `TEXT`.
+    has_identity: AtomicBool,
+    /// The sessions that make a backup.
+    backups: AtomicU32,
+}
+
+impl Label {
+    /// Prevents or allows a start without pgraft, in a cluster of this version.
+    pub(in crate::pg) fn want(&self, is_wanted: bool, version: Option<Version>) -> io::Result<()> {
+        self.has_identity.store(version >= Some(Version::V1_3), SeqCst);
+        self.is_wanted.store(is_wanted, SeqCst);
+        self.update()
+    }
+
+    fn update(&self) -> io::Result<()> {
+        let is_due = || self.is_wanted.load(SeqCst) && self.backups.load(SeqCst) == 0;
+        if is_due() && !path().exists() {
+            write(self.has_identity.load(SeqCst))?;
+        }
+        // A backup may have begun meanwhile.
+        if !is_due() && read().is_some() {
+            remove_file(&path()).map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}
+
 fn path() -> PathBuf {
     guc::data_directory().join("backup_label")
 }
 
-/// Whether the file exists. A `backup_label` of a backup is never touched.
-fn exists() -> bool {
-    fs::read(path()).is_ok_and(|found| found == TEXT.as_bytes())
+/// What follows `TEXT` in the file; `None` if there is none. The label of a backup is never
+/// touched.
+fn read() -> Option<String> {
+    Some(fs::read_to_string(path()).ok()?.strip_prefix(TEXT)?.to_owned())
 }
 
-/// Prevents or allows a start without pgraft.
-pub(in crate::pg) fn prevent_start_without_pgraft(prevent: bool) -> Result<(), StorageError> {
-    match (prevent, exists()) {
-        (true, false) if !path().exists() => replace_file(&path(), TEXT, 0o600),
-        (false, true) => remove_file(&path()).map(drop),
-        _ => Ok(()),
+fn write(has_identity: bool) -> io::Result<()> {
+    // Backups leave out files with this prefix. Several processes may write at the same time.
+    let aside = guc::data_directory().join(format!("pgsql_tmp.label.{}", std::process::id()));
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o640).open(&aside)?;
+    let identity = if has_identity { identity(&file.metadata()?) } else { String::new() };
+    let written = file.write_all((TEXT.to_owned() + &identity).as_bytes());
+    let renamed = written.and_then(|()| file.sync_all()).and_then(|()| fs::rename(&aside, path()));
+    renamed.inspect_err(|_| drop(fs::remove_file(&aside)))?;
+    File::open(guc::data_directory())?.sync_all()
+}
+
+/// A line that is true of a file, but not of its copy.
+fn identity(file: &fs::Metadata) -> String {
+    match file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
+        Some(time) => format!("This file was created at {} ns.\n", time.as_nanos()),
+        None => format!("This file has inode {}.\n", file.ino()),
+    }
+}
+
+/// Removes the file before recovery. Ends the postmaster if the file may have replaced the label of
+/// a backup.
+pub(in crate::pg) fn allow_start() {
+    let Some(recorded) = read() else { return };
+    let is_original = match recorded.is_empty() {
+        // Backup programs leave out this file, which every start writes.
+        true => guc::data_directory().join("postmaster.opts").exists(),
+        false => fs::metadata(path()).is_ok_and(|file| identity(&file) == recorded),
+    };
+    if !is_original && !was_shut_down() {
+        report::fail_with_copied_label();
+    }
+    if let Err(error) = remove_file(&path()) {
+        pgrx::log!("pgraft: {error}");
+    }
+}
+
+/// Whether `pg_control` says so. No backup of a running server has such a file.
+fn was_shut_down() -> bool {
+    const AT: usize = offset_of!(pg_sys::ControlFileData, state);
+    let mut start = [0; AT + 4];
+    let file = File::open(guc::data_directory().join("global/pg_control"));
+    file.and_then(|mut file| file.read_exact(&mut start)).is_ok()
+        && start[AT..] == pg_sys::DBState::DB_SHUTDOWNED.to_ne_bytes()
+}
+
+/// This session is about to call `pg_backup_start()`.
+#[pgrx::pg_guard]
+pub(in crate::pg) extern "C-unwind" fn before_backup() {
+    static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
+    if !IS_REGISTERED.swap(true, SeqCst) {
+        // SAFETY: a guarded function that stays loaded, registered once in this process.
+        unsafe { pg_sys::on_shmem_exit(Some(at_exit), pg_sys::Datum::from(0)) };
+    }
+    let label = &shared::worker_area().label;
+    if !IS_COUNTED.swap(true, SeqCst) {
+        label.backups.fetch_add(1, SeqCst);
+    }
+    if let Err(error) = label.update() {
+        pgrx::error!("pgraft: {error}");
+    }
+}
+
+/// A transaction has ended, and perhaps the backup of this session. Must not raise.
+#[inline]
+pub(super) fn after_transaction() {
+    use pg_sys::SessionBackupState::SESSION_BACKUP_NONE;
+    // SAFETY: reads a variable of this process.
+    if IS_COUNTED.load(SeqCst) && unsafe { pg_sys::get_backup_status() } == SESSION_BACKUP_NONE {
+        // The worker writes the file again.
+        end_backup();
+    }
+}
+
+fn end_backup() -> bool {
+    let was_counted = IS_COUNTED.swap(false, SeqCst);
+    shared::worker_area().label.backups.fetch_sub(was_counted.into(), SeqCst);
+    was_counted
+}
+
+/// In a shutdown, the worker may have ended already.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn at_exit(_code: i32, _arg: pg_sys::Datum) {
+    if end_backup()
+        && let Err(error) = shared::worker_area().label.update()
+    {
+        pgrx::log!("pgraft: could not write file \"backup_label\": {error}");
     }
 }

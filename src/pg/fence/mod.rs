@@ -10,7 +10,8 @@
 //!    during the commit, the next primary may lack the transaction. The backend then closes the
 //!    connection, which leaves the outcome of the commit open for the client.
 //!
-//! `COMMIT PREPARED` has no transaction id of its own, so a hook checks the fence before it runs.
+//! `COMMIT PREPARED` and `ROLLBACK PREPARED` have no transaction id of their own, so a hook checks
+//! the fence before they run.
 //!
 //! Writes without a transaction id pass unchecked: a `NOTIFY` on its own, sequence values that were
 //! logged before, and the work of `VACUUM`. So do writes of an extension that was preloaded before
@@ -23,11 +24,13 @@
 //! - `utility` — the hook for utility statements
 //! - `session` — read-only sessions on a former primary
 //! - `standbys` — the wait for standbys
-//! - `subscription` — the same for the commits of subscriptions
+//! - `subscription` — the same before a subscription reports to its publisher
+//! - `foreign` — the check before commits on other servers
 //! - `marker` — the file that closes the fence at the start of the server
 //! - `label` — the file that keeps the server from starting without pgraft
 
 mod commit;
+mod foreign;
 mod label;
 mod lost_lease;
 mod marker;
@@ -38,7 +41,7 @@ mod subscription;
 mod utility;
 mod wait;
 
-pub(super) use label::prevent_start_without_pgraft;
+pub(super) use label::{Label, allow_start, before_backup};
 pub(super) use marker::{Marker, mode_at_start};
 
 use std::ffi::c_void;
@@ -59,6 +62,7 @@ pub(super) fn install() {
     // SAFETY: this is the postmaster's only thread. The callback stays loaded and has no argument.
     unsafe { pg_sys::RegisterXactCallback(Some(on_event), ptr::null_mut()) };
     utility::install();
+    foreign::install();
     session::install();
 }
 
@@ -67,21 +71,25 @@ pub(super) fn install() {
 unsafe extern "C-unwind" fn on_event(event: pg_sys::XactEvent::Type, _arg: *mut c_void) {
     use pg_sys::XactEvent::*;
     match event {
-        XACT_EVENT_PRE_COMMIT | XACT_EVENT_PRE_PREPARE if has_written() => {
-            subscription::before_commit();
-            begin();
-        }
+        _ if is_before_commit(event) => begin(),
         XACT_EVENT_COMMIT if commit::is_under_way() => end_committed(Record::Commit),
         XACT_EVENT_PREPARE if commit::is_under_way() => end_committed(Record::Prepare),
         XACT_EVENT_ABORT if commit::is_under_way() => commit::end(),
         // Parallel workers do not commit: their leader does.
         _ => {}
     }
+    if matches!(event, XACT_EVENT_COMMIT | XACT_EVENT_ABORT) {
+        subscription::after_transaction();
+        label::after_transaction();
+    }
 }
 
-fn has_written() -> bool {
+/// Whether a transaction that has written is about to be committed or prepared.
+fn is_before_commit(event: pg_sys::XactEvent::Type) -> bool {
+    use pg_sys::XactEvent::*;
     // SAFETY: reads a variable of this process on its main thread.
-    unsafe { GetTopTransactionIdIfAny() != 0 }
+    matches!(event, XACT_EVENT_PRE_COMMIT | XACT_EVENT_PRE_PREPARE)
+        && unsafe { GetTopTransactionIdIfAny() != 0 }
 }
 
 #[pgrx::pg_guard]

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys};
 
-use crate::pg::shared;
+use crate::pg::{sender, shared};
 use crate::shmem::FenceMode;
 
 use super::refusal;
@@ -61,6 +61,10 @@ unsafe extern "C-unwind" fn on_authentication(port: *mut c_void, status: c_int) 
 
 #[pgrx::pg_guard]
 extern "C-unwind" fn begin_session() {
+    // SAFETY: set when the process read its startup packet.
+    if unsafe { pg_sys::am_walsender } {
+        sender::wrap_output();
+    }
     let closed = |shared: &&crate::shmem::Shared| shared.page().fence().mode == FenceMode::Closed;
     if shared::get().filter(closed).is_none() {
         return;

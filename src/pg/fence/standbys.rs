@@ -1,22 +1,26 @@
 //! A second wait for synchronous standbys, after PostgreSQL's own. That one also ends if a timeout
 //! or a user cancels it, or if `synchronous_standby_names` is reset. And it counts every WAL
-//! receiver whose application_name matches, also `pg_basebackup` and `pg_receivewal`, although
-//! neither can be promoted. This wait ends when enough standbys that replay WAL have the commit. If
-//! it is canceled, the client gets no answer.
+//! receiver whose application_name matches, also `pg_basebackup` or a copy of a standby's machine.
+//! This wait ends when enough members have the commit. If it is canceled, the client gets no
+//! answer.
 //!
 //! PostgreSQL has no hook in its own wait, so this one begins after the commit: other sessions
 //! already see the transaction, as after a canceled wait. Its locks are still held, and its client
 //! has no answer yet.
 
 use std::ffi::c_int;
+use std::sync::atomic::Ordering;
 
 use pgrx::pg_sys;
+use pgrx::pg_sys::BackendType::B_AUTOVAC_WORKER;
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use crate::pg::synchronous::Reached;
 use crate::pg::{facts, shared};
 use crate::shmem::{FenceMode, StatusPage};
+
+use super::subscription;
 
 /// The pause between two checks of the standbys.
 const PAUSE_MS: i64 = 5;
@@ -25,7 +29,7 @@ const PAUSE_MS: i64 = 5;
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
 pub(super) enum Record {
-    /// The commit of a transaction, a prepared one included.
+    /// The commit of a transaction, or the end of a prepared one.
     Commit,
     Prepare,
 }
@@ -33,7 +37,6 @@ pub(super) enum Record {
 /// Waits until enough standbys have the record. Also returns if another node may lead, or if the
 /// session ends. Must not raise.
 pub(super) fn wait(page: &StatusPage, record: Record) {
-    let Some(reached) = requested(record) else { return };
     let end = match record {
         // SAFETY: a variable of this process, whose main thread this is.
         Record::Commit => unsafe { pg_sys::XactLastCommitEnd },
@@ -41,6 +44,15 @@ pub(super) fn wait(page: &StatusPage, record: Record) {
         Record::Prepare => facts::flushed().0,
     };
     let area = shared::worker_area();
+    let Some(reached) = requested(record) else {
+        // SAFETY: set when the process started.
+        let is_autovacuum = unsafe { pg_sys::MyBackendType } == B_AUTOVAC_WORKER;
+        // These two acknowledge their commits to nobody.
+        if !is_autovacuum && !subscription::is_worker() {
+            area.unawaited_lsn.fetch_max(end, Ordering::Relaxed);
+        }
+        return;
+    };
     // A commit that PostgreSQL did not flush has only changed temporary or unlogged tables.
     let is_flushed = || facts::flushed().0 >= end;
     if !area.has_standbys(end, reached) && is_flushed() {
@@ -71,8 +83,7 @@ fn go_on_waiting(page: &StatusPage, is_done: impl Fn() -> bool) {
         // SAFETY: the main thread of a backend, with interrupts held, and its own variables.
         unsafe {
             if pg_sys::ProcDiePending != 0 {
-                // PostgreSQL's own wait does not set it if the postmaster has died. A subscription
-                // would still tell its publisher that it has the transaction.
+                // PostgreSQL's own wait does not set it if the postmaster has died.
                 pg_sys::InterruptPending = 1;
                 return end_session(
                     "canceling the wait for synchronous replication and terminating connection \

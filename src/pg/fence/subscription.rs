@@ -1,71 +1,131 @@
-//! Has the commits of subscriptions wait for standbys, as long as other commits do.
+//! Keeps subscriptions from telling their publishers more than the cluster has.
 //!
-//! By default a subscription commits with `synchronous_commit = off`, and then tells its publisher
-//! that it has the changes. The publisher does not send them again to the next primary, which may
-//! lack them.
+//! A publisher does not send again what a subscription has reported as flushed. The processes of a
+//! subscription end transactions in many ways, and a new one reports what its predecessor has
+//! committed. But all reports pass one function, which pgraft wraps: a report waits until this
+//! server may commit, and enough standbys have all WAL that it has flushed. So does the
+//! command that drops the slot from which a table has caught up.
 
-use std::ffi::CStr;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ffi::{CStr, c_char, c_int};
+use std::ptr;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use pgrx::pg_sys;
-use pgrx::pg_sys::SyncCommitLevel::*;
 
-use crate::pg::shared;
+use crate::pg::synchronous::Reached;
+use crate::pg::{facts, guc, latch, shared};
+use crate::shmem::Verdict;
 
-/// The subscription's own value of `synchronous_commit` while another one replaces it. No other
-/// value has to be replaced.
-static OWN: AtomicU32 = AtomicU32::new(SYNCHRONOUS_COMMIT_REMOTE_FLUSH);
+use super::refusal;
+
+/// The pause between two checks doubles within these limits.
+const PAUSE_NS_MIN: u64 = 1_000_000;
+const PAUSE_NS_MAX: u64 = 16_000_000;
+
+/// PostgreSQL's own functions for connections to publishers; null until they are wrapped.
+static mut WRAPPED: *const pg_sys::WalReceiverFunctionsType = ptr::null();
+/// The publisher's position that this process has last reported as flushed.
+static REPORTED_LSN: AtomicU64 = AtomicU64::new(0);
 
 // replication/logicalworker.h
 unsafe extern "C-unwind" {
     fn IsLogicalWorker() -> bool;
 }
 
-/// Sets `synchronous_commit` for the next commit of a subscription. Other processes keep theirs.
+/// Whether this process works for a subscription.
 #[inline]
-pub(super) fn before_commit() {
+pub(super) fn is_worker() -> bool {
     // SAFETY: reads a variable of this process.
-    if unsafe { IsLogicalWorker() } {
-        choose_level();
-    }
+    unsafe { IsLogicalWorker() }
 }
 
-/// Ends the process of a subscription before it tells its publisher of the last commit.
-pub(super) fn end_unconfirmed() {
-    // SAFETY: the main thread of a process, and its own variables.
+/// Wraps the functions. A process of a subscription loads them, and reads the catalogs in a
+/// transaction, before it connects.
+#[inline]
+pub(super) fn after_transaction() {
+    // SAFETY: the only thread of a backend. Both tables live until the process ends.
     unsafe {
-        if IsLogicalWorker() {
-            (pg_sys::ProcDiePending, pg_sys::InterruptPending) = (1, 1);
+        if is_worker() && WRAPPED.is_null() && !pg_sys::WalReceiverFunctions.is_null() {
+            WRAPPED = pg_sys::WalReceiverFunctions;
+            let own = pg_sys::WalReceiverFunctionsType {
+                walrcv_send: Some(send),
+                walrcv_exec: Some(exec),
+                ..*WRAPPED
+            };
+            pg_sys::WalReceiverFunctions = Box::leak(Box::new(own));
         }
     }
 }
 
-#[pgrx::pg_guard]
-extern "C-unwind" fn choose_level() {
-    if !shared::worker_area().needs_standbys() {
-        return match OWN.swap(SYNCHRONOUS_COMMIT_REMOTE_FLUSH, Ordering::Relaxed) {
-            SYNCHRONOUS_COMMIT_OFF => set(c"off"),
-            SYNCHRONOUS_COMMIT_LOCAL_FLUSH => set(c"local"),
-            _ => {}
-        };
-    }
-    // SAFETY: a setting, read by this process's main thread.
-    let present = unsafe { pg_sys::synchronous_commit as u32 };
-    if matches!(present, SYNCHRONOUS_COMMIT_OFF | SYNCHRONOUS_COMMIT_LOCAL_FLUSH) {
-        OWN.store(present, Ordering::Relaxed);
-        set(c"on");
+/// The wrappers have no guard, so an ERROR jumps over them: nothing in them may need to be dropped.
+unsafe extern "C-unwind" fn send(to: *mut pg_sys::WalReceiverConn, data: *const c_char, n: c_int) {
+    // SAFETY: the message has `n` bytes, and PostgreSQL's function gets the arguments unchanged.
+    unsafe {
+        // A "standby status update" has the written, the flushed and the applied position.
+        if let [b'r', positions @ ..] = std::slice::from_raw_parts(data.cast::<u8>(), n as usize)
+            && let Some(flushed) = positions.get(8..).and_then(<[u8]>::first_chunk)
+        {
+            before_report(u64::from_be_bytes(*flushed));
+        }
+        if let Some(send) = (*WRAPPED).walrcv_send {
+            send(to, data, n);
+        }
     }
 }
 
-/// As PostgreSQL sets the value of the subscription itself.
-fn set(value: &CStr) {
-    // SAFETY: the setting exists, and the value is valid. PostgreSQL copies both strings.
+unsafe extern "C-unwind" fn exec(
+    to: *mut pg_sys::WalReceiverConn,
+    command: *const c_char,
+    columns: c_int,
+    types: *const pg_sys::Oid,
+) -> *mut pg_sys::WalRcvExecResult {
+    // SAFETY: the command is a string, and PostgreSQL's function gets the arguments unchanged.
     unsafe {
-        pg_sys::SetConfigOption(
-            c"synchronous_commit".as_ptr(),
-            value.as_ptr(),
-            pg_sys::GucContext::PGC_BACKEND,
-            pg_sys::GucSource::PGC_S_OVERRIDE,
-        );
+        if CStr::from_ptr(command).to_bytes().starts_with(b"DROP_REPLICATION_SLOT ") {
+            before_drop();
+        }
+        (*WRAPPED).walrcv_exec.map_or(ptr::null_mut(), |exec| exec(to, command, columns, types))
+    }
+}
+
+/// PostgreSQL drops the slot inside the transaction that records that the table has caught up.
+#[pgrx::pg_guard]
+extern "C-unwind" fn before_drop() {
+    // SAFETY: the end of this process's last WAL record, or 0.
+    unsafe { pg_sys::XLogFlush(pg_sys::XactLastRecEnd) };
+    await_standbys();
+}
+
+/// Returns when the publisher may learn that this cluster has its changes up to `lsn`.
+#[pgrx::pg_guard]
+extern "C-unwind" fn before_report(lsn: u64) {
+    let reported_lsn = REPORTED_LSN.load(Ordering::Relaxed);
+    if lsn <= reported_lsn {
+        return;
+    }
+    if reported_lsn == 0 {
+        // PostgreSQL waits for the flush of this process's commits only, not of its predecessor's.
+        // SAFETY: a process that streams has set up its replication origin.
+        unsafe { pg_sys::replorigin_session_get_progress(true) };
+    }
+    await_standbys();
+    REPORTED_LSN.store(lsn, Ordering::Relaxed);
+}
+
+/// Waits until this server may commit, and enough standbys have all WAL that it has flushed.
+fn await_standbys() {
+    let (shared, end) = (shared::get_or_raise(), facts::flushed().0);
+    let mut pause_ns = PAUSE_NS_MIN;
+    loop {
+        // The fence is checked last: a switchover that begins after that takes this WAL along.
+        let has_standbys = shared::worker_area().has_standbys(end, Reached::Flushed);
+        match shared.page().may_commit(shared::lease_time_ns()) {
+            Verdict::Refuse if guc::fence() => refusal::raise_not_primary(shared),
+            Verdict::Wait { .. } if guc::fence() => {}
+            _ if has_standbys => return,
+            _ => {}
+        }
+        latch::wait(pause_ns, pg_sys::WaitEventIPC::WAIT_EVENT_SYNC_REP);
+        pause_ns = PAUSE_NS_MAX.min(2 * pause_ns);
     }
 }

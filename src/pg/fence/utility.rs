@@ -5,7 +5,7 @@ use std::ffi::c_char;
 
 use pgrx::pg_sys;
 
-use super::commit;
+use super::{commit, foreign};
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
 
@@ -37,10 +37,13 @@ pub(super) fn install() {
 enum Kind {
     /// The callback before the commit checks the transaction, if it writes.
     Ordinary,
-    /// The statement commits another transaction than its own.
-    CommitPrepared,
-    /// The statement changes files, which an error at its commit would not undo.
-    ChangesFiles,
+    /// The statement commits or rolls back another transaction than its own.
+    EndsPrepared,
+    /// The statement changes files or the slots of a publisher, which an error at its commit would
+    /// not undo.
+    Irreversible,
+    /// The statement may write to a foreign table without the executor.
+    MayBeForeign,
 }
 
 /// The hook. It has no guard, so an ERROR in a function that it calls jumps over it. Nothing in
@@ -59,16 +62,20 @@ unsafe extern "C-unwind" fn process_utility(
     // SAFETY: PostgreSQL calls this on the main thread. `PREVIOUS` was written before any process
     // was forked, and the next function gets the arguments unchanged.
     unsafe {
-        match kind((*pstmt).utilityStmt) {
-            Kind::Ordinary => {}
-            Kind::CommitPrepared => before_commit_prepared(),
-            Kind::ChangesFiles => before_change_of_files(),
+        let kind = kind((*pstmt).utilityStmt);
+        match kind {
+            Kind::Ordinary | Kind::MayBeForeign => {}
+            Kind::EndsPrepared => before_end_of_prepared(),
+            Kind::Irreversible => before_irreversible_change(),
         }
         let next = match PREVIOUS {
             Some(previous) => previous,
             None => standard_ProcessUtility,
         };
         next(pstmt, query, read_only_tree, context, params, environment, dest, completion);
+        if matches!(kind, Kind::MayBeForeign) {
+            foreign::check_first();
+        }
     }
 }
 
@@ -76,32 +83,40 @@ unsafe extern "C-unwind" fn process_utility(
 /// `statement` must be a node.
 unsafe fn kind(statement: *mut pg_sys::Node) -> Kind {
     use pg_sys::NodeTag::*;
+    use pg_sys::TransactionStmtKind::*;
     // SAFETY: each node begins with a tag that names its type.
     unsafe {
         match (*statement).type_ {
             T_TransactionStmt => match (*statement.cast::<pg_sys::TransactionStmt>()).kind {
-                pg_sys::TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED => Kind::CommitPrepared,
+                TRANS_STMT_COMMIT_PREPARED | TRANS_STMT_ROLLBACK_PREPARED => Kind::EndsPrepared,
                 _ => Kind::Ordinary,
             },
-            T_CreatedbStmt | T_DropdbStmt | T_CreateTableSpaceStmt | T_DropTableSpaceStmt => {
-                Kind::ChangesFiles
-            }
+            T_CreatedbStmt
+            | T_DropdbStmt
+            | T_CreateTableSpaceStmt
+            | T_DropTableSpaceStmt
+            | T_CreateSubscriptionStmt
+            | T_AlterSubscriptionStmt
+            | T_DropSubscriptionStmt => Kind::Irreversible,
+            T_CopyStmt | T_TruncateStmt => Kind::MayBeForeign,
             _ => Kind::Ordinary,
         }
     }
 }
 
-/// The commit counts until the transaction around COMMIT PREPARED ends.
+/// The commit counts until the transaction around the statement ends.
 #[pgrx::pg_guard]
-extern "C-unwind" fn before_commit_prepared() {
-    if !is_standby() {
+extern "C-unwind" fn before_end_of_prepared() {
+    // SAFETY: reads the state of this process's transaction.
+    let is_refused = unsafe { pg_sys::IsTransactionBlock() || pg_sys::IsSubTransaction() };
+    if !is_standby() && !is_refused {
         commit::begin();
     }
 }
 
-/// Checks the fence before the statement changes files. Its commit is checked again.
+/// Checks the fence before the statement changes anything. Its commit is checked again.
 #[pgrx::pg_guard]
-extern "C-unwind" fn before_change_of_files() {
+extern "C-unwind" fn before_irreversible_change() {
     if !is_standby() && !commit::is_under_way() {
         commit::begin();
         commit::end();

@@ -9,7 +9,7 @@ use crate::pg::{guc, latch};
 use crate::shmem::{Shared, Verdict};
 use crate::sys;
 
-use super::{commit, refusal};
+use super::{commit, refusal, subscription};
 
 /// The pause between two checks if the time of the next lease is unknown. A lease takes much longer
 /// to come back, and a hundred waiting backends use a few percent of a core.
@@ -22,7 +22,11 @@ pub(super) fn wait_to_pass(shared: &'static Shared, mut verdict: Verdict) {
         refusal::warn_that_fence_is_off(shared, verdict);
         return commit::pass_without_fence();
     }
-    let deadline_ns = sys::now_boottime_ns() + guc::fence_wait().as_nanos() as u64;
+    // An error would disable a subscription that has the option `disable_on_error`.
+    let deadline_ns = match subscription::is_worker() {
+        true => u64::MAX,
+        false => sys::now_boottime_ns() + guc::fence_wait().as_nanos() as u64,
+    };
     loop {
         let from_ns = match verdict {
             Verdict::Pass { from_ns, until_ns } => return commit::pass(from_ns, until_ns),

@@ -1,10 +1,11 @@
-//! `pgraft_get_nodes()`: the members of the cluster as this node knows them.
+//! `pgraft_get_nodes()` and `pgraft_next_node_id()`: the members of the cluster as this node knows
+//! them.
 
 use pgrx::iter::SetOfIterator;
 use pgrx::pg_extern;
 
-use crate::cluster::PgRole;
-use crate::pg::shared;
+use crate::cluster::{Found, NodeRequest, PgRole};
+use crate::pg::{command, shared};
 use crate::security::Proof;
 use crate::shmem::{MemberView, View};
 use crate::sys;
@@ -40,6 +41,15 @@ fn pgraft_get_nodes() -> SetOfIterator<'static, Row> {
             authentication: member.proof.map(Proof::name),
         }
     }))
+}
+
+/// NULL if the highest id has been used.
+#[pg_extern(sql = false)]
+fn pgraft_next_node_id() -> Option<i32> {
+    match command::carry_out(NodeRequest::NextNodeId).found {
+        Found::Value(id) => id?.parse().ok(),
+        _ => None,
+    }
 }
 
 /// Clears the leader and the state of connections, which are unknown while consensus does not run.

@@ -5,7 +5,7 @@ use pgrx::pg_sys;
 
 use crate::cluster::Version;
 use crate::config::Config;
-use crate::pg::fence::{Marker, prevent_start_without_pgraft};
+use crate::pg::fence::Marker;
 use crate::pg::shared;
 use crate::shmem::{Fence, FenceMode, NodeState};
 use crate::storage::Identity;
@@ -68,8 +68,8 @@ impl Worker {
             NodeState::Removed => false,
             _ => return,
         };
-        if let Err(error) = prevent_start_without_pgraft(needed) {
-            log::debug!("{error}");
+        if let Err(error) = shared::worker_area().label.want(needed, core.cluster_version) {
+            log::debug!("could not write file \"backup_label\": {error}");
         }
     }
 

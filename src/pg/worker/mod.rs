@@ -35,7 +35,7 @@ use pgrx::bgworkers::{BackgroundWorkerBuilder, BgWorkerStartTime};
 use pgrx::pg_sys;
 
 use crate::backoff::Backoff;
-use crate::cluster::ServerReport;
+use crate::cluster::{PgRole, ServerReport};
 use crate::config::Config;
 use crate::node::certificate_expiry::Expiry;
 use crate::node::endpoint::{Endpoint, Listen};
@@ -97,7 +97,7 @@ pub extern "C-unwind" fn pgraft_worker_main(_arg: pg_sys::Datum) {
         if !events.wait(worker.next_run_ns()) {
             // The postmaster has died. Backends that have outlived it must not acknowledge more
             // commits, and the other nodes need not wait for the end of the lease.
-            worker.hand_off(ORPHAN_HAND_OFF_MAX);
+            worker.hand_off(false);
             break;
         }
         memory::end_worker_if_exhausted();
@@ -275,6 +275,7 @@ impl Worker {
             }
             ToMain::PrimarySlots(slots) => self.reconciliation.set_primary_slots(slots),
             ToMain::WantWalStatus(request) => self.reconciliation.request_wal_status(request),
+            ToMain::Heard(from, message) => self.reconciliation.hear(from, message),
             ToMain::WantFlush => {
                 if let (Some(runtime), Some(lsn)) = (&self.runtime, flush::flush()) {
                     runtime.flushed(lsn);
@@ -328,7 +329,7 @@ impl Worker {
     fn shut_down(&mut self) {
         self.endpoint.close();
         // After a panic some threads may be gone; the others end with the process.
-        let is_handed_off = !self.broken && facts::is_stopping() && self.hand_off(HAND_OFF_MAX);
+        let is_handed_off = !self.broken && facts::is_stopping() && self.hand_off(true);
         let runtime = self.runtime.take().filter(|_| !self.broken);
         if let Some(runtime) = runtime {
             runtime.stop(if is_handed_off { STOP_AFTER_HAND_OFF_MAX } else { STOP_MAX });
@@ -342,12 +343,19 @@ impl Worker {
         self.take_records();
     }
 
-    /// Tells the other nodes that the server stops, and hands off leadership. Returns whether
-    /// consensus runs.
-    fn hand_off(&mut self, limit: Duration) -> bool {
+    /// Tells the other nodes that the server stops, and hands off leadership. `is_orderly`: it is
+    /// shut down, and has not lost its postmaster. Returns whether consensus runs.
+    fn hand_off(&mut self, is_orderly: bool) -> bool {
+        let limit = if is_orderly { HAND_OFF_MAX } else { ORPHAN_HAND_OFF_MAX };
         let (Some(runtime), Some(config)) = (&self.runtime, &self.config) else { return false };
         let report = self.reconciliation.report(config);
-        runtime.report(ServerReport { stopping: true, ..report });
+        let stop_lsn = match report.pg_role {
+            _ if !is_orderly || report.restoring => 0,
+            // The last commit may not be flushed yet.
+            Some(PgRole::Primary) => facts::last_record() + 1,
+            _ => report.wal_lsn,
+        };
+        runtime.report(ServerReport { stopping: true, stop_lsn, ..report });
         if !runtime.hand_off(HAND_OFF, limit.as_millis() as u32) {
             return true;
         }

@@ -1,6 +1,7 @@
 //! Observes this node's PostgreSQL server for the reconciler.
 
 use std::ffi::CStr;
+use std::sync::atomic::Ordering;
 
 use pgrx::pg_sys;
 
@@ -10,7 +11,9 @@ use crate::config::Config;
 use crate::pg::configuration::{Files, saved};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::synchronous::{self, Reached};
-use crate::pg::{configuration, facts, guc, receiver, slots, startup, timelines, wal_segment};
+use crate::pg::{
+    configuration, facts, guc, receiver, shared, slots, startup, timelines, wal_segment,
+};
 use crate::server::reconciler::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings, Source,
     SynchronousReplication, WalReceiver,
@@ -26,6 +29,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         is_running,
         connected_pid: connected.map(|(pid, _)| pid),
         streaming_pid: connected.and_then(|(pid, streams)| streams.then_some(pid)),
+        mark: receiver::last_send_time(),
     };
     let (lsn, timeline) = facts::end_of_wal(role);
     let record_lsn = match role {
@@ -47,6 +51,8 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
             is_active: synchronous::is_active(),
             may_change: synchronous::may_change(),
             flushed: synchronous::positions(Reached::Flushed).collect(),
+            unawaited_lsn: shared::worker_area().unawaited_lsn.load(Ordering::Relaxed),
+            is_waived: synchronous::is_waived(),
         },
         settings: settings(config),
         saved: SavedSettings {

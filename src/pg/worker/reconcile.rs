@@ -4,12 +4,13 @@ use std::fs;
 
 use pgrx::pg_sys;
 
-use crate::cluster::{ServerReport, SlotReport, WalStatusRequest};
+use crate::cluster::{ServerMessage, ServerReport, SlotReport, WalStatusRequest};
 use crate::config::Config;
 use crate::node::NodeHandle;
 use crate::pg::admin::AdminProcess;
 use crate::pg::segment_end::SegmentEnd;
-use crate::pg::{configuration, facts, receiver, shared, slots, startup, synchronous};
+use crate::pg::{configuration, facts, receiver, sender, shared, slots, startup, synchronous};
+use crate::raft::NodeId;
 use crate::server::DesiredState;
 use crate::server::reconciler::{Action, AdminWorker, Reconciler};
 use crate::server::settings::warnings;
@@ -64,6 +65,11 @@ impl Reconciliation {
         self.due_ns = 0;
     }
 
+    pub(super) fn hear(&mut self, from: NodeId, message: ServerMessage) {
+        self.reconciler.hear(from, message);
+        self.due_ns = 0;
+    }
+
     pub(super) fn request_report(&mut self) {
         self.reconciler.request_report();
         self.due_ns = 0;
@@ -86,6 +92,9 @@ impl Reconciliation {
     /// Observes the server and carries out the plan for it, if that is due.
     pub(super) fn run(&mut self, config: &Config, node: &NodeHandle) {
         let outcome = self.admin_worker.as_ref().and_then(AdminProcess::outcome);
+        if shared::worker_area().senders.take_news() {
+            self.due_ns = 0;
+        }
         let is_due = self.due_ns().is_some_and(|due_ns| due_ns <= sys::now_boottime_ns());
         if outcome.is_none() && !is_due {
             return;
@@ -120,6 +129,20 @@ impl Reconciliation {
             Action::SendWalStatus(request, status) => node.wal_status(request, *status),
             Action::ReportBlocker(blocker) => node.blocker(blocker),
             Action::RequireStandbys(count) => shared::worker_area().need_standbys(count),
+            Action::CountSenders(members) => shared::worker_area().senders.set(&members),
+            Action::WakeSender(pid) => slots::signal_sender(pid, libc::SIGUSR1),
+            Action::EndSender(pid, why) => {
+                // The title of the process has the address of its client.
+                let title = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+                let title = title.trim_end_matches(['\0', ' ']);
+                log::warn!("ending WAL sender {pid} (\"{title}\"), because {why}");
+                slots::signal_sender(pid, libc::SIGTERM);
+            }
+            Action::Tell(to, message) => node.tell(to, message),
+            Action::NoteConsumer(slot, timeline) => {
+                // PostgreSQL may have dropped the slot. Otherwise, the next list repeats this.
+                let _ = sender::note_consumer(&slot, timeline);
+            }
             Action::PromptStandbys => synchronous::prompt_standbys(),
             Action::SaveSetting(setting, value) => {
                 replace_file(&configuration::saved_file(setting), &value, 0o600)

@@ -1,5 +1,6 @@
 //! The controller's decisions: what the leader observes, what happens, and what it does.
 
+mod absent;
 mod fence;
 mod health;
 mod operation;
@@ -32,6 +33,7 @@ struct Cluster {
     state: ClusterState,
     voters: BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, NodeStatus>,
+    stand_ins: BTreeSet<NodeId>,
     settings: Settings,
     now_ns: u64,
     leads: bool,
@@ -81,6 +83,7 @@ impl Cluster {
             state: ClusterState::default(),
             voters: (1..=3).map(id).collect(),
             nodes: (1..=3).map(|node| (id(node), status)).collect(),
+            stand_ins: BTreeSet::new(),
             settings: Settings {
                 enabled: true,
                 auto_failover: true,
@@ -139,6 +142,7 @@ impl Cluster {
             proposing: false,
             voters: &self.voters,
             nodes: self.nodes.clone(),
+            stand_ins: self.stand_ins.clone(),
             common_version: self.state.version,
             lease_starts_ns: self.lease_starts_ns,
             lease_ends_ns: u64::MAX,

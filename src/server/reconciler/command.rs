@@ -31,7 +31,8 @@ pub enum AdminCommand {
         /// Whether the slot keeps WAL from now on.
         reserve: bool,
     },
-    /// Let a physical replication slot keep nothing but the WAL from a position on.
+    /// Let a physical replication slot keep nothing but the WAL from a position on, or record that
+    /// the consumer of a failover slot has confirmed that position.
     AdvanceSlot {
         /// The name of the slot.
         name: String,

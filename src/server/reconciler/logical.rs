@@ -32,6 +32,8 @@ pub struct LogicalSlot {
     pub is_copy: bool,
     /// `confirmed_flush_lsn`.
     pub confirmed_lsn: u64,
+    /// [`crate::cluster::SlotPosition::started_on`]
+    pub started_on: u32,
 }
 
 pub(super) fn report(server: &Server) -> SlotReport {

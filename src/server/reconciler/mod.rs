@@ -9,13 +9,16 @@
 //! - `server`: what is observed
 //! - `replication`: where a standby receives WAL from, and the pause of replication
 //! - `synchronous`: the standbys for which commits wait
-//! - `slots`, `logical`: physical replication slots, and logical failover slots
+//! - `senders`: which WAL senders serve members
+//! - `slots`, `logical`: physical replication slots, and logical failover slots; with `consumers`
 //! - `shared`: the settings of the cluster
 //! - `command`: changes that need a database connection
 
 mod command;
+mod consumers;
 mod logical;
 mod replication;
+mod senders;
 mod server;
 mod shared;
 mod slots;
@@ -25,6 +28,7 @@ mod tests;
 
 pub use command::{AdminCommand, COMMANDS_BYTES_MAX, decode, encode};
 pub use logical::{Logical, LogicalSlot};
+pub use senders::{MemberSender, WalSender, not_vouched};
 pub use server::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSettings, Server, Settings, Source,
     SynchronousReplication, WalReceiver,
@@ -36,7 +40,8 @@ pub use synchronous::{LEASE_LEFT_NS, SYNCHRONOUS_STANDBY_NAMES, synchronous_stan
 use std::time::Duration;
 
 use crate::backoff::Backoff;
-use crate::cluster::{ServerReport, SlotReport, WalStatus, WalStatusRequest};
+use crate::cluster::{ServerMessage, ServerReport, SlotReport, WalStatus, WalStatusRequest};
+use crate::raft::NodeId;
 
 use super::{DesiredRole, DesiredState};
 use replication::{Replication, Upstream};
@@ -70,6 +75,16 @@ pub enum Action {
     ReportBlocker(Blocker),
     /// Set how many standbys must have a commit (`src/pg/fence/standbys.rs`).
     RequireStandbys(u32),
+    /// Set the WAL senders that count, in the order of the members (`src/pg/sender/members.rs`).
+    CountSenders(Vec<MemberSender>),
+    /// Have the WAL sender with this process id send its mark.
+    WakeSender(i32),
+    /// End the WAL sender with this process id, for this reason.
+    EndSender(i32, String),
+    /// Send a message to the reconciler of another member.
+    Tell(NodeId, ServerMessage),
+    /// Record that the consumer of this slot has started on this timeline.
+    NoteConsumer(String, u32),
     /// Save a value in the data directory, durably.
     SaveSetting(SavedSetting, String),
     /// Delete a saved value.
@@ -138,6 +153,8 @@ pub struct Blocker {
     pub is_final: bool,
     /// The standby has WAL that is not in the primary's history.
     pub has_diverged: bool,
+    /// Sentences about what is wrong, but does not keep the server from its role.
+    pub warnings: Vec<String>,
 }
 
 /// What to do now.
@@ -155,6 +172,7 @@ struct Changes {
     actions: Vec<Action>,
     commands: Vec<AdminCommand>,
     blocker: String,
+    warnings: Vec<String>,
     has_diverged: bool,
     check_now: bool,
     check_soon: bool,
@@ -204,6 +222,8 @@ pub struct Reconciler {
     attempts: shared::Attempts,
     primary_slots: SlotReport,
     synchronization: logical::Synchronization,
+    senders: senders::Senders,
+    consumers: consumers::Consumers,
     is_report_requested: bool,
     reported: ServerReport,
     reported_blocker: Blocker,
@@ -224,7 +244,19 @@ impl Reconciler {
         if self.desired.as_ref() != Some(&desired) {
             self.forget_attempts();
         }
+        self.senders.retain(&desired);
         self.desired = Some(desired);
+    }
+
+    /// Takes a message of the reconciler of another member.
+    pub fn hear(&mut self, from: NodeId, message: ServerMessage) {
+        match message {
+            ServerMessage::Question { mark } => self.senders.take_question(from, mark),
+            ServerMessage::Answer { mark, claim } => self.senders.take_answer(from, mark, claim),
+            ServerMessage::FailoverSlots { timeline, slots } => {
+                self.consumers.hear(from, timeline, slots);
+            }
+        }
     }
 
     /// The desired state; `None` if consensus has not assigned one yet.
@@ -305,7 +337,11 @@ impl Reconciler {
         if to_do.blocker.is_empty() {
             to_do.blocker.clone_from(&self.failure);
         }
-        let mut actions = Vec::new();
+        // The backends learn which standbys count before a report opens the fence.
+        let is_for_backends = |action: &mut Action| {
+            matches!(action, Action::RequireStandbys(_) | Action::CountSenders(_))
+        };
+        let mut actions: Vec<Action> = to_do.actions.extract_if(.., is_for_backends).collect();
         to_do.check_now |= self.answer(server, &to_do.blocker, &mut actions);
         self.report_changes(server, &to_do, &mut actions);
         let check_at_ns = self.next_check(server.now_ns, &to_do);
@@ -333,6 +369,7 @@ impl Reconciler {
 
     fn plan_changes(&mut self, server: &Server, to_do: &mut Changes) {
         let desired = self.desired.clone().unwrap_or_default();
+        self.senders.plan(&desired, server, to_do);
         let role = match &desired.role {
             _ if self.is_pause_requested => &DesiredRole::PausedStandby,
             DesiredRole::Standby { .. } if server.is_being_replaced => {
@@ -410,6 +447,15 @@ impl Reconciler {
                 }
                 None
             }
+            DesiredRole::Removed => {
+                if is_standby {
+                    self.replication.pause(server, to_do);
+                }
+                if to_do.commands.is_empty() {
+                    slots::keep(&Default::default(), 0, server, to_do);
+                }
+                Some(Retention::KeepNothing)
+            }
             DesiredRole::Unchanged if is_standby => Some(Retention::KeepNothing),
             DesiredRole::Unchanged => Some(Retention::KeepWal),
         };
@@ -449,7 +495,7 @@ impl Reconciler {
         // A failover must not wait for these, and must keep `restore_command` off.
         let is_calm = to_do.commands.is_empty()
             && !to_do.check_now
-            && *role != DesiredRole::PausedStandby
+            && !matches!(role, DesiredRole::PausedStandby | DesiredRole::Removed)
             && server.saved.restore_command.is_none()
             && server.admin_worker != AdminWorker::Running
             && server.configuration_error.is_empty();
@@ -463,6 +509,7 @@ impl Reconciler {
         if let Some(wanted) = desired.permanent_slots.as_ref().filter(|_| is_calm) {
             slots::keep(wanted, self.primary_slots.kept_lsn, server, to_do);
         }
+        self.consumers.plan(&desired, self.is_report_requested, server, to_do);
     }
 
     /// Ends a `restore_command` that delays a failover: the archive may be lost with the primary.
@@ -585,16 +632,18 @@ impl Reconciler {
             text: self.problem(server, blocker),
             is_final: !blocker.is_empty(),
             has_diverged: to_do.has_diverged,
+            warnings: to_do.warnings.clone(),
         };
         if blocker != self.reported_blocker {
             self.reported_blocker = blocker.clone();
             actions.push(Action::ReportBlocker(blocker));
         }
         let report = self.report(server);
-        let ServerReport { wal_lsn, record_lsn, .. } = report;
+        let ServerReport { wal_lsn, record_lsn, unawaited_lsn, .. } = report;
         let SlotReport { progress, kept_lsn, .. } = report.slots;
         let slots = SlotReport { progress, kept_lsn, ..self.reported.slots };
-        let is_changed = report != ServerReport { wal_lsn, record_lsn, slots, ..self.reported };
+        let is_changed =
+            report != ServerReport { wal_lsn, record_lsn, unawaited_lsn, slots, ..self.reported };
         if std::mem::take(&mut self.is_report_requested) || is_changed {
             self.reported = report;
             actions.push(Action::Report(report));
@@ -620,7 +669,8 @@ impl Reconciler {
         };
         let next_ns = now_ns + pause.as_nanos() as u64;
         let retry_ns = self.backoff.due_ns().filter(|due_ns| *due_ns > now_ns);
-        retry_ns.map_or(next_ns, |retry_ns| retry_ns.min(next_ns))
+        let ask_ns = self.senders.due_ns().filter(|due_ns| *due_ns > now_ns);
+        retry_ns.into_iter().chain(ask_ns).fold(next_ns, u64::min)
     }
 }
 

@@ -80,6 +80,9 @@ pub struct WalReceiver {
     pub connected_pid: Option<i32>,
     /// Its process id while it streams. An idle WAL receiver is connected, but does not stream.
     pub streaming_pid: Option<i32>,
+    /// The time in the last message that it has received: [`super::WalSender::mark`], if its sender
+    /// waits for a member to vouch.
+    pub mark: u64,
 }
 
 /// The recovery of a standby.
@@ -127,8 +130,12 @@ pub struct SynchronousReplication {
     /// `synchronous_standby_names` may change. A primary without a lease must not change it,
     /// because that would release commits that wait.
     pub may_change: bool,
-    /// The flush position of each synchronous standby that replays WAL.
+    /// The flush position of each synchronous standby that has vouched for its WAL sender.
     pub flushed: Vec<u64>,
+    /// [`ServerReport::unawaited_lsn`]
+    pub unawaited_lsn: u64,
+    /// `synchronous_commit` is `off` or `local` for the whole server.
+    pub is_waived: bool,
 }
 
 /// The settings that the reconciler controls.
@@ -229,6 +236,7 @@ impl Server {
             restoring: self.is_standby() && !self.recovery.is_standby,
             impairment: self.impairment(),
             other_generation: self.other_generation,
+            unawaited_lsn: self.synchronous.unawaited_lsn,
             slots: SlotReport { kept_lsn: kept.min().unwrap_or(0), ..logical::report(self) },
             is_delayed: self.is_standby() && self.settings.apply_delay_ms > 0,
             ..ServerReport::default()

@@ -8,7 +8,7 @@ use crate::cluster::settings::slot_names;
 use crate::raft::NodeId;
 use crate::server::standby_name;
 
-use super::{Action, AdminCommand, Changes, SavedSetting, Server};
+use super::{Action, AdminCommand, Changes, SavedSetting, Server, WalSender};
 
 /// The step in which a permanent slot advances on a standby. Each step starts a process.
 const STEP_BYTES: u64 = 16 << 20;
@@ -20,6 +20,8 @@ pub struct Slot {
     pub name: String,
     /// A process uses the slot.
     pub is_active: bool,
+    /// That process, if it is a WAL sender.
+    pub sender: Option<WalSender>,
     /// The oldest WAL that the slot keeps; 0: none.
     pub restart_lsn: u64,
     /// The slot was invalidated and cannot be used any more.

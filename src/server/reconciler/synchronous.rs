@@ -35,6 +35,11 @@ pub fn synchronous_standby_names(wanted: &SynchronousStandbys) -> String {
 /// Sets `synchronous_standby_names`. While commits wait for no members, names that the operator has
 /// set stay.
 pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &mut Changes) {
+    if wanted.needed > 0 && server.synchronous.is_waived {
+        let text = "commits do not wait for standbys, because of synchronous_commit in the \
+                    configuration of this server";
+        to_do.warnings.push(text.to_owned());
+    }
     let (present, names) =
         (&server.settings.synchronous_standby_names, synchronous_standby_names(wanted));
     if *present == names || (wanted.needed == 0 && !present.contains("pgraft_")) {

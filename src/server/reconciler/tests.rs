@@ -10,12 +10,12 @@ use crate::server::SynchronousStandbys;
 const MS: u64 = 1_000_000;
 const OLD: &str = "host=db1 port=5432 application_name=pgraft_2 user=replicator";
 
-fn node(id: i64) -> NodeId {
+pub(super) fn node(id: i64) -> NodeId {
     NodeId::new(id).unwrap()
 }
 
 /// Node 2's standby of node 1, whose settings are as pgraft leaves them.
-fn standby() -> Server {
+pub(super) fn standby() -> Server {
     Server {
         now_ns: 1_000_000 * MS,
         node: node(2),
@@ -25,6 +25,7 @@ fn standby() -> Server {
             is_running: true,
             connected_pid: Some(50),
             streaming_pid: Some(50),
+            mark: 0,
         },
         lsn: 900,
         timeline: 3,
@@ -56,7 +57,7 @@ fn standby() -> Server {
     }
 }
 
-fn primary() -> Server {
+pub(super) fn primary() -> Server {
     let settings = Settings::default();
     let (receiver, recovery) = (WalReceiver::default(), Recovery::default());
     Server { role: Some(PgRole::Primary), receiver, recovery, settings, ..standby() }
@@ -66,7 +67,7 @@ fn desired(role: DesiredRole) -> DesiredState {
     DesiredState { epoch: 5, role, ..DesiredState::default() }
 }
 
-fn follow(host: &str, timeline: u32) -> DesiredState {
+pub(super) fn follow(host: &str, timeline: u32) -> DesiredState {
     let address = Address::new(host, 5432).unwrap();
     desired(DesiredRole::Standby { primary: node(1), address, timeline, is_synchronous: false })
 }

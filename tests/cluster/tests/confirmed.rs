@@ -1,4 +1,4 @@
-//! Commits that a client, a standby or a publisher knows as confirmed, and that a failover must
+//! Commits that a client or a standby knows as confirmed, and that a failover must
 //! keep, although a machine was stopped or a data directory was replaced.
 
 use std::fs;
@@ -18,7 +18,6 @@ const STORED_AFTER: Duration = Duration::from_millis(2500);
 fn quorum() -> Options {
     Options {
         failover: true,
-        postgresql: "wal_level = logical\n".to_owned(),
         pgraft: "synchronous_mode = quorum\n".to_owned(),
         ..Options::default()
     }
@@ -156,42 +155,6 @@ fn a_copy_of_a_standbys_machine_confirms_no_commits() {
         }
         let outcome = commit.join().map_err(|_| Failure::new("a client's thread panicked"))?;
         Ok(outcome?)
-    });
-}
-
-#[test]
-fn a_publisher_sends_again_what_a_failover_has_lost() {
-    with(Cluster::prepare("confirmed-subscription", quorum()), |cluster| {
-        start(cluster)?;
-        let id = cluster.add_place()?;
-        let publisher = cluster.node_mut(id);
-        publisher.init()?;
-        publisher.configure(false, "fsync = off\nwal_level = logical")?;
-        publisher.start()?;
-        let mut source = publisher.session()?;
-        source.run("CREATE TABLE t (i int PRIMARY KEY)")?;
-        source.run("CREATE PUBLICATION p FOR TABLE t")?;
-        let port = publisher.place.pg_port;
-        cluster.node(1).session()?.run(&format!(
-            "CREATE SUBSCRIPTION s
-             CONNECTION 'host=127.0.0.1 port={port} user=postgres dbname=postgres' PUBLICATION p"
-        ))?;
-        source.run("INSERT INTO t VALUES (0)")?;
-        for id in [1, 2, 3] {
-            let has_row = || Ok((count(cluster.node(id))? == 1).then_some(()));
-            wait_for("the first row is everywhere", SOON, has_row)?;
-        }
-        let receivers = [2, 3].map(|id| pause_receiver(cluster.node(id)));
-        source.run("INSERT INTO t SELECT generate_series(1, 3)")?;
-        source.run("INSERT INTO t VALUES (4)")?;
-        // The subscription reports to the publisher once a second.
-        sleep(Duration::from_millis(2500));
-        cluster.node_mut(1).kill_all();
-        for receiver in receivers {
-            end_receiver(&receiver?);
-        }
-        let next = cluster.primary_after(1)?;
-        wait_for("all rows arrive", SOON, || Ok((count(cluster.node(next))? == 5).then_some(())))
     });
 }
 

@@ -1,10 +1,12 @@
 //! Servers of members that would run without pgraft, for example after `shared_preload_libraries`
 //! was set for another extension.
 
+use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use pgraft_cluster::check::{SOON, await_log, await_process, expect};
-use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, holds_for, wait_for, with};
 
 const OTHER_LIBRARY: &str = "ALTER SYSTEM SET shared_preload_libraries = 'pg_stat_statements'";
 
@@ -36,7 +38,7 @@ fn a_primary_does_not_start_without_pgraft() {
             "pg_basebackup",
             &["-h", host, "-p", &port, "-U", "postgres", "-c", "fast", "-D", &folder],
         )?;
-        let copied = std::fs::read_to_string(backup.join("backup_label"));
+        let copied = fs::read_to_string(backup.join("backup_label"));
         let copied = copied.map_err(Failure::while_doing("read the label of the backup"))?;
         expect(copied.starts_with("START WAL LOCATION"), || copied)?;
         // A server with pgraft starts, also after the crash of one of its processes.
@@ -48,6 +50,8 @@ fn a_primary_does_not_start_without_pgraft() {
         })?;
         await_label(primary)?;
 
+        cluster.await_streaming(1, SOON)?;
+        let primary = cluster.node_mut(1);
         primary.session()?.run(OTHER_LIBRARY)?;
         primary.stop(Stop::Fast)?;
         let Err(failure) = primary.start() else {
@@ -57,6 +61,50 @@ fn a_primary_does_not_start_without_pgraft() {
         expect(failure.to_string().contains(says), || failure.to_string())?;
         let next = cluster.await_primary(SOON)?;
         Ok(cluster.node(next).session()?.run("INSERT INTO t VALUES (2)")?)
+    });
+}
+
+#[test]
+fn no_backup_starts_with_the_label_of_pgraft_instead_of_its_own() {
+    with(formed("without-label"), |cluster| {
+        let id = cluster.add_place()?;
+        let (primary, copy) = (cluster.node(1), cluster.node(id));
+        await_label(primary)?;
+        println!("-- a backup that copies all files does not find the label");
+        let mut backup = primary.session()?;
+        backup.run("SELECT pg_backup_start('test', true)")?;
+        holds_for("there is no label", Duration::from_millis(1500), || {
+            Ok(!label(primary).exists())
+        })?;
+        backup.run("SELECT pg_backup_stop(false)")?;
+        await_label(primary)?;
+        backup.run("SELECT pg_backup_start('unfinished', true)")?;
+        drop(backup);
+        await_label(primary)?;
+
+        println!("-- a copy of the label is refused, also one of pgraft 1.2");
+        copy.base_backup(primary)?;
+        copy.configure(true, "fsync = off")?;
+        let read = |node| fs::read_to_string(label(node)).map_err(Failure::while_doing("read"));
+        let (own, copied) = (read(copy)?, read(primary)?);
+        let former = copied.split_inclusive('\n').take(3).collect();
+        let copy = cluster.node_mut(id);
+        for text in [copied, former] {
+            copy.account.write_file(&label(copy), &text)?;
+            let failure = copy.start().err().map(|failure| failure.to_string()).unwrap_or_default();
+            let says = "was written by pgraft in another data directory";
+            expect(failure.contains(says) && label(copy).exists(), || failure)?;
+        }
+        copy.account.write_file(&label(copy), &own)?;
+        copy.start()?;
+
+        println!("-- a server that was shut down may be moved");
+        let primary = cluster.node_mut(1);
+        primary.stop(Stop::Fast)?;
+        let moved = primary.place.folder.join("moved");
+        fs::rename(primary.data(), &moved).map_err(Failure::while_doing("move the data"))?;
+        primary.copy_folder(&moved, &primary.data())?;
+        primary.start()
     });
 }
 

@@ -43,6 +43,8 @@ pub struct Auditor {
     voters: [BTreeSet<NodeId>; 2],
     /// Voters whose forced removal was requested. The removal ends the promise for earlier commits.
     pub forced: BTreeSet<NodeId>,
+    /// Removed nodes whose servers have streamed on. They count among the voters before the change.
+    pub removed_but_streaming: BTreeSet<NodeId>,
     /// The commits that the log promises to keep.
     safe: Vec<Commit>,
     /// The last record that the consumer of a failover slot has received under that promise.
@@ -61,6 +63,8 @@ pub struct Auditor {
     site_has_ended: bool,
     /// Only manual failovers are allowed.
     pub by_hand: bool,
+    /// Servers end only by a shutdown, and nobody accepts a loss.
+    pub nothing_fails: bool,
     /// The highest applied index of all nodes.
     applied: u64,
     /// The number of checks made.
@@ -126,6 +130,7 @@ impl Auditor {
     /// which the commit waited.
     pub fn promised(&mut self, commit: Commit, holders: &BTreeSet<NodeId>) {
         let (voters, rule) = (self.voters.clone(), self.rule.clone());
+        let holders = &(holders | &(&self.removed_but_streaming - &voters[0]));
         let among = |nodes: &BTreeSet<NodeId>| nodes.intersection(holders).count();
         let holds = match &rule {
             Some(rule) => among(&rule.standbys) >= rule.needed as usize,
@@ -315,6 +320,11 @@ impl Auditor {
         });
         let lost = self.consumed.filter(|(lsn, record)| !given_up && !pg.holds(*lsn, *record));
         self.check(lost.is_none(), "no failover undoes what a consumer has received", || {
+            format!("n{host} opens in epoch {epoch} without {lost:?}")
+        });
+        let mut all = self.acknowledged.iter().filter(|_| self.nothing_fails);
+        let lost = all.find(|commit| !pg.holds(commit.0, commit.1)).copied();
+        self.check(lost.is_none(), "shutdowns in any order lose no commit", || {
             format!("n{host} opens in epoch {epoch} without {lost:?}")
         });
         let moved = self.moves.get(&(epoch, node));

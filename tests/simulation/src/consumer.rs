@@ -23,7 +23,7 @@ impl World {
         let pg = self.pg(node);
         let confirmed = |name: &str| {
             let senders =
-                pg.senders.values().filter(|sender| standby_name(id(sender.standby)) == name);
+                pg.vouched_senders().filter(|sender| standby_name(id(sender.standby)) == name);
             senders.map(|sender| sender.confirmed).max().unwrap_or(0)
         };
         slot_names(&pg.settings.synchronized_standby_slots)

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pgraft::cluster::{Address, Answer, Uuid, Version};
+use pgraft::cluster::{Address, Answer, Uuid, Version, WalPositions};
 use pgraft::net::Gate;
 use pgraft::node::ToMain;
 use pgraft::node::effects::Effects;
@@ -15,7 +15,7 @@ use pgraft::shmem::{
     ConsensusStatus, Counter, Fence, FenceMode, Histogram, PeerCounters, RaftRole, View,
 };
 use pgraft::storage::testing::{Fault, MemDisk};
-use pgraft::storage::{Identity, Snapshots, Storage, StorageError, WalPositions};
+use pgraft::storage::{Identity, Snapshots, Storage, StorageError};
 use pgraft::wire::{self, Hello, Packet};
 
 use crate::clock::Clock;
@@ -449,6 +449,7 @@ impl Effects for Hands {
             ToMain::WantReport
             | ToMain::WantWalStatus(_)
             | ToMain::PrimarySlots(_)
+            | ToMain::Heard(..)
             | ToMain::WantFlush
             | ToMain::DesiredState(_) => Deed::Main(Box::new(message)),
             ToMain::Panicked(text) => panic!("a thread panicked: {text}"),

@@ -6,14 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use pgraft::backoff::Backoff;
-use pgraft::cluster::{Address, Runner, Uuid, Version};
+use pgraft::cluster::{Address, Runner, Uuid, Version, WalPositions};
 use pgraft::config::Config;
 use pgraft::net::Gate;
 use pgraft::node::Event;
 use pgraft::node::EventLoop;
 use pgraft::raft::NodeId;
+use pgraft::storage::Identity;
 use pgraft::storage::testing::MemDisk;
-use pgraft::storage::{Identity, WalPositions};
 
 use crate::clock::Clock;
 use crate::hands::{DiskSpeed, Hands, Outbox, Page, Save, Writing};

@@ -21,6 +21,7 @@ mod forger;
 mod hand_over;
 mod hands;
 mod host;
+mod impostors;
 mod judge;
 mod mix;
 mod nemesis;

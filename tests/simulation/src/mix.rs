@@ -64,10 +64,14 @@ pub enum Fault {
     Forge,
     /// A server is shut down while its commits are blocked, and its postmaster is killed.
     Shutdown,
+    /// A server is shut down in order, and started again later.
+    Stop,
+    /// A copy of a standby's machine takes the slot of that standby.
+    Impostor,
 }
 
 /// All values.
-pub const FAULTS: [Fault; 28] = [
+pub const FAULTS: [Fault; 30] = [
     Fault::Kill,
     Fault::PowerCut,
     Fault::DieSoon,
@@ -96,6 +100,8 @@ pub const FAULTS: [Fault; 28] = [
     Fault::LoseCopies,
     Fault::Forge,
     Fault::Shutdown,
+    Fault::Stop,
+    Fault::Impostor,
 ];
 
 /// A request of an operator.

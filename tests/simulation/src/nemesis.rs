@@ -8,6 +8,7 @@ use pgraft::storage::testing::Fault as DiskFault;
 use crate::hands::DiskSpeed;
 use crate::host::Host;
 use crate::mix::{FAULTS, Fault};
+use crate::streaming::Act;
 use crate::world::{What, World};
 
 /// The end of a fault.
@@ -149,6 +150,8 @@ impl World {
             | Fault::RestartFrozen
             | Fault::LoseCopies
             | Fault::Shutdown
+            | Fault::Stop
+            | Fault::Impostor
             | Fault::SwitchMode => self.happen_to_server(victim, fault),
             Fault::Forge => self.forge(),
             Fault::Blackout => {
@@ -202,6 +205,8 @@ impl World {
                 self.kill(victim);
                 Mend::Start(victim)
             }
+            Fault::Stop => return self.stop_in_order(victim),
+            Fault::Impostor => return self.copy_takes_slot(victim),
             Fault::LoseCopies => return self.lose_copies(),
             Fault::Shutdown => {
                 let victim = self.mostly_leader(victim);
@@ -245,6 +250,20 @@ impl World {
         (pg.stopping, pg.stopped) = (true, true);
         self.say_farewell(host);
         self.mend_later(Mend::Continue(host));
+    }
+
+    /// Shuts a server down in order. Its worker ends when it has handed off leadership.
+    pub fn stop_in_order(&mut self, host: u32) {
+        if !self.has_worker(host) || self.pg(host).role.is_none() || self.pg(host).stopping {
+            return;
+        }
+        self.break_receiver(host);
+        let pg = self.pg_mut(host);
+        (pg.stopping, pg.stops_in_order, pg.upstream) = (true, true, None);
+        pg.backends.clear();
+        pg.under_way.set(0);
+        self.say_farewell(host);
+        self.act_later(host, 10_000_000, Act::Stop);
     }
 
     /// Kills the primary and most of the standbys that have all of its acknowledged commits. The

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use pgraft::cluster::{PgRole, Switch, WalPosition};
 use pgraft::raft::NodeId;
 use pgraft::server::reconciler::{
-    AdminWorker, SavedSetting, SavedSettings, Settings, Slot, Source,
+    AdminWorker, SavedSetting, SavedSettings, Settings, Slot, Source, WalSender,
 };
 use pgraft::server::standby_name;
 use pgraft::shmem::{Fence, FenceMode, Verdict};
@@ -58,6 +58,15 @@ pub struct Sender {
     pub in_flight: bool,
     /// The flush position that the standby has reported.
     pub confirmed: usize,
+    /// It sends to another server than that of `standby` (`impostors`).
+    pub is_impostor: bool,
+}
+
+impl Sender {
+    /// A sender for a standby that has the WAL up to `lsn`.
+    pub fn new(standby: u32, lsn: usize) -> Sender {
+        Sender { standby, sent: lsn, in_flight: false, confirmed: lsn, is_impostor: false }
+    }
 }
 
 /// The next step of a backend that commits.
@@ -136,6 +145,8 @@ pub struct Postgres {
     pub connecting: bool,
     /// The WAL senders, by their connection.
     pub senders: BTreeMap<u64, Sender>,
+    /// Those for which members have vouched, as the worker has published it.
+    pub vouched: BTreeSet<u64>,
     /// The backends that commit.
     pub backends: BTreeMap<u64, Backend>,
     /// The number of commits in progress on the status page, which the worker reads.
@@ -147,6 +158,8 @@ pub struct Postgres {
     /// The server is being shut down. Its postmaster is killed when the worker has ended; commits
     /// in progress continue.
     pub stopping: bool,
+    /// The shutdown ends in order: the standbys that stream get all WAL.
+    pub stops_in_order: bool,
     /// All processes are stopped.
     pub stopped: bool,
     /// `pg_wal_replay_pause()` is in force.
@@ -209,11 +222,13 @@ impl Postgres {
             receiver: None,
             connecting: false,
             senders: BTreeMap::new(),
+            vouched: BTreeSet::new(),
             backends: BTreeMap::new(),
             under_way: Rc::new(Cell::new(0)),
             fence: AT_START,
             fence_epoch: 0,
             stopping: false,
+            stops_in_order: false,
             stopped: false,
             is_recovery_paused: false,
             stalled: false,
@@ -249,10 +264,11 @@ impl Postgres {
         self.receiver = None;
         self.connecting = false;
         self.senders.clear();
+        self.vouched.clear();
         self.backends.clear();
         self.under_way.set(0);
         self.fence = AT_START;
-        self.stopping = false;
+        (self.stopping, self.stops_in_order) = (false, false);
         self.stopped = false;
         self.admin = None;
     }
@@ -295,11 +311,16 @@ impl Postgres {
             && self.restores != self.settings.restore_command.is_empty()
     }
 
+    /// The WAL senders that count.
+    pub fn vouched_senders(&self) -> impl Iterator<Item = &Sender> {
+        self.vouched.iter().filter_map(|stream| self.senders.get(stream))
+    }
+
     /// How much WAL each synchronous standby has confirmed.
     pub fn confirmed(&self) -> BTreeMap<u32, usize> {
         let mut confirmed = BTreeMap::new();
         let counts = |sender: &&Sender| self.names.standbys.contains(&id(sender.standby));
-        for sender in self.senders.values().filter(counts) {
+        for sender in self.vouched_senders().filter(counts) {
             let lsn = confirmed.entry(sender.standby).or_insert(0);
             *lsn = sender.confirmed.max(*lsn);
         }
@@ -324,12 +345,16 @@ impl Postgres {
 
     /// The replication slots.
     pub fn slots(&self) -> Vec<Slot> {
-        let is_active = |name: &str| {
-            self.senders.values().any(|sender| standby_name(id(sender.standby)) == name)
+        // The sender of a connection that has broken may still be there.
+        let sender = |name: &str| {
+            let has_slot = |(_, sender): &(_, &Sender)| standby_name(id(sender.standby)) == name;
+            let (&mark, _) = self.senders.iter().rfind(has_slot)?;
+            Some(WalSender { pid: mark as i32, mark, serves_standby: true })
         };
         let slots = self.reserved_slots.iter().map(|(name, &is_reserved)| Slot {
             name: name.clone(),
-            is_active: is_active(name),
+            is_active: sender(name).is_some(),
+            sender: sender(name),
             restart_lsn: is_reserved.into(),
             is_invalid: false,
         });

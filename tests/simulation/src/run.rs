@@ -243,6 +243,7 @@ impl World {
                 .witness
                 .is_none()
                 .then(|| self.hosts[&1].config().demand(&Default::default()));
+            self.auditor.nothing_fails = self.mix.theme == crate::themes::Theme::Stops;
             self.auditor.by_hand = !self.mix.auto_failover;
             self.schedule(1_500_000_000, What::Write);
         }

@@ -46,6 +46,8 @@ pub enum Act {
     /// The server archives WAL if it is a primary, and restores WAL if it is a standby without a
     /// WAL receiver.
     Archive,
+    /// The server ends its shutdown, if the standbys that stream have all WAL.
+    Stop,
 }
 
 impl World {
@@ -103,6 +105,7 @@ impl World {
             Act::StartupReloads => self.startup_reloads(host),
             Act::SendersReload => self.senders_reload(host),
             Act::Archive => self.archive(host),
+            Act::Stop => self.end_shutdown(host),
         }
     }
 
@@ -200,7 +203,10 @@ impl World {
             // Without its slot a standby is refused.
             let slot = &self.pg(host).settings.primary_slot_name;
             let has_slot = slot.is_empty() || other.reserved_slots.contains_key(slot);
-            serves && has_slot && other.has_all_of(self.pg(host))
+            serves
+                && has_slot
+                && !self.has_impostor(upstream, host)
+                && other.has_all_of(self.pg(host))
         });
         if upstream == host || !reached || !fits {
             return self.want_receiver(host, 1000);
@@ -213,8 +219,8 @@ impl World {
         assert!(!pg.is_paused, "a paused standby gets no WAL: n{host} connects to n{upstream}");
         pg.receiver = Some(Receiver { upstream, stream });
         pg.history_files.extend(files);
-        let sender = Sender { standby: host, sent, in_flight: false, confirmed: sent };
-        self.pg_mut(upstream).senders.insert(stream, sender);
+        self.pg_mut(upstream).senders.insert(stream, Sender::new(host, sent));
+        self.wake_main(upstream, MS);
         self.trace.line(self.now_ns, || format!("n{host}'s server streams from n{upstream}"));
         self.send_wal(upstream);
         self.main_soon(host);
@@ -226,7 +232,9 @@ impl World {
         let end = pg.flushed;
         let mut parcels = Vec::new();
         for (stream, sender) in &mut pg.senders {
-            if sender.sent < end && !sender.in_flight {
+            if sender.is_impostor {
+                sender.confirmed = end;
+            } else if sender.sent < end && !sender.in_flight {
                 let records = pg.wal[sender.sent..end].to_vec();
                 let wal = Act::Wal { stream: *stream, from: sender.sent, records };
                 (sender.in_flight, sender.sent) = (true, end);
@@ -359,6 +367,17 @@ impl World {
                 }
                 self.backend_later(host, number);
             }
+        }
+    }
+
+    fn end_shutdown(&mut self, host: u32) {
+        let pg = self.pg_mut(host);
+        pg.flushed = pg.wal.len();
+        self.send_wal(host);
+        let pg = self.pg(host);
+        match self.has_worker(host) || pg.senders.values().any(|sender| sender.in_flight) {
+            true => self.act_later(host, 10 * MS, Act::Stop),
+            false => self.end_server(host, false),
         }
     }
 

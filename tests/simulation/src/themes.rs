@@ -37,12 +37,15 @@ pub enum Theme {
     Rules,
     /// Workers and stand-ins replace each other, and fail, while leaders are elected.
     Votes,
+    /// Nothing fails, but servers are shut down and started in any order, and copies of them take
+    /// their slots. No commit may be lost.
+    Stops,
 }
 
 impl Theme {
     /// Chooses the theme of a seed. Half of the seeds have one.
     pub fn of_seed(random: &mut Random) -> Theme {
-        let (none, theme) = (random.coin(), random.below(8));
+        let (none, theme) = (random.coin(), random.below(9));
         match theme {
             _ if none => Theme::Anything,
             0 => Theme::Copies,
@@ -51,6 +54,7 @@ impl Theme {
             3 => Theme::Freezes,
             4 => Theme::Shutdowns,
             5 => Theme::Votes,
+            6 => Theme::Stops,
             _ => Theme::Rules,
         }
     }
@@ -75,7 +79,9 @@ impl Theme {
             Theme::Anything => {}
             Theme::Copies => {
                 mix.recovery_ms = (300, 4000);
-                mix.often(&[(Fault::StallReceiver, 60), (Fault::LoseCopies, 40)], &[]);
+                let faults =
+                    [(Fault::StallReceiver, 60), (Fault::LoseCopies, 40), (Fault::Impostor, 20)];
+                mix.often(&faults, &[]);
             }
             Theme::Voters => {
                 mix.wish_every_ns = random.scaled(50, 400) * MS;
@@ -131,6 +137,25 @@ impl Theme {
                     (Fault::RefusePort, 10),
                 ];
                 mix.often(&faults, &[(Wish::Force, 30)]);
+            }
+            Theme::Stops => {
+                let Mix { nodes, chaos_ns, write_every_ns, archives, witness, .. } = *mix;
+                *mix = Mix {
+                    theme: self,
+                    fault_every_ns: random.scaled(500, 3000) * MS,
+                    lasts_ns: 60_000 * MS,
+                    wish_every_ns: 1000 * MS,
+                    integration: true,
+                    stand_ins: true,
+                    synchronous: random.coin(),
+                    nodes,
+                    chaos_ns,
+                    write_every_ns,
+                    archives,
+                    witness,
+                    ..Mix::calm()
+                };
+                mix.often(&[(Fault::Stop, 2), (Fault::Impostor, 1)], &[(Wish::Rejoin, 1)]);
             }
             Theme::Shutdowns => {
                 mix.heartbeat_ms = 150;

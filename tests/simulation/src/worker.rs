@@ -50,6 +50,7 @@ impl World {
     pub(crate) fn main_hears(&mut self, host: u32, message: ToMain) {
         if let ToMain::DesiredState(desired) = &message {
             self.trace.line(self.now_ns, || format!("n{host} should be {desired:?}"));
+            desired.removed.iter().for_each(|node| self.leave_streaming(host, *node));
         }
         let pause = match self.random.chance(10_000) {
             true => self.random.scaled(10, 2000) * MS,
@@ -68,7 +69,7 @@ impl World {
     }
 
     /// Wakes the main thread after a pause, or earlier if that is planned.
-    fn wake_main(&mut self, host: u32, pause_ns: u64) {
+    pub(crate) fn wake_main(&mut self, host: u32, pause_ns: u64) {
         let at_ns = self.now_ns + pause_ns;
         let boot = self.hosts[&host].boot;
         if self.has_worker(host)
@@ -98,6 +99,7 @@ impl World {
                 ToMain::WantWalStatus(request) => up.main.reconciler.request_wal_status(request),
                 ToMain::DesiredState(desired) => up.main.reconciler.set_desired_state(*desired),
                 ToMain::PrimarySlots(slots) => up.main.reconciler.set_primary_slots(slots),
+                ToMain::Heard(from, message) => up.main.reconciler.hear(from, message),
                 ToMain::WantFlush => flushes = true,
                 other => panic!("not a message for the main thread: {other:?}"),
             }
@@ -167,6 +169,13 @@ impl World {
                 }
                 self.tell(host, Event::Blocker(blocker));
             }
+            Action::CountSenders(members) => {
+                let streams = members.iter().filter_map(|member| member.pid).map(|pid| pid as u64);
+                self.pg_mut(host).vouched = streams.collect();
+                self.release_commits(host);
+            }
+            Action::EndSender(pid, _) => self.end_sender(host, pid as u64),
+            Action::Tell(node, message) => self.tell(host, Event::Tell(node, message)),
             Action::SaveSetting(setting, value) => {
                 *self.pg_mut(host).saved_mut(setting) = Some(value);
             }
@@ -187,6 +196,8 @@ impl World {
             // wait for standbys once.
             Action::CancelConflictingQueries
             | Action::EndRecord
+            | Action::WakeSender(_)
+            | Action::NoteConsumer(..)
             | Action::WakeSlotSync
             | Action::EndSlotSync
             | Action::LogRunningTransactions
@@ -219,8 +230,10 @@ impl World {
     pub(crate) fn say_farewell(&mut self, host: u32) {
         let server = self.observe(host);
         let report = self.up(host).expect("a worker").main.reconciler.report(&server);
-        self.report(host, ServerReport { stopping: true, ..report });
         let limit_ms = self.random.pick(&HAND_OFF_MS);
+        let is_orderly = self.pg(host).stops_in_order || limit_ms == HAND_OFF_MS[0];
+        let stop_lsn = if is_orderly { self.pg(host).wal.len() as u64 } else { 0 };
+        self.report(host, ServerReport { stopping: true, stop_lsn, ..report });
         self.hand_off(host, limit_ms);
     }
 
@@ -248,6 +261,7 @@ impl World {
                 is_running: pg.receiver.is_some(),
                 connected_pid: pg.receiver.map(|receiver| receiver.stream as i32),
                 streaming_pid: pg.receiver.map(|receiver| receiver.stream as i32),
+                mark: pg.receiver.map_or(0, |receiver| receiver.stream),
             },
             lsn,
             timeline,
@@ -267,6 +281,7 @@ impl World {
                 is_active: pg.names.needed > 0,
                 may_change: self.may_change_names(host),
                 flushed: pg.confirmed().values().map(|lsn| *lsn as u64).collect(),
+                ..SynchronousReplication::default()
             },
             settings: pg.settings.clone(),
             saved: pg.saved.clone(),
@@ -294,6 +309,9 @@ fn is_change(action: &Action) -> bool {
             | Action::SendWalStatus(..)
             | Action::ReportBlocker(_)
             | Action::RequireStandbys(_)
+            | Action::CountSenders(_)
+            | Action::WakeSender(_)
+            | Action::Tell(..)
             | Action::PromptStandbys
             | Action::EndWalReceiver(_)
             | Action::WakeStartupProcess

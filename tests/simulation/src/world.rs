@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use pgraft::cluster::{
     Address, AdminRequest, Answer, ClusterState, NodeRequest, PgRole, Ping, Primary, Runner,
-    ServerReport, Version,
+    ServerReport, Version, WalPositions,
 };
 use pgraft::net::{Gate, NetEvent};
 use pgraft::node::ticker::TICK_MS;
@@ -16,8 +16,8 @@ use pgraft::node::{EVENTS_MAX, EVENTS_PER_BATCH, Event, POLL, Replacement};
 use pgraft::node::{EventLoop, Start, StartError, hello};
 use pgraft::raft::{NodeId, RoleKind};
 use pgraft::shmem::{Fence, FenceMode, RaftRole};
+use pgraft::storage::Storage;
 use pgraft::storage::testing::{Fault, Loss, MemDisk};
-use pgraft::storage::{Storage, WalPositions};
 use pgraft::wire::Packet;
 
 use crate::auditor::Auditor;

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use pgraft::http::Request;
-use pgraft::shmem::Standing;
+use pgraft::shmem::{NodeState, Standing};
 
 use super::member::Role;
 use super::patroni;
@@ -108,7 +108,9 @@ impl Check {
     pub fn run(self, status: &Status, query: &Query<'_>) -> Result<(), Reason> {
         let is_leader = status.leads_site() || status.check_writable().is_ok();
         let filter = || query.filter(status);
+        let is_removed = status.page().is_ok_and(|page| page.state == NodeState::Removed);
         match self {
+            _ if is_removed && self != Check::Liveness => Err(Reason::IsRemoved),
             Check::Leader | Check::Readiness if is_leader => Ok(()),
             Check::Primary | Check::Leader => status.check_writable(),
             Check::SiteLeader => status.leads_site().then_some(()).ok_or(Reason::NotSiteLeader),
@@ -217,7 +219,7 @@ mod tests {
     use crate::observe::snapshot::ServerState;
     use pgraft::cluster::Roles;
     use pgraft::http::{Limits, read_head};
-    use pgraft::shmem::{Fence, FenceMode, NodeState};
+    use pgraft::shmem::{Fence, FenceMode};
 
     const SECOND: u64 = 1_000_000_000;
 
@@ -374,6 +376,14 @@ mod tests {
         assert_successful(&primary(), &paths);
         let paths = ["/replica", "/read-only", "/async", "/health", "/readiness", "/liveness"];
         assert_successful(&standby(), &paths);
+    }
+
+    #[test]
+    fn a_removed_node_fails_all_checks_of_its_server() {
+        for mut status in [primary(), standby()] {
+            set_state(page_of(&mut status), NodeState::Removed);
+            assert_successful(&status, &["/liveness"]);
+        }
     }
 
     #[test]

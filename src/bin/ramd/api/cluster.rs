@@ -37,6 +37,8 @@ pub struct Cluster {
     pub synchronous_mode: bool,
     /// On how many synchronous standbys the log promises each commit, if it promises anything.
     pub standbys_needed: Option<u64>,
+    /// The databases and roles whose commits do not wait for them, by `synchronous_commit`.
+    pub waivers: Vec<String>,
     /// Whether commits go on waiting if these are lost.
     pub is_strict: bool,
     /// Whether too few of them receive WAL, by pgraft's reports.
@@ -140,6 +142,9 @@ impl Cluster {
             let url = urls.iter().find(|(node, _)| *node == member.id);
             member.api_url = url.map(|(_, url)| url.clone());
         }
+        let primary = views.iter().find(|view| Some(view.reported_by.node_id) == merged.primary_id);
+        let waivers = primary.map(|view| view.reported_by.postgres.waivers.clone());
+        merged.waivers = waivers.filter(|_| merged.synchronous_mode).unwrap_or_default();
         merged.cluster_version.clone_from(&pgraft.cluster_version);
         merged.upgrade = merged.upgrade(&views);
         let of_primary = views.iter().filter(|view| view.primary_id == merged.primary_id);
@@ -176,6 +181,16 @@ impl Cluster {
             self.term.unwrap_or(0),
             is_leader,
         )
+    }
+
+    /// Whether `synchronous_mode` is on, and commits do wait for a standby. pgraft 1.0 does not say
+    /// for which, and a standby site has no commits.
+    pub fn is_synchronous(&self) -> bool {
+        let is_1_0 = matches!(self.cluster_version.as_deref(), None | Some("1.0"));
+        match self.standbys_needed {
+            Some(needed) => needed > 0,
+            None => self.synchronous_mode && (is_1_0 || self.is_standby_site()),
+        }
     }
 
     pub fn is_standby_site(&self) -> bool {

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use pgraft::primary::goal::NO_STANDBY;
 use pgraft::shmem::NodeState;
 use serde::{Deserialize, Serialize};
 
@@ -56,10 +57,11 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     }
     // A witness that has just joined is briefly listed as a synchronous standby.
     let named = cluster.witnesses.iter().filter(|witness| witness.confirms_commits == Some(true));
-    if cluster.standbys_needed.is_some_and(|needed| needed <= named.count() as u64)
-        && cluster.members.len() > 1
-    {
-        add("no standby is known to have all commits, so none takes over", "");
+    if cluster.standbys_needed.is_some_and(|needed| needed <= named.count() as u64) {
+        match cluster.members.len() {
+            1 => add("commits wait for no standby, because the cluster has only one server", ""),
+            _ => add("no standby is known to have all commits, so none takes over", ""),
+        }
     }
     let slots = cluster
         .members
@@ -86,6 +88,12 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         let name = &member.name;
         match reporters.iter().find(|own| own.node_id == member.id) {
             Some(own) => {
+                // Those of a standby show in its state.
+                let is_well = member.is_primary() && member.is_promoted && member.reason.is_empty();
+                let is_new = |problem: &&String| is_well && *problem != NO_STANDBY;
+                for problem in own.pgraft.server_problems.iter().filter(is_new) {
+                    add(&format!("{name}: {problem}"), "pgraftctl doctor");
+                }
                 for mistake in &own.mistakes {
                     add(
                         &format!("{name}: {mistake}"),

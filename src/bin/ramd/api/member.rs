@@ -11,7 +11,7 @@ use super::reporter::Reporter;
 use super::roles::RoleValues;
 use super::status::Status;
 use crate::observe::page::Page;
-use crate::observe::snapshot::ServerState;
+use crate::observe::snapshot::{ServerState, Standby};
 use crate::observe::wal::format_lsn;
 use crate::state::KnownMember;
 
@@ -268,9 +268,17 @@ pub fn lag_bytes(status: &Status, id: u32) -> Option<u64> {
         return status.lag_bytes().ok();
     }
     let server = status.server().ok().filter(|server| !server.in_recovery)?;
+    Some(server.lsn.saturating_sub(standby(status, id)?.replay_lsn))
+}
+
+/// The connection by which a member streams from this node's server. A copy of its machine has its
+/// name, and may have its slot while the member itself does not report that it receives WAL.
+fn standby(status: &Status, id: u32) -> Option<&Standby> {
     let name = format!("pgraft_{id}");
-    let standby = server.standbys.iter().find(|standby| standby.name == name)?;
-    Some(server.lsn.saturating_sub(standby.replay_lsn))
+    let presence = status.page.as_ref().ok().and_then(|page| page.presence(id));
+    let mut standbys = status.server().ok()?.standbys.iter();
+    let found = standbys.find(|standby| standby.name == name && standby.has_own_slot);
+    found.filter(|_| presence.is_none_or(|presence| presence.is_receiving))
 }
 
 fn role(status: &Status, page: &Page, member: &MemberView) -> Role {
@@ -289,10 +297,7 @@ fn role(status: &Status, page: &Page, member: &MemberView) -> Role {
 
 /// The state of another node's server, by pgraft's reports.
 fn state(status: &Status, page: &Page, member: &MemberView) -> State {
-    let name = format!("pgraft_{}", member.id);
-    let is_streaming = status.server().is_ok_and(|server| {
-        server.standbys.iter().any(|s| s.name == name && s.state == "streaming")
-    });
+    let is_streaming = standby(status, member.id).is_some_and(|found| found.state == "streaming");
     match member.pg_role {
         _ if member.reachable == Some(false) => State::Unreachable,
         _ if is_streaming => State::Streaming,

@@ -1,6 +1,6 @@
 //! What a ramd tells the others about its own node.
 
-use pgraft::cluster::{Remedy, Version};
+use pgraft::cluster::{NoPrimary, Remedy, Version};
 use pgraft::shmem::{FenceMode, NodeState, RaftRole};
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +55,10 @@ pub struct Pgraft {
     pub last_error: String,
     /// Why the cluster has no primary, and what helps.
     pub no_primary: Option<(String, Help)>,
+    /// The stopped node for whose WAL the cluster waits.
+    pub awaited_id: Option<u32>,
+    /// The parts of `last_error` that are about the server.
+    pub server_problems: Vec<String>,
     /// What makes the server a poor primary.
     pub impairment: Option<String>,
     /// The cluster version that this node has applied, and the latest one that it supports, such as
@@ -84,6 +88,8 @@ pub struct Postgres {
     /// Whether this standby receives WAL from the primary.
     pub streaming: bool,
     pub pending_restart: Option<bool>,
+    /// The databases and roles for which `synchronous_commit` is `off` or `local`.
+    pub waivers: Vec<String>,
 }
 
 impl Reporter {
@@ -140,6 +146,11 @@ impl Pgraft {
             lease_left_ms: status.lease_left_ms(),
             last_error: page.last_error.clone(),
             no_primary: no_primary(page),
+            awaited_id: match page.problems.no_primary {
+                Some(NoPrimary::BehindStopped { stopped, .. }) => Some(stopped.get()),
+                _ => None,
+            },
+            server_problems: page.problems.of_server.clone(),
             impairment: page.impairment.map(|impairment| impairment.name().to_owned()),
             cluster_version: page.cluster_version.map(|version| version.to_string()),
             supported_version: page.supported_version.map(|version| version.to_string()),
@@ -167,6 +178,7 @@ impl Postgres {
             lag: status.lag_bytes().ok(),
             streaming: info.is_some_and(|info| info.in_recovery && info.streaming),
             pending_restart: info.map(|info| info.pending_restart),
+            waivers: info.map(|info| info.waivers.clone()).unwrap_or_default(),
         }
     }
 }

@@ -26,6 +26,7 @@ pub fn primary() -> Status {
             state: "streaming".into(),
             sync_state: "async".into(),
             replay_lsn: 0x500_0000,
+            has_own_slot: true,
         }],
         started_unix_ms: NOW_UNIX_MS - 60_000,
         ..ServerInfo::default()

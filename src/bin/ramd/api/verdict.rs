@@ -1,5 +1,6 @@
 //! The answer to the first question in an incident: can clients write, and if not, what helps?
 
+use pgraft::server::reconciler::not_vouched;
 use pgraft::shmem::NodeState;
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +48,7 @@ impl Verdict {
     /// `pgraft` is the status of the node that knows most of the cluster.
     pub fn of(cluster: &Cluster, pgraft: &Pgraft) -> Verdict {
         if let Some(member) = writer(cluster).filter(|_| !cluster.is_standby_site()) {
-            if let Some(standby) = awaited_standby(cluster) {
+            if let Some(standby) = awaited_standby(cluster, pgraft) {
                 return Verdict {
                     writes: Writes::None,
                     node_id: Some(member.id),
@@ -89,10 +90,12 @@ fn writer(cluster: &Cluster) -> Option<&Member> {
 }
 
 /// A synchronous standby that is missing, if pgraft and the ramds agree that commits wait for it.
-fn awaited_standby(cluster: &Cluster) -> Option<&Member> {
+fn awaited_standby<'a>(cluster: &'a Cluster, pgraft: &Pgraft) -> Option<&'a Member> {
     let standbys = cluster.members.iter().filter(|member| member.confirms_commits == Some(true));
-    let (streaming, missing): (Vec<&Member>, _) =
-        standbys.partition(|member| member.state == State::Streaming);
+    let (streaming, missing): (Vec<&Member>, _) = standbys.partition(|member| {
+        member.state == State::Streaming
+            && !pgraft.server_problems.contains(&not_vouched(member.id))
+    });
     let waits = cluster.lacks_standbys && Some(streaming.len() as u64) < cluster.standbys_needed;
     missing.into_iter().min_by_key(|member| member.state != State::Stopped).filter(|_| waits)
 }
@@ -168,7 +171,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         "" => format!("{name}, the primary, is {}; a standby takes over", primary.state),
         reason => reason.to_owned(),
     };
+    let awaited = pgraft.awaited_id.and_then(|id| cluster.member(id)).filter(is_stopped);
     let command = match (cluster.pause, primary.state, help) {
+        _ if let Some(awaited) = awaited => format!("pgraftctl start {}", awaited.name),
         (true, State::Stopped, _) | (_, State::Stopped, Help::Start) => {
             format!("pgraftctl start {name}")
         }

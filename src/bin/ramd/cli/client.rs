@@ -237,7 +237,7 @@ impl Answer {
     fn is_unavailable(&self) -> bool {
         matches!(
             (self.status, self.reason()),
-            (503, "unknown" | "no_server" | "busy") | (_, "no_quorum")
+            (503, "unknown" | "no_server" | "busy") | (_, "no_quorum" | "not_a_member")
         )
     }
 

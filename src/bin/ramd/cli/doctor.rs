@@ -53,7 +53,7 @@ impl Report {
 pub fn run(connection: &Connection) -> Result<Exit, Failure> {
     let timeout = connection.timeout.max(TIMEOUT_SECONDS);
     let client = Client::new(&Connection { timeout, ..connection.clone() })?;
-    let cluster = client.cluster()?;
+    let mut cluster = client.cluster()?;
     let (mut reports, mut found) = (Vec::new(), Vec::new());
     for member in &cluster.members {
         match Report::read(&client, member) {
@@ -68,6 +68,17 @@ pub fn run(connection: &Connection) -> Result<Exit, Failure> {
         let findings = data["findings"].as_array().into_iter().flatten();
         found.extend(findings.map(|f| finding(node, &text(&f["problem"]), &text(&f["advice"]))));
     }
+    let is_repeated = |problem: &str| {
+        found
+            .iter()
+            .any(|own| problem == format!("{}: {}", text(&own["node"]), text(&own["problem"])))
+    };
+    cluster.findings.retain(|of_status| !is_repeated(&of_status.problem));
+    found.extend(cluster.waivers.iter().map(|waiver| {
+        let problem = format!("synchronous_commit lets a failover lose the commits of {waiver}");
+        let advice = "Unless that is intended, reset it with ALTER DATABASE or ALTER ROLE.";
+        finding("cluster", &super::show::text(&problem), advice)
+    }));
     found.extend(compare_clocks(&reports));
     found.extend(compare_versions(&reports));
     found.extend(compare_limits(&reports));

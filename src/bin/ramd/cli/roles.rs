@@ -10,6 +10,7 @@ use serde_json::json;
 use super::change::Request;
 use super::client::Client;
 use super::servers::find;
+use super::show::text;
 use super::times::parse_duration;
 use super::{Connection, Exit, Failure, Mode, pretty, print};
 use crate::api::{Cluster, Member};
@@ -79,7 +80,13 @@ pub fn summary(cluster: &Cluster) -> String {
     let rule = cluster.standbys_needed.filter(|needed| *needed > 0).map(|needed| {
         let some =
             if needed == names.len() as u64 { String::new() } else { format!("{needed} of ") };
-        format!("every commit is on the primary and on {some}{}\n", names.join(", "))
+        let but = match cluster.waivers.join(", ") {
+            waivers if waivers.is_empty() => waivers,
+            waivers => {
+                format!(",\nunless synchronous_commit waives that, as for {}", text(&waivers))
+            }
+        };
+        format!("every commit is on the primary and on {some}{}{but}\n", names.join(", "))
     });
     let lines: String = rule.into_iter().chain(cluster.members.iter().filter_map(line)).collect();
     if lines.is_empty() { lines } else { format!("\n{lines}") }

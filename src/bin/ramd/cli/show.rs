@@ -19,7 +19,7 @@ pub fn status(cluster: &Cluster) -> String {
             .as_ref()
             .map_or(String::new(), |version| format!(", version {version}")),
         if cluster.pause { "PAUSED" } else { "on" },
-        if cluster.synchronous_mode { "synchronous" } else { "asynchronous" }
+        if cluster.is_synchronous() { "synchronous" } else { "asynchronous" }
     );
     out += &members(cluster);
     out += &choices(cluster);

@@ -28,10 +28,17 @@ const SQL: &str = "\
     (SELECT latest_end_lsn FROM pg_stat_get_wal_receiver()), \
     EXISTS (SELECT FROM pg_settings WHERE pending_restart), \
     EXISTS (SELECT FROM pg_settings WHERE name = 'shared_preload_libraries' \
-      AND setting !~ 'pgraft') \
+      AND setting !~ 'pgraft'), \
+    (SELECT json_agg(concat_ws(' in ', 'role ' || nullif(setrole, 0)::regrole, \
+      (SELECT 'database ' || quote_ident(datname) FROM pg_database WHERE oid = setdatabase), \
+      CASE WHEN setrole = 0 AND setdatabase = 0 THEN 'all roles' END) \
+      ORDER BY setdatabase, setrole) FROM pg_db_role_setting, unnest(setconfig) AS setting \
+      WHERE setting ~* '^synchronous_commit=(off|local|false|no|0)$') \
     FROM (SELECT pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
-    SELECT application_name, state, sync_state, replay_lsn FROM pg_stat_replication";
+    SELECT application_name, state, sync_state, replay_lsn, \
+      pid IN (SELECT active_pid FROM pg_replication_slots WHERE slot_name = application_name) \
+    FROM pg_stat_replication";
 
 #[derive(Clone, Debug)]
 pub struct Probe {
@@ -67,16 +74,18 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         primary_lsn: lsn(9),
         pending_restart: text(10)? == "t",
         lacks_pgraft: text(11)? == "t",
+        waivers: text(12).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default(),
         standbys: standbys.iter().filter_map(standby).collect(),
     })
 }
 
 fn standby(row: &Row) -> Option<Standby> {
     let text = |n: usize| row.get(n).and_then(Option::as_deref).unwrap_or_default().to_owned();
-    (row.len() == 4).then(|| Standby {
+    (row.len() == 5).then(|| Standby {
         name: text(0),
         state: text(1),
         sync_state: text(2),
         replay_lsn: parse_lsn(&text(3)).unwrap_or(0),
+        has_own_slot: text(4) == "t",
     })
 }

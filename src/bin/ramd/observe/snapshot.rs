@@ -148,6 +148,8 @@ pub struct ServerInfo {
     pub pending_restart: bool,
     /// Whether it was started without pgraft. `false` if ramd may not read that setting.
     pub lacks_pgraft: bool,
+    /// The databases and roles for which `synchronous_commit` is `off` or `local`.
+    pub waivers: Vec<String>,
 }
 
 /// A row of `pg_stat_replication`.
@@ -158,6 +160,8 @@ pub struct Standby {
     pub state: String,
     pub sync_state: String,
     pub replay_lsn: u64,
+    /// Whether it uses the replication slot with its name.
+    pub has_own_slot: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 
 mod failover;
 mod forming;
+mod impostors;
 mod leadership;
 mod membership;
 mod roles;

@@ -264,7 +264,7 @@ impl<'a> Sites<'a> {
             None => {
                 // The other site may have been promoted without the knowledge of this one.
                 (generation, timeline) = (generation + 1, timeline + SKIPPED_TIMELINES);
-                let best = self.most_advanced();
+                let (best, _) = self.most_advanced();
                 let outcome =
                     format!("WAL of the other site after {} is lost", format_lsn(best.lsn));
                 (best, outcome)
@@ -275,10 +275,16 @@ impl<'a> Sites<'a> {
         Ok(format!("{} is the primary site; {outcome}", own.name))
     }
 
-    /// A former leader may have more WAL than the present one.
-    fn most_advanced(&self) -> SiteView {
-        let answers = self.own.servers.chunks(1).filter_map(|server| ask(self.daemon, server).ok());
-        let able: Vec<SiteView> = answers.filter(|view| view.is_candidate).collect();
+    /// The candidate with the most WAL, and the servers that do not answer. A former leader may
+    /// have more WAL than the present one.
+    fn most_advanced(&self) -> (SiteView, Vec<&Address>) {
+        let (mut able, mut silent) = (Vec::new(), Vec::new());
+        for server in &self.own.servers {
+            match ask(self.daemon, std::slice::from_ref(server)) {
+                Ok(view) => able.extend(view.is_candidate.then_some(view)),
+                Err(_) => silent.push(server),
+            }
+        }
         let contenders = able.iter().map(|view| Contender {
             node: view.node,
             epoch: view.timeline.into(),
@@ -287,6 +293,7 @@ impl<'a> Sites<'a> {
             ..Contender::default()
         });
         let best = ranking::best(Occasion::Failover, contenders);
-        able.into_iter().find(|view| Some(view.node) == best).unwrap_or_else(|| self.own.clone())
+        let best = able.into_iter().find(|view| Some(view.node) == best);
+        (best.unwrap_or_else(|| self.own.clone()), silent)
     }
 }

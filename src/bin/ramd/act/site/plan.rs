@@ -93,7 +93,11 @@ impl Sites<'_> {
             .site_link()
             .lag_bytes
             .map_or(String::new(), |bytes| format!(" (at least {bytes} bytes)"));
-        let loss = format!("its WAL after {}{known} is lost{time}", format_lsn(own.lsn));
+        let (best, silent) = self.most_advanced();
+        let mut loss = format!("its WAL after {}{known} is lost{time}", format_lsn(best.lsn));
+        for server in silent {
+            loss += &format!("; WARNING: {server} may have more, so start it first if you can");
+        }
         if force {
             Ok(format!("promote site {name} although {why}; {loss}"))
         } else {

@@ -22,6 +22,9 @@ pub struct Cluster {
     /// PostgreSQL's major version.
     pub version: u32,
     pub members: Vec<Member>,
+    /// An id that no removed node had either; 0 if the extension is older than pgraft 1.3.
+    #[serde(skip)]
+    pub unused_id: u32,
     /// The primary's settings that a standby must at least have to replay WAL.
     pub limits: BTreeMap<String, u32>,
     pub tablespaces: Vec<PathBuf>,
@@ -55,6 +58,7 @@ const SQL: &str = "\
     ) cluster";
 /// The number of the new node, or its address, belongs to another one (duplicate_object).
 const TAKEN: &str = "42710";
+const UNDEFINED_FUNCTION: &str = "42883";
 const INVALID_PASSWORD: &str = "28P01";
 const ATTEMPTS_MAX: u32 = 20;
 
@@ -69,6 +73,10 @@ impl Cluster {
     pub fn read(member: &mut Connection) -> Result<Cluster, Failure> {
         let read = json::<Cluster>(member, SQL);
         let mut cluster = read.map_err(|error| sql_failure("could not read the members", error))?;
+        cluster.unused_id = match json(member, "SELECT pgraft_next_node_id()") {
+            Err(error) if error.sqlstate == UNDEFINED_FUNCTION => 0,
+            read => read.map_err(|error| sql_failure("could not choose a node id", error))?,
+        };
         for location in &mut cluster.tablespaces {
             *location = chosen_by_user(location).to_owned();
         }
@@ -103,7 +111,9 @@ impl Cluster {
             )),
             // An earlier attempt has added it.
             Some(member) => Ok(member.id),
-            None => Ok(self.members.iter().map(|member| member.id).max().unwrap_or(0) + 1),
+            None => {
+                Ok(self.members.iter().map(|member| member.id + 1).fold(self.unused_id, u32::max))
+            }
         }
     }
 }
@@ -165,6 +175,7 @@ mod tests {
         let cluster = Cluster { members, ..Cluster::default() };
         assert_eq!(cluster.next_id("db2:7400").unwrap(), 5);
         assert_eq!(cluster.next_id("db4:7400").unwrap(), 4);
+        assert_eq!(Cluster { unused_id: 7, ..cluster.clone() }.next_id("db2:7400").unwrap(), 7);
         let taken = cluster.next_id("db1:7400").unwrap_err().message;
         assert!(taken.contains("pgraftctl remove 1"), "{taken}");
     }

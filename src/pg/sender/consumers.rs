@@ -1,0 +1,157 @@
+//! Guards the consumers of logical failover slots.
+//!
+//! - PostgreSQL sends a change once the slots in `synchronized_standby_slots` have advanced beyond
+//!   it, whoever has advanced them. pgraft also waits until the members themselves have it.
+//! - An asynchronous failover may undo changes that a consumer has received. The consumer then asks
+//!   for a position on a timeline that was left, and PostgreSQL would skip all commits of the new
+//!   timeline before the same position. pgraft refuses such a start.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use pgrx::pg_sys;
+
+use crate::cluster::SlotPosition;
+use crate::pg::{facts, guc, latch, report, shared, slots, synchronous, timelines};
+use crate::shmem::FenceMode;
+use crate::storage::{StorageError, replace_file};
+use crate::{sys, timeline_history};
+
+/// The pause between two checks of the members.
+const PAUSE_NS: u64 = 5_000_000;
+/// A WAL sender does not read from its client during the wait, so it must not wait for ever.
+const WAIT_NS_MAX: u64 = 20_000_000_000;
+
+/// The position up to which the members are known to have the WAL.
+static SAFE_LSN: AtomicU64 = AtomicU64::new(0);
+/// A statement of this session reads a slot, and has not sent a row yet.
+static READS_SLOT: AtomicBool = AtomicBool::new(false);
+
+/// Files with a number in the directory of a slot, with which PostgreSQL removes them.
+const STARTED_ON: &str = "pgraft.timeline";
+const REFUSED_LSN: &str = "pgraft.refused";
+
+fn path(slot: &str, file: &str) -> PathBuf {
+    guc::data_directory().join("pg_replslot").join(slot).join(file)
+}
+
+fn read(slot: &str, file: &str) -> u64 {
+    fs::read_to_string(path(slot, file)).map_or(0, |text| text.trim().parse().unwrap_or(0))
+}
+
+fn write(slot: &str, file: &str, number: u64) -> Result<(), StorageError> {
+    replace_file(&path(slot, file), &format!("{number}\n"), 0o640)
+}
+
+/// [`SlotPosition::started_on`]
+pub(in crate::pg) fn started_on(slot: &str) -> u32 {
+    read(slot, STARTED_ON) as u32
+}
+
+/// Records that the consumer of the slot has started on the timeline.
+pub(in crate::pg) fn note_consumer(slot: &str, timeline: u32) -> Result<(), StorageError> {
+    write(slot, STARTED_ON, timeline.into())
+}
+
+/// This process begins to stream from a logical slot. Raises an error if its consumer is ahead.
+#[pgrx::pg_guard]
+pub(super) extern "C-unwind" fn start() {
+    // SAFETY: the slot that this process holds, and the command that it executes.
+    let (data, command) =
+        unsafe { ((*pg_sys::MyReplicationSlot).data, facts::setting(pg_sys::debug_query_string)) };
+    // Only a slot that was copied from another server is older than a promotion.
+    if !slots::is_copy(&data) {
+        return;
+    }
+    let (name, timeline) = (slots::name(&data), facts::flushed().1);
+    let (Some(history), Some(start_lsn)) = (timelines::history(timeline), first_lsn(&command))
+    else {
+        return;
+    };
+    // Another client may have looked at the slot since this consumer was refused.
+    let was_refused = start_lsn != 0 && read(&name, REFUSED_LSN) == start_lsn;
+    let started_on = if was_refused { 0 } else { started_on(&name) };
+    let slot = SlotPosition { confirmed_lsn: data.confirmed_flush, started_on, name };
+    let switch = timeline_history::switch_behind(&history, &slot, start_lsn);
+    let written = match switch {
+        Some(_) if !was_refused => write(&slot.name, REFUSED_LSN, start_lsn),
+        None if started_on != timeline => {
+            note_consumer(&slot.name, timeline).map(|()| shared::worker_area().senders.announce())
+        }
+        _ => Ok(()),
+    };
+    if let Err(error) = written {
+        pgrx::warning!("pgraft: {error}");
+    }
+    if let Some(switch) = switch {
+        report::raise_consumer_ahead(&slot.name, start_lsn, switch);
+    }
+}
+
+/// The position in `START_REPLICATION SLOT name LOGICAL 0/15D68C50 …`. A name has no slash.
+fn first_lsn(command: &str) -> Option<u64> {
+    let (before, after) = command.split_once('/')?;
+    let is_other = |letter: char| !letter.is_ascii_hexdigit();
+    let [high, low] = [before.rsplit(is_other).next()?, after.split(is_other).next()?]
+        .map(|digits| u64::from_str_radix(digits, 16).ok());
+    Some(high? << 32 | low?)
+}
+
+/// Waits until a message of the stream may be sent.
+#[inline]
+pub(super) fn before_message(message: &[u8]) {
+    let [b'w', rest @ ..] = message else { return };
+    // SAFETY: the slot that this process holds, and the position that only it writes.
+    let (is_failover, decoded_lsn) =
+        unsafe { ((*pg_sys::MyReplicationSlot).data.failover, (*pg_sys::MyWalSnd).sentPtr) };
+    // The record that causes the message begins where the last one ended.
+    let lsn = rest.first_chunk().map_or(0, |lsn| u64::from_be_bytes(*lsn)).max(decoded_lsn + 1);
+    if is_failover && lsn > SAFE_LSN.load(Ordering::Relaxed) {
+        await_members(lsn, WAIT_NS_MAX);
+    }
+}
+
+/// A statement calls a function such as `pg_logical_slot_get_changes()`.
+pub(in crate::pg) fn before_changes_by_sql() {
+    super::wrap_output();
+    READS_SLOT.store(true, Ordering::Relaxed);
+}
+
+/// Waits before the first row of such a statement, if a stranger may have released the changes. The
+/// function has consumed them by now, so an error would lose them.
+pub(super) fn before_row() {
+    let is_stranger = |pid| !shared::worker_area().senders.is_vouched(pid);
+    if READS_SLOT.swap(false, Ordering::Relaxed) && slots::users_of_members().any(is_stranger) {
+        await_members(facts::end_of_wal(facts::role()).0, u64::MAX);
+    }
+}
+
+/// Waits until each member in `synchronized_standby_slots` has the WAL up to `lsn`.
+#[pgrx::pg_guard]
+extern "C-unwind" fn await_members(lsn: u64, limit_ns: u64) {
+    let mut until_ns = None;
+    loop {
+        // SAFETY: reads a flag in shared memory.
+        if unsafe { pg_sys::RecoveryInProgress() }
+            || shared::get_or_raise().page().fence().mode == FenceMode::Off
+        {
+            return;
+        }
+        let flushed = shared::worker_area().senders.awaited().map(synchronous::flushed_by);
+        match flushed.min() {
+            None => return,
+            Some(safe_lsn) if safe_lsn >= lsn => {
+                return SAFE_LSN.store(safe_lsn, Ordering::Relaxed);
+            }
+            Some(_) => {}
+        }
+        let now_ns = sys::now_boottime_ns();
+        if now_ns >= *until_ns.get_or_insert(now_ns.saturating_add(limit_ns))
+            || facts::is_stopping()
+        {
+            report::raise_not_on_members();
+        }
+        latch::wait(PAUSE_NS, pg_sys::WaitEventClient::WAIT_EVENT_WAIT_FOR_STANDBY_CONFIRMATION);
+    }
+}

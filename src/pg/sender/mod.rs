@@ -1,0 +1,98 @@
+//! pgraft's part in the WAL senders. PostgreSQL has no hooks in them, so pgraft wraps the functions
+//! by which a process sends messages to its client.
+//!
+//! - `members` — the senders that serve members, and the mark by which a member recognizes its own
+//! - `consumers` — what logical decoding may send, and from where it may start
+
+mod consumers;
+mod members;
+
+pub(super) use consumers::{before_changes_by_sql, note_consumer, started_on};
+pub(super) use members::{MemberSenders, mark};
+
+use std::ffi::{c_char, c_int};
+use std::ptr;
+
+use pgrx::pg_sys;
+
+/// Types of messages (libpq/protocol.h).
+const COPY_BOTH_RESPONSE: u8 = b'W';
+const COPY_DATA: u8 = b'd';
+const COPY_DONE: u8 = b'c';
+const DATA_ROW: u8 = b'D';
+
+/// `PQcommMethods` in libpq/libpq.h, the same in 17 to 19; pgrx has no binding.
+#[repr(C)]
+#[derive(Clone, Copy)]
+struct Methods {
+    comm_reset: unsafe extern "C-unwind" fn(),
+    flush: unsafe extern "C-unwind" fn() -> c_int,
+    flush_if_writable: unsafe extern "C-unwind" fn() -> c_int,
+    is_send_pending: unsafe extern "C-unwind" fn() -> bool,
+    putmessage: unsafe extern "C-unwind" fn(c_char, *const c_char, usize) -> c_int,
+    putmessage_noblock: unsafe extern "C-unwind" fn(c_char, *const c_char, usize),
+}
+
+unsafe extern "C-unwind" {
+    static mut PqCommMethods: *const Methods;
+}
+
+/// The functions that this process had before; null until they are wrapped.
+static mut WRAPPED: *const Methods = ptr::null();
+
+/// Wraps the functions of this process. The wrappers have no guard, so an ERROR jumps over them:
+/// nothing in them may need to be dropped.
+pub(super) fn wrap_output() {
+    // SAFETY: the only thread of a backend. Both tables live until the process ends.
+    unsafe {
+        if WRAPPED.is_null() {
+            WRAPPED = PqCommMethods;
+            let own = Methods { flush_if_writable, putmessage, putmessage_noblock, ..*WRAPPED };
+            PqCommMethods = Box::leak(Box::new(own));
+        }
+    }
+}
+
+/// Whether the slot that this process streams from is a logical one; `None` without a slot.
+fn is_slot_logical() -> Option<bool> {
+    // SAFETY: null, or the slot that this process holds, whose database does not change.
+    unsafe { pg_sys::MyReplicationSlot.as_ref() }
+        .map(|slot| slot.data.database != pg_sys::InvalidOid)
+}
+
+unsafe extern "C-unwind" fn putmessage(kind: c_char, data: *const c_char, bytes: usize) -> c_int {
+    match (kind as u8, is_slot_logical()) {
+        (COPY_BOTH_RESPONSE, Some(true)) => consumers::start(),
+        (COPY_BOTH_RESPONSE, Some(false)) => members::start(),
+        (DATA_ROW | COPY_DATA, None) => consumers::before_row(),
+        _ => {}
+    }
+    // SAFETY: the arguments are unchanged.
+    unsafe { ((*WRAPPED).putmessage)(kind, data, bytes) }
+}
+
+/// A WAL sender sends all messages of its stream by this function.
+unsafe extern "C-unwind" fn putmessage_noblock(kind: c_char, data: *const c_char, bytes: usize) {
+    // SAFETY: the caller has built the message in a buffer of its own, which it only resets next.
+    unsafe {
+        let message = || std::slice::from_raw_parts_mut(data.cast_mut().cast::<u8>(), bytes);
+        match (kind as u8, is_slot_logical()) {
+            (COPY_DATA, Some(true)) => consumers::before_message(message()),
+            (COPY_DATA, Some(false)) => members::mark_message(message()),
+            (COPY_DONE, _) => members::end(),
+            _ => {}
+        }
+        ((*WRAPPED).putmessage_noblock)(kind, data, bytes);
+    }
+}
+
+/// A WAL sender calls this each time that it wakes, between two messages.
+unsafe extern "C-unwind" fn flush_if_writable() -> c_int {
+    // SAFETY: the message is copied.
+    unsafe {
+        if let Some(mut keepalive) = members::keepalive_if_needed() {
+            putmessage_noblock(COPY_DATA as c_char, keepalive.as_mut_ptr().cast(), keepalive.len());
+        }
+        ((*WRAPPED).flush_if_writable)()
+    }
+}

@@ -1,0 +1,313 @@
+//! Nothing tells another system more than the cluster has: publishers, subscribers, foreign servers
+//! and transaction managers.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use pgraft_cluster::check::{
+    SOON, await_fenced, await_log, await_process, await_value, await_worker, equal, is_error,
+};
+use pgraft_cluster::{Cluster, Options, Process, Result, Stop, holds_for, wait_for, with};
+use rustix::process::Signal;
+
+const FENCED: &str = "25006";
+const SETTINGS: &str = "wal_level = logical\nhot_standby_feedback = on\n\
+                        max_prepared_transactions = 8\n\
+                        wal_retrieve_retry_interval = 500ms\nlogical_decoding_work_mem = 64kB\n\
+                        max_worker_processes = 24\nmax_logical_replication_workers = 16\n";
+const READY: &str = "SELECT count(*) FROM pg_replication_slots WHERE synced AND NOT temporary";
+
+fn formed(name: &str, pgraft: &str) -> Result<Cluster> {
+    let (postgresql, pgraft) = (SETTINGS.to_owned(), pgraft.to_owned());
+    let options = Options { failover: true, postgresql, pgraft, ..Options::default() };
+    Cluster::form_with_table(name, options)
+}
+
+/// A server without pgraft, and a connection string for it.
+fn other_server(name: &str) -> Result<(Cluster, String)> {
+    let postgresql = SETTINGS.to_owned();
+    let options = Options { nodes: 1, preload: false, postgresql, ..Options::default() };
+    let other = Cluster::start(&format!("{name}-other"), options)?;
+    let conninfo = format!("{} dbname=postgres", other.conninfo());
+    Ok((other, conninfo))
+}
+
+fn pause_receivers(cluster: &Cluster) -> Result<Vec<Process>> {
+    let pause = |id| await_process(cluster.node(id), "walreceiver").inspect(|found| found.pause());
+    [2, 3].into_iter().map(pause).collect()
+}
+
+#[test]
+fn the_slot_from_which_a_table_catches_up_outlasts_a_loss_of_the_primary() {
+    const STATE: &str = "SELECT srsubstate FROM pg_subscription_rel";
+    with(formed("others-first-copy", "synchronous_mode = quorum"), |cluster| {
+        let (other, conninfo) = other_server("others-first-copy")?;
+        let (mut source, mut target) = (other.node(1).session()?, cluster.node(1).session()?);
+        source.run("CREATE TABLE c AS SELECT 1 AS i; CREATE PUBLICATION p FOR TABLE c")?;
+        // Row 1 is copied and row 2 is streamed, each when its lock is free.
+        target.run(
+            "CREATE TABLE c (i int); CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS \
+             'BEGIN PERFORM pg_advisory_xact_lock(new.i); RETURN new; END'; \
+             CREATE TRIGGER f BEFORE INSERT ON c FOR EACH ROW EXECUTE FUNCTION f(); \
+             ALTER TABLE c ENABLE ALWAYS TRIGGER f; \
+             SELECT pg_advisory_lock(1), pg_advisory_lock(2)",
+        )?;
+        let await_lock = |row| {
+            let waiting = "SELECT objid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
+            await_value(cluster.node(1), waiting, row)
+        };
+        target.run(&format!("CREATE SUBSCRIPTION s CONNECTION '{conninfo}' PUBLICATION p"))?;
+        await_lock("1")?;
+        source.run("INSERT INTO c VALUES (2)")?;
+        let end = source.value("SELECT pg_current_wal_lsn()")?.unwrap_or_default();
+        let has_row = format!("SELECT bool_or(received_lsn >= '{end}') FROM pg_stat_subscription");
+        await_value(cluster.node(1), &has_row, "t")?;
+        target.run("SELECT pg_advisory_unlock(1)")?;
+        await_lock("2")?;
+        [2, 3].into_iter().try_for_each(|id| await_value(cluster.node(id), STATE, "f"))?;
+        let receivers = pause_receivers(cluster)?;
+        target.run("SELECT pg_advisory_unlock(2)")?;
+        holds_for("the slot remains", Duration::from_secs(1), || {
+            Ok(source.value("SELECT count(*) FROM pg_replication_slots")?.as_deref() == Some("2"))
+        })?;
+        cluster.node_mut(1).kill_all();
+        for receiver in receivers {
+            receiver.signal(Signal::TERM);
+            receiver.resume();
+        }
+        let next = cluster.node(cluster.primary_after(1)?);
+        source.run("INSERT INTO c VALUES (3)")?;
+        await_value(next, "SELECT sum(i) FROM c", "6")
+    });
+}
+
+/// Each subscription has its own table and ends a transaction in another way, while the standbys
+/// receive nothing. Then its processes are replaced, and the primary is lost.
+#[test]
+fn a_publisher_sends_again_whatever_a_failover_has_lost() {
+    const LARGE: &str = "INSERT INTO {} SELECT generate_series(1, 3000)";
+    const PREPARED: &str = "BEGIN; INSERT INTO {} VALUES (1); PREPARE TRANSACTION '{}'";
+    // The table, the options, a transaction before the standbys stop, one after it, and the rows.
+    const WAYS: [(&str, &str, &str, &str, &str); 6] = [
+        ("plain", "streaming = off", "", "INSERT INTO {} VALUES (1)", "1"),
+        ("parallel", "streaming = parallel", "", LARGE, "3000"),
+        ("spooled", "streaming = on, synchronous_commit = local", "", LARGE, "3000"),
+        ("prepared", "two_phase", "", PREPARED, "1"),
+        ("committed", "two_phase", PREPARED, "COMMIT PREPARED '{}'", "1"),
+        ("aborted", "two_phase", PREPARED, "ROLLBACK PREPARED '{}'", "0"),
+    ];
+    const IN_DOUBT: &str = "SELECT count(*) FROM pg_prepared_xacts";
+    with(formed("others-publisher", "synchronous_mode = quorum"), |cluster| {
+        let (other, conninfo) = other_server("others-publisher")?;
+        let (mut source, mut target) = (other.node(1).session()?, cluster.node(1).session()?);
+        for (name, options, ..) in WAYS {
+            source.run(&format!("CREATE TABLE {name} (i int PRIMARY KEY)"))?;
+            source.run(&format!("CREATE PUBLICATION {name} FOR TABLE {name}"))?;
+            target.run(&format!("CREATE TABLE {name} (i int PRIMARY KEY)"))?;
+            target.run(&format!(
+                "CREATE SUBSCRIPTION {name} CONNECTION '{conninfo}' PUBLICATION {name} \
+                 WITH (copy_data = false, {options})"
+            ))?;
+        }
+        for (name, _, before, ..) in WAYS {
+            source.run(&before.replace("{}", name))?;
+        }
+        // Each of three subscriptions prepares both transactions, also if they are empty.
+        await_value(cluster.node(1), IN_DOUBT, "6")?;
+        cluster.await_streaming(1, SOON)?;
+
+        let receivers = pause_receivers(cluster)?;
+        for (name, _, _, after, _) in WAYS {
+            source.run(&after.replace("{}", name))?;
+        }
+        for _ in 0..2 {
+            sleep(Duration::from_millis(1500));
+            target.run("SELECT pg_terminate_backend(pid) FROM pg_stat_subscription")?;
+        }
+        cluster.node_mut(1).kill_all();
+        for receiver in receivers {
+            receiver.signal(Signal::TERM);
+            receiver.resume();
+        }
+        let next = cluster.node(cluster.primary_after(1)?);
+        source.run("COMMIT PREPARED 'prepared'")?;
+        for (name, .., rows) in WAYS {
+            await_value(next, &format!("SELECT count(*) FROM {name}"), rows)?;
+        }
+        await_value(next, IN_DOUBT, "0")
+    });
+}
+
+#[test]
+fn a_lost_lease_does_not_disable_a_subscription() {
+    with(formed("others-disable", "auto_failover_enabled = false"), |cluster| {
+        let (other, conninfo) = other_server("others-disable")?;
+        let (primary, mut source) = (cluster.node(1), other.node(1).session()?);
+        source.run("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")?;
+        primary.session()?.run(&format!(
+            "CREATE SUBSCRIPTION s CONNECTION '{conninfo}' PUBLICATION p \
+             WITH (copy_data = false, disable_on_error)"
+        ))?;
+        let worker = await_worker(primary)?;
+        worker.pause();
+        await_fenced(primary)?;
+        source.run("INSERT INTO t VALUES (1)")?;
+        // Longer than pgraft.fence_wait.
+        sleep(Duration::from_millis(2500));
+        worker.resume();
+        await_value(primary, "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
+fn a_former_primary_changes_nothing_on_other_servers_and_decides_no_prepared_transaction() {
+    with(formed("others-former", ""), |cluster| {
+        let (other, conninfo) = other_server("others-former")?;
+        let (old, port) = (cluster.node(1), other.node(1).place.pg_port);
+        let mut there = other.node(1).session()?;
+        there.run("CREATE TABLE there (i int); CREATE PUBLICATION p")?;
+        let mut session = old.session()?;
+        session.run(&format!(
+            "CREATE EXTENSION postgres_fdw;
+             CREATE SERVER o FOREIGN DATA WRAPPER postgres_fdw
+                 OPTIONS (host '127.0.0.1', port '{port}', dbname 'postgres');
+             CREATE USER MAPPING FOR postgres SERVER o;
+             CREATE TABLE whole (i int) PARTITION BY LIST (i);
+             CREATE FOREIGN TABLE there PARTITION OF whole DEFAULT SERVER o;
+             INSERT INTO there VALUES (0)"
+        ))?;
+        session.run(&format!("CREATE SUBSCRIPTION s CONNECTION '{conninfo}' PUBLICATION p"))?;
+        session.run("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'p'")?;
+        let begin = |sql: &str| {
+            let mut session = old.session()?;
+            session.run(&format!("BEGIN; INSERT INTO t VALUES (1); {sql}"))?;
+            Result::Ok(session)
+        };
+        let mut open = [
+            begin("INSERT INTO there VALUES (1)")?,
+            begin("INSERT INTO whole VALUES (2)")?,
+            begin("COPY whole FROM PROGRAM 'echo 3'")?,
+            begin("UPDATE there SET i = 4")?,
+        ];
+        cluster.node(2).session()?.run("SELECT pgraft_transfer_leadership(2)")?;
+        cluster.primary_after(1)?;
+
+        for session in &mut open {
+            is_error(&session.error("COMMIT")?, FENCED, &[])?;
+        }
+        for sql in ["COMMIT PREPARED 'p'", "ROLLBACK PREPARED 'p'", "DROP SUBSCRIPTION s"] {
+            is_error(&session.error(sql)?, FENCED, &[])?;
+        }
+        equal(there.value("SELECT sum(i) FROM there")?.as_deref(), Some("0"), "the other table")?;
+        await_value(other.node(1), "SELECT count(*) FROM pg_replication_slots", "1")?;
+        Ok(cluster.node(2).session()?.run("ROLLBACK PREPARED 'p'")?)
+    });
+}
+
+#[test]
+fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
+    const ROWS: &str = "SELECT count(*) FROM t WHERE a > 1000";
+    with(formed("others-ahead", ""), |cluster| {
+        let conninfo = format!("{} dbname=postgres", cluster.conninfo());
+        let (other, _) = other_server("others-ahead")?;
+        let (mut source, mut target) = (cluster.node(1).session()?, other.node(1).session()?);
+        source.run("CREATE PUBLICATION p FOR TABLE t")?;
+        target.run("CREATE TABLE t (a int)")?;
+        target.run(&format!(
+            "CREATE SUBSCRIPTION s CONNECTION '{conninfo}' PUBLICATION p \
+             WITH (failover, copy_data = false)"
+        ))?;
+        wait_for("the slot is copied", 3 * SOON, || {
+            sleep(Duration::from_millis(200));
+            source.run("INSERT INTO t VALUES (0)")?;
+            let is_ready =
+                |id| Result::Ok(cluster.node(id).session()?.value(READY)? == Some("1".into()));
+            Ok((is_ready(2)? && is_ready(3)?).then_some(()))
+        })?;
+        cluster.await_streaming(1, SOON)?;
+        // The standbys go on voting.
+        cluster.node(1).reject_replication()?;
+        source.run(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_replication \
+             WHERE application_name <> 's'",
+        )?;
+        source.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
+        await_value(other.node(1), "SELECT count(*) FROM t WHERE a > 0", "1000")?;
+        cluster.node_mut(1).kill_all();
+        let next = cluster.node(cluster.primary_after(1)?);
+        next.session()?.run("INSERT INTO t VALUES (1001)")?;
+        next.session()?.run("INSERT INTO t SELECT generate_series(1002, 3000)")?;
+
+        await_log(other.node(1), "a failover has undone changes that the consumer")?;
+        holds_for("it gets nothing", Duration::from_secs(1), || {
+            Ok(target.value(ROWS)?.as_deref() == Some("0"))
+        })?;
+        let log = other.node(1).log();
+        let hint = log.split("let it start at ").nth(1).and_then(|rest| rest.split('.').next());
+        // Somebody looks at the slot, which must not make it acceptable.
+        target.run("ALTER SUBSCRIPTION s DISABLE")?;
+        let database = format!("--dbname={conninfo}");
+        let look = ["--start", "-n", "-Ss", "-E0/1", "-f-", "-oproto_version=1", &database];
+        let look = [&look[..], &["-opublication_names=p"]].concat();
+        wait_for("it is shown", SOON, || Ok(Some(next.run_program("pg_recvlogical", &look)?)))?;
+        let refusals = || other.node(1).log().matches("has undone changes").count();
+        let before = refusals();
+        target.run("ALTER SUBSCRIPTION s ENABLE")?;
+        wait_for("it is refused again", SOON, || Ok((refusals() > before).then_some(())))?;
+
+        target.run("ALTER SUBSCRIPTION s DISABLE")?;
+        let advance = format!(
+            "SELECT pg_replication_origin_advance('pg_' || oid, '{}') FROM pg_subscription",
+            hint.expect("a position")
+        );
+        wait_for("the origin is free", SOON, || Ok(Some(target.run(&advance)?)))?;
+        target.run("ALTER SUBSCRIPTION s ENABLE")?;
+        await_value(other.node(1), ROWS, "2000")?;
+        // Each server that may be promoted knows that the consumer has passed this failover.
+        let file = cluster.node(5 - next.id()).data().join("pg_replslot/s/pgraft.timeline");
+        wait_for("the standby knows", SOON, || Ok(file.exists().then_some(())))
+    });
+}
+
+#[test]
+fn copies_of_slots_go_on_moving_if_the_new_primary_had_the_oldest_ones() {
+    with(formed("others-copies", ""), |cluster| {
+        let position = |slot: &str| {
+            format!(
+                "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = '{slot}'"
+            )
+        };
+        let consume = |cluster: &Cluster, id: u32, slot: &str| {
+            let mut session = cluster.node(id).session()?;
+            session.run("INSERT INTO t VALUES (1); SELECT pg_log_standby_snapshot()")?;
+            session.run(&format!("SELECT pg_logical_slot_get_changes('{slot}', NULL, NULL)"))?;
+            Result::Ok(session.value(&position(slot))?.expect("a position"))
+        };
+        cluster.node(1).session()?.run(
+            "SELECT pg_create_logical_replication_slot(name, 'test_decoding', failover => true) \
+             FROM unnest('{idle,busy}'::text[]) AS name",
+        )?;
+        wait_for("the slots are copied", 3 * SOON, || {
+            sleep(Duration::from_millis(200));
+            consume(cluster, 1, "idle").and(consume(cluster, 1, "busy"))?;
+            let is_ready =
+                |id| Result::Ok(cluster.node(id).session()?.value(READY)? == Some("2".into()));
+            Ok((is_ready(2)? && is_ready(3)?).then_some(()))
+        })?;
+        cluster.node(1).session()?.run("SELECT pgraft_alter_node(3, failover_priority => 0)")?;
+        let copier = await_process(cluster.node(2), "slotsync")?;
+        copier.pause();
+        let ahead = consume(cluster, 1, "idle")?;
+        await_value(cluster.node(3), &position("idle"), &ahead)?;
+        cluster.node_mut(1).stop(Stop::Immediate)?;
+        copier.resume();
+        equal(cluster.primary_after(1)?, 2, "the primary")?;
+
+        await_value(cluster.node(2), &position("idle"), &ahead)?;
+        let moved = consume(cluster, 2, "busy")?;
+        wait_for("the other copy moves", 3 * SOON, || {
+            equal(cluster.node(3).session()?.value(&position("busy"))?, Some(moved.clone()), "")
+                .map(Some)
+        })
+    });
+}
