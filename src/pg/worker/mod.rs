@@ -351,8 +351,10 @@ impl Worker {
         let report = self.reconciliation.report(config);
         let stop_lsn = match report.pg_role {
             _ if !is_orderly || report.restoring => 0,
-            // The last commit may not be flushed yet.
-            Some(PgRole::Primary) => facts::last_record() + 1,
+            // Only a commit that has not waited may be acknowledged and not flushed.
+            Some(PgRole::Primary) => {
+                report.wal_lsn.min(facts::last_record() + 1).max(report.unawaited_lsn)
+            }
             _ => report.wal_lsn,
         };
         runtime.report(ServerReport { stopping: true, stop_lsn, ..report });

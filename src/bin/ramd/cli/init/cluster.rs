@@ -112,7 +112,8 @@ impl Cluster {
             // An earlier attempt has added it.
             Some(member) => Ok(member.id),
             None => {
-                Ok(self.members.iter().map(|member| member.id + 1).fold(self.unused_id, u32::max))
+                let after_members = self.members.iter().map(|member| member.id + 1);
+                Ok(after_members.fold(self.unused_id.max(1), u32::max))
             }
         }
     }
@@ -176,6 +177,7 @@ mod tests {
         assert_eq!(cluster.next_id("db2:7400").unwrap(), 5);
         assert_eq!(cluster.next_id("db4:7400").unwrap(), 4);
         assert_eq!(Cluster { unused_id: 7, ..cluster.clone() }.next_id("db2:7400").unwrap(), 7);
+        assert_eq!(Cluster::default().next_id("db1:7400").unwrap(), 1);
         let taken = cluster.next_id("db1:7400").unwrap_err().message;
         assert!(taken.contains("pgraftctl remove 1"), "{taken}");
     }
