@@ -1,4 +1,4 @@
-/* pgraft 1.3.0: ids for new nodes. */
+/* pgraft 1.3.0: ids for new nodes, and the proof of a site. */
 
 -- complain if script is sourced in psql, rather than via ALTER EXTENSION
 \echo Use "ALTER EXTENSION pgraft UPDATE" to load this file. \quit
@@ -9,3 +9,10 @@ LANGUAGE C VOLATILE PARALLEL UNSAFE;
 COMMENT ON FUNCTION pgraft_next_node_id() IS 'a node id that no member has, or has had';
 REVOKE ALL ON FUNCTION pgraft_next_node_id() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION pgraft_next_node_id() TO pg_monitor;
+
+CREATE FUNCTION pgraft_prove_site(challenge text) RETURNS text
+AS 'MODULE_PATHNAME', 'pgraft_prove_site_wrapper'
+LANGUAGE C VOLATILE PARALLEL UNSAFE;
+COMMENT ON FUNCTION pgraft_prove_site(text) IS 'the servers of this site, and a proof that it has the same data as the one that asks';
+REVOKE ALL ON FUNCTION pgraft_prove_site(text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION pgraft_prove_site(text) TO pg_monitor;

@@ -164,6 +164,14 @@ bugs! {
     SenderOutlivesMember = "the WAL sender of a removed node counts for the next one with its id",
     /// The votes of stand-ins are no answers of servers.
     StoppedWalIgnored = "a server is promoted although one that was shut down has more WAL",
+    /// A mistake reaches the primary.
+    TrialOnAll = "all servers try a change of settings at once",
+    /// Unknown is not safe.
+    SilenceProves = "a change of settings passes if its first server does not answer",
+    /// The log has a value that does not work.
+    FailedTrialPasses = "a change of settings passes although a server has failed with it",
+    /// A server that was down during the trial has to check the change, too.
+    FailedValueStays = "a server keeps a setting with which it does not work",
     /// Standbys are refused.
     NoSlots = "no replication slots are created",
     /// PostgreSQL takes the first number without a history file.

@@ -17,6 +17,10 @@ const SET_BY_PGRAFT: [&str; 5] =
 pub const SECRETS: [&str; 5] =
     ["password", "sslpassword", "oauth_client_secret", "scram_client_key", "scram_server_key"];
 
+/// libpq refuses Unix sockets, which have no encryption and usually no password, with these
+/// parameters.
+pub const NOT_FOR_SOCKETS: [&str; 3] = ["channel_binding", "gssencmode", "require_auth"];
+
 /// The other parameters of libpq 17 to 19.
 const KEYWORDS: &str = "channel_binding client_encoding connect_timeout dbname \
     fallback_application_name gssdelegation gssencmode gsslib keepalives keepalives_count \

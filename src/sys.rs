@@ -210,6 +210,18 @@ pub fn shutdown_listener(listener: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
+/// The user of the process at the other end of a Unix socket.
+pub fn peer_uid(socket: BorrowedFd<'_>) -> io::Result<u32> {
+    let mut peer = libc::ucred { pid: 0, uid: u32::MAX, gid: u32::MAX };
+    let mut bytes = size_of::<libc::ucred>() as libc::socklen_t;
+    let (fd, place) = (socket.as_raw_fd(), (&raw mut peer).cast());
+    // SAFETY: the call writes at most `bytes` to `peer`.
+    match unsafe { libc::getsockopt(fd, libc::SOL_SOCKET, libc::SO_PEERCRED, place, &mut bytes) } {
+        0 => Ok(peer.uid),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
 /// The id of a SysV shared memory segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentId(c_int);

@@ -19,6 +19,7 @@ pub mod state;
 pub mod store;
 #[cfg(test)]
 mod tests;
+pub mod trial;
 pub mod uuid;
 pub mod version;
 pub mod wal_position;
@@ -39,6 +40,7 @@ pub use settings::{SettingChanges, SettingValues, SharedSettings};
 pub use site::{Site, SiteRole};
 pub use state::{Applied, ClusterState, Command, Primary, TIMELINES_MAX, Timeline};
 pub use store::{Change, Item, KEY_BYTES_MAX, LimitError, RequestId, Store, VALUE_BYTES_MAX};
+pub use trial::{Rejection, Trial};
 pub use uuid::Uuid;
 pub use version::Version;
 pub use wal_position::{SWITCHES_MAX, Switch, WalPosition, WalPositions};

@@ -5,7 +5,7 @@
 //! node serves [`NodeRequest`], and the leader serves [`LeaderRequest`].
 
 use super::{Address, Change, Item, RequestId, RoleChange, SettingChanges, SharedSettings, Site};
-use crate::raft::NodeId;
+use crate::raft::{LogIndex, NodeId};
 
 /// A request to the worker of this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,7 +34,7 @@ pub enum NodeRequest {
     Read(Read),
     /// `pgraft_kv_put()`, `pgraft_kv_delete()` and `pgraft_kv_cas()`
     Change(Change),
-    /// `pgraft_get_config()`
+    /// `pgraft_get_config()`. The value of the answer says whether this node has applied its log.
     Settings,
     /// `pgraft_next_node_id()`
     NextNodeId,
@@ -89,6 +89,15 @@ pub enum AdminRequest {
         changes: SettingChanges,
         /// The leader only checks them.
         dry_run: bool,
+    },
+    /// The verdict of a server on a change of settings.
+    Judge {
+        /// The entry that began the trial.
+        trial: LogIndex,
+        /// The server.
+        node: NodeId,
+        /// What has not worked; `None` if it has passed.
+        why: Option<String>,
     },
     /// `pgraft_set_site()`
     SetSite {

@@ -2,12 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::trial::{Rejection, Trial};
 use crate::raft::{LogIndex, NodeId};
 
 /// The most settings, with the exceptions of all nodes.
 pub const SETTINGS_MAX: usize = 500;
 /// The longest value.
 pub const SETTING_BYTES_MAX: usize = 1000;
+/// The longest file of rules.
+pub const RULES_BYTES_MAX: usize = 16_000;
+
+/// The settings whose value is a whole file of rules, each with the setting of PostgreSQL that
+/// names the file.
+pub const RULE_FILES: [(&str, &str); 2] = [("pg_hba", "hba_file"), ("pg_ident", "ident_file")];
 
 /// The keys of `pgraft.conf` that should be the same on all nodes.
 pub const SHARED_KEYS: [&str; 14] = [
@@ -43,8 +50,12 @@ pub struct SharedSettings {
     pub common: SettingValues,
     /// The values that single nodes have instead.
     pub exceptions: BTreeMap<NodeId, SettingValues>,
-    /// The entry with the last change.
+    /// The entry with the last change, also of a trial.
     pub changed_at: LogIndex,
+    /// The change that is on trial, and the entry that began it.
+    pub trial: Option<(LogIndex, Trial)>,
+    /// The last trial that has failed.
+    pub rejection: Option<Rejection>,
 }
 
 impl SharedSettings {
@@ -65,6 +76,17 @@ impl SharedSettings {
         (new.all().count() <= SETTINGS_MAX).then_some(new)
     }
 
+    /// The values for one node, or for all.
+    pub fn of(&self, node: Option<NodeId>) -> Option<&SettingValues> {
+        node.map_or(Some(&self.common), |node| self.exceptions.get(&node))
+    }
+
+    /// Whether these changes are made.
+    pub fn has(&self, node: Option<NodeId>, changes: &SettingChanges) -> bool {
+        let value = |name| self.of(node).and_then(|values| values.get(name));
+        changes.iter().all(|(name, new)| value(name) == new.as_ref())
+    }
+
     /// Each name and value, with its node if it is an exception. The exceptions come last.
     pub fn all(&self) -> impl Iterator<Item = (&String, &String, Option<NodeId>)> {
         let exceptions = self.exceptions.iter().map(|(node, values)| (Some(*node), values));
@@ -79,9 +101,13 @@ impl SharedSettings {
         self.those(|name, of| SHARED_KEYS.contains(&name) && of.is_none())
     }
 
-    /// The settings for the server of a node.
+    /// The settings for the server of a node, with those that it has on trial. pgraft 1.2 has also
+    /// stored names that no server can read.
     pub fn postgresql(&self, node: NodeId) -> SettingValues {
-        self.those(|name, of| !is_of_pgraft(name) && of.is_none_or(|of| of == node))
+        let tried = self.trial_for(node).and_then(|(_, on)| self.changed(on.node, &on.changes));
+        tried.as_ref().unwrap_or(self).those(|name, of| {
+            !is_of_pgraft(name) && is_readable(name) && of.is_none_or(|of| of == node)
+        })
     }
 
     /// The names in all values of [`PERMANENT_SLOTS`].
@@ -103,6 +129,17 @@ pub fn is_of_pgraft(name: &str) -> bool {
     SHARED_KEYS.contains(&name) || name == PERMANENT_SLOTS
 }
 
+/// Whether a setting is one of the [`RULE_FILES`].
+pub fn is_rule_file(name: &str) -> bool {
+    RULE_FILES.iter().any(|(known, _)| *known == name)
+}
+
+/// Whether a configuration file may have this name. `ALTER SYSTEM` also accepts more than one dot.
+pub fn is_readable(name: &str) -> bool {
+    let is_word = |word: &str| word.starts_with(|c: char| c.is_ascii_lowercase() || c == '_');
+    name.split('.').count() <= 2 && name.split('.').all(is_word)
+}
+
 /// The names in a list of replication slots.
 pub fn slot_names(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', ' ', '"']).filter(|name| !name.is_empty())
@@ -116,8 +153,10 @@ pub fn is_slot_name(name: &str) -> bool {
 /// Whether the log can hold a setting with this name and value.
 pub fn is_setting(name: &str, value: &str) -> bool {
     let is_plain = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '_' | '.');
+    let (bytes_max, allowed) =
+        if is_rule_file(name) { (RULES_BYTES_MAX, "\t\r\n") } else { (SETTING_BYTES_MAX, "") };
     (1..=63).contains(&name.len())
         && name.chars().all(is_plain)
-        && value.len() <= SETTING_BYTES_MAX
-        && !value.contains(char::is_control)
+        && value.len() <= bytes_max
+        && !value.contains(|c: char| c.is_control() && !allowed.contains(c))
 }

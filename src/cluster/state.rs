@@ -7,7 +7,7 @@ use super::sessions::{RequestState, Sessions};
 use super::site::{SITE_SLOT, SiteRole};
 use super::{
     Change, Member, Members, RequestId, RoleChange, Rule, SettingChanges, SharedSettings, Site,
-    Source, Store, Switch, Uuid, Version, WalPosition,
+    Source, Store, Switch, Trial, Uuid, Version, WalPosition,
 };
 use crate::bugs::{self, Bug};
 use crate::raft::{EntryId, LogIndex, NodeId};
@@ -134,6 +134,20 @@ pub enum Command {
         /// The new values.
         changes: SettingChanges,
     },
+    /// A change of settings goes on trial, unless another one is.
+    BeginTrial {
+        /// The change and its servers.
+        trial: Trial,
+    },
+    /// A server has tried a change of settings.
+    Judge {
+        /// The entry that began the trial.
+        trial: LogIndex,
+        /// The server.
+        node: NodeId,
+        /// What has not worked; `None` if it has passed.
+        why: Option<String>,
+    },
     /// The role of this site changes, or what it knows of the other one.
     SetSite {
         /// The new state.
@@ -188,6 +202,8 @@ pub enum Applied {
     Upgraded(Version),
     /// These settings changed.
     Configured(Vec<String>),
+    /// A change of settings has failed on the server of this node.
+    Rejected(NodeId, String),
     /// The role of this site changed.
     SiteIs(SiteRole),
 }
@@ -294,15 +310,24 @@ impl ClusterState {
                 Applied::Ruled(self.rule.insert(rule.among(&self.members)).clone())
             }
             Some(Command::SetRoles { node, changes }) => self.set_roles(node, changes),
-            Some(Command::SetSettings { node, changes }) => {
-                let is_valid = self.version >= Version::V1_2
-                    && node.is_none_or(|node| self.members.contains_key(&node));
-                let Some(new) = self.settings.changed(node, &changes).filter(|_| is_valid) else {
-                    return Applied::Nothing;
-                };
-                self.settings = SharedSettings { changed_at: entry.index, ..new };
-                Applied::Configured(changes.into_keys().collect())
+            Some(Command::SetSettings { node, changes }) => self.configure(node, changes),
+            Some(Command::BeginTrial { trial })
+                if self.version >= Version::V1_3
+                    && self.settings.trial.is_none()
+                    && trial.awaited.contains(&trial.first) =>
+            {
+                self.settings.trial = Some((entry.index, trial));
+                self.settings.changed_at = entry.index;
+                Applied::Nothing
             }
+            Some(Command::Judge { trial, node, why }) if self.settings.awaits(trial, node) => {
+                self.settings.changed_at = entry.index;
+                match self.settings.judge(node, why.clone()) {
+                    Some(passed) => self.configure(passed.node, passed.changes),
+                    None => why.map_or(Applied::Nothing, |why| Applied::Rejected(node, why)),
+                }
+            }
+            Some(Command::BeginTrial { .. } | Command::Judge { .. }) => Applied::Nothing,
             Some(Command::SetSite { site, primary }) => self.set_site(site, primary),
             Some(Command::SetVersion { version }) if version > self.version => {
                 self.version = version;
@@ -377,6 +402,16 @@ impl ClusterState {
             slots.insert(SITE_SLOT.to_owned());
         }
         slots
+    }
+
+    fn configure(&mut self, node: Option<NodeId>, changes: SettingChanges) -> Applied {
+        let is_valid = self.version >= Version::V1_2
+            && node.is_none_or(|node| self.members.contains_key(&node));
+        let Some(new) = self.settings.changed(node, &changes).filter(|_| is_valid) else {
+            return Applied::Nothing;
+        };
+        self.settings = SharedSettings { changed_at: self.applied, ..new };
+        Applied::Configured(changes.into_keys().collect())
     }
 
     fn set_site(&mut self, site: Site, primary: Option<Primary>) -> Applied {

@@ -18,7 +18,8 @@ impl Version {
     /// Adds nodes that vote without a server, [`super::Command::SetSettings`] and
     /// [`super::Command::SetSite`].
     pub const V1_2: Version = Version::of(1, 2);
-    /// Adds the version to [`super::Command::Genesis`], and [`super::ServerMessage`].
+    /// Adds the version to [`super::Command::Genesis`], [`super::ServerMessage`] and
+    /// [`super::Trial`].
     pub const V1_3: Version = Version::of(1, 3);
     /// The latest version that this build supports.
     pub const LATEST: Version = Version::V1_3;

@@ -30,6 +30,10 @@ use crate::shmem::{MEMBERS_MAX, SHMEM_BYTES_DEFAULT, SHMEM_BYTES_MAX, SHMEM_BYTE
 use crate::tls::ServerFiles;
 use lines::Value;
 
+/// The file in `raft_data_dir` with the parameters by which ramd logs in, so that the worker can
+/// check that no setting locks it out.
+pub const LOGINS_FILE: &str = "login";
+
 /// The longest configuration file, ten times as long as the sample file.
 pub const CONFIG_BYTES_MAX: usize = 64 << 10;
 /// The longest `raft_cluster_id`.

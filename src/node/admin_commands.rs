@@ -2,10 +2,10 @@
 //! `pgraft_remove_node()`, `pgraft_transfer_leadership()`, `pgraft_pause()`,
 //! `pgraft_force_election()` and of the hand-off before `pgraft_stop()`.
 
-use crate::cluster::settings::{SETTINGS_MAX, SHARED_KEYS};
+use crate::cluster::settings::{SETTINGS_MAX, SHARED_KEYS, is_rule_file};
 use crate::cluster::{
     Address, AdminRequest, Answer, Command, Done, Failure, FailureKind, Member, Members, Primary,
-    RoleChange, Roles, SettingChanges, Site, Source,
+    RoleChange, Roles, SettingChanges, Site, Source, Version,
 };
 use crate::primary::{Operation, Outcome, Started};
 use crate::raft::{EntryId, LogIndex, MembershipChange, NodeId, ProposeError, RoleKind, Term};
@@ -14,7 +14,7 @@ use crate::shmem::MEMBERS_MAX;
 use super::context::Context;
 use super::effects::Effects;
 use super::failover::Failover;
-use super::failures;
+use super::{failures, trial};
 
 /// What a node carries out.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,6 +43,8 @@ pub enum Stage {
     },
     /// A switchover or a manual failover is in progress.
     MovingPrimary(Operation),
+    /// The change of settings is on trial since this entry.
+    OnTrial(LogIndex),
     /// This node campaigns.
     Electing {
         /// The term before the election.
@@ -143,6 +145,16 @@ impl<E: Effects> Operator<'_, E> {
             AdminRequest::SetSettings { node, changes, dry_run } => {
                 self.set_settings(*node, changes, *dry_run)
             }
+            AdminRequest::Judge { trial, node, why } => {
+                match self.cx.cluster.settings.awaits(*trial, *node) {
+                    true => self.propose(&Command::Judge {
+                        trial: *trial,
+                        node: *node,
+                        why: why.clone(),
+                    }),
+                    false => succeeded(),
+                }
+            }
             AdminRequest::SetSite { site, node, timeline } => self.set_site(site, *node, *timeline),
         }
     }
@@ -179,13 +191,28 @@ impl<E: Effects> Operator<'_, E> {
         let shared_key = changes.keys().find(|name| SHARED_KEYS.contains(&name.as_str()));
         let checked = match (cluster.settings.changed(node, changes), node.and(shared_key)) {
             (_, Some(key)) => Err(format!("\"{key}\" must be the same on all nodes")),
+            _ if cluster.version < Version::V1_3
+                && changes.keys().any(|name| is_rule_file(name)) =>
+            {
+                Err("pg_hba and pg_ident need all nodes to run pgraft 1.3".to_owned())
+            }
             (None, _) => Err(format!("a cluster can have at most {SETTINGS_MAX} settings")),
             (Some(new), _) => self.cx.file.check_shared(&new.pgraft()),
         };
-        match checked {
-            Ok(()) if dry_run => succeeded(),
-            Ok(()) => self.propose(&Command::SetSettings { node, changes: changes.clone() }),
-            Err(message) => refused(failures::failure(FailureKind::InvalidValue, message, "", "")),
+        if let Err(message) = checked {
+            return refused(failures::failure(FailureKind::InvalidValue, message, "", ""));
+        }
+        match (trial::plan(self.cx, node, changes), &cluster.settings.trial) {
+            _ if dry_run => succeeded(),
+            (None, _) => self.propose(&Command::SetSettings { node, changes: changes.clone() }),
+            // A former leader has begun it.
+            (Some(_), Some((at, on))) if (on.node, &on.changes) == (node, changes) => {
+                Step::Next(Stage::OnTrial(*at))
+            }
+            (Some(trial), None) if self.cx.leads_knowingly() => {
+                self.propose(&Command::BeginTrial { trial })
+            }
+            (Some(_), _) => Step::Next(Stage::Waiting),
         }
     }
 

@@ -4,7 +4,9 @@
 //! A request whose outcome is unknown, because leadership moved or a connection broke, is tried
 //! again. That is safe: each request states a result, so a second attempt changes nothing.
 
-use crate::cluster::{AdminRequest, Answer, Done, FailureKind, LeaderRequest, Version};
+use crate::cluster::{
+    AdminRequest, Answer, Done, FailureKind, LeaderRequest, SettingChanges, SharedSettings, Version,
+};
 use crate::raft::{EntryId, LogIndex, NodeId, RoleKind};
 use crate::wire::Packet;
 
@@ -12,8 +14,8 @@ use super::admin_commands::{AdminTask, Operator, Stage, Step, while_unformed};
 use super::context::Context;
 use super::effects::Effects;
 use super::failover::Failover;
-use super::failures;
 use super::member_records::supported_version;
+use super::{failures, trial};
 
 /// Requests in progress: those of SQL's command slots, and as many that other nodes forwarded.
 const REQUESTS_MAX: usize = 256;
@@ -27,6 +29,8 @@ enum Caller {
     Local { token: u64 },
     /// Another node, which numbers the requests that it forwards.
     Remote { node: NodeId, request_id: u64 },
+    /// The reconciler, which learns the effect from its desired state.
+    Reconciler,
 }
 
 #[derive(Debug)]
@@ -67,6 +71,19 @@ impl AdminRequests {
         deadline_ns: u64,
     ) {
         self.push(cx, Caller::Local { token }, task, deadline_ns);
+    }
+
+    /// Adds the verdict of this node's server on a trial. The reconciler repeats it if it is lost.
+    pub(super) fn judge<E: Effects>(
+        &mut self,
+        cx: &mut Context<E>,
+        trial: LogIndex,
+        why: Option<String>,
+    ) {
+        self.pending.retain(|pending| pending.caller != Caller::Reconciler);
+        let request = AdminRequest::Judge { trial, node: cx.identity.node, why };
+        let deadline_ns = cx.fx.now_ns() + FORWARDED_NS_MAX;
+        self.push(cx, Caller::Reconciler, AdminTask::Request(request), deadline_ns);
     }
 
     /// Adds a request that `node` forwarded to this leader.
@@ -134,9 +151,18 @@ impl AdminRequests {
     }
 
     /// `entry` was applied. A proposal with another term at its index was overwritten.
-    pub(super) fn on_applied(&mut self, entry: EntryId) {
+    pub(super) fn on_applied(&mut self, entry: EntryId, settings: &SharedSettings) {
         for pending in &mut self.pending {
+            let outcome = |at| trial::outcome(settings, at, settings_of(&pending.task)?);
             match pending.stage {
+                // If another trial has come first, the request is repeated after it.
+                Stage::Proposed(own) if own == entry && settings_of(&pending.task).is_some() => {
+                    pending.stage = match outcome(entry.index) {
+                        None => Stage::OnTrial(entry.index),
+                        Some(Ok(done)) => Stage::Applying { index: entry.index, done },
+                        Some(Err(_)) => Stage::Waiting,
+                    };
+                }
                 Stage::Proposed(own) if own == entry => {
                     pending.stage = Stage::Applying { index: entry.index, done: Done::new(true) };
                 }
@@ -182,6 +208,15 @@ fn advance<E: Effects>(
         }
         Stage::Electing { after, until_ns } => {
             operator.elected(*after, *until_ns).map(Step::Finished)
+        }
+        Stage::OnTrial(at) => {
+            let change = settings_of(&pending.task);
+            if let Some(answer) =
+                change.and_then(|of| trial::outcome(&cx.cluster.settings, *at, of))
+            {
+                return Some((cx.cluster.applied, answer));
+            }
+            None
         }
         Stage::MovingPrimary(operation) => Some(operator.moved(&pending.task, *operation)),
         // The next leader would take a switchover from the lost primary for a manual failover,
@@ -229,7 +264,7 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
         AdminTask::Request(request) => request,
     };
     let cx = &mut *operator.cx;
-    let is_local = matches!(pending.caller, Caller::Local { .. });
+    let is_local = !matches!(pending.caller, Caller::Remote { .. });
     if cx.is_unformed() {
         return while_unformed(cx, request);
     }
@@ -240,6 +275,7 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
         AdminRequest::SetRoles { .. } => ("roles", Version::V1_1),
         AdminRequest::SetSettings { .. } => ("settings", Version::V1_2),
         AdminRequest::SetSite { .. } => ("sites", Version::V1_2),
+        AdminRequest::Judge { .. } => ("trials", Version::V1_3),
         _ => ("", Version::V1_0),
     };
     if cx.cluster.version < version {
@@ -252,8 +288,15 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
         return Step::Finished(Err(failures::failure(FailureKind::WrongState, message, "", hint)));
     }
     if cx.raft.role() == RoleKind::Leader {
-        // A leader without a server is about to hand leadership off.
-        return if cx.has_server() { operator.begin(request) } else { Step::Next(Stage::Waiting) };
+        // A leader without a server is about to hand leadership off, unless no server runs. A
+        // setting may be the reason for that.
+        let is_removal = settings_of(&pending.task)
+            .is_some_and(|(_, changes)| changes.values().all(Option::is_none));
+        return if cx.has_server() || is_removal {
+            operator.begin(request)
+        } else {
+            Step::Next(Stage::Waiting)
+        };
     }
     if !is_local {
         // Requests are forwarded only once: their node finds the next leader itself.
@@ -271,10 +314,21 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
 
 fn reply<E: Effects>(cx: &mut Context<E>, caller: Caller, index: LogIndex, answer: Answer) {
     match caller {
+        Caller::Reconciler => {}
         Caller::Local { token } => cx.answers.push((token, answer)),
         Caller::Remote { node, request_id } => {
             cx.send(node, Packet::Answer { request_id, index: index.0, answer });
         }
+    }
+}
+
+/// The node and the changes, if the task changes settings.
+fn settings_of(task: &AdminTask) -> Option<(Option<NodeId>, &SettingChanges)> {
+    match task {
+        AdminTask::Request(AdminRequest::SetSettings { node, changes, .. }) => {
+            Some((*node, changes))
+        }
+        _ => None,
     }
 }
 

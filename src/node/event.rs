@@ -6,7 +6,7 @@ use crate::cluster::{
 };
 use crate::config::Config;
 use crate::net::NetEvent;
-use crate::raft::{NodeId, SnapshotMeta};
+use crate::raft::{LogIndex, NodeId, SnapshotMeta};
 use crate::server::DesiredState;
 use crate::server::reconciler::Blocker;
 
@@ -51,6 +51,9 @@ pub enum Event {
     Blocker(Blocker),
     /// The reconciler has a message for that of another member.
     Tell(NodeId, ServerMessage),
+    /// This node's server has tried the change of settings that this entry began, and why it has
+    /// failed.
+    Judged(LogIndex, Option<String>),
     /// A probe of a PostgreSQL server has ended.
     Probed {
         /// The address.

@@ -39,6 +39,7 @@ use super::status::Status;
 use super::store_reads::StoreReads;
 use super::store_writes::StoreWrites;
 use super::ticker::{TICK_MS, ticks};
+use super::trial::Patience;
 
 /// The interval of the checks whether the server hangs. Each reads a word of all its processes.
 const HEALTH_EVERY_TICKS: u32 = 5;
@@ -71,6 +72,7 @@ pub struct EventLoop<E: Effects> {
     known_commit: LogIndex,
     /// The change of the settings in the log that `cx.config` contains.
     settings_at: LogIndex,
+    trial: Patience,
     /// When a member last refused this node as removed.
     removed_ns: u64,
 }
@@ -251,6 +253,7 @@ impl<E: Effects> EventLoop<E> {
             second_in_ticks: 1,
             known_commit,
             settings_at: LogIndex(0),
+            trial: Patience::default(),
             removed_ns: 0,
         })
     }
@@ -287,6 +290,7 @@ impl<E: Effects> EventLoop<E> {
             Event::Flushed { lsn } => self.failover.on_flushed(cx, lsn),
             Event::Blocker(blocker) => self.failover.on_blocker(cx, blocker),
             Event::Tell(node, message) => server_messages::send(cx, node, message),
+            Event::Judged(trial, why) => self.admin.judge(cx, trial, why),
             Event::Probed { address, ping } => self.failover.on_probed(cx, address, ping),
             Event::SnapshotStored(meta, outcome) => {
                 if let Err(error) = self.snapshots.on_stored(cx, meta, outcome) {
@@ -401,6 +405,7 @@ impl<E: Effects> EventLoop<E> {
         self.second_in_ticks -= 1;
         if self.second_in_ticks.is_multiple_of(HEALTH_EVERY_TICKS) {
             self.failover.on_time(cx, HEALTH_EVERY_TICKS * TICK_MS);
+            self.trial.check(cx);
         }
         if self.second_in_ticks == 0 {
             self.second_in_ticks = TICKS_PER_SECOND;
@@ -448,7 +453,8 @@ impl<E: Effects> EventLoop<E> {
             NodeRequest::Change(change) => self.writes.add(cx, token, change, deadline_ns),
             NodeRequest::Settings => {
                 let found = Found::Settings(cx.cluster.settings.clone());
-                cx.answers.push((token, Ok(Done { found, ..Done::new(true) })));
+                let is_applied = cx.is_member() && cx.cluster.applied == cx.raft.last().index;
+                cx.answers.push((token, Ok(Done { found, ..Done::new(is_applied) })));
             }
             NodeRequest::NextNodeId => {
                 let found = Found::Value(Some(cx.cluster.next_node_id().to_string()));
@@ -749,7 +755,7 @@ impl<E: Effects> EventLoop<E> {
             // The leader of that term accepts changes of the store from now on.
             self.writes.retry();
         }
-        self.admin.on_applied(entry.id);
+        self.admin.on_applied(entry.id, &cx.cluster.settings);
         self.snapshots.take_if_due(cx);
         self.writes.on_applied(entry.id.index);
         match applied {
@@ -789,7 +795,7 @@ impl<E: Effects> EventLoop<E> {
         for node in cx.cluster.removed.difference(&former.removed) {
             cx.fx.disconnect(*node);
         }
-        self.admin.on_applied(meta.last);
+        self.admin.on_applied(meta.last, &cx.cluster.settings);
         self.snapshots.on_installed(cx);
         // Before `on_cluster_changed`, which ends the session if this node was removed.
         self.writes.on_snapshot_installed(cx);

@@ -87,6 +87,11 @@ pub(super) fn log_applied(applied: &Applied, cluster_id: &str) {
         Applied::Configured(names) => {
             log::info!("settings of the cluster changed: {}", names.join(", "))
         }
+        Applied::Rejected(node, why) => {
+            log::warn!(
+                "a change of settings was taken back, because it failed on node {node}: {why}"
+            )
+        }
         Applied::Upgraded(version) => {
             log::info!("all members support pgraft {version}, and the cluster version is raised")
         }

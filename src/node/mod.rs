@@ -32,6 +32,7 @@ pub mod failures;
 mod formation;
 mod known_wal;
 mod lease;
+pub mod local;
 mod log_messages;
 pub mod logger;
 mod member_records;
@@ -47,19 +48,21 @@ mod store_quota;
 mod store_reads;
 mod store_writes;
 pub mod ticker;
+mod trial;
 pub mod wake;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{
-    Failure, FailureKind, NodeRequest, ServerMessage, ServerReport, Version, WalPositions,
+    Answer, Failure, FailureKind, NodeRequest, ServerMessage, ServerReport, Version, WalPositions,
     WalStatus, WalStatusRequest,
 };
 use crate::config::Config;
 use crate::net::{self, Gate, Net, NetCounters, NetEvent};
 use crate::queue::{self, Receiver, RecvTimeoutError, Sender, TrySendError};
-use crate::raft::NodeId;
+use crate::raft::{LogIndex, NodeId};
 use crate::security::Security;
 use crate::server::reconciler::Blocker;
 use crate::shmem::{Pages, StopCheck, StopDetector};
@@ -117,6 +120,7 @@ pub struct NodeHandle {
     threads: Threads,
     /// The ticker ends when this is dropped.
     ticker: Option<Sender<()>>,
+    local: Option<Arc<local::Listener>>,
     lock: DirLock,
 }
 
@@ -179,7 +183,9 @@ impl NodeHandle {
             Arc::new(Net::start(setup).map_err(|error| no_thread(&error))?)
         };
         let data_dir = config.data_dir.clone();
+        let (local_answers, answers) = crossbeam_channel::bounded(2);
         let effects = Real {
+            local_answers,
             waits_for_wal: setup.waits_for_wal,
             storage,
             data_dir,
@@ -194,7 +200,10 @@ impl NodeHandle {
             writes_wal_positions: Arc::default(),
             events: events.clone(),
         };
-        let handle = NodeHandle { events, net, threads, ticker: None, lock };
+        let mut handle = NodeHandle { events, net, threads, ticker: None, local: None, lock };
+        if let Err(error) = handle.serve_locally(&config.data_dir, answers) {
+            log::warn!("ramd cannot reach this node without a login: {error}");
+        }
         let latest = Version::LATEST;
         let start = Start {
             effects,
@@ -224,6 +233,17 @@ impl NodeHandle {
                 })
             }
         }
+    }
+
+    fn serve_locally(
+        &mut self,
+        dir: &Path,
+        answers: crossbeam_channel::Receiver<(u64, Answer)>,
+    ) -> std::io::Result<()> {
+        let listener = self.local.insert(Arc::new(local::Listener::bind(dir)?)).clone();
+        let events = self.events.clone();
+        self.threads
+            .spawn("pgraft local".into(), Box::new(move || listener.serve(&events, &answers)))
     }
 
     fn launch(
@@ -297,6 +317,12 @@ impl NodeHandle {
         let _ = self.events.try_send(Event::Tell(node, message));
     }
 
+    /// Reports the verdict of the server on a trial of settings.
+    pub fn judge(&self, trial: LogIndex, why: Option<String>) {
+        // If the queue is full, the reconciler repeats it.
+        let _ = self.events.try_send(Event::Judged(trial, why));
+    }
+
     /// Applies a reloaded `pgraft.conf`.
     pub fn reconfigure(&self, config: Config) {
         if self.events.try_send(Event::Reconfigure(Box::new(config))).is_err() {
@@ -316,6 +342,7 @@ impl NodeHandle {
     pub fn stop(mut self, at_most: Duration) -> bool {
         self.ticker = None;
         self.net.stop();
+        self.local.iter().for_each(|listener| listener.stop());
         // If that fails, the thread hangs or has ended. `join` finds out.
         let _ = self.events.send_timeout(Event::Stop, at_most / 4);
         let left = self.threads.join(at_most);

@@ -22,6 +22,7 @@ use crate::wire::{Hello, Packet};
 
 use super::effects::Effects;
 use super::event::{Event, ToMain};
+use super::local::FIRST_TOKEN;
 use super::logger;
 use super::spawn::Threads;
 use super::wake::Waker;
@@ -63,6 +64,8 @@ impl MainQueue {
 
 /// The effects of a server. The consensus thread owns them.
 pub struct Real {
+    /// The answers to the requests of `local`.
+    pub local_answers: Sender<(u64, Answer)>,
     /// The log.
     pub storage: Storage<FileDisk>,
     /// `raft_data_dir`.
@@ -335,6 +338,11 @@ impl Effects for Real {
 
     fn to_main(&mut self, message: ToMain) {
         let is_answered = match &message {
+            ToMain::Answer { token, answer } if (FIRST_TOKEN..u64::MAX).contains(token) => {
+                // Nobody waits for it if the queue is full.
+                let _ = self.local_answers.try_send((*token, answer.clone()));
+                true
+            }
             ToMain::Answer { token, answer } => (self.main.answer_at_once)(*token, answer),
             _ => false,
         };

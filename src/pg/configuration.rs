@@ -1,15 +1,18 @@
 //! This server's configuration files, and the problems that keep it from its part in a failover.
 
-use std::ffi::c_int;
+use std::ffi::{CString, c_int};
 use std::fs;
 use std::path::PathBuf;
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{facts, guc};
-use crate::cluster::SettingValues;
+use crate::cluster::settings::RULE_FILES;
+use crate::cluster::{SettingChanges, SettingValues};
+use crate::server::ledger;
 use crate::server::reconciler::SavedSetting;
 use crate::server::settings::STANDBY_LIMITS;
+use crate::setting_files::SettingFiles;
 
 unsafe extern "C-unwind" {
     /// guc_internal.h, the same in 17 to 19.
@@ -93,11 +96,53 @@ pub(super) fn saved_file(setting: SavedSetting) -> PathBuf {
         SavedSetting::ApplyDelay => "pgraft.apply_delay",
         SavedSetting::OwnConninfo => "pgraft.own_conninfo",
         SavedSetting::Slots => "pgraft.slots",
-        SavedSetting::Written => "pgraft.settings",
+        SavedSetting::Ledger => ledger::FILE,
     })
 }
 
 /// Its contents.
 pub(super) fn saved(setting: SavedSetting) -> Option<String> {
     fs::read_to_string(saved_file(setting)).ok()
+}
+
+/// The files that have the settings of the cluster.
+pub(super) fn setting_files() -> SettingFiles {
+    let path = |setting| facts::setting_named(&CString::new(setting).unwrap_or_default()).into();
+    let rules = RULE_FILES.map(|(name, setting)| (name, path(setting))).into();
+    SettingFiles { data: guc::data_directory(), rules }
+}
+
+/// Changes them, and reloads the configuration. This needs neither a login nor another process.
+pub(super) fn write(changes: &SettingChanges) -> Result<(), String> {
+    /// `AutoFileLock` in storage/lwlocklist.h, the same in 17 to 19.
+    const AUTO_FILE_LOCK: usize = 35;
+    let files = setting_files();
+    // SAFETY: the main thread of a process with a PGPROC takes the lock of ALTER SYSTEM, raises no
+    // error while it has it, and reloads outside of any transaction.
+    unsafe {
+        let lock = &raw mut (*pg_sys::MainLWLockArray.add(AUTO_FILE_LOCK)).lock;
+        let has_lock = (0..100).any(|_| {
+            pg_sys::LWLockConditionalAcquire(lock, pg_sys::LWLockMode::LW_EXCLUSIVE) || {
+                std::thread::sleep(std::time::Duration::from_millis(2));
+                false
+            }
+        });
+        if !has_lock {
+            return Err("cannot change settings while ALTER SYSTEM does".to_owned());
+        }
+        let written = files.write(changes);
+        pg_sys::LWLockRelease(lock);
+        facts::request_reload();
+        pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP);
+        written.map_err(|error| error.to_string())
+    }
+}
+
+/// Whether a restart is pending for a setting; `None` if it never needs one.
+pub(super) fn is_restart_pending(name: &str) -> Option<bool> {
+    let name = CString::new(name).ok()?;
+    // SAFETY: an entry lives as long as the process, and only this thread's own reload changes it.
+    let setting = unsafe { pg_sys::find_option(name.as_ptr(), false, true, 0).as_ref()? };
+    let is_pending = setting.status & pg_sys::GUC_PENDING_RESTART as c_int != 0;
+    (setting.context == pg_sys::GucContext::PGC_POSTMASTER).then_some(is_pending)
 }

@@ -189,3 +189,9 @@ pub(super) unsafe fn setting(value: *const c_char) -> String {
     // SAFETY: as the caller's promise.
     unsafe { CStr::from_ptr(value) }.to_string_lossy().into_owned()
 }
+
+/// Does what `pg_reload_conf()` does.
+pub(super) fn request_reload() {
+    // SAFETY: the postmaster is there, or this process would not run on.
+    unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGHUP) };
+}

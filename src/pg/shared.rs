@@ -68,8 +68,8 @@ pub(super) struct WorkerArea {
     pub(super) label: fence::Label,
     /// Notices that the machine was stopped.
     pub(super) stop_detector: StopDetector,
-    /// The commands and the outcome of the admin worker.
-    pub(super) admin: AdminArea,
+    /// The commands and the outcome of the admin worker in each lane.
+    pub(super) admin: [AdminArea; 2],
 }
 
 /// Set by the postmaster when it creates shared memory, and inherited by fork. Null if the library

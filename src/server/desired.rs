@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::{Address, SettingValues};
-use crate::raft::NodeId;
+use crate::raft::{LogIndex, NodeId};
 
 /// What a PostgreSQL server should be. Applying it may be interrupted at any point and begins
 /// again then.
@@ -28,12 +28,27 @@ pub struct DesiredState {
     pub delay_ms: Option<u32>,
     /// The settings of PostgreSQL in the log; `None`: unknown.
     pub settings: Option<SettingValues>,
+    /// The entry with their last change.
+    pub settings_at: LogIndex,
+    /// The trial of which `settings` has the values.
+    pub trial: Option<OwnTrial>,
     /// The other physical slots that outlast a failover; `None`: unknown.
     pub permanent_slots: Option<BTreeSet<String>>,
     /// What logical failover slots need; `None` if there are none, or nothing must change now.
     pub failover_slots: Option<FailoverSlots>,
     /// The standbys that commits wait for; `None` if the setting must not change now.
     pub synchronous_standbys: Option<SynchronousStandbys>,
+}
+
+/// The part of a server in a trial of settings.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OwnTrial {
+    /// The entry that began the trial.
+    pub began_at: LogIndex,
+    /// The settings that change.
+    pub names: BTreeSet<String>,
+    /// Whether the trial waits for the verdict of this server.
+    pub is_awaited: bool,
 }
 
 /// What the logical failover slots of a cluster need.

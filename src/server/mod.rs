@@ -8,12 +8,15 @@
 //! out the plans (`src/pg/worker/reconcile.rs`).
 #![forbid(unsafe_code)]
 
+pub mod auto_conf;
 mod desired;
+pub mod ledger;
 mod own_server;
+pub mod privileges;
 pub mod reconciler;
 pub mod settings;
 
-pub use desired::{DesiredRole, DesiredState, FailoverSlots, SynchronousStandbys};
+pub use desired::{DesiredRole, DesiredState, FailoverSlots, OwnTrial, SynchronousStandbys};
 pub use own_server::OwnServer;
 
 use crate::raft::NodeId;

@@ -1,6 +1,6 @@
 //! Every node's side: what the log assigns to this node's own server.
 
-use super::desired::{DesiredRole, DesiredState, FailoverSlots, SynchronousStandbys};
+use super::desired::{DesiredRole, DesiredState, FailoverSlots, OwnTrial, SynchronousStandbys};
 use super::reconciler::Blocker;
 use crate::bugs::{self, Bug};
 use crate::cluster::{ClusterState, PgRole, Rule, SiteRole, Source, Step, WalStatusRequest};
@@ -117,6 +117,12 @@ impl OwnServer {
         (desired.indirect, desired.delay_ms) = (indirect, delay_ms);
         (self.settings_at, self.site_serial) = (settings_at, now.cluster.site.serial);
         desired.settings = settings_at.map(|_| now.cluster.settings.postgresql(now.node));
+        desired.settings_at = settings_at.unwrap_or_default();
+        desired.trial = now.cluster.settings.trial_for(now.node).map(|(at, trial)| OwnTrial {
+            began_at: *at,
+            names: trial.changes.keys().cloned().collect(),
+            is_awaited: trial.awaited.contains(&now.node),
+        });
         desired.permanent_slots = settings_at.map(|_| now.cluster.permanent_slots());
         desired.failover_slots = failover_slots;
         desired.removed = now.cluster.removed.iter().copied().filter(|_| knows_delay).collect();

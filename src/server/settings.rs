@@ -37,14 +37,6 @@ pub fn disables_pgraft(name: &str, value: &str) -> bool {
     }
 }
 
-/// Whether this setting has code, or names programs, libraries or files, by which a role could
-/// become a superuser.
-pub fn is_privileged(name: &str) -> bool {
-    const ENDS: &str = "command library libraries provider path dir directory directories file \
-                        filename _init start_proc";
-    ENDS.split(' ').any(|end| name.ends_with(end))
-}
-
 /// The settings on which failover and pg_rewind depend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerSettings {
@@ -101,18 +93,7 @@ pub fn warnings(settings: &ServerSettings, others: usize) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let limits = [
-        ("max_wal_senders", settings.wal_senders_max),
-        ("max_replication_slots", settings.slots_max),
-    ];
-    for (name, max) in limits {
-        if (max as usize) < others {
-            list.push(format!(
-                "{name} is {max}: as the primary, this server must serve {others} members, so some \
-                 of them could not follow it; set it to at least {others}"
-            ));
-        }
-    }
+    list.extend(shortages(settings, others).into_iter().map(|(_, sentence)| sentence));
     let ServerSettings { workers_max, parallel_workers_max, .. } = *settings;
     let workers_min = parallel_workers_max + WORKERS_MIN;
     if workers_max < workers_min {
@@ -126,16 +107,25 @@ pub fn warnings(settings: &ServerSettings, others: usize) -> Vec<String> {
     list
 }
 
+/// The limits that are too low for a primary with so many other members, each with a sentence.
+pub fn shortages(settings: &ServerSettings, others: usize) -> Vec<(&'static str, String)> {
+    let limits = [
+        ("max_wal_senders", settings.wal_senders_max),
+        ("max_replication_slots", settings.slots_max),
+    ];
+    let shortage = |(name, max)| {
+        let sentence = format!(
+            "{name} is {max}: as the primary, this server must serve {others} members, so some of \
+             them could not follow it; set it to at least {others}"
+        );
+        (name, sentence)
+    };
+    limits.into_iter().filter(|(_, max)| (*max as usize) < others).map(shortage).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn settings_that_run_code_are_privileged() {
-        let names = "archive_command local_preload_libraries plperl.on_init pltclu.start_proc";
-        assert!(names.split(' ').all(is_privileged));
-        assert!(!["work_mem", "wal_init_zero"].into_iter().any(is_privileged));
-    }
 
     #[test]
     fn each_unsuitable_setting_has_a_warning() {

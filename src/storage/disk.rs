@@ -160,13 +160,13 @@ pub(super) fn create_anew(path: &Path, mode: u32) -> io::Result<File> {
 
 /// Replaces a small text file durably: after a crash, the old or the new one is complete. Only one
 /// process may write the file.
-pub fn replace_file(path: &Path, text: &str, mode: u32) -> Result<(), StorageError> {
+pub fn replace_file(path: &Path, text: impl AsRef<[u8]>, mode: u32) -> Result<(), StorageError> {
     let dir = path.parent().unwrap_or(Path::new("/"));
     let mut aside = path.as_os_str().to_owned();
     aside.push(".new");
     let aside = PathBuf::from(aside);
     let mut file = create_anew(&aside, mode).map_err(StorageError::io("create", &aside))?;
-    let written = file.write_all(text.as_bytes());
+    let written = file.write_all(text.as_ref());
     let durable = written.and_then(|()| fsync(&file, &aside, File::sync_all));
     durable.map_err(StorageError::io("write", &aside))?;
     fs::rename(&aside, path).map_err(StorageError::io("replace", path))?;

@@ -15,9 +15,9 @@ use crate::cluster::site::SERVERS_MAX;
 use crate::cluster::{
     Address, AdminRequest, Change, ClusterState, Command, Done, Failure, FailureKind, Found, Item,
     KEY_BYTES_MAX, LeaderRequest, Member, Members, NodeRequest, OUTCOMES_MAX, Primary, Query, Read,
-    Request, RequestId, RoleChange, Roles, Rule, SWITCHES_MAX, Session, Sessions, SharedSettings,
-    Site, SiteRole, Source, Store, Switch, TIMELINES_MAX, Timeline, VALUE_BYTES_MAX, Version,
-    WalPosition, roles,
+    Rejection, Request, RequestId, RoleChange, Roles, Rule, SWITCHES_MAX, Session, Sessions,
+    SharedSettings, Site, SiteRole, Source, Store, Switch, TIMELINES_MAX, Timeline, Trial,
+    VALUE_BYTES_MAX, Version, WalPosition, roles,
 };
 use crate::raft::SNAPSHOT_BYTES_MAX;
 use crate::random::Random;
@@ -42,7 +42,9 @@ structs! {
         synchronous, store, sessions, version since V1_1, rule since V1_1, settings since V1_2,
         site since V1_2,
     } check valid_state adjust make_valid;
-    SharedSettings { common, exceptions, changed_at };
+    SharedSettings { common, exceptions, changed_at, trial since V1_3, rejection since V1_3 };
+    Trial { node, changes, first, awaited };
+    Rejection { trial, node, why };
     Site { role, serial, generation, other: valid_name, servers: valid_servers, streams, end };
     Read { query, consistent };
     Done { value, found, notice, warning };
@@ -68,6 +70,8 @@ enums! {
         15 = SetRoles since V1_1 { node, changes },
         16 = SetSettings since V1_2 { node, changes },
         17 = SetSite since V1_2 { site, primary },
+        18 = BeginTrial since V1_3 { trial },
+        19 = Judge since V1_3 { trial, node, why },
     };
     SiteRole "role of a site" {
         0 = Primary,
@@ -121,6 +125,7 @@ enums! {
         6 = SetRoles since V1_1 { node, changes },
         7 = SetSettings since V1_2 { node, changes, dry_run },
         8 = SetSite since V1_2 { site, node, timeline },
+        9 = Judge since V1_3 { trial, node, why },
     };
     Query "kind of query" {
         1 = Get { key: valid_key },
@@ -240,6 +245,9 @@ fn make_valid(state: &mut ClusterState) {
     if state.version < Version::V1_2 {
         (state.settings, state.site) = Default::default();
     }
+    if state.version < Version::V1_3 {
+        (state.settings.trial, state.settings.rejection) = (None, None);
+    }
     state.rule.take_if(|_| state.version < Version::V1_1);
 }
 
@@ -306,6 +314,7 @@ pub fn encode_command(command: &Command, cluster: Version) -> Vec<u8> {
             Version::V1_1
         }
         Command::SetSettings { .. } | Command::SetSite { .. } => Version::V1_2,
+        Command::BeginTrial { .. } | Command::Judge { .. } => Version::V1_3,
         _ => cluster,
     };
     let mut bytes = Vec::new();

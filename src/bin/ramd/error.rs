@@ -20,9 +20,16 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug)]
 pub enum Error {
-    File { action: &'static str, path: PathBuf, error: io::Error },
+    File {
+        action: &'static str,
+        path: PathBuf,
+        error: io::Error,
+    },
     Storage(StorageError),
-    System { action: &'static str, error: io::Error },
+    System {
+        action: &'static str,
+        error: io::Error,
+    },
     Exiting,
 
     // Configuration
@@ -30,28 +37,66 @@ pub enum Error {
     Mistakes(Vec<String>),
     Tls(TlsError),
     Libpq(LoadError),
-    NoSharedMemoryKey { pgraft_conf: PathBuf },
+    NoSharedMemoryKey {
+        pgraft_conf: PathBuf,
+    },
     StatusPage(PageError),
-    SharedMemoryKeys { ramd: (PathBuf, i32), pgraft: (PathBuf, i32) },
-    Conninfo { source: &'static str, error: ConninfoError },
-    SecretInConninfo { pgraft_conf: PathBuf, keyword: &'static str },
-    TokenFile { path: PathBuf, problem: TokenFileProblem },
-    HttpAddress { address: SocketAddr, error: io::Error },
+    SharedMemoryKeys {
+        ramd: (PathBuf, i32),
+        pgraft: (PathBuf, i32),
+    },
+    Conninfo {
+        source: &'static str,
+        error: ConninfoError,
+    },
+    SecretInConninfo {
+        pgraft_conf: PathBuf,
+        keyword: &'static str,
+    },
+    TokenFile {
+        path: PathBuf,
+        problem: TokenFileProblem,
+    },
+    HttpAddress {
+        address: SocketAddr,
+        error: io::Error,
+    },
     JoinAddress(String),
     JoinDirectoryNotEmpty(PathBuf),
     ConfigFileInDataDirectory(PathBuf),
     UnknownOwnAddress,
-    AlreadyRunning { path: PathBuf, pid: Option<u32> },
+    AlreadyRunning {
+        path: PathBuf,
+        pid: Option<u32>,
+    },
     OwnedByRoot(PathBuf),
     OwnedByOtherUser(PathBuf),
 
     // PostgreSQL's programs
-    ProgramVersion { program: PathBuf, version: String, data_version: String },
-    ProgramNotStarted { program: PathBuf, error: io::Error },
-    ProgramFailed { program: String, status: ExitStatus, output: String },
-    ProgramTimeout { program: &'static str, seconds: u64 },
-    ProgramOutput { program: &'static str },
-    HookTimeout { seconds: u64 },
+    ProgramVersion {
+        program: PathBuf,
+        version: String,
+        data_version: String,
+    },
+    ProgramNotStarted {
+        program: PathBuf,
+        error: io::Error,
+    },
+    ProgramFailed {
+        program: String,
+        status: ExitStatus,
+        output: String,
+    },
+    ProgramTimeout {
+        program: &'static str,
+        seconds: u64,
+    },
+    ProgramOutput {
+        program: &'static str,
+    },
+    HookTimeout {
+        seconds: u64,
+    },
 
     // The local server
     TooManyCommands,
@@ -62,24 +107,57 @@ pub enum Error {
     RepairPending,
     WithoutPgraft,
     HbaFile(String),
-    StartFailed { reason: String, log: PathBuf },
+    StartFailed {
+        reason: String,
+        log: PathBuf,
+    },
+    /// The settings of the cluster could not be changed.
+    Settings(String),
+    /// The server runs again, but not with the new settings.
+    SettingsTakenBack(String),
     StartedByOthers,
     ProcessesRemain(Vec<i32>),
-    ForeignProcess { pid: i32, pid_file: PathBuf },
+    ForeignProcess {
+        pid: i32,
+        pid_file: PathBuf,
+    },
 
     // Other members
-    Query { server: String, error: SqlError },
+    Query {
+        server: String,
+        error: SqlError,
+    },
     NoPrimary(Vec<(u32, NotPrimary)>),
-    OtherSystem { node: u32, address: Address, theirs: u64, ours: u64, data: PathBuf },
-    PromotionIncomplete { node: u32, error: Option<SqlError> },
-    PrimaryChanged { node: u32, reason: NotPrimary },
-    TimelineHistory { file: String },
-    WalRemoved { node: u32, fork_lsn: String },
+    OtherSystem {
+        node: u32,
+        address: Address,
+        theirs: u64,
+        ours: u64,
+        data: PathBuf,
+    },
+    PromotionIncomplete {
+        node: u32,
+        error: Option<SqlError>,
+    },
+    PrimaryChanged {
+        node: u32,
+        reason: NotPrimary,
+    },
+    TimelineHistory {
+        file: String,
+    },
+    WalRemoved {
+        node: u32,
+        fork_lsn: String,
+    },
 
     // Sites
     NoOtherSite,
     NotPaired(String),
-    SiteRefused { why: String, hint: &'static str },
+    SiteRefused {
+        why: String,
+        hint: &'static str,
+    },
 
     // Repairs
     CloneDisabled,
@@ -88,7 +166,9 @@ pub enum Error {
     NeededByCommits,
     Exists(PathBuf),
     TablespaceInDataDirectory(PathBuf),
-    NoSpaceForWal { transactions: String },
+    NoSpaceForWal {
+        transactions: String,
+    },
 }
 
 /// Why a query has no result.
@@ -148,6 +228,10 @@ impl Error {
         let hint = match self {
             Error::Config(error) => return config_hint(error),
             Error::Tls(error) => return error.hint().to_string(),
+            Error::SettingsTakenBack(_) => {
+                "The server runs with the former values. Correct the new ones with `pgraftctl \
+                 config set` or `unset`."
+            }
             Error::Libpq(_) => {
                 "Install PostgreSQL's client library, for example Debian's package libpq5."
             }
@@ -299,6 +383,7 @@ impl fmt::Display for Error {
             Error::StartFailed { reason, log } => {
                 write!(f, "the server did not start: {reason}; see {log:?}")
             }
+            Error::Settings(why) | Error::SettingsTakenBack(why) => f.write_str(why),
             Error::StartedByOthers => write!(f, "the server was started again by another program"),
             Error::ProcessesRemain(pids) => {
                 write!(f, "could not end the server's processes {pids:?}")

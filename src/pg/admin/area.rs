@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 use crate::server::reconciler::COMMANDS_BYTES_MAX;
 
-/// The size of an outcome: an error message or two.
-const OUTCOME_BYTES_MAX: usize = 512;
+/// The size of an outcome: a few error messages.
+const OUTCOME_BYTES_MAX: usize = 1536;
 
 /// The shared memory; zero bytes are a valid, empty one.
 #[repr(C)]

@@ -4,9 +4,10 @@
 //!
 //! - here: start an admin worker, and get its outcome
 //! - `area`: commands and outcome in shared memory
-//! - `run`: the process of the admin worker
+//! - `run`: the process of the admin worker; with `login`
 
 mod area;
+mod login;
 mod run;
 
 pub(super) use area::AdminArea;
@@ -20,9 +21,17 @@ use crate::server::reconciler::{AdminCommand, encode};
 
 use super::shared;
 
+/// Admin workers in different lanes may run at the same time.
+#[derive(Clone, Copy)]
+pub(super) enum Lane {
+    Changes,
+    Logins,
+}
+
 /// An admin worker that was started. If this is dropped, the process continues, and its outcome is
 /// lost.
 pub(super) struct AdminProcess {
+    area: &'static AdminArea,
     serial: u64,
     handle: *mut pg_sys::BackgroundWorkerHandle,
 }
@@ -30,15 +39,16 @@ pub(super) struct AdminProcess {
 impl AdminProcess {
     /// Starts an admin worker that runs the commands one by one, whether or not earlier ones fail.
     /// For the pgraft worker's main thread only.
-    pub(super) fn start(commands: &[AdminCommand]) -> Result<AdminProcess, String> {
+    pub(super) fn start(lane: Lane, commands: &[AdminCommand]) -> Result<AdminProcess, String> {
         let bytes = encode(commands).ok_or("the commands do not fit into shared memory")?;
-        let serial = shared::worker_area().admin.put(&bytes);
+        let area = &shared::worker_area().admin[lane as usize];
+        let serial = area.put(&bytes);
         // SAFETY: a plain number, the same for the life of this process.
         let own_pid = unsafe { pg_sys::MyProcPid };
         let builder = BackgroundWorkerBuilder::new("pgraft admin worker")
             .set_library("pgraft")
             .set_function("pgraft_admin_worker_main")
-            .set_argument((serial as i64).into_datum())
+            .set_argument(((2 * serial + lane as u64) as i64).into_datum())
             .set_notify_pid(own_pid)
             .enable_spi_access()
             // This must come last, because the line above asks for the end of recovery.
@@ -50,7 +60,7 @@ impl AdminProcess {
         // both point to locals, and what it copies from `worker` is in shared memory when it
         // returns.
         if unsafe { pg_sys::RegisterDynamicBackgroundWorker(&mut worker, &mut handle) } {
-            Ok(AdminProcess { serial, handle })
+            Ok(AdminProcess { area, serial, handle })
         } else {
             Err("there is no background worker free: raise max_worker_processes".to_owned())
         }
@@ -60,7 +70,7 @@ impl AdminProcess {
     pub(super) fn outcome(&self) -> Option<Result<(), String>> {
         // This comes before the outcome is read: a process that has stopped writes none any more.
         let has_stopped = self.has_stopped();
-        match shared::worker_area().admin.outcome(self.serial) {
+        match self.area.outcome(self.serial) {
             Some(errors) if errors.is_empty() => Some(Ok(())),
             Some(errors) => Some(Err(errors)),
             None => has_stopped.then(|| {

@@ -9,7 +9,8 @@ use pgrx::pg_sys;
 use pgrx::pg_sys::PgTryBuilder;
 use pgrx::pg_sys::panic::CaughtError;
 
-use crate::pg::{shared, slots, synchronous};
+use super::{Lane, login};
+use crate::pg::{facts, shared, slots, synchronous};
 use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, decode};
 use crate::text::one_line;
 
@@ -35,15 +36,18 @@ pub extern "C-unwind" fn pgraft_admin_worker_main(arg: pg_sys::Datum) {
     // a database name it can use the shared catalogs only, as the superuser that initdb created.
     unsafe {
         pg_sys::BackgroundWorkerUnblockSignals();
+        // A limit for the users must not end a failover.
+        let (context, source) = (pg_sys::GucContext::PGC_SUSET, pg_sys::GucSource::PGC_S_OVERRIDE);
+        pg_sys::SetConfigOption(c"transaction_timeout".as_ptr(), c"0".as_ptr(), context, source);
         pg_sys::BackgroundWorkerInitializeConnection(ptr::null(), ptr::null(), 0);
     }
-    let serial = arg.value() as u64;
-    let area = &shared::worker_area().admin;
+    let (serial, lane) = (arg.value() as u64 / 2, arg.value() % 2);
+    let area = &shared::worker_area().admin[lane];
     let Some(commands) = area.commands(serial).as_deref().and_then(decode) else { return };
     // The pgraft worker may have restarted meanwhile and started a newer admin worker.
     let commands = commands.iter().take_while(|_| area.is_current(serial));
     let errors: Vec<String> = commands.filter_map(|command| run(command).err()).collect();
-    area.finish(serial, &errors.join("; "));
+    area.finish(serial, &errors.join(if lane == Lane::Logins as usize { "\n" } else { "; " }));
     shared::worker_area().wake_worker();
 }
 
@@ -81,7 +85,10 @@ fn describe(command: &AdminCommand, error: &CaughtError) -> String {
     let (CaughtError::PostgresError(report)
     | CaughtError::ErrorReport(report)
     | CaughtError::RustPanic { ereport: report, .. }) = error;
-    one_line(report.message(), ERROR_BYTES_MAX)
+    match command {
+        AdminCommand::Login { name, .. } => login::failure(name, report.message()),
+        _ => one_line(report.message(), ERROR_BYTES_MAX),
+    }
 }
 
 fn carry_out(command: &AdminCommand) -> Result<(), String> {
@@ -89,14 +96,17 @@ fn carry_out(command: &AdminCommand) -> Result<(), String> {
         AdminCommand::Set { name, value } => set(name, value),
         AdminCommand::Reset { name } => alter_system(&format!("RESET \"{name}\"")),
         AdminCommand::Reload => {
-            // SAFETY: the postmaster is there, or this process would not run on.
-            unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGHUP) };
+            facts::request_reload();
             Ok(())
         }
         AdminCommand::AwaitReload => await_reload(),
         AdminCommand::CreateSlot { name, reserve } => create_slot(name, *reserve),
         AdminCommand::AdvanceSlot { name, lsn } => advance_slot(name, *lsn),
         AdminCommand::DropSlot { name } => drop_slot(name),
+        AdminCommand::Login { name, conninfos } => {
+            within(login::MS_MAX, || login::attempt(conninfos))
+                .map_err(|why| login::failure(name, &why))
+        }
         AdminCommand::SwitchWal => {
             // SAFETY: only the worker of a primary requests this, and a primary does not become a
             // standby.
@@ -147,10 +157,8 @@ fn await_reload() -> Result<(), String> {
         // instant, another process of the same user gets a SIGHUP.
         unsafe { libc::kill(pid, libc::SIGHUP) };
     }
-    // SAFETY: this process handles timeouts and interrupts, as it has a database connection. The
-    // timeout raises an ERROR out of the wait, after which `run` turns it off.
-    unsafe {
-        enable_timeout_after(STATEMENT_TIMEOUT, AWAIT_RELOAD_MS_MAX);
+    // SAFETY: this process handles interrupts, as it has a database connection.
+    within(AWAIT_RELOAD_MS_MAX, || unsafe {
         for _ in 0..2 {
             let barrier = pg_sys::ProcSignalBarrierType::PROCSIGNAL_BARRIER_SMGRRELEASE;
             let generation = pg_sys::EmitProcSignalBarrier(barrier);
@@ -158,9 +166,19 @@ fn await_reload() -> Result<(), String> {
             pg_sys::WakeupRecovery();
             pg_sys::WaitForProcSignalBarrier(generation);
         }
-        disable_timeout(STATEMENT_TIMEOUT, false);
-    }
+    });
     Ok(())
+}
+
+/// Does something that waits. The timeout raises an ERROR out of it, after which `run` turns it
+/// off.
+fn within<T>(ms: c_int, work: impl FnOnce() -> T) -> T {
+    // SAFETY: this process handles timeouts, as it has a database connection.
+    unsafe { enable_timeout_after(STATEMENT_TIMEOUT, ms) };
+    let result = work();
+    // SAFETY: as above.
+    unsafe { disable_timeout(STATEMENT_TIMEOUT, false) };
+    result
 }
 
 fn startup_process() -> Option<i32> {

@@ -8,6 +8,7 @@ use crate::cluster::{Found, NodeRequest, PgRole};
 use crate::pg::{command, shared};
 use crate::security::Proof;
 use crate::shmem::{MemberView, View};
+use crate::site_proof;
 use crate::sys;
 
 use super::row::{Row, row};
@@ -50,6 +51,21 @@ fn pgraft_next_node_id() -> Option<i32> {
         Found::Value(id) => id?.parse().ok(),
         _ => None,
     }
+}
+
+/// The addresses of the servers, a space, and the proof.
+#[pg_extern(sql = false)]
+fn pgraft_prove_site(challenge: Option<&str>) -> String {
+    let members = shared::get_or_raise().page().view().map(|view| view.members).unwrap_or_default();
+    let challenge = challenge.unwrap_or_else(|| crate::pg::report::raise_null("challenge"));
+    let addresses = members.into_iter().map(|member| member.pg_address);
+    let servers = Vec::from_iter(addresses.filter(|address| !address.is_empty())).join(",");
+    // SAFETY: so many bytes in the control file in shared memory, which never change.
+    let nonce = unsafe {
+        let bytes = pgrx::pg_sys::MOCK_AUTH_NONCE_LEN as usize;
+        std::slice::from_raw_parts(pgrx::pg_sys::GetMockAuthenticationNonce().cast(), bytes)
+    };
+    format!("{servers} {}", site_proof::of(&site_proof::hex(nonce), challenge, &servers))
 }
 
 /// Clears the leader and the state of connections, which are unknown while consensus does not run.

@@ -1,19 +1,24 @@
 //! `pgraft_set_config()` and `pgraft_get_config()`.
 
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
+use std::fs;
+use std::path::PathBuf;
 
 use pgrx::iter::SetOfIterator;
 use pgrx::{PgSqlErrorCode, ereport, pg_extern, pg_sys};
 
 use crate::cluster::settings::{
-    PERMANENT_SLOTS, SETTING_BYTES_MAX, is_of_pgraft, is_setting, is_slot_name, slot_names,
+    PERMANENT_SLOTS, RULE_FILES, RULES_BYTES_MAX, SETTING_BYTES_MAX, is_of_pgraft, is_readable,
+    is_rule_file, is_setting, is_slot_name, slot_names,
 };
 use crate::cluster::{AdminRequest, Found, NodeRequest, SettingChanges};
 use crate::config::{Config, KEYS};
-use crate::pg::{command, configuration, guc, report, shared};
+use crate::pg::{command, configuration, facts, guc, report, shared};
 use crate::raft::NodeId;
-use crate::server::reconciler::{SavedSetting, is_written};
-use crate::server::settings::{disables_pgraft, is_privileged, is_reserved};
+use crate::server::ledger::digest;
+use crate::server::privileges::is_allowed;
+use crate::server::reconciler::SavedSetting;
+use crate::server::settings::{disables_pgraft, is_reserved};
 
 use super::changes::checked_node;
 use super::row::{Row, row};
@@ -51,33 +56,30 @@ fn check(name: &str, value: Option<&str>) {
         report::raise_invalid(format!("cannot set \"{name}\" for the cluster"), "", why)
     };
     if !is_setting(name, value.unwrap_or_default()) {
-        refuse(&format!("Use a plain name, and one line of at most {SETTING_BYTES_MAX} bytes."));
+        refuse(&match is_rule_file(name) {
+            true => format!("Use a text of at most {RULES_BYTES_MAX} bytes."),
+            false => {
+                format!("Use a plain name, and one line of at most {SETTING_BYTES_MAX} bytes.")
+            }
+        });
     }
     if name == PERMANENT_SLOTS && !slot_names(value.unwrap_or_default()).all(is_slot_name) {
         refuse(
             "Use names of lower case letters, digits and underscores, without the prefix pgraft_.",
         );
     }
-    let [c_name, c_value] =
-        [name, value.unwrap_or_default()].map(|text| CString::new(text).unwrap_or_default());
-    // SAFETY: a backend in a transaction; the string outlives the call.
-    let right = unsafe {
-        pg_sys::pg_parameter_aclcheck(
-            c_name.as_ptr(),
-            pg_sys::GetUserId(),
-            pg_sys::ACL_ALTER_SYSTEM.into(),
-        )
-    };
-    if is_privileged(name) && right != pg_sys::AclResult::ACLCHECK_OK {
-        ereport!(
-            ERROR,
-            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
-            format!("permission denied: GRANT ALTER SYSTEM ON PARAMETER {name} is needed")
+    if value.is_some() && !is_readable(name) {
+        refuse(
+            "A configuration file cannot have such a name. Use ALTER DATABASE or ALTER ROLE to \
+             set it.",
         );
     }
+    let [c_name, c_value] =
+        [name, value.unwrap_or_default()].map(|text| CString::new(text).unwrap_or_default());
+    check_privilege(name, &c_value);
     // A name that this version of PostgreSQL does not know any more can be removed.
-    let Some(value) = value.filter(|_| !is_of_pgraft(name)) else { return };
-    // SAFETY: as above.
+    let Some(value) = value.filter(|_| !is_of_pgraft(name) && !is_rule_file(name)) else { return };
+    // SAFETY: a backend in a transaction; the string outlives the call.
     let (flags, is_known) = unsafe {
         (
             pg_sys::GetConfigOptionFlags(c_name.as_ptr(), true) as u32,
@@ -110,6 +112,52 @@ fn check(name: &str, value: Option<&str>) {
     };
 }
 
+/// Raises an error if the change needs a grant that the user lacks.
+fn check_privilege(name: &str, value: &CStr) {
+    let file = RULE_FILES.iter().find(|(known, _)| *known == name);
+    let name = file.map_or(name, |(_, setting)| setting);
+    let c_name = CString::new(name).unwrap_or_default();
+    let mut switch = false;
+    // SAFETY: a backend in a transaction; the strings outlive the calls, and the entry the process.
+    let (right, setting, is_switch) = unsafe {
+        let (user, mode) = (pg_sys::GetUserId(), pg_sys::ACL_ALTER_SYSTEM.into());
+        (
+            pg_sys::pg_parameter_aclcheck(c_name.as_ptr(), user, mode),
+            pg_sys::find_option(c_name.as_ptr(), false, true, 0).as_ref(),
+            pg_sys::parse_bool(value.as_ptr(), &mut switch),
+        )
+    };
+    let defined = setting.filter(|known| known.flags as u32 & pg_sys::GUC_CUSTOM_PLACEHOLDER == 0);
+    let is_for_users = match defined {
+        Some(setting) => setting.context == pg_sys::GucContext::PGC_USERSET,
+        // Who may set it is known only once its library is loaded.
+        None => name.split_once('.').is_none_or(|(prefix, _)| !is_library(prefix)),
+    };
+    if right != pg_sys::AclResult::ACLCHECK_OK
+        && !is_allowed(name, is_for_users, is_switch.then_some(switch))
+    {
+        ereport!(
+            ERROR,
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            format!("permission denied: GRANT ALTER SYSTEM ON PARAMETER {name} is needed")
+        );
+    }
+}
+
+/// Whether a library is installed whose settings would begin with this prefix.
+fn is_library(prefix: &str) -> bool {
+    // SAFETY: set when the postmaster started.
+    let directory =
+        PathBuf::from(unsafe { facts::setting((&raw const pg_sys::pkglib_path).cast()) });
+    let has_prefix = |file: fs::DirEntry| {
+        let file = file.file_name().to_string_lossy().into_owned();
+        // As in pg_cron.so and postgis-3.so.
+        let name = file.split(['.', '-']).next().unwrap_or_default();
+        name == prefix || name.strip_prefix("pg_") == Some(prefix)
+    };
+    fs::read_dir(directory).map_or(true, |files| files.flatten().any(has_prefix))
+}
+
 #[pg_extern(sql = false)]
 fn pgraft_get_config() -> SetOfIterator<'static, Row> {
     let Found::Settings(settings) = command::carry_out(NodeRequest::Settings).found else {
@@ -122,15 +170,24 @@ fn pgraft_get_config() -> SetOfIterator<'static, Row> {
         Some(saved) if saved.is_empty() => files.auto_conf.remove("restore_command"),
         saved => saved.and_then(|saved| files.auto_conf.insert("restore_command".into(), saved)),
     };
-    let written = configuration::saved(SavedSetting::Written).unwrap_or_default();
+    let own_files = configuration::setting_files();
+    let (ledger, present) =
+        (own_files.ledger().unwrap_or_default(), own_files.present().unwrap_or_default());
     let in_pgraft_conf =
         Config::contradictions(&guc::config_file(), &settings.pgraft()).unwrap_or_default();
     let state = |name: &str, value: Option<&String>| match files.auto_conf.get(name) {
         _ if is_of_pgraft(name) => ("written", in_pgraft_conf.get(name)),
+        _ if let Some(text) = value.filter(|_| is_rule_file(name)) => {
+            match digest(text.as_bytes()) {
+                wanted if present.get(name) == Some(&wanted) => ("written", None),
+                wanted if ledger.settled.get(name) == Some(&wanted) => ("altered", None),
+                _ => ("unwritten", None),
+            }
+        }
         present if present == value => {
             ("written", files.others.get(name).filter(|other| Some(*other) != value))
         }
-        Some(present) if !is_written(&written, name, present) => ("altered", Some(present)),
+        Some(present) if !ledger.has_written(name, present) => ("altered", Some(present)),
         _ => ("unwritten", None),
     };
     let exceptions = own.and_then(|own| settings.exceptions.get(&own)).cloned().unwrap_or_default();

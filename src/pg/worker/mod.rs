@@ -7,7 +7,7 @@
 //!
 //! - `node` — the node's configuration and identity; starts and stops consensus
 //! - `reconcile` — carries out the reconciler's plans for this PostgreSQL server, of which
-//!   `observe` reads the state; with `promotion`, `conflicts`
+//!   `observe` reads the state; with `promotion`, `conflicts`, `check`
 //! - `flush` — flushes all commits to disk
 //! - `membership` — the marker and the fence of a member while consensus does not run
 //! - `recovery` — starts consensus again after an error
@@ -15,6 +15,7 @@
 //! - `sleep` — waits for the latch, the socket and the postmaster's death
 //! - `logging` — passes records of the `log` crate to the server's log
 
+mod check;
 mod conflicts;
 mod flush;
 mod logging;

@@ -15,8 +15,8 @@ use crate::pg::{
     configuration, facts, guc, receiver, shared, slots, startup, timelines, wal_segment,
 };
 use crate::server::reconciler::{
-    AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings, Source,
-    SynchronousReplication, WalReceiver,
+    AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings,
+    SharedFiles, Source, SynchronousReplication, WalReceiver,
 };
 use crate::sys;
 
@@ -60,7 +60,6 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
             restore_command: saved(SavedSetting::RestoreCommand),
             apply_delay: saved(SavedSetting::ApplyDelay),
             own_conninfo: saved(SavedSetting::OwnConninfo),
-            written: saved(SavedSetting::Written),
             slots: saved(SavedSetting::Slots),
         },
         is_being_replaced: guc::data_directory().join(REPLACED_FILE).exists(),
@@ -71,9 +70,19 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         archives_wal: facts::archives_wal(),
         refuses_clients: facts::is_stopping(),
         configuration_error: files.error.clone(),
-        auto_conf: files.auto_conf.clone(),
+        shared: shared_files(),
         admin_worker,
     }
+}
+
+fn shared_files() -> SharedFiles {
+    let files = configuration::setting_files();
+    let (Ok(present), Ok(ledger)) = (files.present(), files.ledger()) else {
+        return SharedFiles::default();
+    };
+    let pending = |name: &String| Some((name.clone(), configuration::is_restart_pending(name)?));
+    let restarts = ledger.proven.keys().chain(ledger.failed.keys()).filter_map(pending).collect();
+    SharedFiles { present: Some(present), ledger, restarts, checked: None }
 }
 
 fn recovery(role: Option<PgRole>) -> Recovery {

@@ -7,16 +7,17 @@ use pgrx::pg_sys;
 use crate::cluster::{ServerMessage, ServerReport, SlotReport, WalStatusRequest};
 use crate::config::Config;
 use crate::node::NodeHandle;
-use crate::pg::admin::AdminProcess;
+use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::{configuration, facts, receiver, sender, shared, slots, startup, synchronous};
 use crate::raft::NodeId;
 use crate::server::DesiredState;
-use crate::server::reconciler::{Action, AdminWorker, Reconciler};
+use crate::server::reconciler::{Action, AdminWorker, Reconciler, Server};
 use crate::server::settings::warnings;
 use crate::storage::replace_file;
 use crate::sys;
 
+use super::check::Check;
 use super::conflicts::Conflicts;
 use super::{observe, promotion};
 
@@ -29,6 +30,7 @@ pub(super) struct Reconciliation {
     reconciler: Reconciler,
     admin_worker: Option<AdminProcess>,
     conflicts: Conflicts,
+    check: Option<Check>,
     /// Settings that would make a failover fail are reported once. A server without standbys does
     /// not need them.
     has_warned: bool,
@@ -92,7 +94,9 @@ impl Reconciliation {
     /// Observes the server and carries out the plan for it, if that is due.
     pub(super) fn run(&mut self, config: &Config, node: &NodeHandle) {
         let outcome = self.admin_worker.as_ref().and_then(AdminProcess::outcome);
-        if shared::worker_area().senders.take_news() {
+        let checked = self.check.as_mut().and_then(Check::outcome);
+        self.check.take_if(|_| checked.is_some());
+        if shared::worker_area().senders.take_news() || checked.is_some() {
             self.due_ns = 0;
         }
         let is_due = self.due_ns().is_some_and(|due_ns| due_ns <= sys::now_boottime_ns());
@@ -115,15 +119,22 @@ impl Reconciliation {
             self.files_due_ns = sys::now_boottime_ns() + CHECK_FILES_EVERY_NS;
             self.files = configuration::files();
         }
-        let server = observe::server(config, admin_worker, &self.files);
+        let mut server = observe::server(config, admin_worker, &self.files);
+        server.shared.checked = checked;
         let plan = self.reconciler.plan(&server);
         self.due_ns = plan.check_at_ns;
         let mut actions = plan.actions.into_iter();
-        let outcome = actions.try_for_each(|action| self.carry_out(action, node));
+        let outcome = actions.try_for_each(|action| self.carry_out(action, config, &server, node));
         self.reconciler.plan_ended(outcome);
     }
 
-    fn carry_out(&mut self, action: Action, node: &NodeHandle) -> Result<(), String> {
+    fn carry_out(
+        &mut self,
+        action: Action,
+        config: &Config,
+        server: &Server,
+        node: &NodeHandle,
+    ) -> Result<(), String> {
         match action {
             Action::Report(report) => node.report(report),
             Action::SendWalStatus(request, status) => node.wal_status(request, *status),
@@ -152,6 +163,15 @@ impl Reconciliation {
                 // The next plan tries again.
                 let _ = fs::remove_file(configuration::saved_file(setting));
             }
+            Action::WriteSettings(changes) => {
+                self.files_due_ns = 0;
+                configuration::write(&changes)?;
+            }
+            Action::Check { skipped } => {
+                let others = self.reconciler.desired_state().map_or(0, |known| known.slots.len());
+                self.check = Some(Check::start(config, server, others, &skipped)?);
+            }
+            Action::Judge(trial, why) => node.judge(trial, why),
             Action::EndRecord => SegmentEnd::find().map_or(Ok(()), SegmentEnd::end_record)?,
             Action::Promote { timeline } => promotion::request(timeline)?,
             Action::CancelConflictingQueries => self.conflicts.cancel(),
@@ -172,7 +192,7 @@ impl Reconciliation {
             Action::EndWalReceiver(pid) => receiver::end(pid),
             // SAFETY: sets a latch in shared memory.
             Action::WakeStartupProcess => unsafe { pg_sys::WakeupRecovery() },
-            Action::RunCommands(commands) => match AdminProcess::start(&commands) {
+            Action::RunCommands(commands) => match AdminProcess::start(Lane::Changes, &commands) {
                 Ok(process) => self.admin_worker = Some(process),
                 Err(why) => self.reconciler.commands_not_started(why, sys::now_boottime_ns()),
             },

@@ -46,6 +46,13 @@ pub enum AdminCommand {
     },
     /// Switch to a new WAL segment, so that the present one is archived.
     SwitchWal,
+    /// Log in to this server, and log out.
+    Login {
+        /// What the error calls it.
+        name: String,
+        /// Connection strings, one a line, of which one must succeed.
+        conninfos: String,
+    },
 }
 
 impl AdminCommand {
@@ -70,6 +77,7 @@ impl AdminCommand {
             AdminCommand::CreateSlot { name, reserve: false } => vec!["create slot", name],
             AdminCommand::DropSlot { name } => vec!["drop slot", name],
             AdminCommand::SwitchWal => vec!["switch wal"],
+            AdminCommand::Login { name, conninfos } => vec!["login", name, conninfos],
         };
         fields.into_iter().map(str::to_owned).collect()
     }
@@ -88,6 +96,7 @@ impl AdminCommand {
                 AdminCommand::AdvanceSlot { name: text()?, lsn: text()?.parse().ok()? }
             }
             "drop slot" => AdminCommand::DropSlot { name: text()? },
+            "login" => AdminCommand::Login { name: text()?, conninfos: text()? },
             "switch wal" => AdminCommand::SwitchWal,
             _ => return None,
         })

@@ -28,20 +28,24 @@ mod tests;
 
 pub use command::{AdminCommand, COMMANDS_BYTES_MAX, decode, encode};
 pub use logical::{Logical, LogicalSlot};
+pub use replication::parameters;
 pub use senders::{MemberSender, WalSender, not_vouched};
 pub use server::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSettings, Server, Settings, Source,
     SynchronousReplication, WalReceiver,
 };
-pub use shared::is_written;
+pub use shared::{Failures, NO_CHECK, SharedFiles};
 pub use slots::Slot;
 pub use synchronous::{LEASE_LEFT_NS, SYNCHRONOUS_STANDBY_NAMES, synchronous_standby_names};
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::backoff::Backoff;
-use crate::cluster::{ServerMessage, ServerReport, SlotReport, WalStatus, WalStatusRequest};
-use crate::raft::NodeId;
+use crate::cluster::{
+    ServerMessage, ServerReport, SettingChanges, SlotReport, WalStatus, WalStatusRequest,
+};
+use crate::raft::{LogIndex, NodeId};
 
 use super::{DesiredRole, DesiredState};
 use replication::{Replication, Upstream};
@@ -89,6 +93,17 @@ pub enum Action {
     SaveSetting(SavedSetting, String),
     /// Delete a saved value.
     ForgetSetting(SavedSetting),
+    /// Change settings of the cluster in the files of the server, and reload it. A file of rules
+    /// without a new text gets the last one that has worked.
+    WriteSettings(SettingChanges),
+    /// Begin to check whether the server works with its configuration.
+    Check {
+        /// The checks whose result does not matter.
+        skipped: BTreeSet<String>,
+    },
+    /// Tell the leader that the server has tried the change of settings that this entry began, and
+    /// why it has failed.
+    Judge(LogIndex, Option<String>),
     /// Make the standbys report their positions now.
     PromptStandbys,
     /// End the record that the received WAL has begun (`src/pg/segment_end.rs`).
@@ -138,8 +153,8 @@ pub enum SavedSetting {
     ApplyDelay,
     /// `primary_conninfo` before `replication_conninfo` changed it.
     OwnConninfo,
-    /// The list of the settings of the cluster that pgraft has written.
-    Written,
+    /// [`crate::server::ledger::Ledger`]
+    Ledger,
     /// The list of the permanent slots.
     Slots,
 }
@@ -176,6 +191,8 @@ struct Changes {
     has_diverged: bool,
     check_now: bool,
     check_soon: bool,
+    /// The next step follows at once, but no failover waits for it.
+    check_again: bool,
 }
 
 impl Changes {
@@ -219,7 +236,7 @@ pub struct Reconciler {
     must_switch_wal: bool,
     confirmation: Confirmation,
     names_change: LastChange,
-    attempts: shared::Attempts,
+    shared: shared::Shared,
     primary_slots: SlotReport,
     synchronization: logical::Synchronization,
     senders: senders::Senders,
@@ -301,6 +318,7 @@ impl Reconciler {
     /// Takes the outcome of a plan. `Err`: the reason why one of its actions failed.
     pub fn plan_ended(&mut self, outcome: Result<(), String>) {
         self.failure = outcome.err().unwrap_or_default();
+        self.shared.plan_ended(&self.failure);
         if !self.failure.is_empty() {
             // Later actions were skipped, and the next plan repeats this one at once.
             self.promotion = None;
@@ -323,6 +341,7 @@ impl Reconciler {
     pub fn plan(&mut self, server: &Server) -> Plan {
         let mut to_do = Changes::default();
         self.check_commands(server);
+        self.shared.observe(server);
         if server.is_primary() && !self.is_promoted {
             self.is_promoted = true;
             let archive = self.promotion.take().is_some() && server.archives_wal;
@@ -499,8 +518,10 @@ impl Reconciler {
             && server.saved.restore_command.is_none()
             && server.admin_worker != AdminWorker::Running
             && server.configuration_error.is_empty();
-        if let Some(wanted) = desired.settings.as_ref().filter(|_| is_calm) {
-            self.attempts.plan(wanted, server, to_do);
+        // A setting may be the reason why the server never becomes calm.
+        let is_long = self.check_now_since_ns.is_some_and(|ns| !is_recent(ns, server.now_ns));
+        if !to_do.check_now || is_long {
+            self.shared.plan(&desired, server, to_do);
         }
         // This waits for the commands above, because it writes up to 16 MB.
         if self.must_switch_wal && !is_standby && to_do.commands.is_empty() {
@@ -663,6 +684,7 @@ impl Reconciler {
         };
         let pause = match self.check_now_since_ns {
             Some(since_ns) if is_recent(since_ns, now_ns) => CHECK_NOW,
+            _ if to_do.check_again => CHECK_NOW,
             Some(_) => CHECK_SOON,
             None if to_do.check_soon => CHECK_SOON,
             None => CHECK_AGAIN,

@@ -258,7 +258,7 @@ impl Replication {
 
 /// The parameters of the connection that do not name the primary: from pgraft.conf, from the
 /// present `primary_conninfo`, or from the one before the last pause.
-fn parameters(server: &Server) -> Result<Conninfo, String> {
+pub fn parameters(server: &Server) -> Result<Conninfo, String> {
     let settings = &server.settings;
     let saved = server.saved.primary_conninfo.as_deref().unwrap_or_default();
     let (text, source) = if !settings.replication_conninfo.is_empty() {

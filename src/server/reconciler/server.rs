@@ -1,13 +1,12 @@
 //! The state of this node's PostgreSQL server, as the reconciler sees it.
 
 use crate::cluster::{
-    Impairment, PgRole, ServerReport, SettingValues, SlotReport, Switch, WalPosition, WalStatus,
-    WalStatusRequest,
+    Impairment, PgRole, ServerReport, SlotReport, Switch, WalPosition, WalStatus, WalStatusRequest,
 };
 use crate::raft::NodeId;
 use crate::text::one_line;
 
-use super::{Logical, Slot, logical, slots};
+use super::{Logical, SharedFiles, Slot, logical, slots};
 
 /// The longest blocker that a node sends to the leader.
 const BLOCKER_BYTES_MAX: usize = 200;
@@ -47,8 +46,8 @@ pub struct Server {
     pub synchronous: SynchronousReplication,
     /// The settings in force.
     pub settings: Settings,
-    /// The contents of `postgresql.auto.conf`.
-    pub auto_conf: SettingValues,
+    /// The settings of the cluster in its files.
+    pub shared: SharedFiles,
     /// Values that pgraft saved before it changed a setting.
     pub saved: SavedSettings,
     /// A copy of the primary will replace the data directory. The server must not confirm commits
@@ -186,8 +185,6 @@ pub struct SavedSettings {
     pub apply_delay: Option<String>,
     /// The parameters of `primary_conninfo` before `replication_conninfo` replaced them.
     pub own_conninfo: Option<String>,
-    /// The settings of the cluster that pgraft has written, as lines `name=value`.
-    pub written: Option<String>,
     /// The list of the permanent slots.
     pub slots: Option<String>,
 }

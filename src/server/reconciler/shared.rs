@@ -1,59 +1,250 @@
-//! Writes the settings of the cluster to `postgresql.auto.conf`. pgraft changes a value there only
-//! if it has written that value itself, so it keeps a list of those.
+//! Writes the settings of the cluster to the files of this server, and takes back those with which
+//! it does not work (docs/decisions/settings-on-trial.md).
+//!
+//! The server is checked before a change and after it. Only a check that has passed before can
+//! speak against the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Action, AdminCommand, Changes, SavedSetting, Server};
-use crate::cluster::SettingValues;
-use crate::cluster::settings::is_setting;
+use super::{Action, Changes, SavedSetting, Server};
+use crate::bugs::{self, Bug};
+use crate::cluster::settings::is_rule_file;
+use crate::cluster::{SettingChanges, SettingValues};
+use crate::raft::LogIndex;
+use crate::server::DesiredState;
+use crate::server::ledger::{self, Ledger};
 
-/// So many fit into shared memory, and delay the commands of a failover only a little.
-const COMMANDS_MAX: usize = 8;
-/// The pause before a value is tried again that this server has refused.
-const RETRY_NS: u64 = 10_000_000_000;
+/// A verdict is repeated until the log has it, and a change if it could not be written.
+const AGAIN_NS: u64 = 500_000_000;
+/// An agreed value is taken back after so many failed checks. A server may stall for other reasons.
+const ATTEMPTS_MAX: u32 = 3;
+/// The check that fails if no other one could be made.
+pub const NO_CHECK: &str = "check";
 
-/// The recent attempts: each value, and the time of the next one.
-#[derive(Debug, Default)]
-pub(super) struct Attempts(BTreeMap<String, (Option<String>, u64)>);
+/// The checks that have failed, each with the message of PostgreSQL.
+pub type Failures = BTreeMap<String, String>;
 
-/// Whether `list` says that pgraft has written this value.
-pub fn is_written(list: &str, name: &str, value: &str) -> bool {
-    list.lines().any(|line| line.split_once('=') == Some((name, value)))
+/// What is observed for this part of a plan.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SharedFiles {
+    /// The values in `postgresql.auto.conf`, and the digests of the files of rules. `None`: the
+    /// files or the ledger cannot be read.
+    pub present: Option<SettingValues>,
+    /// What pgraft knows about them.
+    pub ledger: Ledger,
+    /// The settings in the ledger that need a restart, and whether one is pending for each.
+    pub restarts: BTreeMap<String, bool>,
+    /// The result of [`Action::Check`], in the first observation after its end.
+    pub checked: Option<Failures>,
 }
 
-impl Attempts {
-    pub(super) fn plan(&mut self, wanted: &SettingValues, server: &Server, to_do: &mut Changes) {
-        let list = server.saved.written.as_deref().unwrap_or_default();
-        let listed = list.lines().filter_map(|line| line.split_once('=')).map(|(name, _)| name);
-        let names: BTreeSet<&str> = wanted.keys().map(String::as_str).chain(listed).collect();
-        self.0.retain(|name, (value, retry_ns)| {
-            server.now_ns < *retry_ns && server.auto_conf.get(name) != value.as_ref()
-        });
-        let mut next_list = BTreeSet::new();
-        for name in names {
-            let (present, value) = (server.auto_conf.get(name), wanted.get(name));
-            let is_by_hand =
-                present != value && present.is_some_and(|present| !is_written(list, name, present));
-            if is_by_hand || !is_setting(name, value.map_or("", String::as_str)) {
-                continue;
-            }
-            // After a crash, the file may have either value.
-            next_list.extend(present.iter().chain(&value).map(|value| format!("{name}={value}\n")));
-            let was_tried = self.0.get(name).is_some_and(|(tried, _)| tried.as_ref() == value);
-            if present != value && !was_tried && to_do.commands.len() < COMMANDS_MAX {
-                self.0.insert(name.to_owned(), (value.cloned(), server.now_ns + RETRY_NS));
-                match value {
-                    Some(value) => to_do.set(name, value.clone()),
-                    None => to_do.commands.push(AdminCommand::Reset { name: name.to_owned() }),
-                }
-            }
-        }
-        let next_list: String = next_list.into_iter().collect();
-        if next_list != list {
-            to_do.actions.push(Action::SaveSetting(SavedSetting::Written, next_list));
-        }
-        if !to_do.commands.is_empty() {
-            to_do.commands.push(AdminCommand::Reload);
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    is_checking: bool,
+    /// The result of the last check, until a plan uses it.
+    checked: Option<Failures>,
+    /// The checks that have failed with the present values.
+    attempts: u32,
+    /// The entry of the log with the last change of a setting.
+    changed_at: Option<LogIndex>,
+    /// The processes that streamed WAL before the change.
+    streams: BTreeSet<i32>,
+    /// The values that have passed a check, but still need a restart or the end of their trial.
+    passed: SettingChanges,
+    /// The last trial in which this server had to take part, and when its verdict is due again.
+    trial: Option<(LogIndex, u64)>,
+    /// After an error, nothing is begun before this time.
+    retry_ns: u64,
+    /// The last plan has changed files.
+    has_written: bool,
+    /// Why that has failed.
+    error: Option<String>,
+}
+
+impl Shared {
+    /// Takes the result of a check, also if nothing is planned now.
+    pub(super) fn observe(&mut self, server: &Server) {
+        if let Some(failures) = &server.shared.checked {
+            // All logins fail during a shutdown.
+            self.checked = (!server.refuses_clients).then(|| failures.clone());
+            self.is_checking = false;
         }
     }
+
+    /// Takes the reason why an action of the last plan has failed, if one has.
+    pub(super) fn plan_ended(&mut self, failure: &str) {
+        self.is_checking &= failure.is_empty();
+        if std::mem::take(&mut self.has_written) {
+            self.error = (!failure.is_empty()).then(|| failure.to_owned());
+        }
+    }
+
+    pub(super) fn plan(&mut self, desired: &DesiredState, server: &Server, to_do: &mut Changes) {
+        let (Some(values), Some(present)) = (&desired.settings, &server.shared.present) else {
+            return;
+        };
+        let (wanted, mut ledger) = (ledger::wanted(values), server.shared.ledger.clone());
+        if let Some(trial) = desired.trial.as_ref().filter(|trial| trial.is_awaited)
+            && self.trial.is_none_or(|(known, _)| known != trial.began_at)
+        {
+            (self.trial, self.error) = (Some((trial.began_at, 0)), None);
+            ledger.failed.retain(|name, _| !trial.names.contains(name));
+            // The same text again replaces a change by hand.
+            ledger
+                .settled
+                .retain(|name, text| !trial.names.contains(name) || wanted.get(name) != Some(text));
+        }
+        if self.changed_at.replace(desired.settings_at).is_some_and(|at| at != desired.settings_at)
+        {
+            // A removal has no trial, which would repeat it.
+            ledger.failed.retain(|_, (value, _)| value.is_some());
+        }
+        let mut is_blind = false;
+        let mut is_prepared = !self.unchecked(&ledger, present).is_empty();
+        if let Some(mut failures) = self.checked.take() {
+            let streams_before = std::mem::replace(&mut self.streams, streams(server));
+            if is_prepared {
+                // It may have other reasons, which must not keep a server from an agreed value.
+                if desired.trial.is_some() && !streams_before.is_subset(&self.streams) {
+                    let why = "it has interrupted the replication".to_owned();
+                    failures.insert("replication".to_owned(), why);
+                }
+                self.streams.clear();
+                let attempts_max = if desired.trial.is_some() { 1 } else { ATTEMPTS_MAX };
+                self.judge(&failures, attempts_max, &mut ledger, server);
+                is_prepared = false;
+            } else {
+                (is_prepared, is_blind) = (true, failures.contains_key(NO_CHECK));
+                self.error = failures.get(NO_CHECK).cloned().or(self.error.take());
+                ledger.excused = Some(failures.into_keys().collect());
+            }
+        }
+        let due = ledger.changes(&wanted, present);
+        let mut changes = due.clone();
+        // pgraft turns `restore_command` off during a failover.
+        let is_busy = server.saved.restore_command.is_some() || !to_do.commands.is_empty();
+        changes.retain(|name, _| name != "restore_command" || !is_busy);
+        changes.retain(|name, value| {
+            // A server that cannot load a value, or cannot be checked, proves nothing.
+            let is_provable =
+                server.configuration_error.is_empty() && !(is_blind && desired.trial.is_some());
+            ledger.undoes(name, value.as_ref()) || value.is_none() || is_provable
+        });
+        let may_begin = !self.is_checking && server.now_ns >= self.retry_ns;
+        let is_new = |name: &String, value: &Option<String>| !ledger.undoes(name, value.as_ref());
+        let needs_check = !is_prepared && changes.iter().any(|(name, value)| is_new(name, value));
+        changes.retain(|name, value| may_begin && (is_prepared || !is_new(name, value)));
+        ledger.begin(&changes, &wanted, present);
+        let unchecked = self.unchecked(&ledger, present);
+        if changes.is_empty() {
+            self.prove(desired.trial.is_some(), &mut ledger, present, server);
+        }
+        if ledger != server.shared.ledger {
+            to_do.actions.push(Action::SaveSetting(SavedSetting::Ledger, ledger.to_string()));
+            self.has_written = true;
+        }
+        to_do.warnings.extend(ledger.problems());
+        let accepts_clients =
+            (server.is_primary() || server.recovery.is_consistent) && !server.refuses_clients;
+        if !changes.is_empty() {
+            to_do.actions.push(write(changes, values, &ledger));
+            (self.has_written, to_do.check_again) = (true, self.error.is_none());
+        } else if (needs_check || !unchecked.is_empty()) && may_begin && accepts_clients {
+            let skipped = ledger.excused.clone().filter(|_| !unchecked.is_empty());
+            to_do.actions.push(Action::Check { skipped: skipped.unwrap_or_default() });
+            self.is_checking = true;
+        }
+        if self.error.is_some() && may_begin {
+            self.retry_ns = server.now_ns + AGAIN_NS;
+        }
+        let is_done = due.is_empty() && unchecked.is_empty();
+        self.give_verdict(desired, &ledger, is_done, server, to_do);
+    }
+
+    /// The settings whose present values wait for a check.
+    fn unchecked(&self, ledger: &Ledger, present: &SettingValues) -> Vec<String> {
+        let waits = |name: &&String| {
+            let now = present.get(*name);
+            !ledger.undoes(name, now)
+                && ledger.failed.get(*name).is_none_or(|(failed, _)| failed.as_ref() != now)
+                && self.passed.get(*name).is_none_or(|passed| passed.as_ref() != now)
+        };
+        ledger.proven.keys().filter(waits).cloned().collect()
+    }
+
+    /// Takes the result of a check after a change.
+    fn judge(
+        &mut self,
+        failures: &Failures,
+        attempts_max: u32,
+        ledger: &mut Ledger,
+        server: &Server,
+    ) {
+        let Some(present) = &server.shared.present else { return };
+        let attempts = std::mem::take(&mut self.attempts) + 1;
+        let names = self.unchecked(ledger, present);
+        let is_new =
+            |check: &String| ledger.excused.as_ref().is_some_and(|old| !old.contains(check));
+        let failure = failures.iter().find(|(check, _)| is_new(check));
+        match failure.filter(|_| !bugs::on(Bug::FailedValueStays)) {
+            None => self.passed.extend(names.iter().map(|n| (n.clone(), present.get(n).cloned()))),
+            Some(_) if attempts < attempts_max => {
+                (self.attempts, self.retry_ns) = (attempts, server.now_ns + AGAIN_NS);
+            }
+            Some((_, why)) => {
+                log::warn!("taking back the change of {}: {why}", names.join(", "));
+                let is_in_force = |name| server.shared.restarts.get(name) == Some(&false);
+                ledger.needs_restart |= names.iter().any(is_in_force);
+                ledger.fail(&names, present, why);
+            }
+        }
+    }
+
+    /// Forgets the former values of settings that are in force and have worked.
+    fn prove(&mut self, is_tried: bool, ledger: &mut Ledger, now: &SettingValues, server: &Server) {
+        let is_pending = |name: &String| server.shared.restarts.get(name) == Some(&true);
+        self.passed.retain(|name, value| now.get(name) == value.as_ref());
+        if !is_tried {
+            ledger.proven.retain(|name, _| !self.passed.contains_key(name) || is_pending(name));
+        }
+        self.passed.retain(|name, _| ledger.proven.contains_key(name));
+        ledger.needs_restart &= !ledger.proven.is_empty() || ledger.failed.keys().any(is_pending);
+    }
+
+    /// Tells the leader whether the values on trial work here, once that is known.
+    fn give_verdict(
+        &mut self,
+        desired: &DesiredState,
+        ledger: &Ledger,
+        is_done: bool,
+        server: &Server,
+        to_do: &mut Changes,
+    ) {
+        let trial = desired.trial.as_ref().filter(|trial| trial.is_awaited);
+        let (Some(trial), Some((_, due_ns))) = (trial, &mut self.trial) else { return };
+        let failed = trial.names.iter().find_map(|name| ledger.failed.get(name));
+        let why = failed.map(|(_, why)| why.clone());
+        let why = why.or(self.error.clone()).or(server.misconfiguration());
+        if (is_done || why.is_some()) && server.now_ns >= *due_ns {
+            *due_ns = server.now_ns + AGAIN_NS;
+            to_do.actions.push(Action::Judge(trial.began_at, why));
+        }
+    }
+}
+
+/// The WAL receiver, and the WAL senders for standbys.
+fn streams(server: &Server) -> BTreeSet<i32> {
+    let senders = server.slots.iter().filter_map(|slot| slot.sender);
+    let senders = senders.filter(|sender| sender.serves_standby).map(|sender| sender.pid);
+    senders.chain(server.receiver.streaming_pid).collect()
+}
+
+/// The action for changes in which a digest stands for a file of rules.
+fn write(mut changes: SettingChanges, values: &SettingValues, ledger: &Ledger) -> Action {
+    for (name, value) in &mut changes {
+        if is_rule_file(name) {
+            *value = values.get(name).filter(|_| !ledger.undoes(name, value.as_ref())).cloned();
+        }
+    }
+    Action::WriteSettings(changes)
 }

@@ -47,7 +47,7 @@ pub(super) fn standby() -> Server {
         saved: SavedSettings::default(),
         is_being_replaced: false,
         other_generation: 0,
-        auto_conf: Default::default(),
+        shared: Default::default(),
         slots: Vec::new(),
         archives_wal: true,
         logical: Logical::default(),

@@ -54,6 +54,24 @@ fn a_stopped_standby_that_has_more_wal_is_promoted_when_it_starts() {
 }
 
 #[test]
+fn the_advice_is_to_start_a_stopped_standby_that_may_have_synchronous_commits() {
+    with(formed("claims-advice", false, QUORUM), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(3).await_output(&["status"], "every commit is on")?;
+        cluster.node(3).change(&["stop", "node3", "--yes"])?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
+        cluster.node(3).change(&["stop", "node2", "--yes"])?;
+        cluster.kill_node(&mut ramds[0]);
+        let third = cluster.node(3);
+        third.change(&["start", "node3"])?;
+        third.await_output(&["status"], "-> pgraftctl start node2")?;
+        third.await_output(&["failover", "--to", "node3", "--dry-run"], "(node2) may have more")?;
+        third.change(&["start", "node2"])?;
+        await_value(cluster.node(cluster.primary_after(1)?), ROWS, "1")
+    });
+}
+
+#[test]
 fn a_standby_is_not_removed_if_commits_then_depend_on_a_stopped_one() {
     with(formed("claims-remove", false, QUORUM), |cluster| {
         let _ramds = cluster.start_healthy("")?;

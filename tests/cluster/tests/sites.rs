@@ -283,6 +283,10 @@ fn a_site_follows_the_archive_and_fetches_the_rest_for_a_move() {
 fn ramd_founds_a_second_site_and_adds_a_member_to_it() {
     let options = Options { failover: true, ..alone() };
     with(Cluster::form_with_table("founds-east", options.clone()), |east| {
+        let settings = "SELECT pgraft_set_config('{max_connections, failover_grace_ms}'::text[], \
+                        '{120, 5}'), pgraft_set_config('work_mem', '9MB', 1)";
+        await_version(east.node(1))?;
+        east.node(1).session()?.run(settings)?;
         Cluster::prepare("founds-west", Options { nodes: 0, ..options })?.run(|west| {
             let (mut ramds, mut source) =
                 (Vec::new(), format!("follow = {}", east.node(1).pg_address()));
@@ -297,11 +301,42 @@ fn ramd_founds_a_second_site_and_adds_a_member_to_it() {
             }
             east.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
             await_value(west.node(2), ROWS, "1")?;
+            let all = "SELECT string_agg(name || '=' || value, ' ') FROM pgraft_get_config()";
+            await_value(west.node(2), all, "failover_grace_ms=5 max_connections=120")?;
+            await_value(west.node(1), "SHOW work_mem", "4MB")?;
+            east.node(1).session()?.run("SELECT pgraft_set_config('archive_timeout', '1h')")?;
+            let difference = "archive_timeout (not set here, 1h there)";
+            west.node(1).await_output(&["site", "promote", "--dry-run"], difference)?;
             await_value(
                 east.node(1),
                 "SELECT string_agg(application_name, ' ') FROM pg_stat_replication",
                 "pgraft_site",
             )
+        })
+    });
+}
+
+#[test]
+fn a_host_that_claims_to_be_the_other_site_gets_no_password_and_gives_no_data() {
+    with(Cluster::form_with_table("impostor", Options { failover: true, ..alone() }), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let options = Options { failover: true, ..alone() };
+        Cluster::form("impostor-other", options)?.run(|other| {
+            let host = other.node(1);
+            let follow = ["site", "demote", "--follow", &host.pg_address(), "--force", "--yes"];
+            let refuses = |why: &str| {
+                let (code, said) = cluster.node(1).pgraftctl(&follow)?;
+                expect(code == 1 && said.contains(why), || format!("{code}: {said}"))
+            };
+            // It has the same system identifier, but does not know the secret.
+            host.session()?.run(
+                "CREATE OR REPLACE FUNCTION pgraft_prove_site(challenge text) RETURNS text \
+                 RETURN '127.0.0.1:1 ' || md5(challenge)",
+            )?;
+            refuses("it holds another database cluster")?;
+            std::fs::write(host.data().join("pg_hba.conf"), "host all all all password\n").unwrap();
+            host.reload();
+            wait_for("a refusal", SOON, || refuses("requested a cleartext password").map(Some))
         })
     });
 }

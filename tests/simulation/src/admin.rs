@@ -88,6 +88,7 @@ impl World {
                     self.pg_mut(host).reserved_slots.remove(&name);
                 }
             }
+            AdminCommand::Login { .. } => unreachable!("only checks log in"),
             AdminCommand::AdvanceSlot { .. } | AdminCommand::SwitchWal => {}
         }
         Ok(())

@@ -72,7 +72,7 @@ pub struct Auditor {
 }
 
 impl Auditor {
-    fn check(&mut self, holds: bool, name: &str, what: impl FnOnce() -> String) {
+    pub(crate) fn check(&mut self, holds: bool, name: &str, what: impl FnOnce() -> String) {
         self.checks += 1;
         if !holds {
             panic!("{name}: {}", what());

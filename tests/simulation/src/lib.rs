@@ -30,6 +30,7 @@ mod people;
 mod postgres;
 mod run;
 mod scenario;
+mod settings;
 mod streaming;
 mod themes;
 mod trace;

@@ -129,10 +129,12 @@ pub enum Wish {
     Rejoin,
     /// A role of a member changes.
     Roles,
+    /// A setting of the cluster changes.
+    Settings,
 }
 
 /// All values.
-pub const WISHES: [Wish; 11] = [
+pub const WISHES: [Wish; 12] = [
     Wish::AddAbsent,
     Wish::RemoveAbsent,
     Wish::Add,
@@ -144,6 +146,7 @@ pub const WISHES: [Wish; 11] = [
     Wish::ResumeFailover,
     Wish::Rejoin,
     Wish::Roles,
+    Wish::Settings,
 ];
 
 /// The parameters of a run. All shares (`_ppm`) are in parts per million.

@@ -111,6 +111,7 @@ impl World {
                 };
                 AdminRequest::SetRoles { node: id(some), changes }
             }
+            Wish::Settings => self.random_settings(some),
             Wish::Rejoin => {
                 let apart = all.into_iter().find(|&node| self.rejoin(node));
                 return apart.into_iter().for_each(|node| self.mend_later(Mend::Start(node)));

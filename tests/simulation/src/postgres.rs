@@ -119,6 +119,8 @@ pub struct Postgres {
     pub names: Names,
     /// The settings that pgraft has saved.
     pub saved: SavedSettings,
+    /// The settings of the cluster in its files.
+    pub shared: crate::settings::Files,
     /// The replication slots, and whether they are reserved.
     pub reserved_slots: BTreeMap<String, bool>,
     /// The server has the logical failover slot.
@@ -209,6 +211,7 @@ impl Postgres {
             restores: false,
             names: Names::default(),
             saved: SavedSettings::default(),
+            shared: Default::default(),
             reserved_slots: BTreeMap::new(),
             has_failover_slot: false,
             other_generation: 0,
@@ -368,7 +371,7 @@ impl Postgres {
             SavedSetting::ApplyDelay => &mut self.saved.apply_delay,
             SavedSetting::OwnConninfo => &mut self.saved.own_conninfo,
             SavedSetting::Slots => &mut self.saved.slots,
-            SavedSetting::Written => &mut self.saved.written,
+            SavedSetting::Ledger => &mut self.shared.ledger,
             SavedSetting::RestoreCommand => &mut self.saved.restore_command,
         }
     }

@@ -352,7 +352,7 @@ impl World {
         if state.paused || named != Some(leader) {
             return Some(format!("n{leader} leads, primary is {named:?}, {}", state.paused));
         }
-        self.servers_apart(leader, &members)
+        self.servers_apart(leader, &members).or_else(|| self.settings_apart(leader))
     }
 
     /// Removes wiped members and adds them again, as the documentation says. Rewinds servers, ends

@@ -46,6 +46,11 @@ pub enum Act {
     /// The server archives WAL if it is a primary, and restores WAL if it is a standby without a
     /// WAL receiver.
     Archive,
+    /// The check of the settings ends that the worker of this boot has begun.
+    Checked {
+        /// The boot.
+        boot: u64,
+    },
     /// The server ends its shutdown, if the standbys that stream have all WAL.
     Stop,
 }
@@ -105,6 +110,7 @@ impl World {
             Act::StartupReloads => self.startup_reloads(host),
             Act::SendersReload => self.senders_reload(host),
             Act::Archive => self.archive(host),
+            Act::Checked { boot } => self.end_check(host, boot),
             Act::Stop => self.end_shutdown(host),
         }
     }

@@ -40,12 +40,14 @@ pub enum Theme {
     /// Nothing fails, but servers are shut down and started in any order, and copies of them take
     /// their slots. No commit may be lost.
     Stops,
+    /// Settings are tried while leaders change.
+    Settings,
 }
 
 impl Theme {
     /// Chooses the theme of a seed. Half of the seeds have one.
     pub fn of_seed(random: &mut Random) -> Theme {
-        let (none, theme) = (random.coin(), random.below(9));
+        let (none, theme) = (random.coin(), random.below(10));
         match theme {
             _ if none => Theme::Anything,
             0 => Theme::Copies,
@@ -55,6 +57,7 @@ impl Theme {
             4 => Theme::Shutdowns,
             5 => Theme::Votes,
             6 => Theme::Stops,
+            7 => Theme::Settings,
             _ => Theme::Rules,
         }
     }
@@ -137,6 +140,16 @@ impl Theme {
                     (Fault::RefusePort, 10),
                 ];
                 mix.often(&faults, &[(Wish::Force, 30)]);
+            }
+            Theme::Settings => {
+                (mix.upgrades, mix.leader_ppm) = (false, 500_000);
+                mix.wish_every_ns = random.scaled(300, 3000) * MS;
+                mix.lasts_ns = 15_000 * MS;
+                let faults = [(Fault::Kill, 20), (Fault::StopServer, 20), (Fault::Isolate, 10)];
+                mix.often(
+                    &faults,
+                    &[(Wish::Settings, 60), (Wish::Transfer, 10), (Wish::Rejoin, 10)],
+                );
             }
             Theme::Stops => {
                 let Mix { nodes, chaos_ns, write_every_ns, archives, witness, .. } = *mix;

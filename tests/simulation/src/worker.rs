@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use pgraft::cluster::{PgRole, ServerReport, WalPosition};
 use pgraft::node::{Event, ToMain};
 use pgraft::server::reconciler::{
-    Action, AdminCommand, AdminWorker, LEASE_LEFT_NS, Reconciler, Recovery, Server,
+    Action, AdminCommand, AdminWorker, Failures, LEASE_LEFT_NS, Reconciler, Recovery, Server,
     SynchronousReplication, WalReceiver,
 };
 use pgraft::shmem::{RaftRole, Verdict};
@@ -31,6 +31,8 @@ pub struct Main {
     wakes_ns: Option<u64>,
     /// The admin worker that it started.
     admin_worker: Option<u64>,
+    /// The result of a check of the settings.
+    pub(crate) checked: Option<Failures>,
     reported: ServerReport,
     blocker: String,
 }
@@ -122,8 +124,9 @@ impl World {
     }
 
     fn reconcile(&mut self, host: u32) {
-        let server = self.observe(host);
+        let mut server = self.observe(host);
         let main = &mut self.up_mut(host).expect("a worker").main;
+        server.shared.checked = main.checked.take();
         if matches!(server.admin_worker, AdminWorker::Finished(_)) {
             main.admin_worker = None;
         }
@@ -176,6 +179,9 @@ impl World {
             }
             Action::EndSender(pid, _) => self.end_sender(host, pid as u64),
             Action::Tell(node, message) => self.tell(host, Event::Tell(node, message)),
+            Action::WriteSettings(changes) => self.write_settings(host, changes),
+            Action::Check { .. } => self.begin_check(host),
+            Action::Judge(trial, why) => self.tell(host, Event::Judged(trial, why)),
             Action::SaveSetting(setting, value) => {
                 *self.pg_mut(host).saved_mut(setting) = Some(value);
             }
@@ -287,7 +293,7 @@ impl World {
             saved: pg.saved.clone(),
             is_being_replaced: false,
             other_generation: pg.other_generation,
-            auto_conf: Default::default(),
+            shared: self.shared_files(host),
             slots: pg.slots(),
             logical: self.logical(host),
             archives_wal: self.mix.archives,
@@ -312,6 +318,8 @@ fn is_change(action: &Action) -> bool {
             | Action::CountSenders(_)
             | Action::WakeSender(_)
             | Action::Tell(..)
+            | Action::Check { .. }
+            | Action::Judge(..)
             | Action::PromptStandbys
             | Action::EndWalReceiver(_)
             | Action::WakeStartupProcess

@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use pgraft::config::Config;
 use pgraft::sys::{is_stopped, pid_in_use};
 
-use super::{debian, site, start_options};
+use super::{debian, settings, site, start_options};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
@@ -34,7 +34,6 @@ pub enum Shutdown {
 
 /// Starts the server and waits until it accepts connections. Returns what was done.
 pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
-    let settings = &daemon.settings;
     if daemon.state.get().repair != Repair::None {
         return Err(Error::RepairPending);
     }
@@ -42,15 +41,27 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
         return Ok(format!("already running as process {}", postmaster.pid));
     }
     if !server.has_data() {
-        return Err(Error::NoDataDirectory(settings.data.clone()));
+        return Err(Error::NoDataDirectory(daemon.settings.data.clone()));
+    }
+    end_orphans(daemon, server)?;
+    if let Err(error) = settings::apply(daemon) {
+        log::warn!("could not apply the settings of the cluster: {error}");
     }
     check_libraries(daemon, server)?;
-    end_orphans(daemon, server)?;
     remove_stale_lock_files(daemon)?;
     if !daemon.state.get().site.follows {
         // This site goes on if the other one does not answer.
         let _ = site::watch::check(daemon);
     }
+    let started = launch(daemon, server);
+    let Err(Error::StartFailed { reason, .. }) = &started else { return started };
+    let again = || end_orphans(daemon, server).and_then(|()| launch(daemon, server));
+    let other = settings::start_with_others(daemon, server, reason, again);
+    other.inspect_err(|error| log::warn!("{error}")).ok().flatten().map_or(started, Ok)
+}
+
+fn launch(daemon: &Daemon, server: &Server) -> Result<String> {
+    let settings = &daemon.settings;
     let log = &settings.server_log;
     let log_length = server_log::length(log);
     let mut program = Program::new(&server.program("pg_ctl"))
@@ -95,7 +106,8 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     let settings = &daemon.settings;
     let pgraft = Config::load(&settings.pgraft_config)?;
     pgraft.security.load(&settings.pgraft_config, &settings.data)?;
-    if !loads_pgraft(settings, server)? && is_member(daemon) {
+    // The start removes such a name.
+    if !settings::has_unreadable(daemon) && !loads_pgraft(settings, server)? && is_member(daemon) {
         return Err(Error::WithoutPgraft);
     }
     // A server that does not answer may need the restart all the more.

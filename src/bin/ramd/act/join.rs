@@ -11,11 +11,12 @@ use pgraft::shmem::NodeState;
 
 use super::rejoin::{Method, Rejoin, replace_by_copy};
 use super::site::{SiteChange, change, check_pairing};
-use super::{control, new_directory};
+use super::{control, new_directory, settings};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::observe::primary::{self, Primary, PrimarySearch};
 use crate::observe::server::Server;
+use crate::observe::settings::common as common_settings;
 use crate::observe::site;
 use crate::observe::sql::{Client, Row, Target, first_value, query};
 use crate::state::{KnownMember, Repair};
@@ -52,7 +53,14 @@ pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> 
     if !server.has_data() {
         copy(daemon, server, &member)?;
     }
-    while let Err(error) = control::start(daemon, server) {
+    let common = common_settings(daemon, &member)?;
+    let start = || {
+        if server.postmaster().is_none() {
+            settings::adopt(daemon, &common)?;
+        }
+        control::start(daemon, server)
+    };
+    while let Err(error) = start() {
         // A backup may lack its WAL. Each further copy has another method.
         if !matches!(error, Error::StartFailed { .. })
             || daemon.state.get().unproven_methods.is_empty()
@@ -71,6 +79,8 @@ pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> 
         let follow =
             SiteChange::Demote { follow: Some(member.clone()), archive_only: false, force: false };
         change(daemon, &[own], &follow, &drop)?;
+        // The change does this, too, unless an earlier attempt has come so far.
+        settings::inherit(daemon, common)?;
     } else if state != Some(NodeState::Member) {
         let sql = format!(
             "SELECT pgraft_add_node('{}', {})",

@@ -13,7 +13,6 @@
 //! - `stand_in` votes while the server cannot
 //! - `interrupted` continues after ramd was killed in a repair
 
-mod auto_conf;
 pub mod commands;
 pub mod control;
 mod copy;
@@ -30,6 +29,7 @@ pub mod reconciler;
 mod rejoin;
 mod replaced;
 mod saved_wal;
+pub mod settings;
 pub mod site;
 pub mod stand_in;
 pub mod standby;

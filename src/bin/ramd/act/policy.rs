@@ -33,6 +33,8 @@ pub struct Observed {
     pub with_low_settings: Option<Duration>,
     /// Whether the server may belong to a member.
     pub is_member: bool,
+    /// Whether it runs with a value that was taken back, and only a restart ends that.
+    pub has_failed_settings: bool,
 }
 
 /// The next action, with its reason.
@@ -44,8 +46,8 @@ pub enum Action {
     /// Stop the server immediately, because it hangs, and start it.
     Restart(String),
     Stop(String),
-    /// Restart the standby with the settings that the WAL of its primary needs.
-    RaiseSettings(String),
+    /// Restart the server with settings that work, such as those that the WAL of its primary needs.
+    ChangeSettings(String),
     /// Make the server a standby of the primary.
     Rejoin(String),
     /// Restart the primary as a standby, because its site was demoted.
@@ -73,6 +75,15 @@ pub fn decide(
         };
     }
     match snapshot.server.state {
+        // With these settings, ramd may be unable to log in.
+        state
+            if state != ServerState::Stopped
+                && observed.has_failed_settings
+                && settings.auto_start
+                && !snapshot.paused =>
+        {
+            Action::ChangeSettings("the server does not work with its new settings".to_owned())
+        }
         ServerState::Unknown => watch(&snapshot.server.reason),
         ServerState::Stopped if state.stopped_by_user => {
             watch("the server was stopped through the API")
@@ -165,7 +176,7 @@ fn running(snapshot: &Snapshot, settings: &Settings, observed: &Observed) -> Act
         let reason = "the standby has lower settings than the primary".to_owned();
         return match settings.auto_start && !snapshot.paused && may_restart(page, settings, waited)
         {
-            true => Action::RaiseSettings(reason),
+            true => Action::ChangeSettings(reason),
             false => Action::Watch(reason),
         };
     }

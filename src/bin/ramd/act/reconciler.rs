@@ -10,13 +10,13 @@ use pgraft::sys::now_boottime_ns;
 
 use super::commands::{Command, Request};
 use super::control::{self, Shutdown};
-use super::join;
 use super::policy::{Action, Observed, decide};
 use super::rejoin::{Method, Rejoin, replace_by_copy};
 use super::replaced::forget_interrupted;
 use super::standby::{demote, drop_lost_slot};
 use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
+use super::{join, settings};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::observe::checkpoint::missing_record;
@@ -132,7 +132,7 @@ impl Reconciler {
                 this.stop()
             }),
             // If ramd is killed in between, it starts the server later.
-            Command::Restart => act(Reconciler::restart_in_order),
+            Command::Restart => act(Reconciler::restart_and_prove),
             Command::Reload => act(|this| control::reload(&this.server)),
             Command::Reinit => self.reinitialize(&reason),
         };
@@ -149,6 +149,21 @@ impl Reconciler {
         control::check_restart(&self.daemon, &self.server)?;
         self.stop()?;
         self.start_for_user()
+    }
+
+    /// Fails if the server has not worked with its new settings, and runs with the former ones.
+    fn restart_and_prove(&self) -> Result<String> {
+        let before = settings::ledger(&self.daemon);
+        let done = self.restart_in_order()?;
+        let mut after = settings::await_proof(&self.daemon, &before);
+        if after.needs_restart {
+            self.restart_in_order()?;
+        }
+        after.failed.retain(|name, _| !before.failed.contains_key(name));
+        match after.problems().join("; ") {
+            problems if problems.is_empty() => Ok(done),
+            problems => Err(Error::SettingsTakenBack(problems)),
+        }
     }
 
     fn stop(&self) -> Result<String> {
@@ -224,6 +239,9 @@ impl Reconciler {
         if snapshot.paused && snapshot.page.is_err() {
             self.check_pause();
         }
+        if let Err(error) = settings::publish_login(&self.daemon) {
+            log::debug!("{error}");
+        }
         let state = self.daemon.state.get();
         match decide(&snapshot, &state, &self.daemon.settings, &observed) {
             Action::Watch(reason) => self.daemon.set_activity("watch", &reason),
@@ -232,7 +250,7 @@ impl Reconciler {
                 control::stop(&this.daemon, &this.server, Shutdown::Immediate)?;
                 control::start(&this.daemon, &this.server)
             }),
-            Action::RaiseSettings(reason) => self.restart(&reason, Reconciler::restart_in_order),
+            Action::ChangeSettings(reason) => self.restart(&reason, Reconciler::restart_in_order),
             Action::Demote => {
                 self.start_backoff.reset();
                 self.restart("this cluster is a standby site now", |this| {
@@ -287,6 +305,7 @@ impl Reconciler {
             without_wal: self.trends.without_wal(snapshot),
             with_low_settings: self.trends.with_low_settings(snapshot),
             is_member: control::is_member(&self.daemon),
+            has_failed_settings: settings::ledger(&self.daemon).needs_restart,
         }
     }
 

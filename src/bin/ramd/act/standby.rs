@@ -9,9 +9,9 @@ use pgraft::cluster::Address;
 use pgraft::cluster::site::SITE_SLOT;
 use pgraft::config::Config;
 use pgraft::conninfo::{Conninfo, SECRETS};
+use pgraft::server::auto_conf::{self, FILE as AUTO_CONF};
 use pgraft::server::standby_name;
 
-use super::auto_conf;
 use super::files::{replace, sync_dir};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
@@ -20,12 +20,11 @@ use crate::observe::server::Server;
 use crate::settings::Settings;
 use crate::validate;
 
-const AUTO_CONF: &str = "postgresql.auto.conf";
 const CONNINFO: &str = "primary_conninfo";
 const SLOT: &str = "primary_slot_name";
 /// pgraft saves `primary_conninfo` here when it clears the setting.
 const SAVED_CONNINFO: &str = "pgraft.conninfo";
-const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
+pub const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
 pub const RESTORE_COMMAND: &str = "restore_command";
 
 /// Makes `dir`, on which no server runs, the data directory of a standby of `primary`. `more` has

@@ -16,7 +16,7 @@ use super::envelope::{self, ApiError, OUTCOME_UNKNOWN};
 use super::operations::{Outcome, Running};
 use super::plan::{Change, Executor, Plan};
 use super::status::Status;
-use super::{Api, doctor};
+use super::{Api, doctor, settings};
 use crate::act::commands::Command;
 use crate::act::control::check_restart;
 use crate::act::site::{self, SiteChange, Sites};
@@ -29,7 +29,7 @@ use crate::state::Scheduled;
 use crate::threads;
 
 /// Longer than `pgraft.command_timeout` (10 s), because pgraft's own error says more.
-const SQL_TIMEOUT: Duration = Duration::from_secs(30);
+pub const SQL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a change waits for a server that is starting. pgraftctl waits 5 s for the answer.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// The SQLSTATE of a server that is starting or stopping.
@@ -76,8 +76,14 @@ pub fn try_answer(
         plan.text += &format!("; WARNING: the server of node {id} stops: {cost}");
     }
     if dry_run {
-        if let Some(sql) = &plan.check {
-            query(&local_server(api)?, sql, SQL_TIMEOUT).map_err(|error| api_error(&error))?;
+        match (&plan.check, &plan.executor) {
+            (Some(sql), Executor::Removal(..)) => {
+                settings::on_any_server(api, sql).unwrap_or(Ok(()))?
+            }
+            (Some(sql), _) => {
+                query(&local_server(api)?, sql, SQL_TIMEOUT).map_err(|error| api_error(&error))?;
+            }
+            (None, _) => {}
         }
         let mut data = json!({ "dry_run": true, "would": plan.text, "candidate": plan.candidate });
         if plan.executor == Executor::Reconciler(Command::Restart) {
@@ -154,6 +160,7 @@ fn execute(
             local_server(api).and_then(|target| call_pgraft(api, plan, sql, target, operation))
         }
         Executor::LeaderServer(sql) => call_leader(api, plan, sql, operation),
+        Executor::Removal(node, changes) => settings::remove(api, *node, changes),
         // The reconciler records its actions itself.
         Executor::Reconciler(command) => return send_command(api, *command, requester, operation),
         Executor::Schedule(change) => update_schedule(api, |all| *all = vec![change.clone()]),

@@ -32,8 +32,7 @@ const EXPIRY_DAYS: u64 = 30;
 const DAY_SECONDS: u64 = 86_400;
 
 /// Each row is a problem and its solution: unused slots that keep much WAL, errors in pg_hba.conf,
-/// failing archiving, logical slots that a failover would lose, and settings that wait for a
-/// restart.
+/// failing archiving, and logical slots that a failover would lose.
 const SQL: &str = "\
     SELECT format('replication slot %I is not in use and keeps %s of WAL', slot_name, \
         pg_size_pretty(pg_wal_lsn_diff(lsn, restart_lsn))), \
@@ -59,11 +58,7 @@ const SQL: &str = "\
     FROM pg_replication_slots WHERE slot_type = 'logical' AND CASE \
         WHEN pg_is_in_recovery() THEN synced AND temporary \
         ELSE NOT temporary AND NOT (failover AND current_setting('hot_standby_feedback')::bool \
-            AND current_setting('wal_level') = 'logical') END \
-    UNION ALL \
-    SELECT format('changed settings need a restart: %s', string_agg(name, ', ')), \
-      'Run pgraftctl restart --pending.' \
-    FROM pg_settings WHERE pending_restart HAVING count(*) > 0";
+            AND current_setting('wal_level') = 'logical') END";
 
 /// The versions of the running server and of the library that it has loaded.
 const VERSIONS: &str = "SELECT split_part(current_setting('server_version'), ' ', 1), \
@@ -98,8 +93,13 @@ pub fn examine(api: &Api) -> Vec<Finding> {
         Err(_) if status.server_state() == ServerState::Stopped => {}
         Err(reason) => found.push(finding(reason.to_string(), LOGS)),
     }
-    let shared = settings::read(api).unwrap_or_default().cluster;
-    let conflicts = shared.iter().filter(|setting| setting.is_conflict());
+    let own = settings::read(api).unwrap_or_default();
+    if !own.pending_restart.is_empty() {
+        let problem =
+            format!("changed settings need a restart: {}", own.pending_restart.join(", "));
+        found.push(finding(problem, "Run pgraftctl restart --pending."));
+    }
+    let conflicts = own.cluster.iter().filter(|setting| setting.value.is_some());
     found.extend(
         conflicts.filter_map(Setting::difference).map(|(what, to_do)| finding(what, to_do)),
     );
@@ -136,6 +136,19 @@ pub fn versions(api: &Api) -> Value {
     let mut row = rows.into_iter().flatten().flatten();
     let mut next = || row.next().flatten();
     json!({ "PostgreSQL": next(), "pgraft": next(), "ramd": env!("CARGO_PKG_VERSION") })
+}
+
+/// The rules in `pg_hba.conf` and `pg_ident.conf`, without comments and spacing; null if unknown.
+/// Options may have passwords, so they are only a digest.
+pub fn rules(api: &Api) -> Value {
+    const HBA: &str = "SELECT concat_ws(' ', type, array_to_string(database, ','), \
+        array_to_string(user_name, ','), address, netmask, auth_method, \
+        '(options ' || left(encode(sha256(textsend(options::text)), 'hex'), 4) || ')') \
+        FROM pg_hba_file_rules WHERE error IS NULL ORDER BY rule_number";
+    const IDENT: &str = "SELECT concat_ws(' ', map_name, sys_name, pg_username) \
+        FROM pg_ident_file_mappings WHERE error IS NULL ORDER BY 1";
+    let read = |sql| Some(query(&local_server(api)?, sql, TIMEOUT).ok()?.concat());
+    json!({ "pg_hba": read(HBA), "pg_ident": read(IDENT) })
 }
 
 /// The settings that must not be lower on a standby than on its primary; null if unknown.

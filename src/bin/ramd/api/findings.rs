@@ -4,6 +4,7 @@
 use std::fmt;
 
 use pgraft::primary::goal::NO_STANDBY;
+use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::NodeState;
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +91,9 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             Some(own) => {
                 // Those of a standby show in its state.
                 let is_well = member.is_primary() && member.is_promoted && member.reason.is_empty();
-                let is_new = |problem: &&String| is_well && *problem != NO_STANDBY;
+                let is_new = |problem: &&String| {
+                    (is_well && *problem != NO_STANDBY) || problem.contains(TAKEN_BACK)
+                };
                 for problem in own.pgraft.server_problems.iter().filter(is_new) {
                     add(&format!("{name}: {problem}"), "pgraftctl doctor");
                 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use pgraft::cluster::ranking::{self, Contender, Occasion};
-use pgraft::cluster::{Address, PgRole, SettingChanges};
+use pgraft::cluster::{Address, NoPrimary, PgRole, SettingChanges};
 use pgraft::shmem::{MemberView, RaftRole};
 
 use super::envelope::ApiError;
@@ -72,6 +72,8 @@ pub enum Executor {
     LocalServer(String),
     /// A statement for the server of the Raft leader, or the local one if the leader is unknown.
     LeaderServer(String),
+    /// The removal of settings of one node or all, which also works without a server.
+    Removal(Option<u32>, SettingChanges),
     Reconciler(Command),
     /// The servers of this cluster. The text of the plan depends on their answers.
     Site(SiteChange, Vec<Address>),
@@ -176,7 +178,10 @@ impl Change {
                 Ok(Plan::new(text, sql(&roles.statement(page, member.id)?)))
             }
             Change::SetSettings { node, changes } => {
-                let page = usable_page(status)?;
+                let is_removal = changes.values().all(Option::is_none);
+                let any_page = status.page.as_ref().ok().or(status.stand_in.as_ref());
+                let page = any_page.filter(|page| is_removal && page.is_member());
+                let page = page.map_or_else(|| usable_page(status), Ok)?;
                 let member = node.as_ref().map(|node| find_member(page, node)).transpose()?;
                 let statement =
                     |dry_run| settings::statement(member.map(|member| member.id), changes, dry_run);
@@ -185,7 +190,11 @@ impl Change {
                 let on = member.map_or("all nodes".to_owned(), name);
                 let text = format!("change {} on {on}", names.join(", "));
                 let check = Some(statement(true)?);
-                Ok(Plan { check, ..Plan::new(text, sql(&statement(false)?)) })
+                let executor = match is_removal {
+                    true => Executor::Removal(member.map(|member| member.id), changes.clone()),
+                    false => sql(&statement(false)?),
+                };
+                Ok(Plan { check, ..Plan::new(text, executor) })
             }
             Change::Site(change) => {
                 let page = usable_page(status)?;
@@ -305,12 +314,12 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
         if !is_lost {
             return Ok(plan);
         }
-        let loss = expected_loss(status, primary, candidate);
+        let loss = expected_loss(status, page, primary, candidate);
         let text = format!("replace {} by {}; {loss}", name(primary), name(candidate));
         return Ok(Plan { text, ..plan });
     }
     let how = match best_candidate(page, Occasion::Failover).filter(|_| is_lost) {
-        Some(best) => format!("; {}", expected_loss(status, primary, best)),
+        Some(best) => format!("; {}", expected_loss(status, page, primary, best)),
         None if is_lost => String::new(),
         None => " without data loss".to_owned(),
     };
@@ -320,15 +329,35 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
 }
 
 /// What is lost if the standby replaces a primary that does not respond.
-fn expected_loss(status: &Status, primary: &MemberView, standby: &MemberView) -> String {
+fn expected_loss(
+    status: &Status,
+    page: &Page,
+    primary: &MemberView,
+    standby: &MemberView,
+) -> String {
+    let others = page.members.iter().filter(|m| m.id != primary.id && !page.is_witness(m.id));
+    let (silent, running): (Vec<&MemberView>, _) = others.partition(|other| other.wal_lsn == 0);
     let (last_primary, lsn) = status.snapshot.primary_wal;
-    if last_primary != primary.id || lsn == 0 || standby.wal_lsn == 0 {
-        return "the loss is unknown".to_owned();
-    }
-    match lsn.saturating_sub(standby.wal_lsn) {
-        0 => "it has all WAL that is known, at most the last second of commits is lost".to_owned(),
-        bytes => format!("{bytes} bytes of WAL and the last second of commits are lost"),
-    }
+    let is_known = last_primary == primary.id && lsn != 0 && standby.wal_lsn != 0;
+    let most = running.iter().map(|other| other.wal_lsn).fold(lsn, u64::max);
+    let bytes = match page.problems.no_primary {
+        Some(
+            NoPrimary::BehindStopped { node, bytes, .. }
+            | NoPrimary::TooFarBehind { node, bytes, .. },
+        ) if node.get() == standby.id => Some(bytes),
+        _ => is_known.then(|| most.saturating_sub(standby.wal_lsn)),
+    };
+    let loss = match bytes {
+        Some(0) if silent.is_empty() => {
+            "it has all WAL that is known, at most the last second of commits is lost".to_owned()
+        }
+        None | Some(0) => "the loss is unknown".to_owned(),
+        Some(bytes) => format!("{bytes} bytes of WAL and the last second of commits are lost"),
+    };
+    let warning = |other: &&MemberView| {
+        format!("; WARNING: {} may have more, so start it first if you can", name(other))
+    };
+    loss + &silent.iter().map(warning).collect::<String>()
 }
 
 fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiError> {

@@ -2,22 +2,31 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use pgraft::cluster::settings::{SHARED_KEYS, is_setting};
-use pgraft::cluster::{SettingChanges, SettingValues};
+use pgraft::cluster::settings::{SHARED_KEYS, is_rule_file, is_setting};
+use pgraft::cluster::{Address, AdminRequest, Failure, SettingChanges, SettingValues};
+use pgraft::raft::NodeId;
+use pgraft::server::settings::STANDBY_LIMITS;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Api;
-use super::changes::{api_error, local_server};
+use super::changes::{SQL_TIMEOUT, api_error, local_server};
 use super::envelope::ApiError;
-use crate::observe::sql::{first_value, literal, query};
+use super::operations::Outcome;
+use crate::act::settings::ledger;
+use crate::clock::unix_ms;
+use crate::error::SqlError;
+use crate::observe::settings::{ask, in_log};
+use crate::observe::sql::{Target, first_value, literal, query};
 use crate::settings::Settings;
 
 const TIMEOUT: Duration = Duration::from_secs(4);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// `primary_conninfo` and the like may contain passwords.
 const SQL: &str = "SELECT json_build_object( \
     'cluster', ARRAY(SELECT c FROM pgraft_get_config() c), \
     'pending_restart', ARRAY(SELECT lower(name) FROM pg_settings WHERE pending_restart), \
+    'overridden', ARRAY(SELECT name FROM pg_settings WHERE source = 'command line'), \
     'loaded_unix_ms', (extract(epoch FROM pg_conf_load_time()) * 1000)::bigint, \
     'postgresql', (SELECT json_object_agg(name, current_setting(name)) FROM pg_settings \
         WHERE source IN ('configuration file', 'command line') AND name !~ 'conninfo'))";
@@ -29,6 +38,11 @@ pub struct NodeSettings {
     /// The log entry with the last change that this node knows.
     pub changed_at: u64,
     pub pending_restart: Vec<String>,
+    /// The changes that this server has taken back, as sentences.
+    pub taken_back: Vec<String>,
+    /// The settings on the command line of the server.
+    #[serde(skip_serializing)]
+    overridden: Vec<String>,
     /// When `postgresql.auto.conf` was written, and when the server read its files.
     pub written_unix_ms: u64,
     pub loaded_unix_ms: u64,
@@ -61,14 +75,16 @@ impl Setting {
     pub fn difference(&self) -> Option<(String, String)> {
         let name = &self.name;
         Some(match (self.state?, &self.local_value) {
-            (Progress::Written, None) => return None,
-            (Progress::Written, Some(local)) => {
-                let file = if self.is_of_pgraft() { "pgraft.conf" } else { "a configuration file" };
-                (
-                    format!("{file} has {name} = {local}, but the cluster's value counts"),
-                    "Remove that line.".to_owned(),
-                )
-            }
+            (Progress::Written, Some(local)) if SHARED_KEYS.contains(&name.as_str()) => (
+                format!("pgraft.conf has {name} = {local}, but the cluster's value counts"),
+                "Remove that line.".to_owned(),
+            ),
+            // It is usual to override `postgresql.conf`.
+            (Progress::Written, _) => return None,
+            (Progress::Altered, None) if is_rule_file(name) => (
+                format!("{name}.conf was changed by hand, which counts until the next change"),
+                format!("Run pgraftctl config set {name}=..., with the text that is right."),
+            ),
             (Progress::Altered, Some(local)) => (
                 format!("ALTER SYSTEM has set {name} = {local}, which counts"),
                 format!("Run ALTER SYSTEM RESET {name} on that server, and reload it."),
@@ -76,23 +92,48 @@ impl Setting {
             _ => (format!("{name} is not written yet"), "See the log of the server.".to_owned()),
         })
     }
-
-    /// Whether the node contradicts the cluster. It is usual to override `postgresql.conf`.
-    pub fn is_conflict(&self) -> bool {
-        self.value.is_some() && (self.state != Some(Progress::Written) || self.is_of_pgraft())
-    }
-
-    fn is_of_pgraft(&self) -> bool {
-        SHARED_KEYS.contains(&self.name.as_str())
-    }
 }
 
 pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
     let changed_at = api.monitor.read_page().map_or(0, |page| page.settings_changed_at);
-    let rows = query(&local_server(api)?, SQL, TIMEOUT)
-        .map_err(|error| ApiError { status: 503, ..api_error(&error) })?;
-    let of_server = serde_json::from_str(&first_value(rows).unwrap_or_default())
-        .map_err(|error| ApiError::new(503, "unknown", error.to_string()))?;
+    let answer = local_server(api).and_then(|target| {
+        query(&target, SQL, TIMEOUT).map_err(|error| ApiError { status: 503, ..api_error(&error) })
+    });
+    let mut of_server: NodeSettings = match (answer, in_log(&api.daemon)) {
+        (Ok(rows), _) => serde_json::from_str(&first_value(rows).unwrap_or_default())
+            .map_err(|error| ApiError::new(503, "unknown", error.to_string()))?,
+        // The administrator needs them most when no login succeeds.
+        (Err(_), Some((settings, _))) => {
+            let setting = |(name, value, node): (&String, &String, Option<NodeId>)| Setting {
+                name: name.clone(),
+                value: Some(value.clone()),
+                node_id: node.map(NodeId::get),
+                state: None,
+                local_value: None,
+            };
+            let cluster = settings.all().map(setting).collect();
+            NodeSettings { cluster, loaded_unix_ms: unix_ms(), ..NodeSettings::default() }
+        }
+        (Err(error), None) => return Err(error),
+    };
+    if of_server.pending_restart.iter().any(|name| STANDBY_LIMITS.contains(&name.as_str())) {
+        // A standby starts with the value of its primary if its own is lower.
+        let limits = super::doctor::limits(api);
+        let is_standby = api.daemon.settings.data.join("standby.signal").exists();
+        let stays = |name: &String| {
+            let [configured, primary] =
+                ["configured", "primary"].map(|of| limits[name][of].as_u64());
+            configured < primary
+                && of_server.overridden.contains(name)
+                && of_server.postgresql.get(name).and_then(|now| now.parse().ok()) == primary
+        };
+        let pending = of_server.pending_restart.iter().filter(|name| !is_standby || !stays(name));
+        of_server.pending_restart = pending.cloned().collect();
+    }
+    let ledger = ledger(&api.daemon);
+    let failed = of_server.cluster.iter_mut().filter(|row| ledger.failed.contains_key(&row.name));
+    failed.for_each(|row| row.state = None);
+    of_server.taken_back = ledger.problems();
     let file = api.daemon.settings.data.join("postgresql.auto.conf").metadata();
     let written = file.ok().and_then(|file| file.modified().ok()?.duration_since(UNIX_EPOCH).ok());
     Ok(NodeSettings {
@@ -124,9 +165,50 @@ pub(super) fn statement(
     let values: Vec<String> = changes.values().map(|value| literal(value.as_deref())).collect();
     let (names, values) = (names.join(", "), values.join(", "));
     let node = node.map_or("NULL".to_owned(), |node| node.to_string());
+    // The timeout is a setting of the cluster, too.
     Ok(format!(
-        "SELECT pgraft_set_config(ARRAY[{names}], ARRAY[{values}]::text[], {node}, {dry_run})"
+        "SET pgraft.command_timeout = '12s'; \
+         SELECT pgraft_set_config(ARRAY[{names}], ARRAY[{values}]::text[], {node}, {dry_run})"
     ))
+}
+
+/// Executes a statement on the first server of the cluster that lets ramd do so, the local one if
+/// it does. `None`: there is none. A setting may refuse the login, or end the session after it.
+pub(super) fn on_any_server(api: &Api, sql: &str) -> Option<Result<(), ApiError>> {
+    // The errors of pgraft_set_config().
+    const ANSWERS: [&str; 6] = ["22023", "40003", "42501", "42883", "55000", "57P03"];
+    let members = api.daemon.state.get().members;
+    let addresses = members.iter().filter_map(|member| Address::parse(&member.pg_address).ok());
+    let others = addresses.map(|address| Target::member(&api.daemon, &address));
+    local_server(api).into_iter().chain(others).find_map(|target| {
+        query(&target, "SELECT 1", LOGIN_TIMEOUT).ok()?;
+        match query(&target, sql, SQL_TIMEOUT) {
+            Ok(_) => Some(Ok(())),
+            Err(ref error @ SqlError::Server { ref sqlstate, .. })
+                if ANSWERS.contains(&&**sqlstate) =>
+            {
+                Some(Err(api_error(error)))
+            }
+            Err(_) => None,
+        }
+    })
+}
+
+/// Removes settings. If no server can be used, a setting may be the reason, so this does without
+/// one. It then cannot check the privileges of ramd's role.
+pub(super) fn remove(api: &Api, node: Option<u32>, changes: &SettingChanges) -> Outcome {
+    let changes: SettingChanges = changes.keys().map(|name| (name.to_lowercase(), None)).collect();
+    let of = node.and_then(|id| NodeId::new(id.into()));
+    let before = in_log(&api.daemon).map(|(all, _)| all.of(of).cloned().unwrap_or_default());
+    let was_unset = |name: &&String| before.as_ref().is_some_and(|set| !set.contains_key(*name));
+    let notes: String =
+        changes.keys().filter(was_unset).map(|name| format!("; {name} was not set")).collect();
+    on_any_server(api, &statement(node, &changes, false)?).unwrap_or_else(|| {
+        let request = AdminRequest::SetSettings { node: of, changes, dry_run: false };
+        let refusal = |why: Failure| ApiError::new(409, "refused", why.message).hint(&why.hint);
+        ask(&api.daemon, request)?.map(drop).map_err(refusal)
+    })?;
+    Ok(format!("done{notes}"))
 }
 
 /// The lines `name = value` of an object, below a heading.

@@ -13,6 +13,8 @@ const OUTAGE_MS_MAX: u64 = 60_000;
 /// A ramd may see the end of its server this long after a standby has replaced it: the default of
 /// `monitor_interval_ms`, and a margin.
 const SEEN_LATE_MS_MAX: u64 = 1500;
+/// A node that was down sees a change of settings later.
+const SETTINGS_SEEN_MS_MAX: u64 = 24 * 3_600_000;
 /// The first ramd may see a new primary this long after the end of the request for it.
 const PRIMARY_SEEN_MS_MAX: u64 = 300;
 
@@ -54,6 +56,7 @@ pub fn tell(mut events: Vec<NodeEvent>, names: &BTreeMap<u32, String>) -> Vec<Mo
         paused: None,
         down: BTreeMap::new(),
         silent: BTreeSet::new(),
+        settings: BTreeMap::new(),
     };
     let moment = |(node, event): NodeEvent| {
         let (mood, text) = match event.kind {
@@ -99,6 +102,8 @@ struct Teller<'a> {
     down: BTreeMap<u32, u64>,
     /// Nodes that do not answer the leader.
     silent: BTreeSet<u32>,
+    /// When each change of settings or roles was told, and which nodes have recorded it since.
+    settings: BTreeMap<String, (u64, BTreeSet<u32>)>,
 }
 
 impl Teller<'_> {
@@ -138,6 +143,15 @@ impl Teller<'_> {
             }
             "site" => {
                 Some((Mood::Neutral, format!("{} found that {}", self.name(node), event.detail)))
+            }
+            // Every node records it. A node that records it again has seen another change.
+            "settings" => {
+                let (since, nodes) = self.settings.entry(event.detail.clone()).or_default();
+                let is_new = !nodes.insert(node) || event.unix_ms > *since + SETTINGS_SEEN_MS_MAX;
+                if is_new {
+                    (*since, *nodes) = (event.unix_ms, [node].into());
+                }
+                is_new.then(|| (Mood::Neutral, event.detail.clone()))
             }
             "writes" => Some((Mood::Bad, event.detail.clone())),
             "postgres" if to.starts_with("running") => {

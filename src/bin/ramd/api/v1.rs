@@ -218,6 +218,7 @@ fn examine(api: &Api, _: &Request) -> Response {
         "findings": findings,
         "versions": versions,
         "limits": doctor::limits(api),
+        "rules": doctor::rules(api),
         "pgraft": api.daemon.pgraft_in_force().values(),
         "unix_ms": unix_ms(),
     });

@@ -177,6 +177,8 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         (true, State::Stopped, _) | (_, State::Stopped, Help::Start) => {
             format!("pgraftctl start {name}")
         }
+        // A stopped standby may have the commits that a failover would lose.
+        (false, _, Help::Start) if !start().is_empty() => start(),
         // It recovers, perhaps from a backup that an administrator restores.
         (true, State::Rejecting, _) | (false, _, Help::None) => String::new(),
         _ => failover,

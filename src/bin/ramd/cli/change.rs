@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// standby that the leader has not reached yet.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long ramd may be silent during a change, which has time limits of its own.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval of lines about the progress in a file.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 

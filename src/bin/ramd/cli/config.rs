@@ -162,6 +162,7 @@ fn remarks(answers: &Answers, counts: impl Fn(&str) -> bool) -> String {
                 selected
                     .filter_map(|setting| setting.difference())
                     .for_each(|(what, _)| say(&what));
+                node.taken_back.iter().for_each(|sentence| say(sentence));
                 if !node.pending_restart.is_empty() {
                     say(&format!("pending restart: {}", node.pending_restart.join(", ")));
                 }
@@ -259,20 +260,26 @@ fn run_editor(path: &Path, text: &str) -> std::io::Result<String> {
     }
 }
 
+/// Reads lines `name = value`. A quoted value may have several lines, as that of `pg_hba`.
 fn parse(text: &str) -> Result<SettingValues, String> {
-    let line = |line: &str| {
-        let mut is_quoted = false;
-        let comment = line.find(|c| {
-            is_quoted ^= c == '\'';
-            c == '#' && !is_quoted
-        });
-        let line = line[..comment.unwrap_or(line.len())].trim();
-        if is_quoted {
-            return Some(Err(format!("a quote is not closed: {line}")));
+    let (mut lines, mut line) = (Vec::new(), String::new());
+    let (mut is_quoted, mut is_comment) = (false, false);
+    for letter in text.trim_start_matches('\u{feff}').chars().chain(['\n']) {
+        is_comment |= letter == '#' && !is_quoted;
+        is_quoted ^= letter == '\'' && !is_comment;
+        match letter {
+            '\n' if !is_quoted => {
+                lines.push(std::mem::take(&mut line));
+                is_comment = false;
+            }
+            _ if is_comment => {}
+            _ => line.push(letter),
         }
-        (!line.is_empty()).then(|| assignment(line))
-    };
-    text.trim_start_matches('\u{feff}').lines().filter_map(line).collect()
+    }
+    if is_quoted {
+        return Err(format!("a quote is not closed: {}", line.lines().next().unwrap_or_default()));
+    }
+    lines.iter().map(|line| line.trim()).filter(|line| !line.is_empty()).map(assignment).collect()
 }
 
 fn assignment(text: &str) -> Result<(String, String), String> {
@@ -292,7 +299,7 @@ mod tests {
 
     #[test]
     fn an_edited_file_keeps_each_value() {
-        let values = ["", "it's # no comment ", "'a'", "c:\\x=1"].iter().zip(1..);
+        let values = ["", "it's # no comment ", "'a'", "c:\\x=1", "# a\r\nb 'c'\n"].iter().zip(1..);
         let values: SettingValues =
             values.map(|(value, n)| (format!("a.b{n}"), (*value).to_owned())).collect();
         assert_eq!(parse(&file(&values)), Ok(values));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use pgraft::cluster::settings::SHARED_KEYS;
+use pgraft::cluster::settings::{RULE_FILES, SHARED_KEYS};
 use pgraft::server::settings::STANDBY_LIMITS;
 use serde_json::{Value, json};
 
@@ -83,6 +83,7 @@ pub fn run(connection: &Connection) -> Result<Exit, Failure> {
     found.extend(compare_versions(&reports));
     found.extend(compare_limits(&reports));
     found.extend(compare_shared_keys(&reports));
+    found.extend(compare_rules(&reports));
     let is_healthy = found.is_empty() && cluster.findings.is_empty();
     if connection.json {
         let of_status = cluster.findings.iter().map(|f| finding("cluster", &f.problem, &f.command));
@@ -149,6 +150,28 @@ fn compare_shared_keys(reports: &[Report]) -> Vec<Value> {
         ))
     };
     SHARED_KEYS.into_iter().filter_map(compare).collect()
+}
+
+/// The first rule in which the files differ. A client that it concerns may fail after a failover.
+fn compare_rules(reports: &[Report]) -> Vec<Value> {
+    let compare = |name: &str| {
+        let most =
+            reports.iter().filter_map(|r| r.data["rules"][name].as_array()).map(Vec::len).max();
+        let (number, rules) = (0..most?).find_map(|at| {
+            let rule = |data: &Value| {
+                let rule = data["rules"][name].as_array()?.get(at);
+                Some(rule.map_or("none".to_owned(), |rule| {
+                    format!("\"{}\"", super::show::text(&text(rule)))
+                }))
+            };
+            Some((at + 1, differences(reports, rule)?))
+        })?;
+        let advice = format!(
+            "Make the files equal, or run pgraftctl config set {name}=\"$(cat {name}.conf)\"."
+        );
+        Some(finding("cluster", &format!("{name}.conf differs in rule {number}: {rules}"), &advice))
+    };
+    RULE_FILES.into_iter().filter_map(|(name, _)| compare(name)).collect()
 }
 
 /// Each value with the nodes that have it, unless all have the same.

@@ -77,7 +77,10 @@ fn choices(cluster: &Cluster) -> String {
         Some(format!("{name} has {wal} up to {end}; a failover to it loses {loss}\n"))
     };
     let lines: String = standbys().filter_map(line).collect();
-    if lines.is_empty() { lines } else { format!("\n{lines}") }
+    let down = cluster.members.iter().filter(|member| !member.is_primary() && !member.is_up());
+    let down: String =
+        down.map(|member| format!("{} may have more\n", text(&member.name))).collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}{down}") }
 }
 
 /// A table of the members. `-` is an unknown value.

@@ -34,6 +34,8 @@ pub struct ControlData {
     pub recovery_lsn: u64,
     /// The values of `STANDBY_LIMITS` on the primary, as far as its WAL is replayed.
     pub limits: [u32; 5],
+    /// The secret of [`pgraft::site_proof`].
+    pub nonce: String,
 }
 
 impl ControlData {
@@ -71,6 +73,7 @@ fn parse(text: &str) -> Option<ControlData> {
     };
     let lsn = |name| value(name).and_then(parse_lsn).unwrap_or(0);
     Some(ControlData {
+        nonce: value("Mock authentication nonce:").unwrap_or_default().to_owned(),
         checkpoint_lsn: lsn("Latest checkpoint location:"),
         redo_lsn: lsn("Latest checkpoint's REDO location:"),
         recovery_lsn: lsn("Minimum recovery ending location:"),

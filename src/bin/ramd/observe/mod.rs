@@ -11,6 +11,7 @@ pub mod probe;
 pub mod recovery;
 pub mod server;
 pub mod server_log;
+pub mod settings;
 pub mod site;
 pub mod snapshot;
 pub mod sql;

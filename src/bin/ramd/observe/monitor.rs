@@ -15,6 +15,7 @@ use pgraft::sys::{is_stopped, now_boottime_ns};
 use super::page::{Page, PageError, PageReader};
 use super::probe::{Probe, probe};
 use super::server::{Postmaster, Server};
+use super::settings::Seen;
 use super::snapshot::{
     Disk, INTERVAL_OF_CHANGES, SNAPSHOT_AGE_MAX, ServerInfo, ServerState, ServerStatus, Snapshot,
 };
@@ -74,6 +75,7 @@ impl Monitor {
             paused: false,
             outage,
             silent: BTreeSet::new(),
+            seen: Seen::default(),
             state_error: String::new(),
         };
         let observe = move || observer.run(&latest);
@@ -161,6 +163,7 @@ struct Observer {
     paused: bool,
     outage: Outage,
     silent: BTreeSet<u32>,
+    seen: Seen,
     /// The last error of the state file, which is logged once.
     state_error: String,
 }
@@ -298,6 +301,9 @@ impl Observer {
             } else if member.reachable == Some(true) && self.silent.remove(&member.id) {
                 history.change("answers", &node(Some(member.id)));
             }
+        }
+        for sentence in self.seen.changes(&self.daemon, page) {
+            history.change("settings", &sentence);
         }
         if std::mem::replace(&mut self.paused, page.paused) != page.paused {
             history.change("failover", if page.paused { "paused" } else { "resumed" });

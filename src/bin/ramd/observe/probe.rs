@@ -26,7 +26,8 @@ const SQL: &str = "\
       ELSE extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) END END, \
     (extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint, \
     (SELECT latest_end_lsn FROM pg_stat_get_wal_receiver()), \
-    EXISTS (SELECT FROM pg_settings WHERE pending_restart), \
+    EXISTS (SELECT FROM pg_settings WHERE pending_restart \
+      AND NOT (r AND source = 'command line')), \
     EXISTS (SELECT FROM pg_settings WHERE name = 'shared_preload_libraries' \
       AND setting !~ 'pgraft'), \
     (SELECT json_agg(concat_ws(' in ', 'role ' || nullif(setrole, 0)::regrole, \

@@ -37,7 +37,9 @@ pub fn collected_since(data: &Path, since: SystemTime) -> Option<String> {
 /// The line that says why the server ended.
 pub fn fatal_line(text: &str) -> Option<&str> {
     let is_fatal = |line: &&str| {
-        let fatal = line.contains("FATAL:") || line.contains("PANIC:");
+        // The postmaster reports settings that contradict each other like wrong options.
+        let fatal =
+            line.contains("FATAL:") || line.contains("PANIC:") || line.starts_with("postgres: ");
         // Clients that connect before the server is ready get such an error, too.
         fatal && !line.contains("the database system is")
     };

@@ -6,8 +6,12 @@ use std::sync::mpsc::channel;
 use pgraft::cluster::site::SERVERS_MAX;
 use pgraft::cluster::{Address, Site, SiteRole, Switch};
 use pgraft::numbered::Numbered;
+use pgraft::site_proof::{self, hex};
+use pgraft::sys::random_bytes;
 
-use super::sql::{Row, Target, query};
+use super::control_data::ControlData;
+use super::server::Server;
+use super::sql::{Row, Target, first_value, query};
 use crate::daemon::Daemon;
 use crate::error::{Error, Result, SqlError};
 use crate::state::KnownSite;
@@ -81,7 +85,30 @@ pub fn ask(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
     best
 }
 
-/// The same for the site that this one is paired with.
+/// The servers of the site that has this one, once it has proven that it has the same data as this
+/// site. Until then it could be anybody's, and does not get the password.
+pub fn proven_servers(daemon: &Daemon, server: &Address) -> Result<Vec<Address>> {
+    let nonce = ControlData::read(daemon, &Server::new(daemon))?.nonce;
+    let challenge = hex(&random_bytes::<16>().map_err(Error::system("get random bytes"))?);
+    let (target, timeout) =
+        (Target::member(daemon, server).for_stranger(), daemon.settings.probe_timeout);
+    let answer = query(&target, &format!("SELECT pgraft_prove_site('{challenge}')"), timeout);
+    let why = match answer.map(first_value).as_ref().map(|text| text.as_ref()?.split_once(' ')) {
+        Ok(Some((servers, proof)))
+            if !nonce.is_empty() && proof == site_proof::of(&nonce, &challenge, servers) =>
+        {
+            return Ok(addresses(servers).into_iter().map(|own| reachable(own, server)).collect());
+        }
+        Ok(_) => "it holds another database cluster".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(Error::SiteRefused {
+        why: format!("{server} has not proven that it is a site of this cluster: {why}"),
+        hint: "That needs the extension of pgraft 1.3 there. Or set \"follow\" in ramd.conf.",
+    })
+}
+
+/// The answer of the site that this one is paired with.
 pub fn ask_other(daemon: &Daemon, known: &KnownSite) -> Result<SiteView> {
     let view = ask(daemon, &addresses(&known.servers))?;
     match view.name == known.other && view.site.other == daemon.pgraft.cluster_id {

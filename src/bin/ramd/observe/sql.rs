@@ -10,7 +10,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use pgraft::cluster::Address;
-use pgraft::conninfo::Conninfo;
+use pgraft::conninfo::{Conninfo, NOT_FOR_SOCKETS};
 use pgraft::sys::libpq::{Connection, QueryError};
 
 use super::server::Postmaster;
@@ -18,12 +18,9 @@ use crate::daemon::Daemon;
 use crate::error::SqlError;
 use crate::threads;
 
-/// libpq refuses Unix sockets, which have no encryption and usually no password, with these
-/// parameters.
-const NOT_FOR_SOCKETS: [&str; 3] = ["channel_binding", "gssencmode", "require_auth"];
-
 /// Settings of the role or the database that would make ramd's statements fail.
-const OPTIONS: &str = r"-c search_path=pg_catalog -c default_transaction_isolation=read\ committed";
+const OPTIONS: &str = "-c search_path=pg_catalog -c default_transaction_isolation=read\\ committed \
+                       -c transaction_timeout=0 -c idle_session_timeout=0 -c lock_timeout=0";
 
 /// Lets the session find the functions of pgraft, in whichever schema they are.
 pub const FIND_PGRAFT: &str = "\
@@ -46,6 +43,17 @@ pub fn literal(text: Option<&str>) -> String {
     text.map_or("NULL".to_owned(), |text| {
         format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
     })
+}
+
+/// The parameters of ramd's connections. They have a host if `ramd.conf` names one for this server.
+pub fn login_parameters(daemon: &Daemon) -> String {
+    let parameters = daemon.settings.connection(&daemon.current_pgraft_conf());
+    let options = format!(
+        "{} {OPTIONS} -c statement_timeout=0",
+        parameters.get("options").unwrap_or_default()
+    );
+    let parameters = parameters.with("options", options.trim());
+    daemon.settings.host.iter().fold(parameters, |all, host| all.with("host", host)).to_string()
 }
 
 /// A server and the parameters for connections to it.
@@ -80,6 +88,13 @@ impl Target {
 
     pub fn with_database(self, name: &str) -> Target {
         Target { parameters: self.parameters.with("dbname", name), ..self }
+    }
+
+    /// The same server, which must not ask for the password itself.
+    pub fn for_stranger(self) -> Target {
+        let methods = self.parameters.get("require_auth").filter(|own| *own == "scram-sha-256");
+        let methods = methods.unwrap_or("!password").to_owned();
+        Target { parameters: self.parameters.with("require_auth", &methods), ..self }
     }
 
     /// The same server for a command of the replication protocol.

@@ -12,9 +12,11 @@ use std::time::{Duration, Instant};
 use pgraft::cluster::ranking::{self, Contender, Occasion};
 use pgraft::cluster::{Address, Site, SiteRole};
 
+use super::settings::inherit;
 use crate::daemon::Daemon;
 use crate::error::{Error, Result, SqlError};
-use crate::observe::site::{SiteView, ask, ask_other};
+use crate::observe::settings::{common, in_log};
+use crate::observe::site::{SiteView, ask, ask_other, proven_servers};
 use crate::observe::sql::{Target, literal, query};
 use crate::observe::wal::format_lsn;
 
@@ -141,8 +143,14 @@ impl<'a> Sites<'a> {
         let own = leader(daemon, servers)?;
         let other = match change {
             SiteChange::Demote { follow: Some(server), .. } => {
-                ask(daemon, std::slice::from_ref(server))
-                    .and_then(|view| ask(daemon, &view.servers))
+                // Whoever has the token of the API may name any host.
+                let is_known = daemon.settings.follow.as_ref() == Some(server)
+                    || own.site.servers.contains(server);
+                let servers = match is_known {
+                    true => ask(daemon, std::slice::from_ref(server)).map(|view| view.servers),
+                    false => Ok(proven_servers(daemon, server)?),
+                };
+                servers.and_then(|servers| ask(daemon, &servers))
             }
             _ => ask_other(daemon, &(&own.site).into()),
         };
@@ -195,7 +203,13 @@ impl<'a> Sites<'a> {
             SiteRole::Standby | SiteRole::Promoting => SiteRole::Standby,
         };
         set(daemon, &own.address, &site.with_role(role), None)?;
-        self.await_standby(own).map(|_| format!("{} is a standby site", own.name))
+        self.await_standby(own)?;
+        let is_new = own.site.other.is_empty()
+            && in_log(daemon).is_some_and(|(settings, _)| settings.all().next().is_none());
+        if let Some(other) = self.other.as_ref().ok().filter(|_| is_new) {
+            inherit(daemon, common(daemon, &other.address)?)?;
+        }
+        Ok(format!("{} is a standby site", own.name))
     }
 
     fn await_standby(&self, of: &SiteView) -> Result<SiteView> {

@@ -5,6 +5,7 @@ use pgraft::cluster::SiteRole;
 use super::{SiteChange, Sites, has_all, refuse};
 use crate::clock::iso8601;
 use crate::error::{Error, Result};
+use crate::observe::settings;
 use crate::observe::site::SiteView;
 use crate::observe::wal::format_lsn;
 
@@ -34,13 +35,24 @@ impl Sites<'_> {
     pub fn plan(&self) -> Result<String> {
         let name = &self.own.name;
         match *self.change {
-            SiteChange::Promote { force } => self.plan_promotion(force),
+            SiteChange::Promote { force } => Ok(self.plan_promotion(force)? + &self.differences()),
             SiteChange::Demote { force, .. } => self.plan_demotion(force),
             SiteChange::Detach if self.own.site.other.is_empty() => Err(Error::NoOtherSite),
             SiteChange::Detach => Ok(format!(
                 "make site {name} forget site {}, so that neither checks the other",
                 self.own.site.other
             )),
+        }
+    }
+
+    /// A warning about the settings that change for the applications with a promotion.
+    fn differences(&self) -> String {
+        let now = self.other.as_ref().ok().and_then(|other| {
+            settings::differences(self.daemon, [&self.own.address, &other.address]).ok()
+        });
+        match now.unwrap_or_else(|| self.daemon.site_link().differences.clone()).join(", ") {
+            names if names.is_empty() => names,
+            names => format!("; WARNING: the sites differ in {names}"),
         }
     }
 

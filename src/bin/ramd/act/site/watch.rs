@@ -2,7 +2,7 @@
 //! and keeps its addresses and the slot for this site up to date.
 
 use std::fs;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
 use pgraft::cluster::{Address, Site, SiteRole};
@@ -13,6 +13,7 @@ use crate::error::{Error, Result};
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
+use crate::observe::settings;
 use crate::observe::site::{SiteView, ask_other};
 use crate::observe::sql::{Target, query};
 use crate::observe::wal::format_lsn;
@@ -20,10 +21,13 @@ use crate::threads;
 
 /// The slot advances by segments of the default size.
 const STEP_BYTES: u64 = 16 << 20;
+/// For the settings of the sites.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let (daemon, monitor, mut lag) = (daemon.clone(), monitor.clone(), Lag::default());
     let run = move || {
+        let (mut differences, mut compare_at) = (Vec::new(), Instant::now());
         while !daemon.is_exiting() {
             let (other, snapshot) = (check(&daemon), monitor.latest());
             let mut link = SiteLink::default();
@@ -34,6 +38,15 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
             }
             if let Ok(page) = &snapshot.page {
                 let other = other.ok().filter(|other| other.leads && other.is_named);
+                let own =
+                    page.member(page.node_id).and_then(|m| Address::parse(&m.pg_address).ok());
+                if let Some((own, other)) = own.zip(other.as_ref())
+                    && page.site.follows()
+                    && Instant::now() >= compare_at
+                    && let Ok(found) = settings::differences(&daemon, [&own, &other.address])
+                {
+                    (differences, compare_at) = (found, Instant::now() + COMPARE_INTERVAL);
+                }
                 (link.lag_bytes, link.lag_seconds) = lag.measure(page, other.as_ref());
                 let replay_age = snapshot.server.info.as_ref().and_then(|info| info.lag_seconds);
                 link.lag_seconds = link.lag_seconds.or(replay_age.filter(|_| page.site.follows()));
@@ -43,7 +56,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                     log::debug!("{error}");
                 }
             }
-            *daemon.site_link() = link;
+            *daemon.site_link() = SiteLink { differences: differences.clone(), ..link };
             std::thread::sleep(daemon.settings.monitor_interval);
         }
     };

@@ -1,0 +1,185 @@
+//! The settings of the cluster on a server that is down: it starts with those of the log, or else
+//! with the last ones that have worked (docs/decisions/settings-on-trial.md).
+
+use std::fs;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use pgraft::cluster::settings::{PERMANENT_SLOTS, RULE_FILES, is_readable, is_rule_file};
+use pgraft::cluster::{AdminRequest, FailureKind, SettingValues, SharedSettings};
+use pgraft::config::LOGINS_FILE;
+use pgraft::server::ledger::{self, Ledger};
+use pgraft::setting_files::SettingFiles;
+
+use super::files::replace;
+use super::standby::{RESTORE_COMMAND, SAVED_RESTORE_COMMAND};
+use crate::daemon::Daemon;
+use crate::error::{Error, Result};
+use crate::observe::server::Server;
+use crate::observe::settings::{ask, in_log};
+use crate::observe::sql::login_parameters;
+use crate::validate;
+
+/// The worker checks the server within this time after its start.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+fn files(daemon: &Daemon) -> SettingFiles {
+    SettingFiles { data: daemon.settings.data.clone(), rules: Vec::new() }
+}
+
+/// The ledger; an empty one if it cannot be read.
+pub fn ledger(daemon: &Daemon) -> Ledger {
+    files(daemon).ledger().unwrap_or_default()
+}
+
+/// Whether pgraft 1.2 has written a name that keeps PostgreSQL from reading its files.
+pub fn has_unreadable(daemon: &Daemon) -> bool {
+    ledger(daemon).written.iter().any(|(name, _)| !is_readable(name))
+}
+
+/// The values of the log; if that is unknown, those that the files were to have.
+fn wanted(daemon: &Daemon, ledger: &Ledger, present: &SettingValues) -> SettingValues {
+    if let Some((settings, true)) = in_log(daemon) {
+        return ledger::wanted(&settings.postgresql(daemon.pgraft.node_id));
+    }
+    let is_kept =
+        |(name, value): &(String, String)| is_readable(name) && present.get(name) == Some(value);
+    let mut wanted = ledger.settled.clone();
+    wanted.extend(ledger.written.iter().filter(|pair| is_kept(pair)).cloned());
+    for (name, (value, _)) in &ledger.failed {
+        wanted.remove(name);
+        wanted.extend(value.clone().map(|value| (name.clone(), value)));
+    }
+    wanted
+}
+
+/// Changes the files. A file of rules only returns to its former text: the worker can try a new
+/// one.
+fn write(files: &SettingFiles, mut ledger: Ledger, wanted: &SettingValues) -> Result<()> {
+    let present = files.present()?;
+    let mut changes = ledger.changes(wanted, &present);
+    changes.retain(|name, value| match name.as_str() {
+        RESTORE_COMMAND => !files.data.join(SAVED_RESTORE_COMMAND).exists(),
+        _ if is_rule_file(name) => {
+            present.contains_key(name) && ledger.undoes(name, value.as_ref())
+        }
+        _ => true,
+    });
+    ledger.begin(&changes, wanted, &present);
+    ledger.needs_restart = false;
+    if ledger != files.ledger()? {
+        files.store(&ledger)?;
+    }
+    changes.iter_mut().filter(|(name, _)| is_rule_file(name)).for_each(|(_, text)| *text = None);
+    Ok(files.write(&changes)?)
+}
+
+/// Gives the files the values of the log.
+pub fn apply(daemon: &Daemon) -> Result<()> {
+    let files = files(daemon);
+    let ledger = files.ledger()?;
+    let wanted = wanted(daemon, &ledger, &files.present()?);
+    write(&files, ledger, &wanted)
+}
+
+/// Starts a server that has failed for this reason with other values, if there are any: the last
+/// ones that have worked, or else those of the log that were taken back. If that does not help
+/// either, the settings are not to blame.
+pub fn start_with_others(
+    daemon: &Daemon,
+    server: &Server,
+    reason: &str,
+    start: impl FnOnce() -> Result<String>,
+) -> Result<Option<String>> {
+    let mut files = files(daemon);
+    let before = files.ledger()?;
+    for (name, setting) in
+        RULE_FILES.into_iter().filter(|(name, _)| before.proven.contains_key(*name))
+    {
+        files.rules.push((name, validate::value(&daemon.settings, server, setting)?.into()));
+    }
+    let (present, mut ledger) = (files.present()?, before.clone());
+    let wanted = wanted(daemon, &before, &present);
+    let is_new = |name: &&String| !before.undoes(name, present.get(*name));
+    // The message begins with the time.
+    let why = reason.split_once("FATAL:").map_or(reason, |(_, message)| message.trim());
+    match before.proven.keys().filter(is_new).collect::<Vec<_>>() {
+        names if names.is_empty() => ledger.failed.clear(),
+        names => ledger.fail(names, &present, &format!("it did not start: {why}")),
+    }
+    if ledger == before {
+        return Ok(None);
+    }
+    let problems = ledger.problems();
+    write(&files, ledger, &wanted)?;
+    match start() {
+        Ok(done) => Ok(Some([done].into_iter().chain(problems).collect::<Vec<_>>().join("; "))),
+        Err(_) => {
+            let ledger = Ledger { failed: before.failed, ..files.ledger()? };
+            write(&files, ledger, &wanted).map(|()| None)
+        }
+    }
+}
+
+/// Waits until the worker has checked the values that were unproven in `before`.
+pub fn await_proof(daemon: &Daemon, before: &Ledger) -> Ledger {
+    let deadline = Instant::now() + PROOF_TIMEOUT;
+    loop {
+        let now = ledger(daemon);
+        let is_open = !now.proven.is_empty() && now.proven.len() >= before.proven.len();
+        if !is_open || now.needs_restart || Instant::now() >= deadline || daemon.is_exiting() {
+            return now;
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+/// Tells the worker how ramd logs in.
+pub fn publish_login(daemon: &Daemon) -> Result<()> {
+    let (path, text) = (daemon.pgraft.data_dir.join(LOGINS_FILE), login_parameters(daemon));
+    let is_due = path.with_file_name("identity").exists()
+        && fs::read_to_string(&path).ok().as_ref() != Some(&text);
+    if is_due { replace(&path, &text) } else { Ok(()) }
+}
+
+/// Makes a copy of another node's server forget what belongs to that node: its exceptions, and what
+/// it has tried. `common` has the values for all nodes.
+pub fn adopt(daemon: &Daemon, common: &SettingValues) -> Result<()> {
+    let files = files(daemon);
+    let Ledger { mut written, mut proven, .. } = files.ledger()?;
+    let shared = SharedSettings { common: common.clone(), ..SharedSettings::default() };
+    let (mut wanted, present) = (shared.postgresql(daemon.pgraft.node_id), files.present()?);
+    wanted.retain(|name, _| !is_rule_file(name));
+    written.retain(|(name, _)| !is_rule_file(name));
+    proven.retain(|name, _| wanted.contains_key(name) && wanted.get(name) == present.get(name));
+    write(&files, Ledger { written, ..Ledger::default() }, &wanted)?;
+    Ok(files.store(&Ledger { proven, ..files.ledger()? })?)
+}
+
+/// Gives a new site these settings of the first one. Each is a change by itself if they do not work
+/// together.
+pub fn inherit(daemon: &Daemon, mut common: SettingValues) -> Result<()> {
+    let own = in_log(daemon).map(|(own, _)| own.common).unwrap_or_default();
+    // Each site has its own clients.
+    common
+        .retain(|name, _| name != PERMANENT_SLOTS && is_readable(name) && !own.contains_key(name));
+    let set = |values: &mut dyn Iterator<Item = (&String, &String)>| {
+        let changes = values.map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
+        match ask(daemon, AdminRequest::SetSettings { node: None, changes, dry_run: false })? {
+            Ok(_) => Ok(None),
+            Err(failure) if failure.kind == FailureKind::InvalidValue => Ok(Some(failure.message)),
+            Err(failure) => Err(Error::Settings(failure.message)),
+        }
+    };
+    if common.is_empty() || set(&mut common.iter())?.is_none() {
+        return Ok(());
+    }
+    for setting in &common {
+        if let Some(why) = set(&mut [setting].into_iter())? {
+            let text = format!("this site does not get the setting {}: {why}", setting.0);
+            daemon.history.change("settings", &text);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! What the postmaster says against its configuration during a reload. It only logs an invalid
+//! value, certificate or rule, and goes on without it; the next start would fail.
+//!
+//! The postmaster must not depend on shared memory, so it appends these messages to a file. It does
+//! so only while the file exists.
+
+use std::ffi::CStr;
+use std::fs::{self, File};
+use std::io::{self, Write};
+
+use pgrx::{PgSqlErrorCode, pg_sys};
+
+use super::facts;
+use crate::text::one_line;
+
+/// In the data directory, where all processes of the server work. Backups leave it out.
+const FILE: &str = "pgsql_tmp.pgraft_reload";
+const LINE_BYTES_MAX: usize = 400;
+const FILE_BYTES_MAX: u64 = 16 << 10;
+
+static mut PREVIOUS_HOOK: pg_sys::emit_log_hook_type = None;
+
+/// Installs the hook, while libraries are preloaded.
+pub(super) fn install() {
+    // SAFETY: the only thread of the postmaster.
+    unsafe {
+        PREVIOUS_HOOK = pg_sys::emit_log_hook;
+        pg_sys::emit_log_hook = Some(on_message);
+    }
+}
+
+/// It has no guard, because an ERROR of the previous hook must pass, and `record` raises none.
+unsafe extern "C-unwind" fn on_message(message: *mut pg_sys::ErrorData) {
+    // SAFETY: a variable of this process; PostgreSQL passes a valid message.
+    unsafe {
+        if !pg_sys::IsUnderPostmaster {
+            record(&*message);
+        }
+        if let Some(previous) = PREVIOUS_HOOK {
+            previous(message);
+        }
+    }
+}
+
+/// # Safety
+///
+/// The strings of the message are valid or null.
+unsafe fn record(message: &pg_sys::ErrorData) {
+    use PgSqlErrorCode::{ERRCODE_CANT_CHANGE_RUNTIME_PARAM, ERRCODE_SUCCESSFUL_COMPLETION};
+    let is = |code: PgSqlErrorCode| message.sqlerrcode == code as i32;
+    // SAFETY: as the caller promises.
+    let [form, text, detail, context] =
+        [message.message_id, message.message, message.detail, message.context].map(|text| {
+            if text.is_null() {
+                Default::default()
+            } else {
+                unsafe { CStr::from_ptr(text) }.to_string_lossy()
+            }
+        });
+    // The last message is also the summary for values that need a restart.
+    let is_complaint = form.contains("not reloaded")
+        || !(is(ERRCODE_SUCCESSFUL_COMPLETION)
+            || is(ERRCODE_CANT_CHANGE_RUNTIME_PARAM)
+            || form.contains("unaffected changes were applied"));
+    if is_complaint
+        && let Ok(mut file) = File::options().append(true).open(FILE)
+        && file.metadata().is_ok_and(|file| file.len() < FILE_BYTES_MAX)
+    {
+        let notes = [detail, context].into_iter().filter(|note| !note.is_empty());
+        let line = notes.fold(text.into_owned(), |line, note| format!("{line} ({note})"));
+        // Nothing can be reported from here.
+        let _ = file.write_all((one_line(&line, LINE_BYTES_MAX) + "\n").as_bytes());
+    }
+}
+
+/// Has the postmaster reload its configuration, and record its complaints.
+pub(super) fn collect() -> io::Result<()> {
+    File::create(FILE)?;
+    facts::request_reload();
+    Ok(())
+}
+
+/// Ends that, and returns the complaints in their order. They are complete once the postmaster has
+/// started a process that was requested after [`collect`].
+pub(super) fn take() -> io::Result<Vec<String>> {
+    let text = fs::read(FILE)?;
+    fs::remove_file(FILE)?;
+    Ok(String::from_utf8_lossy(&text).lines().map(str::to_owned).collect())
+}

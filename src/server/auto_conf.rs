@@ -1,0 +1,87 @@
+//! The text of `postgresql.auto.conf`. Like `ALTER SYSTEM`, it has one `name = 'value'` a line, of
+//! which the last one counts.
+
+use crate::cluster::{SettingChanges, SettingValues};
+
+/// The name of the file.
+pub const FILE: &str = "postgresql.auto.conf";
+
+/// The name in a line, in lower case, and what follows it.
+fn split(line: &str) -> Option<(String, &str)> {
+    let (name, rest) = line.split_once('=')?;
+    let name = name.trim();
+    (!name.starts_with('#')).then(|| (name.to_ascii_lowercase(), rest.trim()))
+}
+
+/// All values. One that `ALTER SYSTEM` has not written may include a comment.
+pub fn values(text: &str) -> SettingValues {
+    let unquote = |rest: &str| match rest.strip_prefix('\'').and_then(|s| s.strip_suffix('\'')) {
+        Some(quoted) => quoted.replace("''", "'").replace("\\\\", "\\"),
+        None => rest.to_owned(),
+    };
+    text.lines().filter_map(split).map(|(name, rest)| (name, unquote(rest))).collect()
+}
+
+/// The value of a setting.
+pub fn get(text: &str, name: &str) -> Option<String> {
+    values(text).remove(name)
+}
+
+fn line(name: &str, value: &str) -> String {
+    format!("{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''"))
+}
+
+/// Returns the text with a changed setting.
+pub fn set(text: &str, name: &str, value: &str) -> String {
+    remove(text, |key| key == name) + &line(name, value)
+}
+
+/// Returns the text without certain settings.
+pub fn remove(text: &str, is_removed: impl Fn(&str) -> bool) -> String {
+    let stays = |line: &&str| split(line).is_none_or(|(name, _)| !is_removed(&name));
+    text.lines().filter(stays).flat_map(|line| [line, "\n"]).collect()
+}
+
+/// Returns the contents after the changes. All other lines keep their bytes, in any encoding.
+pub fn changed(contents: &[u8], changes: &SettingChanges) -> Vec<u8> {
+    let stays = |line: &&[u8]| {
+        split(&String::from_utf8_lossy(line)).is_none_or(|(name, _)| !changes.contains_key(&name))
+    };
+    let mut new =
+        contents.split_inclusive(|byte| *byte == b'\n').filter(stays).collect::<Vec<_>>().concat();
+    if new.last().is_some_and(|byte| *byte != b'\n') {
+        new.push(b'\n');
+    }
+    for (name, value) in changes {
+        new.extend(value.iter().flat_map(|value| line(name, value).into_bytes()));
+    }
+    new
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_is_replaced_and_its_quotes_survive() {
+        let text = "# Do not edit\na = 'x'\nprimary_conninfo = 'old'\nprimary_conninfo = 'it''s'\n";
+        assert_eq!(get(text, "primary_conninfo").as_deref(), Some("it's"));
+        assert_eq!(get(text, "b"), None);
+        for value in ["host=a passfile='/x y'", "", "back\\slash", "'"] {
+            let new = set(text, "primary_conninfo", value);
+            assert_eq!(get(&new, "primary_conninfo").as_deref(), Some(value));
+            assert_eq!(new.matches("primary_conninfo").count(), 1);
+            assert!(new.starts_with("# Do not edit\na = 'x'\n") && new.ends_with("'\n"));
+        }
+        assert_eq!(set("", "a", "b"), "a = 'b'\n");
+        assert_eq!(remove("# a\nab = 'x'\nb = 'y'", |key| key.starts_with('a')), "# a\nb = 'y'\n");
+    }
+
+    #[test]
+    fn a_change_keeps_the_bytes_of_all_other_lines() {
+        let changes = [("timezone", Some("UTC")), ("b", None)];
+        let changes = changes.map(|(name, value)| (name.to_owned(), value.map(str::to_owned)));
+        let old = b"# b = 1\r\nTimeZone = 'CET'\nb=2\nc = 'caf\xe9'";
+        assert_eq!(changed(old, &changes.into()), b"# b = 1\r\nc = 'caf\xe9'\ntimezone = 'UTC'\n");
+    }
+}
