@@ -211,7 +211,7 @@ pub enum Found {
     /// The keys and values in the byte order of the keys.
     Items(Vec<(String, Item)>),
     /// The settings in the log.
-    Settings(SharedSettings),
+    Settings(Box<SharedSettings>),
 }
 
 /// The error of a failed request, in PostgreSQL's message style.

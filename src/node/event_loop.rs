@@ -452,7 +452,7 @@ impl<E: Effects> EventLoop<E> {
             NodeRequest::Read(read) => self.reads.add(cx, token, read, deadline_ns),
             NodeRequest::Change(change) => self.writes.add(cx, token, change, deadline_ns),
             NodeRequest::Settings => {
-                let found = Found::Settings(cx.cluster.settings.clone());
+                let found = Found::Settings(Box::new(cx.cluster.settings.clone()));
                 let is_applied = cx.is_member() && cx.cluster.applied == cx.raft.last().index;
                 cx.answers.push((token, Ok(Done { found, ..Done::new(is_applied) })));
             }

@@ -4,7 +4,6 @@
 //! The postmaster must not depend on shared memory, so it appends these messages to a file. It does
 //! so only while the file exists.
 
-use std::ffi::CStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
 
@@ -48,15 +47,9 @@ unsafe extern "C-unwind" fn on_message(message: *mut pg_sys::ErrorData) {
 unsafe fn record(message: &pg_sys::ErrorData) {
     use PgSqlErrorCode::{ERRCODE_CANT_CHANGE_RUNTIME_PARAM, ERRCODE_SUCCESSFUL_COMPLETION};
     let is = |code: PgSqlErrorCode| message.sqlerrcode == code as i32;
+    let parts = [message.message_id, message.message, message.detail, message.context];
     // SAFETY: as the caller promises.
-    let [form, text, detail, context] =
-        [message.message_id, message.message, message.detail, message.context].map(|text| {
-            if text.is_null() {
-                Default::default()
-            } else {
-                unsafe { CStr::from_ptr(text) }.to_string_lossy()
-            }
-        });
+    let [form, text, detail, context] = parts.map(|part| unsafe { facts::setting(part) });
     // The last message is also the summary for values that need a restart.
     let is_complaint = form.contains("not reloaded")
         || !(is(ERRCODE_SUCCESSFUL_COMPLETION)
@@ -67,7 +60,7 @@ unsafe fn record(message: &pg_sys::ErrorData) {
         && file.metadata().is_ok_and(|file| file.len() < FILE_BYTES_MAX)
     {
         let notes = [detail, context].into_iter().filter(|note| !note.is_empty());
-        let line = notes.fold(text.into_owned(), |line, note| format!("{line} ({note})"));
+        let line = notes.fold(text, |line, note| format!("{line} ({note})"));
         // Nothing can be reported from here.
         let _ = file.write_all((one_line(&line, LINE_BYTES_MAX) + "\n").as_bytes());
     }

@@ -61,7 +61,7 @@ impl Identity {
 
     /// Replaces the identity. After a crash, the old or the new one is complete.
     pub fn store(&self, dir: &Path) -> Result<(), StorageError> {
-        replace_file(&dir.join("identity"), &self.text(), 0o600)
+        replace_file(&dir.join("identity"), self.text(), 0o600)
     }
 
     fn text(&self) -> String {

@@ -41,6 +41,6 @@ impl WalPositions {
         lines.add("primary_stop_lsn", self.primary_stop_lsn);
         lines.add("own_stop_timeline", self.own_stop.0);
         lines.add("own_stop_lsn", self.own_stop.1);
-        replace_file(&dir.join("wal"), &lines.seal(), 0o600)
+        replace_file(&dir.join("wal"), lines.seal(), 0o600)
     }
 }

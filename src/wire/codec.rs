@@ -273,6 +273,15 @@ impl<T: Wire> Wire for Option<T> {
     }
 }
 
+impl<T: Wire> Wire for Box<T> {
+    fn put(&self, out: &mut Writer<'_>) {
+        T::put(self, out);
+    }
+    fn take(from: &mut Reader<'_>) -> Result<Box<T>, DecodeError> {
+        T::take(from).map(Box::new)
+    }
+}
+
 impl<T: Wire, E: Wire> Wire for Result<T, E> {
     fn put(&self, out: &mut Writer<'_>) {
         self.is_ok().put(out);

@@ -67,6 +67,7 @@ samples! {
     };
     [A: Sample, B: Sample] (A, B): random => (A::sample(random), B::sample(random));
     [T: Sample] Option<T>: random => bool::sample(random).then(|| T::sample(random));
+    [T: Sample] Box<T>: random => Box::new(T::sample(random));
     [T: Sample, E: Sample] Result<T, E>: random => match bool::sample(random) {
         true => Ok(T::sample(random)),
         false => Err(E::sample(random)),

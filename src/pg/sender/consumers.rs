@@ -41,7 +41,7 @@ fn read(slot: &str, file: &str) -> u64 {
 }
 
 fn write(slot: &str, file: &str, number: u64) -> Result<(), StorageError> {
-    replace_file(&path(slot, file), &format!("{number}\n"), 0o640)
+    replace_file(&path(slot, file), format!("{number}\n"), 0o640)
 }
 
 /// [`SlotPosition::started_on`]

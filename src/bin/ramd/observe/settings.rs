@@ -23,7 +23,7 @@ pub fn in_log(daemon: &Daemon) -> Option<(SharedSettings, bool)> {
     let done =
         local::ask(&daemon.pgraft.data_dir, &NodeRequest::Settings, READ_TIMEOUT).ok()?.ok()?;
     let Found::Settings(settings) = done.found else { return None };
-    Some((settings, done.value))
+    Some((*settings, done.value))
 }
 
 /// Requests a change without a login, and so without a check of privileges.
