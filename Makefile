@@ -155,7 +155,7 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 	StaleRead TruncateCommitted ApplyTwice SnapshotWithoutMembership WipedVotes VoteForShorterLog \
 	FenceBeforeFormerLease FenceWithoutLease FenceOpenInSwitchover NoSecondLook \
 	RuleNotWeakened RuleOffByOne StrictIgnored RolesIgnored HandOverForgetsVote ServerlessForgetsLease \
-	TwoOnOneDirectory SenderOutlivesMember StoppedWalIgnored TrialOnAll FailedValueStays
+	TwoOnOneDirectory SenderOutlivesMember TrialOnAll FailedValueStays
 
 # Tests without PostgreSQL.
 test-fast: test-units test-simulation

@@ -92,7 +92,8 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 // Those of a standby show in its state.
                 let is_well = member.is_primary() && member.is_promoted && member.reason.is_empty();
                 let is_new = |problem: &&String| {
-                    (is_well && *problem != NO_STANDBY) || problem.contains(TAKEN_BACK)
+                    (is_well && *problem != NO_STANDBY)
+                        || (problem.contains(TAKEN_BACK) && !member.reason.contains(*problem))
                 };
                 for problem in own.pgraft.server_problems.iter().filter(is_new) {
                     add(&format!("{name}: {problem}"), "pgraftctl doctor");

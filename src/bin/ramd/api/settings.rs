@@ -38,8 +38,10 @@ pub struct NodeSettings {
     /// The log entry with the last change that this node knows.
     pub changed_at: u64,
     pub pending_restart: Vec<String>,
-    /// The changes that this server has taken back, as sentences.
-    pub taken_back: Vec<String>,
+    /// A sentence for each value of the cluster that this server cannot have.
+    pub notes: Vec<String>,
+    /// Whether ramd could not log in, so that only `cluster` is known of PostgreSQL.
+    pub lacks_server: bool,
     /// The settings on the command line of the server.
     #[serde(skip_serializing)]
     overridden: Vec<String>,
@@ -112,7 +114,12 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
                 local_value: None,
             };
             let cluster = settings.all().map(setting).collect();
-            NodeSettings { cluster, loaded_unix_ms: unix_ms(), ..NodeSettings::default() }
+            NodeSettings {
+                cluster,
+                lacks_server: true,
+                loaded_unix_ms: unix_ms(),
+                ..NodeSettings::default()
+            }
         }
         (Err(error), None) => return Err(error),
     };
@@ -127,13 +134,15 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
                 && of_server.overridden.contains(name)
                 && of_server.postgresql.get(name).and_then(|now| now.parse().ok()) == primary
         };
-        let pending = of_server.pending_restart.iter().filter(|name| !is_standby || !stays(name));
-        of_server.pending_restart = pending.cloned().collect();
+        let (kept, pending): (Vec<String>, _) =
+            of_server.pending_restart.iter().cloned().partition(|name| is_standby && stays(name));
+        let note = |name| format!("{name} keeps the higher value of the primary");
+        (of_server.notes, of_server.pending_restart) = (kept.iter().map(note).collect(), pending);
     }
     let ledger = ledger(&api.daemon);
     let failed = of_server.cluster.iter_mut().filter(|row| ledger.failed.contains_key(&row.name));
     failed.for_each(|row| row.state = None);
-    of_server.taken_back = ledger.problems();
+    of_server.notes.extend(ledger.problems());
     let file = api.daemon.settings.data.join("postgresql.auto.conf").metadata();
     let written = file.ok().and_then(|file| file.modified().ok()?.duration_since(UNIX_EPOCH).ok());
     Ok(NodeSettings {

@@ -16,12 +16,13 @@ use super::client::{Client, typed};
 use super::servers::{POLL_INTERVAL, client_of, find};
 use super::show::text;
 use super::{Connection, Exit, Failure, Mode, pretty, print, restart};
-use crate::api::Member;
 use crate::api::settings::{NodeSettings, Progress, lines};
+use crate::api::{Member, State};
 use crate::clock::unix_ms;
 
 /// How long the servers may need to write and load a change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const NO_LOGIN: &str = "ramd cannot log in, so the values in force are unknown";
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
@@ -86,8 +87,16 @@ pub fn run(command: &Command) -> Result<Exit, Failure> {
 pub fn restart_pending(connection: &Connection, mode: Mode) -> Result<Exit, Failure> {
     let mut pending = Vec::new();
     for (member, settings) in applied(&Client::new(connection)?)? {
-        if member.is_up() && !settings?.pending_restart.is_empty() {
-            pending.push(member.id);
+        // A server that is down gets the settings when it starts.
+        if !member.is_up() && member.state != State::Rejecting {
+            continue;
+        }
+        match settings? {
+            own if own.lacks_server => {
+                return Err(Failure::new(Exit::NoAnswer, format!("{}: {NO_LOGIN}", member.name)));
+            }
+            own if own.pending_restart.is_empty() => {}
+            _ => pending.push(member.id),
         }
     }
     if pending.is_empty() {
@@ -162,7 +171,10 @@ fn remarks(answers: &Answers, counts: impl Fn(&str) -> bool) -> String {
                 selected
                     .filter_map(|setting| setting.difference())
                     .for_each(|(what, _)| say(&what));
-                node.taken_back.iter().for_each(|sentence| say(sentence));
+                node.notes.iter().for_each(|sentence| say(sentence));
+                if node.lacks_server {
+                    say(NO_LOGIN);
+                }
                 if !node.pending_restart.is_empty() {
                     say(&format!("pending restart: {}", node.pending_restart.join(", ")));
                 }
