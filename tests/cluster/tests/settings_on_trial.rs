@@ -74,6 +74,19 @@ fn a_server_that_fails_after_its_restart_runs_with_the_last_values_that_have_wor
 }
 
 #[test]
+fn a_server_that_was_down_during_the_first_change_takes_a_bad_value_back() {
+    with(formed("trial-absent"), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let (first, third) = (cluster.node(1), cluster.node(3));
+        first.change(&["stop", "node3", "--yes"])?;
+        first.change(&["config", "set", "--node", "node3", "session_preload_libraries=missing"])?;
+        first.change(&["start", "node3"])?;
+        first.await_output(&["status"], "session_preload_libraries was taken back")?;
+        await_value(third, "SHOW session_preload_libraries", "")
+    });
+}
+
+#[test]
 fn after_a_power_cut_all_servers_start_without_a_value_that_is_not_proven() {
     with(formed("trial-power"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;

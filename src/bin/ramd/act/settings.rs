@@ -79,7 +79,19 @@ fn write(files: &SettingFiles, mut ledger: Ledger, wanted: &SettingValues) -> Re
 pub fn apply(daemon: &Daemon) -> Result<()> {
     let files = files(daemon);
     let ledger = files.ledger()?;
-    let wanted = wanted(daemon, &ledger, &files.present()?);
+    let present = files.present()?;
+    let mut wanted = wanted(daemon, &ledger, &present);
+    if ledger.excused.is_none() && ledger.failed.is_empty() {
+        // The worker has never checked this server, so it could not tell whether a new value is the
+        // cause of a failed check. Only removals are applied now; it writes the other values later.
+        wanted.retain(|name, value| match present.get(name) {
+            Some(old) if ledger.has_written(name, old) => {
+                value.clone_from(old);
+                true
+            }
+            _ => is_rule_file(name),
+        });
+    }
     write(&files, ledger, &wanted)
 }
 
@@ -108,7 +120,7 @@ pub fn start_with_others(
         names if names.is_empty() => ledger.failed.clear(),
         names => ledger.fail(names, &present, &format!("it did not start: {why}")),
     }
-    if ledger == before {
+    if ledger == before && ledger.changes(&wanted, &present).keys().all(|name| is_rule_file(name)) {
         return Ok(None);
     }
     let problems = ledger.problems();

@@ -8,6 +8,7 @@ mod leadership;
 mod membership;
 mod roles;
 mod serverless;
+mod settings;
 mod sites;
 mod slots;
 mod snapshots;
