@@ -162,11 +162,11 @@ bugs! {
     StrangerKeepsSlot = "a stranger that has the slot of a member is not disconnected",
     /// A node id may be given out again.
     SenderOutlivesMember = "the WAL sender of a removed node counts for the next one with its id",
-    /// The votes of stand-ins are no answers of servers.
+    /// A majority of votes may include only one running server.
     StoppedWalIgnored = "a server is promoted although one that was shut down has more WAL",
     /// A mistake reaches the primary.
     TrialOnAll = "all servers try a change of settings at once",
-    /// Unknown is not safe.
+    /// The first server may be silent because of the change.
     SilenceProves = "a change of settings passes if its first server does not answer",
     /// The log has a value that does not work.
     FailedTrialPasses = "a change of settings passes although a server has failed with it",

@@ -15,8 +15,8 @@ use crate::storage::{StorageError, replace_file};
 pub struct SettingFiles {
     /// The data directory.
     pub data: PathBuf,
-    /// The files of rules that may be read and changed, by the names of their settings.
-    pub rules: Vec<(&'static str, PathBuf)>,
+    /// The authentication files that may be read and changed, by the names of their settings.
+    pub auth_files: Vec<(&'static str, PathBuf)>,
 }
 
 /// The contents of a file; none if it does not exist.
@@ -44,24 +44,24 @@ impl SettingFiles {
         replace_file(&self.data.join(ledger::FILE), ledger.to_string(), 0o600)
     }
 
-    /// The values in `postgresql.auto.conf`, and the digests of the files of rules.
+    /// The values in `postgresql.auto.conf`, and the digests of the authentication files.
     pub fn present(&self) -> Result<SettingValues, StorageError> {
         let text = read(&self.data.join(auto_conf::FILE))?;
         let mut values = auto_conf::values(&String::from_utf8_lossy(&text));
-        for (name, path) in &self.rules {
-            // The other settings do not depend on it, and `write` reports the error.
+        for (name, path) in &self.auth_files {
+            // An unreadable file must not block other settings. `write` reports the error.
             let known = read(path).map_or("unreadable".to_owned(), |text| digest(&text));
             values.insert((*name).to_owned(), known);
         }
         Ok(values)
     }
 
-    /// Makes the changes, which the stored ledger must know. A file of rules gets the text, or with
-    /// `None` the last one that has worked. The data directory keeps that, and the last text of
-    /// the administrator.
+    /// Makes the changes, which the stored ledger must contain. For an authentication file, `None`
+    /// restores the last text that has worked. That text and the administrator's own are saved in
+    /// the data directory.
     pub fn write(&self, changes: &SettingChanges) -> Result<(), StorageError> {
         let mut values = changes.clone();
-        for (name, path) in &self.rules {
+        for (name, path) in &self.auth_files {
             let Some(text) = values.remove(*name) else { continue };
             let (old, copy) = (read(path)?, self.data.join(format!("pgraft.{name}.old")));
             let ledger = self.ledger()?;

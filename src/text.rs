@@ -1,4 +1,9 @@
-//! Texts for log messages: of limited length and without control characters.
+//! Texts for log messages, of limited length and without control characters; bytes as text.
+
+/// Returns two hexadecimal digits for each byte.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
 
 /// The longest start of `text` of at most `bytes_max` bytes that does not split a character.
 pub fn cut(text: &str, bytes_max: usize) -> &str {

@@ -9,12 +9,12 @@ use crate::raft::{LogIndex, NodeId};
 pub const SETTINGS_MAX: usize = 500;
 /// The longest value.
 pub const SETTING_BYTES_MAX: usize = 1000;
-/// The longest file of rules.
-pub const RULES_BYTES_MAX: usize = 16_000;
+/// The longest authentication file.
+pub const AUTH_FILE_BYTES_MAX: usize = 16_000;
 
-/// The settings whose value is a whole file of rules, each with the setting of PostgreSQL that
-/// names the file.
-pub const RULE_FILES: [(&str, &str); 2] = [("pg_hba", "hba_file"), ("pg_ident", "ident_file")];
+/// The authentication files: settings whose value is the whole `pg_hba.conf` or `pg_ident.conf`,
+/// each with the setting of PostgreSQL that names the file.
+pub const AUTH_FILES: [(&str, &str); 2] = [("pg_hba", "hba_file"), ("pg_ident", "ident_file")];
 
 /// The keys of `pgraft.conf` that should be the same on all nodes.
 pub const SHARED_KEYS: [&str; 14] = [
@@ -81,7 +81,7 @@ impl SharedSettings {
         node.map_or(Some(&self.common), |node| self.exceptions.get(&node))
     }
 
-    /// Whether these changes are made.
+    /// Whether the settings already have these values.
     pub fn has(&self, node: Option<NodeId>, changes: &SettingChanges) -> bool {
         let value = |name| self.of(node).and_then(|values| values.get(name));
         changes.iter().all(|(name, new)| value(name) == new.as_ref())
@@ -106,7 +106,7 @@ impl SharedSettings {
     pub fn postgresql(&self, node: NodeId) -> SettingValues {
         let tried = self.trial_for(node).and_then(|(_, on)| self.changed(on.node, &on.changes));
         tried.as_ref().unwrap_or(self).those(|name, of| {
-            !is_of_pgraft(name) && is_readable(name) && of.is_none_or(|of| of == node)
+            !is_of_pgraft(name) && is_valid_in_file(name) && of.is_none_or(|of| of == node)
         })
     }
 
@@ -129,13 +129,13 @@ pub fn is_of_pgraft(name: &str) -> bool {
     SHARED_KEYS.contains(&name) || name == PERMANENT_SLOTS
 }
 
-/// Whether a setting is one of the [`RULE_FILES`].
-pub fn is_rule_file(name: &str) -> bool {
-    RULE_FILES.iter().any(|(known, _)| *known == name)
+/// Whether a setting is one of the [`AUTH_FILES`].
+pub fn is_auth_file(name: &str) -> bool {
+    AUTH_FILES.iter().any(|(known, _)| *known == name)
 }
 
 /// Whether a configuration file may have this name. `ALTER SYSTEM` also accepts more than one dot.
-pub fn is_readable(name: &str) -> bool {
+pub fn is_valid_in_file(name: &str) -> bool {
     let is_word = |word: &str| word.starts_with(|c: char| c.is_ascii_lowercase() || c == '_');
     name.split('.').count() <= 2 && name.split('.').all(is_word)
 }
@@ -154,7 +154,7 @@ pub fn is_slot_name(name: &str) -> bool {
 pub fn is_setting(name: &str, value: &str) -> bool {
     let is_plain = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '_' | '.');
     let (bytes_max, allowed) =
-        if is_rule_file(name) { (RULES_BYTES_MAX, "\t\r\n") } else { (SETTING_BYTES_MAX, "") };
+        if is_auth_file(name) { (AUTH_FILE_BYTES_MAX, "\t\r\n") } else { (SETTING_BYTES_MAX, "") };
     (1..=63).contains(&name.len())
         && name.chars().all(is_plain)
         && value.len() <= bytes_max

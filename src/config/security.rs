@@ -110,7 +110,7 @@ pub fn create_token_file(path: &Path) -> io::Result<bool> {
         Err(error) => return Err(error),
     };
     let written = random_bytes::<32>().and_then(|bytes| {
-        let secret: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let secret = crate::text::hex(&bytes);
         writeln!(file, "{secret}").and_then(|()| file.sync_all())
     });
     if written.is_err() {

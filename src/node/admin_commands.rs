@@ -2,7 +2,7 @@
 //! `pgraft_remove_node()`, `pgraft_transfer_leadership()`, `pgraft_pause()`,
 //! `pgraft_force_election()` and of the hand-off before `pgraft_stop()`.
 
-use crate::cluster::settings::{SETTINGS_MAX, SHARED_KEYS, is_rule_file};
+use crate::cluster::settings::{SETTINGS_MAX, SHARED_KEYS, is_auth_file};
 use crate::cluster::{
     Address, AdminRequest, Answer, Command, Done, Failure, FailureKind, Member, Members, Primary,
     RoleChange, Roles, SettingChanges, Site, Source, Version,
@@ -192,7 +192,7 @@ impl<E: Effects> Operator<'_, E> {
         let checked = match (cluster.settings.changed(node, changes), node.and(shared_key)) {
             (_, Some(key)) => Err(format!("\"{key}\" must be the same on all nodes")),
             _ if cluster.version < Version::V1_3
-                && changes.keys().any(|name| is_rule_file(name)) =>
+                && changes.keys().any(|name| is_auth_file(name)) =>
             {
                 Err("pg_hba and pg_ident need all nodes to run pgraft 1.3".to_owned())
             }
@@ -205,7 +205,7 @@ impl<E: Effects> Operator<'_, E> {
         match (trial::plan(self.cx, node, changes), &cluster.settings.trial) {
             _ if dry_run => succeeded(),
             (None, _) => self.propose(&Command::SetSettings { node, changes: changes.clone() }),
-            // A former leader has begun it.
+            // The same change is on trial already, for example under a former leader.
             (Some(_), Some((at, on))) if (on.node, &on.changes) == (node, changes) => {
                 Step::Next(Stage::OnTrial(*at))
             }

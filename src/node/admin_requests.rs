@@ -29,7 +29,7 @@ enum Caller {
     Local { token: u64 },
     /// Another node, which numbers the requests that it forwards.
     Remote { node: NodeId, request_id: u64 },
-    /// The reconciler, which learns the effect from its desired state.
+    /// The reconciler. It needs no answer, because its next desired state shows the result.
     Reconciler,
 }
 

@@ -482,7 +482,7 @@ impl Failover {
 
     /// The report on this node's server; from a leader, also the reason why there is no primary.
     pub(super) fn report_packet<E: Effects>(&self, cx: &Context<E>) -> Packet {
-        // Nodes before pgraft 1.3 get only its sentence.
+        // Nodes before pgraft 1.3 cannot decode this reason, and get only its text.
         let is_known = |reason: &&NoPrimary| {
             cx.cluster.version >= Version::V1_3
                 || !matches!(reason, NoPrimary::BehindStopped { .. })

@@ -103,7 +103,8 @@ impl KnownWal {
         }
     }
 
-    /// Takes a report of the own server. Its shutdown is remembered until it has more WAL.
+    /// Takes a report of this node's server. Its position at the shutdown is kept until it has more
+    /// WAL.
     pub fn hear_own(&mut self, report: &ServerReport) {
         let has_more = report.receiving && (report.timeline, report.wal_lsn) > self.known.own_stop;
         if report.stop_lsn != 0 {

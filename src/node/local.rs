@@ -95,9 +95,9 @@ impl Listener {
             };
             match stream {
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
-                // The process lacks a resource.
+                // For example, the process is out of file descriptors.
                 Err(_) => std::thread::sleep(SEND_MAX),
-                // The client notices an error.
+                // After an error the connection is closed, which the client reports.
                 Ok(stream) => drop(answer(stream)),
             }
         }

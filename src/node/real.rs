@@ -339,7 +339,7 @@ impl Effects for Real {
     fn to_main(&mut self, message: ToMain) {
         let is_answered = match &message {
             ToMain::Answer { token, answer } if (FIRST_TOKEN..u64::MAX).contains(token) => {
-                // Nobody waits for it if the queue is full.
+                // If the queue is full, the request has timed out already.
                 let _ = self.local_answers.try_send((*token, answer.clone()));
                 true
             }

@@ -15,7 +15,7 @@ use crate::raft::{LogIndex, NodeId};
 
 /// Without an answer of the first server within this time, the change is taken back.
 const FIRST_NS_MAX: u64 = 7_000_000_000;
-/// The others have so long. A server that fails later takes the change back by itself.
+/// The time limit for the other servers. One that fails later takes the change back by itself.
 const OTHERS_NS_MAX: u64 = 2_500_000_000;
 
 /// The trial for a change; `None` if it needs none, or no server that it concerns runs.
@@ -25,7 +25,7 @@ pub(super) fn plan<E: Effects>(
     changes: &SettingChanges,
 ) -> Option<Trial> {
     let cluster = &cx.cluster;
-    // A removal is the way back, which must not depend on any server.
+    // A removal has no trial, because it must succeed even if no server works.
     let mut names = changes.iter().filter(|(name, value)| value.is_some() && !is_of_pgraft(name));
     names.next().filter(|_| cluster.version >= Version::V1_3 && cx.config.integration_enabled)?;
     let report = |id: NodeId| cx.report_of(id).unwrap_or_default();

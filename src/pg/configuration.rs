@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{facts, guc};
-use crate::cluster::settings::RULE_FILES;
+use crate::cluster::settings::AUTH_FILES;
 use crate::cluster::{SettingChanges, SettingValues};
 use crate::server::ledger;
 use crate::server::reconciler::SavedSetting;
@@ -108,8 +108,8 @@ pub(super) fn saved(setting: SavedSetting) -> Option<String> {
 /// The files that have the settings of the cluster.
 pub(super) fn setting_files() -> SettingFiles {
     let path = |setting| facts::setting_named(&CString::new(setting).unwrap_or_default()).into();
-    let rules = RULE_FILES.map(|(name, setting)| (name, path(setting))).into();
-    SettingFiles { data: guc::data_directory(), rules }
+    let auth_files = AUTH_FILES.map(|(name, setting)| (name, path(setting))).into();
+    SettingFiles { data: guc::data_directory(), auth_files }
 }
 
 /// Changes them, and reloads the configuration. This needs neither a login nor another process.

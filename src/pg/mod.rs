@@ -13,7 +13,7 @@
 //! - `report` — converts failures to errors with SQLSTATEs
 //! - `facts` — the state of this PostgreSQL server; `receiver`, `slots`, `synchronous`,
 //!   `timelines`, `configuration` and `wait_events` have one part each
-//! - `complaints` — what the postmaster says against its configuration
+//! - `reload_errors` — the errors that the postmaster logs during a reload
 //! - `startup` — requests to the startup process
 //! - `wal_segment` — the files of WAL segments
 //! - `segment_end` — received WAL that ends with a segment, within a record
@@ -22,7 +22,6 @@
 
 mod admin;
 mod command;
-mod complaints;
 mod configuration;
 mod facts;
 mod fence;
@@ -32,6 +31,7 @@ mod guc;
 mod latch;
 mod memory;
 mod receiver;
+mod reload_errors;
 mod report;
 mod segment_end;
 mod sender;
@@ -65,7 +65,7 @@ pub fn init() {
     // Servers that pg_upgrade starts must not connect to the cluster. In these and in single-user
     // mode no worker could take the lease for which commits would wait.
     if !upgrading && is_server {
-        complaints::install();
+        reload_errors::install();
         fence::install();
         function_calls::install();
         startup::install();

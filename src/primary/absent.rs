@@ -35,7 +35,7 @@ impl Returning {
 }
 
 impl LostPrimary<'_> {
-    /// The largest of a number that the nodes remember of the lost primary.
+    /// The highest value of a position that any node has recorded for the lost primary.
     pub(super) fn remembered(&self, number: impl Fn(&WalPositions) -> u64) -> u64 {
         let epoch = self.now.cluster.epoch();
         self.memories.values().filter(|known| known.epoch == epoch).map(number).max().unwrap_or(0)
@@ -79,7 +79,7 @@ impl LostPrimary<'_> {
         let may_have_more = |node: &NodeId| {
             let known = self.memories.get(node).copied().unwrap_or_default();
             let own = (known.own_timeline, known.own_lsn);
-            // What a primary had when it crashed is a matter of `failover_max_lag`.
+            // `failover_max_lag` limits the loss of a crashed primary's own WAL.
             (*node != self.node && self.lacks(&answers[&best].position, own) > 0)
                 || (is_unknown && self.may_choose(*node) && known.own_stop == (0, 0))
         };

@@ -28,7 +28,7 @@ pub struct DesiredState {
     pub delay_ms: Option<u32>,
     /// The settings of PostgreSQL in the log; `None`: unknown.
     pub settings: Option<SettingValues>,
-    /// The entry with their last change.
+    /// The log entry with the last change of `settings`.
     pub settings_at: LogIndex,
     /// The trial of which `settings` has the values.
     pub trial: Option<OwnTrial>,

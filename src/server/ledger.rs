@@ -5,24 +5,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::cluster::settings::{is_readable, is_rule_file, is_setting};
+use crate::cluster::settings::{is_auth_file, is_setting, is_valid_in_file};
 use crate::cluster::{SettingChanges, SettingValues};
 use crate::text::one_line;
 
 /// The file in the data directory. pgraft 1.2 reads only the lines of `written`.
 pub const FILE: &str = "pgraft.settings";
-/// The words in each of [`Ledger::problems`].
+/// The phrase by which ramd recognizes the sentences of [`Ledger::problems`].
 pub const TAKEN_BACK: &str = "was taken back on this server";
 const WHY_BYTES_MAX: usize = 400;
 
-/// The contents of that file. A file of rules is represented by its [`digest`].
+/// The contents of that file. An authentication file is represented by its [`digest`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ledger {
     /// pgraft changes only these values. After a crash, the file may have the old or the new one.
     pub written: BTreeSet<(String, String)>,
     /// For each value that has not proven itself yet, the last one that has worked.
     pub proven: SettingChanges,
-    /// The last text of each file of rules that the log has given this server for good.
+    /// For each authentication file, the digest of the last text from the log that has proven
+    /// itself.
     pub settled: SettingValues,
     /// The changes that were taken back, and why. They are not repeated by themselves.
     pub failed: BTreeMap<String, (Option<String>, String)>,
@@ -32,14 +33,14 @@ pub struct Ledger {
     pub needs_restart: bool,
 }
 
-/// What stands for the text of a file of rules.
+/// The checksum that represents the text of an authentication file.
 pub fn digest(text: &[u8]) -> String {
     format!("{:08x}", crc32c::crc32c(text))
 }
 
 /// The values of the log as the ledger has them.
 pub fn wanted(values: &SettingValues) -> SettingValues {
-    let known = |(name, value): (&String, &String)| match is_rule_file(name) {
+    let known = |(name, value): (&String, &String)| match is_auth_file(name) {
         true => (name.clone(), digest(value.as_bytes())),
         false => (name.clone(), value.clone()),
     };
@@ -96,12 +97,13 @@ impl Ledger {
             let has_failed =
                 self.failed.get(name).is_some_and(|(failed, _)| failed.as_ref() == value);
             let is_ours = now.is_none_or(|now| self.has_written(name, now));
-            // A file of rules keeps its text, also one by hand, until the log has another one.
+            // An authentication file keeps its text, including manual edits, until the log has a
+            // new one.
             let is_kept =
-                is_rule_file(name) && value.is_none_or(|v| self.settled.get(name) == Some(v));
+                is_auth_file(name) && value.is_none_or(|v| self.settled.get(name) == Some(v));
             let target = match has_failed || is_kept {
                 true => self.proven.get(name).filter(|_| is_ours)?.as_ref(),
-                false => (is_ours || is_rule_file(name)).then_some(value)?,
+                false => (is_ours || is_auth_file(name)).then_some(value)?,
             };
             let is_due = target != now && is_setting(name, "");
             is_due.then(|| (name.clone(), target.cloned()))
@@ -114,15 +116,16 @@ impl Ledger {
         self.proven.get(name).is_some_and(|proven| proven.as_ref() == value)
     }
 
-    /// Records the changes that follow now, and forgets what is past. The ledger must be stored
-    /// before they are made.
+    /// Records the changes that are about to be made, and removes outdated entries. The ledger must
+    /// be stored before they are made.
     pub fn begin(
         &mut self,
         changes: &SettingChanges,
         wanted: &SettingValues,
         present: &SettingValues,
     ) {
-        // Of the values that have failed together, the log may have given up the one to blame.
+        // If the log no longer has one of several values that failed together, the others are tried
+        // again.
         let outdated =
             self.failed.iter().filter(|(name, (value, _))| wanted.get(*name) != value.as_ref());
         let reasons: BTreeSet<String> = outdated.map(|(_, (_, why))| why.clone()).collect();
@@ -137,18 +140,18 @@ impl Ledger {
         let kept = old.iter().filter(|(name, value)| {
             counts(present, name, value)
                 || counts(&self.settled, name, value)
-                || (is_rule_file(name) && !present.contains_key(name))
+                || (is_auth_file(name) && !present.contains_key(name))
         });
         let adopted = wanted.iter().filter(|(name, value)| counts(present, name, value));
         let new = changes.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
         let added = adopted.chain(new).map(|(name, value)| (name.clone(), value.clone()));
         self.written = kept.cloned().chain(added).collect();
-        for name in changes.keys().filter(|name| is_readable(name)) {
+        for name in changes.keys().filter(|name| is_valid_in_file(name)) {
             self.proven.entry(name.clone()).or_insert_with(|| present.get(name).cloned());
         }
         self.settled.retain(|name, _| wanted.contains_key(name));
         let is_settled = |(name, value): &(&String, &String)| {
-            is_rule_file(name)
+            is_auth_file(name)
                 && present.get(*name) == Some(value)
                 && !self.proven.contains_key(*name)
         };

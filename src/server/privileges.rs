@@ -27,7 +27,7 @@ const TUNING_OF_MODULES: &str = "\
     plpgsql.check_asserts plpgsql.extra_* plpgsql.print_strict_params \
     postgres_fdw.application_name";
 
-/// Settings that make the server check more with this value, and less with the other one.
+/// Boolean settings that protect the server, each with its safe value.
 const CHECKS: [(&str, bool); 7] = [
     ("fsync", true),
     ("full_page_writes", true),
@@ -38,8 +38,8 @@ const CHECKS: [(&str, bool); 7] = [
     ("allow_alter_system", false),
 ];
 
-/// Any user may set some of these for a session. For all sessions, they would let a role have a
-/// superuser run its code.
+/// Settings that name programs, libraries or files. Any user may set some of them for one session,
+/// but with a value for all sessions, a role could make a superuser run its code.
 const CODE: &str = "*command *library *libraries *provider *path *dir *directory *directories \
                     *file *filename *_init *start_proc";
 

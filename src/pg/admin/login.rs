@@ -13,7 +13,7 @@ use crate::text::one_line;
 
 /// The limit for all attempts of one login.
 pub(super) const MS_MAX: c_int = 2500;
-/// All connections may have been in use for a moment.
+/// The pause before the second attempt. The first may have found all connection slots in use.
 const PAUSE: Duration = Duration::from_millis(100);
 const ERROR_BYTES_MAX: usize = 400;
 

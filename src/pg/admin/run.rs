@@ -36,7 +36,7 @@ pub extern "C-unwind" fn pgraft_admin_worker_main(arg: pg_sys::Datum) {
     // a database name it can use the shared catalogs only, as the superuser that initdb created.
     unsafe {
         pg_sys::BackgroundWorkerUnblockSignals();
-        // A limit for the users must not end a failover.
+        // `transaction_timeout` is meant for users, and must not interrupt a failover.
         let (context, source) = (pg_sys::GucContext::PGC_SUSET, pg_sys::GucSource::PGC_S_OVERRIDE);
         pg_sys::SetConfigOption(c"transaction_timeout".as_ptr(), c"0".as_ptr(), context, source);
         pg_sys::BackgroundWorkerInitializeConnection(ptr::null(), ptr::null(), 0);
@@ -170,8 +170,8 @@ fn await_reload() -> Result<(), String> {
     Ok(())
 }
 
-/// Does something that waits. The timeout raises an ERROR out of it, after which `run` turns it
-/// off.
+/// Runs `work` with a time limit. At the limit PostgreSQL raises an ERROR, and `run` disables the
+/// timer.
 fn within<T>(ms: c_int, work: impl FnOnce() -> T) -> T {
     // SAFETY: this process handles timeouts, as it has a database connection.
     unsafe { enable_timeout_after(STATEMENT_TIMEOUT, ms) };

@@ -33,7 +33,7 @@ To use the server outside the cluster, delete this file and pgraft.member.
 /// Whether [`Label::backups`] counts this session.
 static IS_COUNTED: AtomicBool = AtomicBool::new(false);
 
-/// What decides about the file, in shared memory.
+/// The state in shared memory that determines whether the file must exist.
 #[repr(C)]
 pub(in crate::pg) struct Label {
     is_wanted: AtomicBool,
@@ -86,7 +86,7 @@ fn write(has_identity: bool) -> io::Result<()> {
     File::open(guc::data_directory())?.sync_all()
 }
 
-/// A line that is true of a file, but not of its copy.
+/// A line that identifies this file, and is different for any copy of it.
 fn identity(file: &fs::Metadata) -> String {
     match file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
         Some(time) => format!("This file was created at {} ns.\n", time.as_nanos()),
@@ -99,7 +99,8 @@ fn identity(file: &fs::Metadata) -> String {
 pub(in crate::pg) fn allow_start() {
     let Some(recorded) = read() else { return };
     let is_original = match recorded.is_empty() {
-        // Backup programs leave out this file, which every start writes.
+        // Every start writes `postmaster.opts`, and backup programs omit it. So a directory without
+        // it was restored from a backup.
         true => guc::data_directory().join("postmaster.opts").exists(),
         false => fs::metadata(path()).is_ok_and(|file| identity(&file) == recorded),
     };

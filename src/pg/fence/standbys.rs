@@ -47,7 +47,7 @@ pub(super) fn wait(page: &StatusPage, record: Record) {
     let Some(reached) = requested(record) else {
         // SAFETY: set when the process started.
         let is_autovacuum = unsafe { pg_sys::MyBackendType } == B_AUTOVAC_WORKER;
-        // These two acknowledge their commits to nobody.
+        // No client waits for the commits of autovacuum or of a subscription.
         if !is_autovacuum && !subscription::is_worker() {
             area.unawaited_lsn.fetch_max(end, Ordering::Relaxed);
         }

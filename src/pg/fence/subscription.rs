@@ -43,7 +43,8 @@ pub(super) fn is_worker() -> bool {
 /// transaction, before it connects.
 #[inline]
 pub(super) fn after_transaction() {
-    // SAFETY: the only thread of a backend. Both tables live until the process ends.
+    // SAFETY: a backend has only one thread. Neither PostgreSQL's table of functions nor the copy
+    // is ever freed.
     unsafe {
         if is_worker() && WRAPPED.is_null() && !pg_sys::WalReceiverFunctions.is_null() {
             WRAPPED = pg_sys::WalReceiverFunctions;

@@ -65,7 +65,7 @@ fn pgraft_prove_site(challenge: Option<&str>) -> String {
         let bytes = pgrx::pg_sys::MOCK_AUTH_NONCE_LEN as usize;
         std::slice::from_raw_parts(pgrx::pg_sys::GetMockAuthenticationNonce().cast(), bytes)
     };
-    format!("{servers} {}", site_proof::of(&site_proof::hex(nonce), challenge, &servers))
+    format!("{servers} {}", site_proof::of(&crate::text::hex(nonce), challenge, &servers))
 }
 
 /// Clears the leader and the state of connections, which are unknown while consensus does not run.

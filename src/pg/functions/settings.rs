@@ -8,8 +8,8 @@ use pgrx::iter::SetOfIterator;
 use pgrx::{PgSqlErrorCode, ereport, pg_extern, pg_sys};
 
 use crate::cluster::settings::{
-    PERMANENT_SLOTS, RULE_FILES, RULES_BYTES_MAX, SETTING_BYTES_MAX, is_of_pgraft, is_readable,
-    is_rule_file, is_setting, is_slot_name, slot_names,
+    AUTH_FILE_BYTES_MAX, AUTH_FILES, PERMANENT_SLOTS, SETTING_BYTES_MAX, is_auth_file,
+    is_of_pgraft, is_setting, is_slot_name, is_valid_in_file, slot_names,
 };
 use crate::cluster::{AdminRequest, Found, NodeRequest, SettingChanges};
 use crate::config::{Config, KEYS};
@@ -56,8 +56,8 @@ fn check(name: &str, value: Option<&str>) {
         report::raise_invalid(format!("cannot set \"{name}\" for the cluster"), "", why)
     };
     if !is_setting(name, value.unwrap_or_default()) {
-        refuse(&match is_rule_file(name) {
-            true => format!("Use a text of at most {RULES_BYTES_MAX} bytes."),
+        refuse(&match is_auth_file(name) {
+            true => format!("Use a text of at most {AUTH_FILE_BYTES_MAX} bytes."),
             false => {
                 format!("Use a plain name, and one line of at most {SETTING_BYTES_MAX} bytes.")
             }
@@ -68,7 +68,7 @@ fn check(name: &str, value: Option<&str>) {
             "Use names of lower case letters, digits and underscores, without the prefix pgraft_.",
         );
     }
-    if value.is_some() && !is_readable(name) {
+    if value.is_some() && !is_valid_in_file(name) {
         refuse(
             "A configuration file cannot have such a name. Use ALTER DATABASE or ALTER ROLE to \
              set it.",
@@ -78,7 +78,7 @@ fn check(name: &str, value: Option<&str>) {
         [name, value.unwrap_or_default()].map(|text| CString::new(text).unwrap_or_default());
     check_privilege(name, &c_value);
     // A name that this version of PostgreSQL does not know any more can be removed.
-    let Some(value) = value.filter(|_| !is_of_pgraft(name) && !is_rule_file(name)) else { return };
+    let Some(value) = value.filter(|_| !is_of_pgraft(name) && !is_auth_file(name)) else { return };
     // SAFETY: a backend in a transaction; the string outlives the call.
     let (flags, is_known) = unsafe {
         (
@@ -114,7 +114,7 @@ fn check(name: &str, value: Option<&str>) {
 
 /// Raises an error if the change needs a grant that the user lacks.
 fn check_privilege(name: &str, value: &CStr) {
-    let file = RULE_FILES.iter().find(|(known, _)| *known == name);
+    let file = AUTH_FILES.iter().find(|(known, _)| *known == name);
     let name = file.map_or(name, |(_, setting)| setting);
     let c_name = CString::new(name).unwrap_or_default();
     let mut switch = false;
@@ -177,7 +177,7 @@ fn pgraft_get_config() -> SetOfIterator<'static, Row> {
         Config::contradictions(&guc::config_file(), &settings.pgraft()).unwrap_or_default();
     let state = |name: &str, value: Option<&String>| match files.auto_conf.get(name) {
         _ if is_of_pgraft(name) => ("written", in_pgraft_conf.get(name)),
-        _ if let Some(text) = value.filter(|_| is_rule_file(name)) => {
+        _ if let Some(text) = value.filter(|_| is_auth_file(name)) => {
             match digest(text.as_bytes()) {
                 wanted if present.get(name) == Some(&wanted) => ("written", None),
                 wanted if ledger.settled.get(name) == Some(&wanted) => ("altered", None),

@@ -52,7 +52,8 @@ impl MemberSenders {
         sender != 0 && self.members.iter().any(|(pid, _)| pid.load(Ordering::Relaxed) == sender)
     }
 
-    /// The process ids of the senders for which logical decoding waits; 0 for a member without one.
+    /// For each member in `synchronized_standby_slots`, the process id of its WAL sender, or 0 if
+    /// it has vouched for none.
     pub(super) fn awaited(&self) -> impl Iterator<Item = i32> {
         let awaited = self.members.iter().filter(|(_, awaited)| awaited.load(Ordering::Relaxed));
         awaited.map(|(pid, _)| pid.load(Ordering::Relaxed))

@@ -43,7 +43,8 @@ static mut WRAPPED: *const Methods = ptr::null();
 /// Wraps the functions of this process. The wrappers have no guard, so an ERROR jumps over them:
 /// nothing in them may need to be dropped.
 pub(super) fn wrap_output() {
-    // SAFETY: the only thread of a backend. Both tables live until the process ends.
+    // SAFETY: a backend has only one thread. Neither PostgreSQL's table of functions nor the copy
+    // is ever freed.
     unsafe {
         if WRAPPED.is_null() {
             WRAPPED = PqCommMethods;

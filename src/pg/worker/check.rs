@@ -1,6 +1,6 @@
-//! Checks whether this server works with its configuration: the postmaster reloads it without a
-//! complaint, and accepts the logins that the cluster needs. A second admin worker tries these, so
-//! that the commands of a failover never wait for them.
+//! Checks whether this server works with its configuration: the postmaster reloads it without an
+//! error, and accepts the logins that the cluster needs. A second admin worker tries these, so that
+//! the commands of a failover never wait for them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,12 +9,12 @@ use crate::cluster::Address;
 use crate::config::{Config, LOGINS_FILE};
 use crate::conninfo::{Conninfo, NOT_FOR_SOCKETS};
 use crate::pg::admin::{AdminProcess, Lane};
-use crate::pg::{complaints, facts, shared};
+use crate::pg::{facts, reload_errors, shared};
 use crate::server::reconciler::{AdminCommand, Failures, NO_CHECK, Server, parameters};
 use crate::server::settings::shortages;
 use crate::sys;
 
-/// For a free background worker, and for its logins.
+/// The time limit for starting a background worker, and for its logins.
 const LIMIT_NS: u64 = 9_000_000_000;
 
 /// A check in progress.
@@ -33,7 +33,8 @@ impl Check {
         others: usize,
         skipped: &BTreeSet<String>,
     ) -> Result<Check, String> {
-        complaints::collect().map_err(|error| format!("could not check the settings: {error}"))?;
+        reload_errors::collect()
+            .map_err(|error| format!("could not check the settings: {error}"))?;
         let logins =
             logins(config, server).into_iter().filter(|(name, _)| !skipped.contains(*name));
         let command = |(name, alternatives): (&str, Vec<Conninfo>)| AdminCommand::Login {
@@ -62,8 +63,8 @@ impl Check {
             None => (NO_CHECK.to_owned(), line.to_owned()),
         };
         let mut failures: Failures = errors.lines().map(of_login).collect();
-        match complaints::take() {
-            // The first complaint is the cause of the others, and of failed logins.
+        match reload_errors::take() {
+            // Each error is reported with the text of the first one, which is usually the cause.
             Ok(lines) => failures.extend(lines.iter().map(|line| (line.clone(), lines[0].clone()))),
             Err(error) => _ = failures.insert(NO_CHECK.to_owned(), error.to_string()),
         }

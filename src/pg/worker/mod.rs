@@ -352,7 +352,7 @@ impl Worker {
         let report = self.reconciliation.report(config);
         let stop_lsn = match report.pg_role {
             _ if !is_orderly || report.restoring => 0,
-            // Only a commit that has not waited may be acknowledged and not flushed.
+            // WAL that is not flushed matters only for commits with `synchronous_commit = off`.
             Some(PgRole::Primary) => {
                 report.wal_lsn.min(facts::last_record() + 1).max(report.unawaited_lsn)
             }

@@ -48,7 +48,7 @@ pub enum AdminCommand {
     SwitchWal,
     /// Log in to this server, and log out.
     Login {
-        /// What the error calls it.
+        /// The name of the login in the error message.
         name: String,
         /// Connection strings, one a line, of which one must succeed.
         conninfos: String,

@@ -93,8 +93,8 @@ pub enum Action {
     SaveSetting(SavedSetting, String),
     /// Delete a saved value.
     ForgetSetting(SavedSetting),
-    /// Change settings of the cluster in the files of the server, and reload it. A file of rules
-    /// without a new text gets the last one that has worked.
+    /// Change settings of the cluster in the files of the server, and reload it. An authentication
+    /// file without a new text gets the last one that has worked.
     WriteSettings(SettingChanges),
     /// Begin to check whether the server works with its configuration.
     Check {
@@ -191,7 +191,7 @@ struct Changes {
     has_diverged: bool,
     check_now: bool,
     check_soon: bool,
-    /// The next step follows at once, but no failover waits for it.
+    /// Plan again at once. Unlike `check_now`, this does not postpone changes of settings.
     check_again: bool,
 }
 
@@ -518,7 +518,7 @@ impl Reconciler {
             && server.saved.restore_command.is_none()
             && server.admin_worker != AdminWorker::Running
             && server.configuration_error.is_empty();
-        // A setting may be the reason why the server never becomes calm.
+        // Settings wait for a failover, but not indefinitely: one of them may be what blocks it.
         let is_long = self.check_now_since_ns.is_some_and(|ns| !is_recent(ns, server.now_ns));
         if !to_do.check_now || is_long {
             self.shared.plan(&desired, server, to_do);

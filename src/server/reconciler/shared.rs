@@ -1,14 +1,14 @@
 //! Writes the settings of the cluster to the files of this server, and takes back those with which
 //! it does not work (docs/decisions/settings-on-trial.md).
 //!
-//! The server is checked before a change and after it. Only a check that has passed before can
-//! speak against the change.
+//! The server is checked before a change and after it. A failed check counts against the change
+//! only if it has passed before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, Changes, SavedSetting, Server};
 use crate::bugs::{self, Bug};
-use crate::cluster::settings::is_rule_file;
+use crate::cluster::settings::is_auth_file;
 use crate::cluster::{SettingChanges, SettingValues};
 use crate::raft::LogIndex;
 use crate::server::DesiredState;
@@ -18,17 +18,17 @@ use crate::server::ledger::{self, Ledger};
 const AGAIN_NS: u64 = 500_000_000;
 /// An agreed value is taken back after so many failed checks. A server may stall for other reasons.
 const ATTEMPTS_MAX: u32 = 3;
-/// The check that fails if no other one could be made.
+/// The key in [`Failures`] which means that the checks could not be run.
 pub const NO_CHECK: &str = "check";
 
 /// The checks that have failed, each with the message of PostgreSQL.
 pub type Failures = BTreeMap<String, String>;
 
-/// What is observed for this part of a plan.
+/// The state of the files that hold the settings of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SharedFiles {
-    /// The values in `postgresql.auto.conf`, and the digests of the files of rules. `None`: the
-    /// files or the ledger cannot be read.
+    /// The values in `postgresql.auto.conf`, and the digests of the authentication files. `None`:
+    /// the files or the ledger cannot be read.
     pub present: Option<SettingValues>,
     /// What pgraft knows about them.
     pub ledger: Ledger,
@@ -43,7 +43,7 @@ pub(super) struct Shared {
     is_checking: bool,
     /// The result of the last check, until a plan uses it.
     checked: Option<Failures>,
-    /// The checks that have failed with the present values.
+    /// The number of consecutive failed checks of the present values.
     attempts: u32,
     /// The entry of the log with the last change of a setting.
     changed_at: Option<LogIndex>,
@@ -55,9 +55,9 @@ pub(super) struct Shared {
     trial: Option<(LogIndex, u64)>,
     /// After an error, nothing is begun before this time.
     retry_ns: u64,
-    /// The last plan has changed files.
+    /// Whether the last plan was to write the ledger or a configuration file.
     has_written: bool,
-    /// Why that has failed.
+    /// Why the last write has failed, or why the server could not be checked.
     error: Option<String>,
 }
 
@@ -89,14 +89,15 @@ impl Shared {
         {
             (self.trial, self.error) = (Some((trial.began_at, 0)), None);
             ledger.failed.retain(|name, _| !trial.names.contains(name));
-            // The same text again replaces a change by hand.
+            // Setting the same text again overwrites manual edits of the file.
             ledger
                 .settled
                 .retain(|name, text| !trial.names.contains(name) || wanted.get(name) != Some(text));
         }
         if self.changed_at.replace(desired.settings_at).is_some_and(|at| at != desired.settings_at)
         {
-            // A removal has no trial, which would repeat it.
+            // A failed removal is retried at the next change of any setting, because it has no
+            // trial.
             ledger.failed.retain(|_, (value, _)| value.is_some());
         }
         let mut is_blind = false;
@@ -104,7 +105,7 @@ impl Shared {
         if let Some(mut failures) = self.checked.take() {
             let streams_before = std::mem::replace(&mut self.streams, streams(server));
             if is_prepared {
-                // It may have other reasons, which must not keep a server from an agreed value.
+                // Replication can be interrupted for other reasons, so this counts only in a trial.
                 if desired.trial.is_some() && !streams_before.is_subset(&self.streams) {
                     let why = "it has interrupted the replication".to_owned();
                     failures.insert("replication".to_owned(), why);
@@ -125,7 +126,8 @@ impl Shared {
         let is_busy = server.saved.restore_command.is_some() || !to_do.commands.is_empty();
         changes.retain(|name, _| name != "restore_command" || !is_busy);
         changes.retain(|name, value| {
-            // A server that cannot load a value, or cannot be checked, proves nothing.
+            // A new value is not written while a reload would fail, or while a trial cannot check
+            // the server.
             let is_provable =
                 server.configuration_error.is_empty() && !(is_blind && desired.trial.is_some());
             ledger.undoes(name, value.as_ref()) || value.is_none() || is_provable
@@ -239,10 +241,10 @@ fn streams(server: &Server) -> BTreeSet<i32> {
     senders.chain(server.receiver.streaming_pid).collect()
 }
 
-/// The action for changes in which a digest stands for a file of rules.
+/// The action for changes in which a digest stands for an authentication file.
 fn write(mut changes: SettingChanges, values: &SettingValues, ledger: &Ledger) -> Action {
     for (name, value) in &mut changes {
-        if is_rule_file(name) {
+        if is_auth_file(name) {
             *value = values.get(name).filter(|_| !ledger.undoes(name, value.as_ref())).cloned();
         }
     }

@@ -56,7 +56,7 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     let started = launch(daemon, server);
     let Err(Error::StartFailed { reason, .. }) = &started else { return started };
     let again = || end_orphans(daemon, server).and_then(|()| launch(daemon, server));
-    let other = settings::start_with_others(daemon, server, reason, again);
+    let other = settings::start_with_other_values(daemon, server, reason, again);
     other.inspect_err(|error| log::warn!("{error}")).ok().flatten().map_or(started, Ok)
 }
 
@@ -106,8 +106,9 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     let settings = &daemon.settings;
     let pgraft = Config::load(&settings.pgraft_config)?;
     pgraft.security.load(&settings.pgraft_config, &settings.data)?;
-    // The start removes such a name.
-    if !settings::has_unreadable(daemon) && !loads_pgraft(settings, server)? && is_member(daemon) {
+    // `postgres -C` fails on an invalid name from pgraft 1.2, which `start` removes.
+    if !settings::has_invalid_name(daemon) && !loads_pgraft(settings, server)? && is_member(daemon)
+    {
         return Err(Error::WithoutPgraft);
     }
     // A server that does not answer may need the restart all the more.

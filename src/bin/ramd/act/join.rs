@@ -79,7 +79,8 @@ pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> 
         let follow =
             SiteChange::Demote { follow: Some(member.clone()), archive_only: false, force: false };
         change(daemon, &[own], &follow, &drop)?;
-        // The change does this, too, unless an earlier attempt has come so far.
+        // The demotion copies the settings only at its first attempt, which may have been
+        // interrupted.
         settings::inherit(daemon, common)?;
     } else if state != Some(NodeState::Member) {
         let sql = format!(

@@ -33,7 +33,7 @@ pub struct Observed {
     pub with_low_settings: Option<Duration>,
     /// Whether the server may belong to a member.
     pub is_member: bool,
-    /// Whether it runs with a value that was taken back, and only a restart ends that.
+    /// Whether the server still runs with a value that was taken back, and needs a restart.
     pub has_failed_settings: bool,
 }
 
@@ -75,7 +75,7 @@ pub fn decide(
         };
     }
     match snapshot.server.state {
-        // With these settings, ramd may be unable to log in.
+        // This applies in any state, because the bad value may keep ramd from logging in.
         state
             if state != ServerState::Stopped
                 && observed.has_failed_settings

@@ -5,7 +5,7 @@ use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use pgraft::cluster::settings::{PERMANENT_SLOTS, RULE_FILES, is_readable, is_rule_file};
+use pgraft::cluster::settings::{AUTH_FILES, PERMANENT_SLOTS, is_auth_file, is_valid_in_file};
 use pgraft::cluster::{AdminRequest, FailureKind, SettingValues, SharedSettings};
 use pgraft::config::LOGINS_FILE;
 use pgraft::server::ledger::{self, Ledger};
@@ -25,7 +25,7 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn files(daemon: &Daemon) -> SettingFiles {
-    SettingFiles { data: daemon.settings.data.clone(), rules: Vec::new() }
+    SettingFiles { data: daemon.settings.data.clone(), auth_files: Vec::new() }
 }
 
 /// The ledger; an empty one if it cannot be read.
@@ -34,17 +34,18 @@ pub fn ledger(daemon: &Daemon) -> Ledger {
 }
 
 /// Whether pgraft 1.2 has written a name that keeps PostgreSQL from reading its files.
-pub fn has_unreadable(daemon: &Daemon) -> bool {
-    ledger(daemon).written.iter().any(|(name, _)| !is_readable(name))
+pub fn has_invalid_name(daemon: &Daemon) -> bool {
+    ledger(daemon).written.iter().any(|(name, _)| !is_valid_in_file(name))
 }
 
-/// The values of the log; if that is unknown, those that the files were to have.
+/// The values in the Raft log. If these are unknown, the last ones that the ledger has recorded.
 fn wanted(daemon: &Daemon, ledger: &Ledger, present: &SettingValues) -> SettingValues {
     if let Some((settings, true)) = in_log(daemon) {
         return ledger::wanted(&settings.postgresql(daemon.pgraft.node_id));
     }
-    let is_kept =
-        |(name, value): &(String, String)| is_readable(name) && present.get(name) == Some(value);
+    let is_kept = |(name, value): &(String, String)| {
+        is_valid_in_file(name) && present.get(name) == Some(value)
+    };
     let mut wanted = ledger.settled.clone();
     wanted.extend(ledger.written.iter().filter(|pair| is_kept(pair)).cloned());
     for (name, (value, _)) in &ledger.failed {
@@ -54,14 +55,14 @@ fn wanted(daemon: &Daemon, ledger: &Ledger, present: &SettingValues) -> SettingV
     wanted
 }
 
-/// Changes the files. A file of rules only returns to its former text: the worker can try a new
-/// one.
+/// Changes the files. An authentication file is only restored; the worker writes new texts, because
+/// it can check them.
 fn write(files: &SettingFiles, mut ledger: Ledger, wanted: &SettingValues) -> Result<()> {
     let present = files.present()?;
     let mut changes = ledger.changes(wanted, &present);
     changes.retain(|name, value| match name.as_str() {
         RESTORE_COMMAND => !files.data.join(SAVED_RESTORE_COMMAND).exists(),
-        _ if is_rule_file(name) => {
+        _ if is_auth_file(name) => {
             present.contains_key(name) && ledger.undoes(name, value.as_ref())
         }
         _ => true,
@@ -71,11 +72,11 @@ fn write(files: &SettingFiles, mut ledger: Ledger, wanted: &SettingValues) -> Re
     if ledger != files.ledger()? {
         files.store(&ledger)?;
     }
-    changes.iter_mut().filter(|(name, _)| is_rule_file(name)).for_each(|(_, text)| *text = None);
+    changes.iter_mut().filter(|(name, _)| is_auth_file(name)).for_each(|(_, text)| *text = None);
     Ok(files.write(&changes)?)
 }
 
-/// Gives the files the values of the log.
+/// Writes the values in the Raft log to `postgresql.auto.conf`.
 pub fn apply(daemon: &Daemon) -> Result<()> {
     let files = files(daemon);
     let ledger = files.ledger()?;
@@ -89,16 +90,15 @@ pub fn apply(daemon: &Daemon) -> Result<()> {
                 value.clone_from(old);
                 true
             }
-            _ => is_rule_file(name),
+            _ => is_auth_file(name),
         });
     }
     write(&files, ledger, &wanted)
 }
 
-/// Starts a server that has failed for this reason with other values, if there are any: the last
-/// ones that have worked, or else those of the log that were taken back. If that does not help
-/// either, the settings are not to blame.
-pub fn start_with_others(
+/// Repeats a failed start with the last values that have worked. If no value is unproven, it uses
+/// those in the Raft log. Returns `None` if there are no other values, or if they do not help.
+pub fn start_with_other_values(
     daemon: &Daemon,
     server: &Server,
     reason: &str,
@@ -107,9 +107,9 @@ pub fn start_with_others(
     let mut files = files(daemon);
     let before = files.ledger()?;
     for (name, setting) in
-        RULE_FILES.into_iter().filter(|(name, _)| before.proven.contains_key(*name))
+        AUTH_FILES.into_iter().filter(|(name, _)| before.proven.contains_key(*name))
     {
-        files.rules.push((name, validate::value(&daemon.settings, server, setting)?.into()));
+        files.auth_files.push((name, validate::value(&daemon.settings, server, setting)?.into()));
     }
     let (present, mut ledger) = (files.present()?, before.clone());
     let wanted = wanted(daemon, &before, &present);
@@ -120,7 +120,7 @@ pub fn start_with_others(
         names if names.is_empty() => ledger.failed.clear(),
         names => ledger.fail(names, &present, &format!("it did not start: {why}")),
     }
-    if ledger == before && ledger.changes(&wanted, &present).keys().all(|name| is_rule_file(name)) {
+    if ledger == before && ledger.changes(&wanted, &present).keys().all(|name| is_auth_file(name)) {
         return Ok(None);
     }
     let problems = ledger.problems();
@@ -155,27 +155,27 @@ pub fn publish_login(daemon: &Daemon) -> Result<()> {
     if is_due { replace(&path, &text) } else { Ok(()) }
 }
 
-/// Makes a copy of another node's server forget what belongs to that node: its exceptions, and what
-/// it has tried. `common` has the values for all nodes.
+/// Removes the exceptions and the results of checks that a base backup has copied from another
+/// node. `common` has the values for all nodes.
 pub fn adopt(daemon: &Daemon, common: &SettingValues) -> Result<()> {
     let files = files(daemon);
     let Ledger { mut written, mut proven, .. } = files.ledger()?;
     let shared = SharedSettings { common: common.clone(), ..SharedSettings::default() };
     let (mut wanted, present) = (shared.postgresql(daemon.pgraft.node_id), files.present()?);
-    wanted.retain(|name, _| !is_rule_file(name));
-    written.retain(|(name, _)| !is_rule_file(name));
+    wanted.retain(|name, _| !is_auth_file(name));
+    written.retain(|(name, _)| !is_auth_file(name));
     proven.retain(|name, _| wanted.contains_key(name) && wanted.get(name) == present.get(name));
     write(&files, Ledger { written, ..Ledger::default() }, &wanted)?;
     Ok(files.store(&Ledger { proven, ..files.ledger()? })?)
 }
 
-/// Gives a new site these settings of the first one. Each is a change by itself if they do not work
-/// together.
+/// Copies these settings of the first site to a new one. If that fails, each is tried by itself.
 pub fn inherit(daemon: &Daemon, mut common: SettingValues) -> Result<()> {
     let own = in_log(daemon).map(|(own, _)| own.common).unwrap_or_default();
-    // Each site has its own clients.
-    common
-        .retain(|name, _| name != PERMANENT_SLOTS && is_readable(name) && !own.contains_key(name));
+    // Permanent slots are not copied, because their clients connect to the first site.
+    common.retain(|name, _| {
+        name != PERMANENT_SLOTS && is_valid_in_file(name) && !own.contains_key(name)
+    });
     let set = |values: &mut dyn Iterator<Item = (&String, &String)>| {
         let changes = values.map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
         match ask(daemon, AdminRequest::SetSettings { node: None, changes, dry_run: false })? {

@@ -37,7 +37,7 @@ pub struct Cluster {
     pub synchronous_mode: bool,
     /// On how many synchronous standbys the log promises each commit, if it promises anything.
     pub standbys_needed: Option<u64>,
-    /// The databases and roles whose commits do not wait for them, by `synchronous_commit`.
+    /// The databases and roles whose `synchronous_commit` does not wait for standbys.
     pub waivers: Vec<String>,
     /// Whether commits go on waiting if these are lost.
     pub is_strict: bool,
@@ -183,8 +183,8 @@ impl Cluster {
         )
     }
 
-    /// Whether `synchronous_mode` is on, and commits do wait for a standby. pgraft 1.0 does not say
-    /// for which, and a standby site has no commits.
+    /// Whether commits wait for a standby. In a cluster of version 1.0 and in a standby site, the
+    /// log does not record that, so the value of `synchronous_mode` is used.
     pub fn is_synchronous(&self) -> bool {
         let is_1_0 = matches!(self.cluster_version.as_deref(), None | Some("1.0"));
         match self.standbys_needed {

@@ -89,7 +89,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         let name = &member.name;
         match reporters.iter().find(|own| own.node_id == member.id) {
             Some(own) => {
-                // Those of a standby show in its state.
+                // Other problems of a standby are part of its state in the table.
                 let is_well = member.is_primary() && member.is_promoted && member.reason.is_empty();
                 let is_new = |problem: &&String| {
                     (is_well && *problem != NO_STANDBY)

@@ -290,7 +290,7 @@ fn page() -> Response {
     if SystemRandom::new().fill(&mut random).is_err() {
         return Response::text(500, "the system has no random numbers");
     }
-    let nonce: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+    let nonce = pgraft::text::hex(&random);
     Response::new(200, "text/html; charset=utf-8", UI.replace(NONCE, &nonce))
         .with("Content-Security-Policy", &UI_POLICY.replace(NONCE, &nonce))
         .with("X-Content-Type-Options", "nosniff")

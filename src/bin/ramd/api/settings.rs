@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use pgraft::cluster::settings::{SHARED_KEYS, is_rule_file, is_setting};
+use pgraft::cluster::settings::{SHARED_KEYS, is_auth_file, is_setting};
 use pgraft::cluster::{Address, AdminRequest, Failure, SettingChanges, SettingValues};
 use pgraft::raft::NodeId;
 use pgraft::server::settings::STANDBY_LIMITS;
@@ -83,7 +83,7 @@ impl Setting {
             ),
             // It is usual to override `postgresql.conf`.
             (Progress::Written, _) => return None,
-            (Progress::Altered, None) if is_rule_file(name) => (
+            (Progress::Altered, None) if is_auth_file(name) => (
                 format!("{name}.conf was changed by hand, which counts until the next change"),
                 format!("Run pgraftctl config set {name}=..., with the text that is right."),
             ),
@@ -104,7 +104,7 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
     let mut of_server: NodeSettings = match (answer, in_log(&api.daemon)) {
         (Ok(rows), _) => serde_json::from_str(&first_value(rows).unwrap_or_default())
             .map_err(|error| ApiError::new(503, "unknown", error.to_string()))?,
-        // The administrator needs them most when no login succeeds.
+        // Without a login, show the values in the Raft log: one of them may be the cause.
         (Err(_), Some((settings, _))) => {
             let setting = |(name, value, node): (&String, &String, Option<NodeId>)| Setting {
                 name: name.clone(),
@@ -174,7 +174,7 @@ pub(super) fn statement(
     let values: Vec<String> = changes.values().map(|value| literal(value.as_deref())).collect();
     let (names, values) = (names.join(", "), values.join(", "));
     let node = node.map_or("NULL".to_owned(), |node| node.to_string());
-    // The timeout is a setting of the cluster, too.
+    // A low `pgraft.command_timeout` for the cluster must not prevent its own removal.
     Ok(format!(
         "SET pgraft.command_timeout = '12s'; \
          SELECT pgraft_set_config(ARRAY[{names}], ARRAY[{values}]::text[], {node}, {dry_run})"

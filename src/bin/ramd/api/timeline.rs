@@ -144,7 +144,8 @@ impl Teller<'_> {
             "site" => {
                 Some((Mood::Neutral, format!("{} found that {}", self.name(node), event.detail)))
             }
-            // Every node records it. A node that records it again has seen another change.
+            // All nodes record each change, so it is shown once. The same text from the same node
+            // is a new change.
             "settings" => {
                 let (since, nodes) = self.settings.entry(event.detail.clone()).or_default();
                 let is_new = !nodes.insert(node) || event.unix_ms > *since + SETTINGS_SEEN_MS_MAX;

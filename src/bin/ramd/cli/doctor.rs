@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use pgraft::cluster::settings::{RULE_FILES, SHARED_KEYS};
+use pgraft::cluster::settings::{AUTH_FILES, SHARED_KEYS};
 use pgraft::server::settings::STANDBY_LIMITS;
 use serde_json::{Value, json};
 
@@ -171,7 +171,7 @@ fn compare_rules(reports: &[Report]) -> Vec<Value> {
         );
         Some(finding("cluster", &format!("{name}.conf differs in rule {number}: {rules}"), &advice))
     };
-    RULE_FILES.into_iter().filter_map(|(name, _)| compare(name)).collect()
+    AUTH_FILES.into_iter().filter_map(|(name, _)| compare(name)).collect()
 }
 
 /// Each value with the nodes that have it, unless all have the same.

@@ -37,7 +37,7 @@ pub fn collected_since(data: &Path, since: SystemTime) -> Option<String> {
 /// The line that says why the server ended.
 pub fn fatal_line(text: &str) -> Option<&str> {
     let is_fatal = |line: &&str| {
-        // The postmaster reports settings that contradict each other like wrong options.
+        // The postmaster reports contradictory settings with its name instead of a severity.
         let fatal =
             line.contains("FATAL:") || line.contains("PANIC:") || line.starts_with("postgres: ");
         // Clients that connect before the server is ready get such an error, too.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pgraft::cluster::settings::is_rule_file;
+use pgraft::cluster::settings::is_auth_file;
 use pgraft::cluster::{Address, AdminRequest, Answer, Found, NodeRequest, Roles};
 use pgraft::cluster::{SettingValues, SharedSettings};
 use pgraft::node::local;
@@ -71,7 +71,7 @@ fn compare<'a>(
     let names: BTreeSet<&String> = one.keys().chain(other.keys()).collect();
     names.into_iter().filter(|name| one.get(*name) != other.get(*name)).map(move |name| {
         let values = [one, other].map(|values| values.get(name).map_or("not set", String::as_str));
-        (name, Some(values).filter(|_| !may_be_secret(name) && !is_rule_file(name)))
+        (name, Some(values).filter(|_| !may_be_secret(name) && !is_auth_file(name)))
     })
 }
 
@@ -115,7 +115,7 @@ impl Seen {
                 say(&old, &new, &format!(" of {}", name(standing.id)));
             }
         }
-        // The reason may quote a value.
+        // The reason is omitted, because it may quote a secret value.
         let failed_on = rejection.map(|rejection| name(rejection.node.get()));
         sentences.extend(failed_on.map(|on| format!("a change of settings has failed on {on}")));
         sentences

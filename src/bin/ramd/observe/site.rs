@@ -6,8 +6,9 @@ use std::sync::mpsc::channel;
 use pgraft::cluster::site::SERVERS_MAX;
 use pgraft::cluster::{Address, Site, SiteRole, Switch};
 use pgraft::numbered::Numbered;
-use pgraft::site_proof::{self, hex};
+use pgraft::site_proof;
 use pgraft::sys::random_bytes;
+use pgraft::text::hex;
 
 use super::control_data::ControlData;
 use super::server::Server;

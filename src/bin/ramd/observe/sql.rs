@@ -90,7 +90,7 @@ impl Target {
         Target { parameters: self.parameters.with("dbname", name), ..self }
     }
 
-    /// The same server, which must not ask for the password itself.
+    /// The same server, but the connection fails if it requests the password in clear text.
     pub fn for_stranger(self) -> Target {
         let methods = self.parameters.get("require_auth").filter(|own| *own == "scram-sha-256");
         let methods = methods.unwrap_or("!password").to_owned();

@@ -21,7 +21,7 @@ use crate::threads;
 
 /// The slot advances by segments of the default size.
 const STEP_BYTES: u64 = 16 << 20;
-/// For the settings of the sites.
+/// The interval at which the settings of the two sites are compared.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {

@@ -22,7 +22,7 @@ pub struct Cluster {
     /// PostgreSQL's major version.
     pub version: u32,
     pub members: Vec<Member>,
-    /// An id that no removed node had either; 0 if the extension is older than pgraft 1.3.
+    /// An id that no present or former member has had; 0 if the extension is older than pgraft 1.3.
     #[serde(skip)]
     pub unused_id: u32,
     /// The primary's settings that a standby must at least have to replay WAL.

@@ -27,10 +27,7 @@ pub struct Secrets {
 
 impl Secrets {
     pub fn create() -> std::io::Result<Secrets> {
-        let text = || {
-            let bytes = random_bytes::<16>()?;
-            Ok::<_, std::io::Error>(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
-        };
+        let text = || random_bytes::<16>().map(|bytes| pgraft::text::hex(&bytes));
         Ok(Secrets { secret: text()?, token: text()?, password: text()? })
     }
 

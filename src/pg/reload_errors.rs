@@ -1,5 +1,5 @@
-//! What the postmaster says against its configuration during a reload. It only logs an invalid
-//! value, certificate or rule, and goes on without it; the next start would fail.
+//! Collects the errors that the postmaster logs during a reload. It ignores an invalid value,
+//! certificate or authentication file then, but the next start would fail.
 //!
 //! The postmaster must not depend on shared memory, so it appends these messages to a file. It does
 //! so only while the file exists.
@@ -50,31 +50,31 @@ unsafe fn record(message: &pg_sys::ErrorData) {
     let parts = [message.message_id, message.message, message.detail, message.context];
     // SAFETY: as the caller promises.
     let [form, text, detail, context] = parts.map(|part| unsafe { facts::setting(part) });
-    // The last message is also the summary for values that need a restart.
-    let is_complaint = form.contains("not reloaded")
+    // "unaffected changes were applied" is no error: it also follows values that need a restart.
+    let is_error = form.contains("not reloaded")
         || !(is(ERRCODE_SUCCESSFUL_COMPLETION)
             || is(ERRCODE_CANT_CHANGE_RUNTIME_PARAM)
             || form.contains("unaffected changes were applied"));
-    if is_complaint
+    if is_error
         && let Ok(mut file) = File::options().append(true).open(FILE)
         && file.metadata().is_ok_and(|file| file.len() < FILE_BYTES_MAX)
     {
         let notes = [detail, context].into_iter().filter(|note| !note.is_empty());
         let line = notes.fold(text, |line, note| format!("{line} ({note})"));
-        // Nothing can be reported from here.
+        // A failed write is ignored: logging it would call this hook again.
         let _ = file.write_all((one_line(&line, LINE_BYTES_MAX) + "\n").as_bytes());
     }
 }
 
-/// Has the postmaster reload its configuration, and record its complaints.
+/// Has the postmaster reload its configuration, and record the errors.
 pub(super) fn collect() -> io::Result<()> {
     File::create(FILE)?;
     facts::request_reload();
     Ok(())
 }
 
-/// Ends that, and returns the complaints in their order. They are complete once the postmaster has
-/// started a process that was requested after [`collect`].
+/// Stops recording, and returns the errors in their order. They are complete once the postmaster
+/// has started a process that was requested after [`collect`].
 pub(super) fn take() -> io::Result<Vec<String>> {
     let text = fs::read(FILE)?;
     fs::remove_file(FILE)?;
