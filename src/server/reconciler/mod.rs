@@ -261,6 +261,9 @@ impl Reconciler {
         if self.desired.as_ref() != Some(&desired) {
             self.forget_attempts();
         }
+        if self.desired.as_ref().is_some_and(|old| old.role != desired.role) {
+            self.shared.forget_streams();
+        }
         self.senders.retain(&desired);
         self.desired = Some(desired);
     }

@@ -71,6 +71,11 @@ impl Shared {
         }
     }
 
+    /// The server gets another role or primary. That interrupts replication, whatever the settings.
+    pub(super) fn forget_streams(&mut self) {
+        self.streams.clear();
+    }
+
     /// Takes the reason why an action of the last plan has failed, if one has.
     pub(super) fn plan_ended(&mut self, failure: &str) {
         self.is_checking &= failure.is_empty();
