@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustls::ServerConfig;
 
 use super::{Limits, Method, Request, Response, Server, Service};
-use crate::node::spawn::Threads;
+use crate::node::host::spawn::Threads;
 
 /// The time limit for everything. No test waits for it to pass.
 pub(super) const HANG: Duration = Duration::from_secs(30);

@@ -2,6 +2,10 @@
 //!
 //! Components take `&mut Context<E>` as an argument. A context never names a component.
 
+use super::effects::Effects;
+use super::failover::lease::Lease;
+use super::failures;
+use super::members::peers::Peers;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
     Address, Answer, ClusterState, Command, Failure, Member, Members, Primary, Runner,
@@ -12,11 +16,6 @@ use crate::raft::{Entry, EntryId, LogIndex, Node, NodeId, Payload, ProposeError,
 use crate::shmem::NodeState;
 use crate::storage::{Identity, StorageError};
 use crate::wire::{self, Packet, Refusal};
-
-use super::effects::Effects;
-use super::failures;
-use super::lease::Lease;
-use super::peers::Peers;
 
 /// A peer that sent nothing for this long counts as unreachable: each sends a report every second.
 const SILENT_US_MAX: i64 = 2_500_000;

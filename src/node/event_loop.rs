@@ -4,6 +4,25 @@
 //! One thread owns all of this. Disk, network and clocks are behind [`Effects`], so the simulator
 //! runs the same code. Components do not know the event loop: they get the [`Context`] and return.
 
+use super::administration::commands::AdminTask;
+use super::administration::requests::AdminRequests;
+use super::administration::trial::Patience;
+use super::commit_times::CommitTimes;
+use super::context::{Context, command_of};
+use super::effects::Effects;
+use super::event::{Event, ToMain};
+use super::failover::abdication::{Abdication, rank_voters};
+use super::failover::{Failover, end_pause, server_messages};
+use super::host::ticker::{TICK_MS, ticks};
+use super::log_messages::{log_applied, log_note};
+use super::members::connection_policy::{ConnectionPolicy, log_ignored};
+use super::members::formation::{self, Formation, Sighting, names_directory};
+use super::members::peers::Peers;
+use super::members::records::{MemberRecords, promote_learner, raise_version};
+use super::snapshots::{Snapshots, state_of};
+use super::status::Status;
+use super::store::reads::StoreReads;
+use super::store::writes::StoreWrites;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
     Address, Applied, ClusterState, Command, Done, Found, LeaderRequest, NoPrimary, NodeRequest,
@@ -19,27 +38,6 @@ use crate::raft::{
 use crate::shmem::{Counter, Histogram};
 use crate::storage::{Identity, Recovered, StorageError};
 use crate::wire::{Hello, Packet, Refusal};
-
-use super::abdication::{Abdication, rank_voters};
-use super::admin_commands::AdminTask;
-use super::admin_requests::AdminRequests;
-use super::commit_times::CommitTimes;
-use super::connection_policy::{ConnectionPolicy, log_ignored};
-use super::context::{Context, command_of};
-use super::effects::Effects;
-use super::event::{Event, ToMain};
-use super::failover::{Failover, end_pause};
-use super::formation::{self, Formation, Sighting, names_directory};
-use super::log_messages::{log_applied, log_note};
-use super::member_records::{MemberRecords, promote_learner, raise_version};
-use super::peers::Peers;
-use super::server_messages;
-use super::snapshots::{Snapshots, state_of};
-use super::status::Status;
-use super::store_reads::StoreReads;
-use super::store_writes::StoreWrites;
-use super::ticker::{TICK_MS, ticks};
-use super::trial::Patience;
 
 /// The interval of the checks whether the server hangs. Each reads a word of all its processes.
 const HEALTH_EVERY_TICKS: u32 = 5;

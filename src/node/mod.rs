@@ -5,51 +5,29 @@
 //! the component that handles it. A component is a struct with private state; it gets the shared
 //! [`context`] as an argument and does not know the event loop:
 //!
-//! - `peers`, `connection_policy`: the connected nodes, and which nodes may connect
-//! - `formation`: how new nodes form a cluster
-//! - `admin_requests`, `admin_commands`: adding and removing nodes, moving leadership
-//! - `store_writes`, `store_reads`, `store_quota`: the key/value store
-//! - `snapshots`, `member_records`, `lease`, `commit_times`
-//! - `failover`: joins the event loop and [`crate::primary`]
-//! - `abdication`: takes its place on a node without a server, which `serverless` runs
-//! - `status`: what shared memory shows
+//! - `members/`: the connected nodes, the formation of a cluster, the records of its members
+//! - `administration/`: adding and removing nodes, moving leadership, trials of settings
+//! - `store/`: the key/value store
+//! - `failover/`: joins the event loop and [`crate::primary`]; the lease
+//! - `snapshots`, `commit_times`, `status`: what shared memory shows
+//!
+//! `host/` has the threads, files and sockets around the event loop.
 #![forbid(unsafe_code)]
 
-mod abdication;
-mod admin_commands;
-mod admin_requests;
-pub mod certificate_expiry;
+mod administration;
 mod commit_times;
-mod connection_policy;
 mod context;
-pub mod directory;
 pub mod effects;
-pub mod endpoint;
 pub mod event;
 mod event_loop;
 mod failover;
 pub mod failures;
-mod formation;
-mod known_wal;
-mod lease;
-pub mod local;
+pub mod host;
 mod log_messages;
-pub mod logger;
-mod member_records;
-mod peers;
-mod quota;
-pub mod real;
-mod server_messages;
-pub mod serverless;
+mod members;
 mod snapshots;
-pub mod spawn;
 mod status;
-mod store_quota;
-mod store_reads;
-mod store_writes;
-pub mod ticker;
-mod trial;
-pub mod wake;
+mod store;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -68,17 +46,18 @@ use crate::server::reconciler::Blocker;
 use crate::shmem::{Pages, StopCheck, StopDetector};
 use crate::storage::{DirLock, FileDisk, Identity, Storage, StorageError};
 use crate::sys;
+use failures::failure;
+use host::local;
+use host::quota::Quota;
+use host::real::Real;
+use host::spawn::Threads;
+use host::ticker::{self, TickPending};
 
 pub use crate::primary::Replacement;
-pub use connection_policy::hello;
 pub use event::{Event, ToMain};
 pub use event_loop::{EventLoop, Start, StartError};
-use failures::failure;
-use quota::Quota;
-pub use real::MainQueue;
-use real::Real;
-use spawn::Threads;
-use ticker::TickPending;
+pub use host::real::MainQueue;
+pub use members::connection_policy::hello;
 
 /// Events that wait for the consensus thread. The queue is most of the worker's memory. Further
 /// packets are dropped, as are those that exceed the [`Quota`]: Raft repeats lost messages.

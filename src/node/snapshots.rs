@@ -3,6 +3,9 @@
 //! Every node takes its own snapshots. The log decides at which entries, so all nodes normally have
 //! the same snapshots, and a new leader can continue the transfer of a former one.
 
+use super::context::Context;
+use super::effects::Effects;
+use super::host::ticker::TICK_MS;
 use crate::bugs::{self, Bug};
 use crate::cluster::{ClusterState, Version};
 use crate::raft::{
@@ -11,10 +14,6 @@ use crate::raft::{
 use crate::shmem::Counter;
 use crate::storage::StorageError;
 use crate::wire;
-
-use super::context::Context;
-use super::effects::Effects;
-use super::ticker::TICK_MS;
 
 /// Growth of the log since the last snapshot that makes the next one due, however few entries it
 /// has.

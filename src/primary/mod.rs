@@ -36,7 +36,7 @@
 //!
 //! Decisions, as functions of what was observed. There is no I/O, no clock and no thread: `node`
 //! shows the controller what it knows, and does what the controller decides
-//! (`src/node/failover.rs`).
+//! (`src/node/failover/`).
 #![forbid(unsafe_code)]
 
 mod absent;

@@ -15,7 +15,7 @@ use crate::support::{self, Clock, ELECTION, TICK_MS, describe_entry, genesis};
 
 const STEPS: usize = 3000;
 
-/// The lease as `node/lease.rs` computes it, in simulated milliseconds. The lease survives a crash
+/// The lease as `node/failover` computes it, in simulated milliseconds. The lease survives a crash
 /// of the node's process, because other processes use the published value.
 #[derive(Default)]
 struct Lease {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use pgraft::cluster::Failure;
 use pgraft::config::{Config, ConfigError};
-use pgraft::node::directory::{create_identity, load_identity};
-use pgraft::node::endpoint::{Endpoint, Listen};
-use pgraft::node::serverless::Serverless;
+use pgraft::node::host::directory::{create_identity, load_identity};
+use pgraft::node::host::endpoint::{Endpoint, Listen};
+use pgraft::node::host::serverless::Serverless;
 use pgraft::node::storage_failure;
 use pgraft::security::Security;
 use pgraft::shmem::{Counter, StatusPage};

@@ -6,8 +6,8 @@ use log::{Level, LevelFilter};
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use crate::node::logger::{self, Logger, Record, Sinks};
-use crate::node::wake::Waker;
+use crate::node::host::logger::{self, Logger, Record, Sinks};
+use crate::node::host::wake::Waker;
 use crate::shmem::LogRing;
 
 /// The queue of records. The main thread empties it at each wake-up, so this is enough for a burst.

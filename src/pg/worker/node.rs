@@ -6,8 +6,8 @@ use pgrx::pg_sys;
 
 use crate::cluster::{Answer, Done, Failure, FailureKind, PgRole};
 use crate::config::{Config, ConfigError, create_token_file};
-use crate::node::directory::{create_identity, fits, load_identity, locked_identity};
 use crate::node::failures::failure;
+use crate::node::host::directory::{create_identity, fits, load_identity, locked_identity};
 use crate::node::{NodeHandle, Setup, storage_failure};
 use crate::pg::{facts, guc, shared, wait_events};
 use crate::security::Security;

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use crate::cluster::{Failure, FailureKind};
-use crate::node::directory::identity_is_gone;
 use crate::node::failures::failure;
+use crate::node::host::directory::identity_is_gone;
 use crate::shmem::NodeState;
 use crate::sys;
 

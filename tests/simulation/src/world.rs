@@ -11,7 +11,7 @@ use pgraft::cluster::{
     ServerReport, Version, WalPositions,
 };
 use pgraft::net::{Gate, NetEvent};
-use pgraft::node::ticker::TICK_MS;
+use pgraft::node::host::ticker::TICK_MS;
 use pgraft::node::{EVENTS_MAX, EVENTS_PER_BATCH, Event, POLL, Replacement};
 use pgraft::node::{EventLoop, Start, StartError, hello};
 use pgraft::raft::{NodeId, RoleKind};

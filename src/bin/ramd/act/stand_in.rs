@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgraft::backoff::Backoff;
 use pgraft::config::Config;
-use pgraft::node::serverless::Serverless;
+use pgraft::node::host::serverless::Serverless;
 use pgraft::security::Security;
 use pgraft::shmem::StatusPage;
 use pgraft::storage::{Identity, Vacancy};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgraft::cluster::settings::is_auth_file;
 use pgraft::cluster::{Address, AdminRequest, Answer, Found, NodeRequest, Roles};
 use pgraft::cluster::{SettingValues, SharedSettings};
-use pgraft::node::local;
+use pgraft::node::host::local;
 use pgraft::server::privileges::may_be_secret;
 
 use super::page::Page;

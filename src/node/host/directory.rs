@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use super::failures::failure;
-use super::storage_failure;
 use crate::cluster::{Failure, FailureKind, Uuid};
 use crate::config::Config;
+use crate::node::failures::failure;
+use crate::node::storage_failure;
 use crate::storage::{DirLock, FileDisk, Identity};
 use crate::sys;
 

@@ -7,19 +7,18 @@
 
 use std::collections::BTreeMap;
 
+use super::quota::StoreQuota;
 use crate::cluster::{
     Answer, Change, Command, Done, Failure, FailureKind, KEY_BYTES_MAX, LeaderRequest,
     OUTCOMES_MAX, RequestId, Uuid, VALUE_BYTES_MAX,
 };
+use crate::node::context::Context;
+use crate::node::effects::Effects;
+use crate::node::failures;
 use crate::raft::{LogIndex, NodeId, Term};
 use crate::shmem::Counter;
 use crate::storage::StorageError;
 use crate::wire::Packet;
-
-use super::context::Context;
-use super::effects::Effects;
-use super::failures;
-use super::store_quota::StoreQuota;
 
 /// Changes in progress. Far more than command slots, because the change of a backend that gave up
 /// stays here until its time is over.
@@ -91,7 +90,7 @@ enum Refusal {
 
 impl StoreWrites {
     /// Adds a change of this server's backend. [`StoreWrites::serve`] sends it.
-    pub(super) fn add<E: Effects>(
+    pub(crate) fn add<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         token: u64,
@@ -122,7 +121,7 @@ impl StoreWrites {
     }
 
     /// Proposes or forwards the changes that are due.
-    pub(super) fn serve<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn serve<E: Effects>(&mut self, cx: &mut Context<E>) {
         let destination = (cx.raft.leader(), cx.raft.term(), cx.removed);
         if destination != self.destination {
             self.destination = destination;
@@ -147,7 +146,7 @@ impl StoreWrites {
     }
 
     /// Sends the waiting changes again, because a leader may accept them now.
-    pub(super) fn retry(&mut self) {
+    pub(crate) fn retry(&mut self) {
         let waiting = self.open.iter().filter(|(_, write)| write.stage == Stage::Waiting);
         self.due = waiting.map(|(serial, _)| *serial).collect();
     }
@@ -223,7 +222,7 @@ impl StoreWrites {
     }
 
     /// Node `from` forwarded a change of its backend.
-    pub(super) fn on_forwarded<E: Effects>(
+    pub(crate) fn on_forwarded<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         from: NodeId,
@@ -256,7 +255,7 @@ impl StoreWrites {
     }
 
     /// The leader refuses a change that this node forwarded.
-    pub(super) fn on_answer<E: Effects>(
+    pub(crate) fn on_answer<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         from: NodeId,
@@ -284,13 +283,13 @@ impl StoreWrites {
     }
 
     /// The log up to `index` is applied.
-    pub(super) fn on_applied(&mut self, index: LogIndex) {
+    pub(crate) fn on_applied(&mut self, index: LogIndex) {
         self.quota.applied(index);
     }
 
     /// The change `id` of any node was applied. Without an outcome, its node was not a member at
     /// that point of the log, and earlier attempts remain open.
-    pub(super) fn on_outcome<E: Effects>(
+    pub(crate) fn on_outcome<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         id: RequestId,
@@ -312,7 +311,7 @@ impl StoreWrites {
     }
 
     /// A snapshot replaced the state. It may contain outcomes of this node's changes.
-    pub(super) fn on_snapshot_installed<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn on_snapshot_installed<E: Effects>(&mut self, cx: &mut Context<E>) {
         let own = (cx.identity.directory, cx.identity.boots);
         let session = cx.cluster.sessions.get(cx.identity.node);
         if let Some(session) = session.filter(|known| (known.directory, known.session) == own) {
@@ -326,7 +325,7 @@ impl StoreWrites {
 
     /// Begins a new session if this node was removed: the old one stays closed even if the node is
     /// added again.
-    pub(super) fn renew_session<E: Effects>(
+    pub(crate) fn renew_session<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
     ) -> Result<(), StorageError> {
@@ -345,7 +344,7 @@ impl StoreWrites {
     }
 
     /// Ends the changes whose time is over. Sends those again that wait or got no answer.
-    pub(super) fn on_tick<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn on_tick<E: Effects>(&mut self, cx: &mut Context<E>) {
         let now_ns = cx.fx.now_ns();
         let patience_ns = u64::from(cx.config.election_timeout_ms) * 1_000_000;
         let mut late = Vec::new();

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use super::context::Context;
-use super::effects::Effects;
-use super::failures::failure;
 use crate::bugs::{self, Bug};
 use crate::cluster::settings::is_of_pgraft;
 use crate::cluster::{
     Answer, Command, Done, FailureKind, PgRole, SettingChanges, SharedSettings, Trial, Version,
 };
+use crate::node::context::Context;
+use crate::node::effects::Effects;
+use crate::node::failures::failure;
 use crate::raft::{LogIndex, NodeId};
 
 /// Without an answer of the first server within this time, the change is taken back.
@@ -19,7 +19,7 @@ const FIRST_NS_MAX: u64 = 7_000_000_000;
 const OTHERS_NS_MAX: u64 = 2_500_000_000;
 
 /// The trial for a change; `None` if it needs none, or no server that it concerns runs.
-pub(super) fn plan<E: Effects>(
+pub(crate) fn plan<E: Effects>(
     cx: &Context<E>,
     node: Option<NodeId>,
     changes: &SettingChanges,
@@ -49,7 +49,7 @@ pub(super) fn plan<E: Effects>(
 }
 
 /// The answer to the request whose trial has begun at this entry; `None` while it goes on.
-pub(super) fn outcome(
+pub(crate) fn outcome(
     settings: &SharedSettings,
     began_at: LogIndex,
     (node, changes): (Option<NodeId>, &SettingChanges),
@@ -72,14 +72,14 @@ pub(super) fn outcome(
 
 /// The time that this leader has waited for servers.
 #[derive(Debug, Default)]
-pub(super) struct Patience {
+pub(crate) struct Patience {
     /// The trial, whether it waits for its first server, and since when.
     waiting: Option<(LogIndex, bool, u64)>,
 }
 
 impl Patience {
     /// Gives the verdict of a server that has not answered in time.
-    pub(super) fn check<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn check<E: Effects>(&mut self, cx: &mut Context<E>) {
         let Some((at, trial)) = cx.cluster.settings.trial.as_ref().filter(|_| cx.leads_knowingly())
         else {
             return self.waiting = None;

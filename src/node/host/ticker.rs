@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::event::Event;
+use crate::node::event::Event;
 use crate::queue::{Receiver, RecvTimeoutError, Sender};
 
 /// The unit in which the Raft core counts time. It is short enough for regular heartbeats every

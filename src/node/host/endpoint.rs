@@ -6,15 +6,14 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::spawn::Threads;
+use crate::backoff::Backoff;
 use crate::config::Config;
 use crate::http::{Limits, Method, Request, Response, Server};
 use crate::metrics::{CONTENT_TYPE, exposition, metrics};
 use crate::shmem::StatusPage;
 use crate::sys;
 use crate::tls::ServerFiles;
-
-use super::spawn::Threads;
-use crate::backoff::Backoff;
 
 /// For a few clients that keep their connections.
 const LIMITS: Limits = Limits {

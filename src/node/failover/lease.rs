@@ -5,8 +5,9 @@
 //! was *sent*: the voters received it later, so their promises end later. The lease is a seventh
 //! shorter than the promise, because clocks may run at different rates.
 
-use crate::bugs::{self, Bug};
 use std::collections::VecDeque;
+
+use crate::bugs::{self, Bug};
 
 /// Rounds that wait for answers. A leader without a quorum steps down before it has sent more, and
 /// forgetting a round only makes the lease shorter.

@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 
-use super::Event;
 use crate::cluster::{Answer, NodeRequest};
+use crate::node::Event;
 use crate::queue::Sender;
 use crate::sys;
 use crate::wire::{self, Wire};
 
 /// The tokens of these requests begin here. No command slot has such a number.
-pub(super) const FIRST_TOKEN: u64 = 1 << 63;
+pub(crate) const FIRST_TOKEN: u64 = 1 << 63;
 /// The time for a request.
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// The time to send a message.
@@ -69,19 +69,19 @@ pub fn ask(dir: &Path, request: &NodeRequest, timeout: Duration) -> io::Result<A
 }
 
 /// The listening socket.
-pub(super) struct Listener {
+pub(crate) struct Listener {
     socket: UnixListener,
     owner: u32,
 }
 
 impl Listener {
-    pub(super) fn bind(dir: &Path) -> io::Result<Listener> {
+    pub(crate) fn bind(dir: &Path) -> io::Result<Listener> {
         let (address, owner) = address(dir)?;
         Ok(Listener { socket: UnixListener::bind_addr(&address)?, owner })
     }
 
     /// Answers requests until [`Listener::stop`].
-    pub(super) fn serve(&self, events: &Sender<Event>, answers: &Receiver<(u64, Answer)>) {
+    pub(crate) fn serve(&self, events: &Sender<Event>, answers: &Receiver<(u64, Answer)>) {
         for (stream, token) in self.socket.incoming().zip(FIRST_TOKEN..) {
             let answer = |stream: UnixStream| {
                 check_peer(&stream, self.owner)?;
@@ -103,7 +103,7 @@ impl Listener {
         }
     }
 
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         // If that fails, the caller finds that the thread has not ended.
         let _ = sys::shutdown_listener(self.socket.as_fd());
     }

@@ -11,12 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::bugs::{self, Bug};
 use crate::cluster::{Address, Uuid};
 use crate::config::Config;
+use crate::node::context::Context;
+use crate::node::effects::Effects;
 use crate::raft::{LogIndex, NodeId};
 use crate::storage::Identity;
 use crate::wire::{Directories, Hello, Packet, Versions};
-
-use super::context::Context;
-use super::effects::Effects;
 
 /// The facts beside the applied members that decide about connections.
 #[derive(Debug, Default)]
@@ -31,14 +30,14 @@ pub struct ConnectionPolicy {
 
 impl ConnectionPolicy {
     /// The members may have changed at or before `changed_at`.
-    pub(super) fn new(changed_at: LogIndex) -> ConnectionPolicy {
+    pub(crate) fn new(changed_at: LogIndex) -> ConnectionPolicy {
         ConnectionPolicy { changed_at, ..ConnectionPolicy::default() }
     }
 
     /// Whether this node acts on consensus messages and requests of `node`. A node that is not a
     /// member accepts them from all nodes that passed the handshake: it has no vote, and it does
     /// not know the leader that adds it.
-    pub(super) fn accepts<E: Effects>(&self, cx: &Context<E>, node: NodeId) -> bool {
+    pub(crate) fn accepts<E: Effects>(&self, cx: &Context<E>, node: NodeId) -> bool {
         let (latest, committed) = (cx.raft.membership(), cx.raft.committed_membership());
         let applied = &cx.cluster.members;
         let lists =
@@ -51,7 +50,7 @@ impl ConnectionPolicy {
     }
 
     /// `node` has applied the log up to `applied`. Reports the members if it may lack a change.
-    pub(super) fn report_members<E: Effects>(
+    pub(crate) fn report_members<E: Effects>(
         &self,
         cx: &mut Context<E>,
         node: NodeId,
@@ -66,7 +65,7 @@ impl ConnectionPolicy {
     }
 
     /// A member reports the members.
-    pub(super) fn on_members<E: Effects>(&mut self, cx: &mut Context<E>, members: Directories) {
+    pub(crate) fn on_members<E: Effects>(&mut self, cx: &mut Context<E>, members: Directories) {
         let is_new = members.at > cx.cluster.applied && members.at > self.reported.at;
         if is_new && !bugs::on(Bug::StaleGate) {
             self.reported = members;
@@ -75,7 +74,7 @@ impl ConnectionPolicy {
     }
 
     /// The applied members changed. They replace older reports.
-    pub(super) fn on_members_applied<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn on_members_applied<E: Effects>(&mut self, cx: &mut Context<E>) {
         self.changed_at = cx.cluster.applied;
         if self.reported.at <= cx.cluster.applied {
             self.reported = Directories::default();
@@ -84,7 +83,7 @@ impl ConnectionPolicy {
     }
 
     /// Refuses a member whose directory was restored: it has forgotten votes as well as entries.
-    pub(super) fn distrust<E: Effects>(&mut self, cx: &mut Context<E>, node: NodeId) {
+    pub(crate) fn distrust<E: Effects>(&mut self, cx: &mut Context<E>, node: NodeId) {
         self.distrusted.insert(node);
         cx.status_changed = true;
         self.update_gate(cx);
@@ -95,24 +94,24 @@ impl ConnectionPolicy {
     }
 
     /// `node` was removed. If it is added again, it has a new directory.
-    pub(super) fn forget(&mut self, node: NodeId) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.distrusted.remove(&node);
     }
 
     /// A snapshot replaced the state. It may hide that members were removed and added again. If one
     /// of them still lacks entries, the leader notices.
-    pub(super) fn forget_all(&mut self) {
+    pub(crate) fn forget_all(&mut self) {
         self.distrusted.clear();
     }
 
     /// The problem with a distrusted member; empty if there is none.
-    pub(super) fn problem(&self) -> String {
+    pub(crate) fn problem(&self) -> String {
         let text = |node| format!("node {node} lost log entries: remove it and add it again");
         self.distrusted.first().map_or(String::new(), text)
     }
 
     /// Updates the gate and the connections.
-    pub(super) fn apply<E: Effects>(&self, cx: &mut Context<E>) {
+    pub(crate) fn apply<E: Effects>(&self, cx: &mut Context<E>) {
         self.update_gate(cx);
         self.refuse_outdated(cx);
         self.dial(cx);
@@ -154,7 +153,7 @@ impl ConnectionPolicy {
     }
 
     /// Dials the nodes that this node needs a connection to, and closes the others.
-    pub(super) fn dial<E: Effects>(&self, cx: &mut Context<E>) {
+    pub(crate) fn dial<E: Effects>(&self, cx: &mut Context<E>) {
         let own = cx.identity.node;
         let is_member = cx.is_member();
         let members = match is_member {
@@ -198,7 +197,7 @@ impl ConnectionPolicy {
 
 /// Logs once per connection that the messages of `node` are ignored. The last messages of a removed
 /// node are expected and not logged.
-pub(super) fn log_ignored<E: Effects>(cx: &mut Context<E>, node: NodeId) {
+pub(crate) fn log_ignored<E: Effects>(cx: &mut Context<E>, node: NodeId) {
     let is_removed = cx.cluster.removed.contains(&node);
     if let Some(peer) = cx.peers.get_mut(node).filter(|peer| !peer.ignored && !is_removed) {
         peer.ignored = true;

@@ -1,8 +1,8 @@
 //! A node without a server leads only if nobody else can, and only until another node has its log.
 //! It decides nothing about the primary.
 
-use super::context::Context;
-use super::effects::Effects;
+use crate::node::context::Context;
+use crate::node::effects::Effects;
 use crate::raft::NodeId;
 
 /// The attempts of this node to hand leadership off.
@@ -14,7 +14,7 @@ pub struct Abdication {
 impl Abdication {
     /// Offers leadership to the primary first, and then to the other servers in turn: one that
     /// reaches this node may not reach a majority.
-    pub(super) fn run<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn run<E: Effects>(&mut self, cx: &mut Context<E>) {
         if cx.raft.leader().is_some_and(|leader| leader != cx.identity.node) {
             self.attempts = 0;
         }
@@ -34,7 +34,7 @@ impl Abdication {
 }
 
 /// Lets the nodes with a server campaign first.
-pub(super) fn rank_voters<E: Effects>(cx: &mut Context<E>) {
+pub(crate) fn rank_voters<E: Effects>(cx: &mut Context<E>) {
     let nodes = cx.peers.iter().map(|(node, _)| node).chain([cx.identity.node]);
     cx.raft.set_reluctant(nodes.filter(|node| cx.is_serverless(*node)).collect());
 }

@@ -4,18 +4,18 @@
 //! A request whose outcome is unknown, because leadership moved or a connection broke, is tried
 //! again. That is safe: each request states a result, so a second attempt changes nothing.
 
+use super::commands::{AdminTask, Operator, Stage, Step, while_unformed};
+use super::trial;
 use crate::cluster::{
     AdminRequest, Answer, Done, FailureKind, LeaderRequest, SettingChanges, SharedSettings, Version,
 };
+use crate::node::context::Context;
+use crate::node::effects::Effects;
+use crate::node::failover::Failover;
+use crate::node::failures;
+use crate::node::members::records::supported_version;
 use crate::raft::{EntryId, LogIndex, NodeId, RoleKind};
 use crate::wire::Packet;
-
-use super::admin_commands::{AdminTask, Operator, Stage, Step, while_unformed};
-use super::context::Context;
-use super::effects::Effects;
-use super::failover::Failover;
-use super::member_records::supported_version;
-use super::{failures, trial};
 
 /// Requests in progress: those of SQL's command slots, and as many that other nodes forwarded.
 const REQUESTS_MAX: usize = 256;
@@ -63,7 +63,7 @@ pub struct AdminRequests {
 
 impl AdminRequests {
     /// Adds a request of this server. [`AdminRequests::serve`] begins it.
-    pub(super) fn add<E: Effects>(
+    pub(crate) fn add<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         token: u64,
@@ -74,7 +74,7 @@ impl AdminRequests {
     }
 
     /// Adds the verdict of this node's server on a trial. The reconciler repeats it if it is lost.
-    pub(super) fn judge<E: Effects>(
+    pub(crate) fn judge<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         trial: LogIndex,
@@ -87,7 +87,7 @@ impl AdminRequests {
     }
 
     /// Adds a request that `node` forwarded to this leader.
-    pub(super) fn on_forwarded<E: Effects>(
+    pub(crate) fn on_forwarded<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         node: NodeId,
@@ -119,7 +119,7 @@ impl AdminRequests {
     }
 
     /// The leader `from` answers request `id`. `false`: the request is not one of these.
-    pub(super) fn on_answer<E: Effects>(
+    pub(crate) fn on_answer<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         from: NodeId,
@@ -151,7 +151,7 @@ impl AdminRequests {
     }
 
     /// `entry` was applied. A proposal with another term at its index was overwritten.
-    pub(super) fn on_applied(&mut self, entry: EntryId, settings: &SharedSettings) {
+    pub(crate) fn on_applied(&mut self, entry: EntryId, settings: &SharedSettings) {
         for pending in &mut self.pending {
             let outcome = |at| trial::outcome(settings, at, settings_of(&pending.task)?);
             match pending.stage {
@@ -173,7 +173,7 @@ impl AdminRequests {
     }
 
     /// Takes every request as far as possible, and answers those that are complete.
-    pub(super) fn serve<E: Effects>(&mut self, cx: &mut Context<E>, failover: &mut Failover) {
+    pub(crate) fn serve<E: Effects>(&mut self, cx: &mut Context<E>, failover: &mut Failover) {
         let now_ns = cx.fx.now_ns();
         for mut pending in std::mem::take(&mut self.pending) {
             let forced_ns = &mut self.forced_ns;

@@ -6,13 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::records::{own_record, record_of, version_of};
 use crate::cluster::{Command, Member, Uuid, Version};
+use crate::node::context::{Context, command_of};
+use crate::node::effects::Effects;
 use crate::raft::{Entry, EntryId, LogIndex, Membership, NodeId, Payload, Term};
 use crate::wire::{Packet, encode_command};
-
-use super::context::{Context, command_of};
-use super::effects::Effects;
-use super::member_records::{own_record, record_of, version_of};
 
 /// The nodes that a new node sees, according to itself.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -34,12 +33,12 @@ pub struct Formation {
 
 impl Formation {
     /// Sends this node's report again: a peer connected, or packets may have been lost.
-    pub(super) fn announce_again(&mut self) {
+    pub(crate) fn announce_again(&mut self) {
         self.announced = None;
     }
 
     /// Forms a cluster if this node is new and all conditions are met.
-    pub(super) fn advance<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn advance<E: Effects>(&mut self, cx: &mut Context<E>) {
         if !cx.is_unformed() || cx.removed {
             return;
         }
@@ -65,7 +64,7 @@ impl Formation {
 
     /// Peer `from` has an empty log and reports which nodes it sees. If it names a `cluster`, it
     /// belongs to that one and answers a report of this node.
-    pub(super) fn on_report<E: Effects>(
+    pub(crate) fn on_report<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         from: NodeId,
@@ -100,7 +99,7 @@ fn sighting<E: Effects>(cx: &Context<E>) -> Sighting {
 }
 
 /// Sends the genesis entry, now durable here, to the connected nodes that it names.
-pub(super) fn send_genesis<E: Effects>(cx: &mut Context<E>) {
+pub(crate) fn send_genesis<E: Effects>(cx: &mut Context<E>) {
     let nodes: Vec<NodeId> = cx.peers.iter().map(|(node, _)| node).collect();
     for node in nodes {
         if let Some(genesis) = genesis_for(cx, node) {
@@ -117,7 +116,7 @@ fn genesis_for<E: Effects>(cx: &Context<E>, node: NodeId) -> Option<Entry> {
 }
 
 /// Node `from` sends the genesis entry.
-pub(super) fn on_genesis<E: Effects>(cx: &mut Context<E>, from: NodeId, genesis: Entry) {
+pub(crate) fn on_genesis<E: Effects>(cx: &mut Context<E>, from: NodeId, genesis: Entry) {
     if !cx.is_unformed() {
         return;
     }
@@ -153,7 +152,7 @@ fn bootstrap<E: Effects>(cx: &mut Context<E>, genesis: Entry) {
 }
 
 /// Whether `entry` records that `node` takes part in the cluster with `directory`.
-pub(super) fn names_directory(
+pub(crate) fn names_directory(
     entry: &Entry,
     latest: Version,
     node: NodeId,

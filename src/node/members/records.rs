@@ -2,12 +2,11 @@
 //! support. The leader keeps them up to date and promotes learners.
 
 use crate::cluster::{Address, Command, Member, Roles, Runner, Version};
+use crate::node::context::Context;
+use crate::node::effects::Effects;
+use crate::node::failover::Failover;
 use crate::raft::{LogIndex, MembershipChange, NodeId, RoleKind};
 use crate::wire::Hello;
-
-use super::context::Context;
-use super::effects::Effects;
-use super::failover::Failover;
 
 /// The leader's updates of member records.
 #[derive(Debug, Default)]
@@ -18,7 +17,7 @@ pub struct MemberRecords {
 
 impl MemberRecords {
     /// On the leader: updates the record of one member whose data changed.
-    pub(super) fn update<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn update<E: Effects>(&mut self, cx: &mut Context<E>) {
         let is_idle = cx.cluster.applied >= self.proposed;
         if cx.raft.role() != RoleKind::Leader || !is_idle || cx.raft.transferring().is_some() {
             return;
@@ -39,7 +38,7 @@ impl MemberRecords {
 
 /// On the leader: makes a learner a voter once it has all committed entries and the log contains
 /// its directory. Votes must come from a directory that cannot be exchanged unnoticed.
-pub(super) fn promote_learner<E: Effects>(cx: &mut Context<E>, failover: &mut Failover) {
+pub(crate) fn promote_learner<E: Effects>(cx: &mut Context<E>, failover: &mut Failover) {
     if cx.raft.role() != RoleKind::Leader
         || !cx.has_server()
         || cx.raft.pending_change()
@@ -68,7 +67,7 @@ pub(super) fn promote_learner<E: Effects>(cx: &mut Context<E>, failover: &mut Fa
 }
 
 /// On the leader: raises the cluster version once all members support a later one.
-pub(super) fn raise_version<E: Effects>(cx: &mut Context<E>) {
+pub(crate) fn raise_version<E: Effects>(cx: &mut Context<E>) {
     // A node that is being added may not support the version either.
     if !cx.leads_knowingly() || cx.raft.pending_change() {
         return;
@@ -80,12 +79,12 @@ pub(super) fn raise_version<E: Effects>(cx: &mut Context<E>) {
 }
 
 /// The latest version that all members support. `None`: one is not connected, and may be of any.
-pub(super) fn supported_version<E: Effects>(cx: &Context<E>) -> Option<Version> {
+pub(crate) fn supported_version<E: Effects>(cx: &Context<E>) -> Option<Version> {
     version_of(cx, cx.cluster.members.keys().copied())
 }
 
 /// The latest version that all of these nodes support, if they are connected.
-pub(super) fn version_of<E: Effects>(
+pub(crate) fn version_of<E: Effects>(
     cx: &Context<E>,
     nodes: impl Iterator<Item = NodeId>,
 ) -> Option<Version> {
@@ -126,7 +125,7 @@ fn merged<E: Effects>(cx: &Context<E>, known: &Member, fresh: Member) -> Member 
 }
 
 /// The record of this node.
-pub(super) fn own_record<E: Effects>(cx: &Context<E>) -> Option<Member> {
+pub(crate) fn own_record<E: Effects>(cx: &Context<E>) -> Option<Member> {
     let raft_address = own_address(cx)?;
     Some(Member {
         id: cx.identity.node,
@@ -141,7 +140,7 @@ pub(super) fn own_record<E: Effects>(cx: &Context<E>) -> Option<Member> {
 }
 
 /// The record of a connected node, with the data of its handshake.
-pub(super) fn record_of<E: Effects>(cx: &Context<E>, node: NodeId) -> Option<Member> {
+pub(crate) fn record_of<E: Effects>(cx: &Context<E>, node: NodeId) -> Option<Member> {
     let peer = cx.peers.get(node)?;
     let Hello { name, directory, system_identifier, pg_port, .. } = peer.hello.clone();
     let dialled = peer.outbound.as_ref().map(|(_, address)| address.clone());

@@ -8,24 +8,22 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, TrySendError};
 
+use super::local::FIRST_TOKEN;
+use super::logger;
+use super::spawn::Threads;
+use super::wake::Waker;
 use crate::cluster::{Address, Answer, Ping, Uuid, WalPositions};
 use crate::net::{Gate, Net, NetCounters, probe};
-use crate::queue;
+use crate::node::effects::Effects;
+use crate::node::event::{Event, ToMain};
 use crate::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta};
 use crate::shmem::{
     ConsensusStatus, Counter, Fence, FenceMode, Histogram, Pages, PeerCounters, StopCheck,
     StopDetector, View,
 };
 use crate::storage::{FileDisk, Identity, Storage, StorageError};
-use crate::sys;
 use crate::wire::{Hello, Packet};
-
-use super::effects::Effects;
-use super::event::{Event, ToMain};
-use super::local::FIRST_TOKEN;
-use super::logger;
-use super::spawn::Threads;
-use super::wake::Waker;
+use crate::{queue, sys};
 
 /// Messages that wait for the main thread. It takes all of them at each wake-up, so a full queue
 /// means that it hangs.

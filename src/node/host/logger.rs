@@ -14,8 +14,7 @@ use log::{Level, LevelFilter, Log, Metadata};
 
 use crate::shmem::LogRing;
 use crate::sys;
-use crate::text::cut;
-use crate::text::escape_controls;
+use crate::text::{cut, escape_controls};
 
 /// The longest message, so that the queue has a limit.
 pub const RECORD_BYTES_MAX: usize = 4096;

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
 use crate::cluster::{Done, Found, Query, Read};
+use crate::node::context::Context;
+use crate::node::effects::Effects;
+use crate::node::failures;
 use crate::raft::{LogIndex, ReadReady};
 use crate::shmem::Counter;
-
-use super::context::Context;
-use super::effects::Effects;
-use super::failures;
 
 /// Consistent reads in progress.
 const READS_MAX: usize = 1024;
@@ -54,7 +53,7 @@ impl StoreReads {
     }
 
     /// Answers a read of this server's backend, or adds it if it has to be consistent.
-    pub(super) fn add<E: Effects>(
+    pub(crate) fn add<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
         token: u64,
@@ -77,7 +76,7 @@ impl StoreReads {
     }
 
     /// Begins a round for the reads that wait.
-    pub(super) fn serve<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn serve<E: Effects>(&mut self, cx: &mut Context<E>) {
         if self.waiting.is_empty() || self.paused || self.asked.len() >= ROUNDS_MAX {
             return;
         }
@@ -93,7 +92,7 @@ impl StoreReads {
     }
 
     /// Ends the rounds in `ready`, then answers all reads whose index is applied.
-    pub(super) fn on_ready<E: Effects>(&mut self, cx: &mut Context<E>, ready: Vec<ReadReady>) {
+    pub(crate) fn on_ready<E: Effects>(&mut self, cx: &mut Context<E>, ready: Vec<ReadReady>) {
         for ReadReady { token: round, index } in ready {
             let Some(mut reads) = self.asked.remove(&round) else { continue };
             match index {
@@ -114,7 +113,7 @@ impl StoreReads {
     }
 
     /// Ends the reads whose time is over, and allows the next round.
-    pub(super) fn on_tick<E: Effects>(&mut self, cx: &mut Context<E>) {
+    pub(crate) fn on_tick<E: Effects>(&mut self, cx: &mut Context<E>) {
         self.paused = false;
         let now_ns = cx.fx.now_ns();
         let lists = std::iter::once(&mut self.waiting)

@@ -1,8 +1,18 @@
 //! Joins the event loop and [`crate::primary`]: shows the controller what this node knows, and
 //! does what it decides.
 
+pub(super) mod abdication;
+pub(super) mod known_wal;
+pub(super) mod lease;
+pub(super) mod server_messages;
+
 use std::collections::BTreeMap;
 
+use super::context::Context;
+use super::effects::Effects;
+use super::event::ToMain;
+use super::host::ticker::ticks;
+use super::members::peers::Peer;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
     Address, Command, Demand, Impairment, NoPrimary, PgRole, Ping, Primary, Rule, Runner,
@@ -18,13 +28,7 @@ use crate::server::reconciler::Blocker;
 use crate::server::{DIVERGED, OwnServer};
 use crate::shmem::{Fence, FenceMode};
 use crate::wire::Packet;
-
-use super::context::Context;
-use super::effects::Effects;
-use super::event::ToMain;
-use super::known_wal::{KnownWal, LACKS_CONFIRMED_WAL};
-use super::peers::Peer;
-use super::ticker::ticks;
+use known_wal::{KnownWal, LACKS_CONFIRMED_WAL};
 
 /// On the leader: resumes automatic failover when the time of a pause has passed.
 pub(super) fn end_pause<E: Effects>(cx: &mut Context<E>) {

@@ -1,15 +1,14 @@
 //! Carries the messages between the reconcilers of the members.
 
 use crate::cluster::{Claim, ServerMessage, Version};
+use crate::node::context::Context;
+use crate::node::effects::Effects;
+use crate::node::event::ToMain;
 use crate::raft::NodeId;
 use crate::wire::Packet;
 
-use super::context::Context;
-use super::effects::Effects;
-use super::event::ToMain;
-
 /// Sends a message of this node's reconciler.
-pub(super) fn send<E: Effects>(cx: &mut Context<E>, to: NodeId, message: ServerMessage) {
+pub(crate) fn send<E: Effects>(cx: &mut Context<E>, to: NodeId, message: ServerMessage) {
     let Some(peer) = cx.peers.get(to) else { return };
     match message {
         _ if peer.hello.versions.newest.min(cx.latest) >= Version::V1_3 => {
@@ -25,7 +24,7 @@ pub(super) fn send<E: Effects>(cx: &mut Context<E>, to: NodeId, message: ServerM
 }
 
 /// Passes the message of a member to the reconciler. A stand-in has none, and answers by itself.
-pub(super) fn receive<E: Effects>(cx: &mut Context<E>, from: NodeId, message: ServerMessage) {
+pub(crate) fn receive<E: Effects>(cx: &mut Context<E>, from: NodeId, message: ServerMessage) {
     match message {
         _ if cx.has_server() => cx.fx.to_main(ToMain::Heard(from, message)),
         ServerMessage::Question { mark } => {

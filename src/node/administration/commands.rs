@@ -2,19 +2,19 @@
 //! `pgraft_remove_node()`, `pgraft_transfer_leadership()`, `pgraft_pause()`,
 //! `pgraft_force_election()` and of the hand-off before `pgraft_stop()`.
 
+use super::trial;
 use crate::cluster::settings::{SETTINGS_MAX, SHARED_KEYS, is_auth_file};
 use crate::cluster::{
     Address, AdminRequest, Answer, Command, Done, Failure, FailureKind, Member, Members, Primary,
     RoleChange, Roles, SettingChanges, Site, Source, Version,
 };
+use crate::node::context::Context;
+use crate::node::effects::Effects;
+use crate::node::failover::Failover;
+use crate::node::failures;
 use crate::primary::{Operation, Outcome, Started};
 use crate::raft::{EntryId, LogIndex, MembershipChange, NodeId, ProposeError, RoleKind, Term};
 use crate::shmem::MEMBERS_MAX;
-
-use super::context::Context;
-use super::effects::Effects;
-use super::failover::Failover;
-use super::{failures, trial};
 
 /// What a node carries out.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -104,7 +104,7 @@ fn lacks_server(members: &Members, node: NodeId) -> Option<Failure> {
 }
 
 /// The answer to `request` before the cluster is formed. Users add nodes right after the start.
-pub(super) fn while_unformed<E: Effects>(cx: &Context<E>, request: &AdminRequest) -> Step {
+pub(crate) fn while_unformed<E: Effects>(cx: &Context<E>, request: &AdminRequest) -> Step {
     match request {
         AdminRequest::AddNode { node, address } if is_founder(cx, *node, address) => {
             with_notice(true, format!("node {node} will be a member once the cluster is formed"))
@@ -119,18 +119,18 @@ fn is_founder<E: Effects>(cx: &Context<E>, node: NodeId, address: &Address) -> b
 }
 
 /// What operations work on.
-pub(super) struct Operator<'a, E: Effects> {
-    pub(super) cx: &'a mut Context<E>,
-    pub(super) failover: &'a mut Failover,
+pub(crate) struct Operator<'a, E: Effects> {
+    pub(crate) cx: &'a mut Context<E>,
+    pub(crate) failover: &'a mut Failover,
     /// The time of the last forced election. The next one has to wait for an election timeout.
-    pub(super) forced_ns: &'a mut Option<u64>,
-    pub(super) now_ns: u64,
+    pub(crate) forced_ns: &'a mut Option<u64>,
+    pub(crate) now_ns: u64,
 }
 
 // On the leader.
 impl<E: Effects> Operator<'_, E> {
     /// Carries out a request on the leader.
-    pub(super) fn begin(&mut self, request: &AdminRequest) -> Step {
+    pub(crate) fn begin(&mut self, request: &AdminRequest) -> Step {
         match request {
             AdminRequest::AddNode { node, address } => self.add_node(*node, address),
             AdminRequest::RemoveNode { node, force } => self.remove_node(*node, *force),
@@ -376,7 +376,7 @@ impl<E: Effects> Operator<'_, E> {
 // On any node.
 impl<E: Effects> Operator<'_, E> {
     /// Hands leadership off before this node stops, if another node can take it.
-    pub(super) fn hand_off(&mut self) -> Step {
+    pub(crate) fn hand_off(&mut self) -> Step {
         if self.cx.raft.role() != RoleKind::Leader {
             return succeeded();
         }
@@ -388,7 +388,7 @@ impl<E: Effects> Operator<'_, E> {
 
     /// A leader hands leadership off, or begins a failover if the primary is lost. Any other voter
     /// campaigns even if a leader is alive.
-    pub(super) fn force_election(&mut self) -> Step {
+    pub(crate) fn force_election(&mut self) -> Step {
         if !self.cx.is_member() {
             return refused(failures::not_a_member(&self.cx.problem()));
         }
@@ -443,7 +443,7 @@ impl<E: Effects> Operator<'_, E> {
 // Operations that take more than one log entry.
 impl<E: Effects> Operator<'_, E> {
     /// The result of a transfer of leadership to `to` that began in `term`. `None`: it continues.
-    pub(super) fn handed_off(&self, task: &AdminTask, to: NodeId, term: Term) -> Option<Answer> {
+    pub(crate) fn handed_off(&self, task: &AdminTask, to: NodeId, term: Term) -> Option<Answer> {
         let raft = &self.cx.raft;
         let still_leads = raft.role() == RoleKind::Leader && raft.term() == term;
         if still_leads && raft.transferring().is_some() {
@@ -459,7 +459,7 @@ impl<E: Effects> Operator<'_, E> {
     }
 
     /// The result of the election that this node forced. `None`: it continues.
-    pub(super) fn elected(&self, after: Term, until_ns: u64) -> Option<Answer> {
+    pub(crate) fn elected(&self, after: Term, until_ns: u64) -> Option<Answer> {
         if self.cx.raft.term() > after && self.cx.raft.leader().is_some() {
             return Some(Ok(Done::new(true)));
         }
@@ -470,7 +470,7 @@ impl<E: Effects> Operator<'_, E> {
     }
 
     /// The next step of a switchover or manual failover.
-    pub(super) fn moved(&self, task: &AdminTask, operation: Operation) -> Step {
+    pub(crate) fn moved(&self, task: &AdminTask, operation: Operation) -> Step {
         let leads = self.cx.raft.role() == RoleKind::Leader;
         match (self.failover.outcome(self.cx, operation), task) {
             (Outcome::Done, _) => succeeded(),
