@@ -105,7 +105,7 @@ fn unsafe_code_is_only_in_pg_shmem_and_sys() {
 fn threads_are_started_in_one_place() {
     const SPAWNS: [&str; 3] = ["thread::spawn", "thread::Builder", "thread::scope"];
     // ramd has no signal handlers of PostgreSQL, and starts its threads in its own way.
-    const ALLOWED: [&str; 2] = ["src/node/host/spawn.rs", "src/bin/ramd/threads.rs"];
+    const ALLOWED: [&str; 2] = ["src/node/host/spawn.rs", "src/bin/ramd/base/threads.rs"];
     let found = product_places(&SPAWNS, |source| !source.is_below(&ALLOWED));
     assert_none("a thread is started outside spawn.rs and ramd's threads.rs", found);
 }

@@ -32,24 +32,12 @@
 
 mod act;
 mod api;
-mod by_name;
+mod base;
 mod cli;
-mod client_tls;
-mod clock;
-mod copy_settings;
-mod daemon;
-mod error;
-mod former_names;
-mod history;
-mod lock;
-mod logging;
+mod model;
 mod observe;
-mod pgraft_conf;
-mod program;
-mod settings;
+mod report;
 mod start;
-mod state;
-mod threads;
 mod validate;
 mod witness;
 

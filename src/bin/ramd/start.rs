@@ -14,19 +14,18 @@ use signal_hook::iterator::Signals;
 
 use crate::act::commands::Commands;
 use crate::act::{control, hooks, interrupted, join, reconciler, site, stand_in};
-use crate::api;
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::history::History;
+use crate::base::lock::LockFile;
+use crate::base::logging;
+use crate::base::program::Program;
+use crate::base::settings::Settings;
+use crate::base::state_file::StateFile;
 use crate::cli::options::Options;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
-use crate::history::History;
-use crate::lock::LockFile;
-use crate::logging;
 use crate::observe::monitor::Monitor;
 use crate::observe::server::Server;
-use crate::program::Program;
-use crate::settings::Settings;
-use crate::state::StateFile;
-use crate::validate;
+use crate::{api, validate};
 
 /// How long the current action may take to end when ramd exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);

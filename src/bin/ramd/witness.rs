@@ -18,8 +18,8 @@ use pgraft::sys::now_boottime_ns;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::base::logging;
 use crate::cli::options::Witness;
-use crate::logging;
 
 /// The interval of checks for signals.
 const INTERVAL: Duration = Duration::from_millis(200);

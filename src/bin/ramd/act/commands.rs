@@ -5,36 +5,12 @@ use std::sync::mpsc::{
 };
 use std::time::{Duration, Instant};
 
-use crate::error::{Error, Result};
+use crate::base::error::{Error, Result};
+use crate::model::change::Command;
 
 /// Commands that wait while another one is executed. Further ones are refused.
 const QUEUE_MAX: usize = 4;
 const INTERVAL: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
-    /// Works also while the cluster is paused.
-    Start,
-    /// The server stays down until a user starts it.
-    Stop,
-    Restart,
-    /// Makes the server reload its configuration.
-    Reload,
-    /// Replaces the data of a standby by a new copy of the primary.
-    Reinit,
-}
-
-impl Command {
-    pub fn name(self) -> &'static str {
-        match self {
-            Command::Start => "start",
-            Command::Stop => "stop",
-            Command::Restart => "restart",
-            Command::Reload => "reload",
-            Command::Reinit => "reinit",
-        }
-    }
-}
 
 #[derive(Debug)]
 pub struct Request {

@@ -1,10 +1,9 @@
 //! Starts and stops the server. A fast shutdown that takes too long becomes an immediate one, and
 //! that one a kill, so that ramd can also stop a server that hangs.
 
-use std::fs;
-use std::io;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
+use std::{fs, io};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -12,14 +11,14 @@ use pgraft::config::Config;
 use pgraft::sys::{is_stopped, pid_in_use};
 
 use super::{debian, settings, site, start_options};
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::program::Program;
+use crate::model::state::Repair;
+use crate::observe::configuration::loads_pgraft;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
 use crate::observe::server_log;
 use crate::observe::sql::{Target, first_value, query};
-use crate::program::Program;
-use crate::state::Repair;
-use crate::validate::loads_pgraft;
 
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The processes of a killed postmaster end by themselves, unless they are stopped.

@@ -14,17 +14,17 @@ use super::progress::{watch_copy, watch_restore};
 use super::standby::{self, RESTORE_COMMAND};
 use super::swap::{copy_dir, remove_old_copies};
 use super::tablespaces::{Layout, mapping, remove_incomplete};
-use crate::copy_settings::CopyMethod;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::copy_settings::CopyMethod;
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::program::Program;
+use crate::base::settings::Settings;
+use crate::observe::configuration;
 use crate::observe::control_data::ControlData;
 use crate::observe::primary::Primary;
 use crate::observe::server::Server;
 use crate::observe::sql::first_value;
 use crate::observe::wal::has_diverged;
-use crate::program::Program;
-use crate::settings::Settings;
-use crate::validate;
 
 pub struct Copier<'a> {
     pub daemon: &'a Daemon,
@@ -265,7 +265,8 @@ impl Copier<'_> {
             more.push(("pgraft.config_file", settings.pgraft_config.display().to_string()));
             let of_copy = Settings { data: copy.to_owned(), ..Settings::clone(settings) };
             for (name, value) in &own {
-                if !validate::value(&of_copy, self.server, name).is_ok_and(|now| now == *value) {
+                if !configuration::value(&of_copy, self.server, name).is_ok_and(|now| now == *value)
+                {
                     more.push((name, value.clone()));
                 }
             }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::program::Program;
+use crate::base::program::Program;
 
 /// Adds the variables in `environment` and the options in `pg_ctl.conf` to `pg_ctl start`.
 pub fn configure(mut pg_ctl: Program, config_file: &Path) -> Program {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use pgraft::storage::replace_file;
 
-use crate::error::{Error, Result};
+use crate::base::error::{Error, Result};
 
 /// Makes changes of a directory durable.
 pub fn sync_dir(dir: &Path) -> Result<()> {

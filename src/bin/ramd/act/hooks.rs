@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
 
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::program::{Program, last_part};
+use crate::base::threads;
 use crate::observe::monitor::Monitor;
-use crate::program::{Program, last_part};
-use crate::threads;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 /// A primary that accepts no writes for this time counts as demoted, even if no other is known. A

@@ -5,9 +5,10 @@ use super::own_files::copy_own;
 use super::swap::{
     copy_dir, finish_replacement, own_files_dir, remove_own_files, replace_data_directory,
 };
-use crate::error::Result;
-use crate::settings::Settings;
-use crate::state::{Repair, StateFile};
+use crate::base::error::Result;
+use crate::base::settings::Settings;
+use crate::base::state_file::StateFile;
+use crate::model::state::Repair;
 
 pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
     let saved = own_files_dir(settings);
@@ -35,9 +36,11 @@ pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{files::rename, own_files::save_own};
+    use super::super::files::rename;
+    use super::super::own_files::save_own;
     use super::*;
-    use crate::settings::beside;
+    use crate::base::settings::beside;
+    use crate::base::state_file::StateFile;
     use std::fs;
     use std::path::{Path, PathBuf};
 
@@ -117,7 +120,7 @@ mod tests {
             &|| rename(&copy, &settings.data).unwrap(),
             &|| {
                 let state = node.state();
-                let finish = |state: &mut crate::state::State| {
+                let finish = |state: &mut crate::model::state::State| {
                     (state.repair, state.untested_copy) = (Repair::None, true);
                 };
                 state.update(finish).unwrap();

@@ -10,16 +10,17 @@ use pgraft::numbered::Numbered;
 use pgraft::shmem::NodeState;
 
 use super::rejoin::{Method, Rejoin, replace_by_copy};
-use super::site::{SiteChange, change, check_pairing};
+use super::site::{change, check_pairing};
 use super::{control, new_directory, settings};
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::model::change::SiteChange;
+use crate::model::state::{KnownMember, Repair};
 use crate::observe::primary::{self, Primary, PrimarySearch};
 use crate::observe::server::Server;
 use crate::observe::settings::common as common_settings;
 use crate::observe::site;
 use crate::observe::sql::{Client, Row, Target, first_value, query};
-use crate::state::{KnownMember, Repair};
 
 /// `pgraft_add_node()` waits for a majority.
 const TIMEOUT: Duration = Duration::from_secs(30);

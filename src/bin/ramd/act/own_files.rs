@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use pgraft::sys::effective_uid;
 
 use super::files::{remove_tree, rename, sync_dir};
-use crate::error::{Error, Result};
+use crate::base::error::{Error, Result};
 
 /// Larger files are not configuration.
 const OWN_BYTES_MAX: u64 = 1 << 20;

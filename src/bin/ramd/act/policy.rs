@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use pgraft::cluster::PgRole;
 
+use crate::base::settings::Settings;
+use crate::model::reporter::ServerState;
+use crate::model::state::{Repair, State};
 use crate::observe::page::Page;
-use crate::observe::snapshot::{ServerState, Snapshot};
-use crate::settings::Settings;
-use crate::state::{Repair, State};
+use crate::observe::snapshot::Snapshot;
 
 /// A standby that has not followed for this time is checked. pgraft connects it to a new primary
 /// earlier, if the standby can follow at all.
@@ -192,6 +193,7 @@ fn running(snapshot: &Snapshot, settings: &Settings, observed: &Observed) -> Act
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::reporter::ServerState;
     use crate::observe::page::Page;
     use crate::observe::snapshot::{ServerInfo, ServerStatus};
     use pgraft::shmem::{ConsensusStatus, NodeState, View};

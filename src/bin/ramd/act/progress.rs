@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::Address;
 
-use crate::daemon::Daemon;
+use crate::base::daemon::Daemon;
+use crate::base::threads;
 use crate::observe::sql::{Target, first_value, query};
-use crate::threads;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use pgraft::backoff::Backoff;
 use pgraft::sys::now_boottime_ns;
 
-use super::commands::{Command, Request};
+use super::commands::Request;
 use super::control::{self, Shutdown};
 use super::policy::{Action, Observed, decide};
 use super::rejoin::{Method, Rejoin, replace_by_copy};
@@ -17,8 +17,12 @@ use super::standby::{demote, drop_lost_slot};
 use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
 use super::{join, settings};
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::threads;
+use crate::model::change::Command;
+use crate::model::reporter::ServerState;
+use crate::model::state::Repair;
 use crate::observe::checkpoint::missing_record;
 use crate::observe::control_data::ControlData;
 use crate::observe::monitor::Monitor;
@@ -26,11 +30,9 @@ use crate::observe::page::Page;
 use crate::observe::primary::{Primary, PrimarySearch};
 use crate::observe::recovery::{Progress, has_next_segment, waits_for_wal};
 use crate::observe::server::Server;
-use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, ServerState, Snapshot};
+use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
 use crate::observe::wal::{format_lsn, segment_start};
-use crate::state::Repair;
-use crate::threads;
 
 /// The running thread.
 pub struct Handle {
@@ -550,10 +552,11 @@ fn is_due(next: Option<Instant>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::History;
+    use crate::base::history::History;
+    use crate::base::settings::Settings;
+    use crate::base::state_file::StateFile;
+    use crate::model::reporter::ServerState;
     use crate::observe::snapshot::{ServerInfo, ServerStatus};
-    use crate::settings::Settings;
-    use crate::state::StateFile;
     use pgraft::config::Config;
     use pgraft::shmem::{ConsensusStatus, NodeState, View};
     use std::fs;

@@ -17,18 +17,18 @@ use super::standby;
 use super::swap::{
     finish_replacement, own_files_dir, remove_failed_copy, remove_own_files, replace_data_directory,
 };
-use crate::copy_settings::CopyMethod;
-use crate::daemon::Daemon;
-use crate::error::{Error, NotPrimary, Result};
-use crate::history::NO_LOSS;
+use crate::base::copy_settings::CopyMethod;
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, NotPrimary, Result};
+use crate::base::program::Program;
+use crate::model::event::NO_LOSS;
+use crate::model::state::Repair;
 use crate::observe::checkpoint::missing_record;
 use crate::observe::control_data::ControlData;
 use crate::observe::primary::Primary;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
 use crate::observe::wal::{fork_lsn, format_lsn};
-use crate::program::Program;
-use crate::state::Repair;
 
 /// A checkpoint may have much to write.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);

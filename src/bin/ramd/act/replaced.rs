@@ -12,8 +12,8 @@ use pgraft::server::reconciler::REPLACED_FILE;
 use pgraft::server::standby_name;
 
 use super::control;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
 use crate::observe::primary::Primary;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, query};

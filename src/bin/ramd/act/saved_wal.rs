@@ -13,9 +13,9 @@ use pgraft::timeline_history;
 use serde::Serialize;
 
 use super::files::{remove_tree, rename, replace};
-use crate::clock::{iso8601, unix_ms};
-use crate::daemon::Daemon;
-use crate::error::{Error, Result, SqlError};
+use crate::base::clock::{iso8601, unix_ms};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result, SqlError};
 use crate::observe::control_data::ControlData;
 use crate::observe::primary::Primary;
 use crate::observe::server::Server;

@@ -13,12 +13,12 @@ use pgraft::setting_files::SettingFiles;
 
 use super::files::replace;
 use super::standby::{RESTORE_COMMAND, SAVED_RESTORE_COMMAND};
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::settings::{ask, in_log};
 use crate::observe::sql::login_parameters;
-use crate::validate;
 
 /// The worker checks the server within this time after its start.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(12);
@@ -109,7 +109,9 @@ pub fn start_with_other_values(
     for (name, setting) in
         AUTH_FILES.into_iter().filter(|(name, _)| before.proven.contains_key(*name))
     {
-        files.auth_files.push((name, validate::value(&daemon.settings, server, setting)?.into()));
+        files
+            .auth_files
+            .push((name, configuration::value(&daemon.settings, server, setting)?.into()));
     }
     let (present, mut ledger) = (files.present()?, before.clone());
     let wanted = wanted(daemon, &before, &present);

@@ -10,10 +10,10 @@ use pgraft::security::Security;
 use pgraft::shmem::StatusPage;
 use pgraft::storage::{Identity, Vacancy};
 
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::threads;
 use crate::observe::monitor::Monitor;
-use crate::threads;
 
 /// A worker that starts waits for so long.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -13,12 +13,12 @@ use pgraft::server::auto_conf::{self, FILE as AUTO_CONF};
 use pgraft::server::standby_name;
 
 use super::files::{replace, sync_dir};
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::settings::Settings;
+use crate::observe::configuration;
 use crate::observe::primary::Primary;
 use crate::observe::server::Server;
-use crate::settings::Settings;
-use crate::validate;
 
 const CONNINFO: &str = "primary_conninfo";
 const SLOT: &str = "primary_slot_name";
@@ -112,7 +112,7 @@ pub fn enable_restore(daemon: &Daemon, server: &Server, dir: &Path) -> Result<bo
 pub fn has_restore_command(daemon: &Daemon, server: &Server, dir: &Path) -> bool {
     let settings = Settings { data: dir.to_owned(), ..Settings::clone(&daemon.settings) };
     dir.join(SAVED_RESTORE_COMMAND).exists()
-        || validate::value(&settings, server, RESTORE_COMMAND)
+        || configuration::value(&settings, server, RESTORE_COMMAND)
             .is_ok_and(|command| !command.is_empty())
 }
 

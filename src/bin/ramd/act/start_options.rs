@@ -7,13 +7,13 @@ use std::path::Path;
 use pgraft::cluster::Switch;
 use pgraft::timeline_history;
 
-use crate::daemon::Daemon;
-use crate::error::Result;
+use crate::base::daemon::Daemon;
+use crate::base::error::Result;
+use crate::observe::configuration;
 use crate::observe::control_data::ControlData;
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
 use crate::observe::wal::has_diverged;
-use crate::validate;
 
 /// Returns options of `postgres`.
 pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
@@ -22,7 +22,7 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
         return Ok(options);
     }
     let control = ControlData::read(daemon, server)?;
-    for (name, limit) in validate::limits(&daemon.settings, server, &control)? {
+    for (name, limit) in configuration::limits(&daemon.settings, server, &control)? {
         if limit.configured < limit.primary {
             log::warn!("starting with {name} = {}, the value of the primary", limit.primary);
             options.push(format!("-c {name}={}", limit.primary));

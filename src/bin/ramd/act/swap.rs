@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use super::files::{remove_tree, rename};
 use super::tablespaces::remove_data_directory;
-use crate::clock::unix_ms;
-use crate::error::{Error, Result};
-use crate::settings::{Settings, beside};
-use crate::state::{Repair, StateFile};
+use crate::base::clock::unix_ms;
+use crate::base::error::{Error, Result};
+use crate::base::settings::{Settings, beside};
+use crate::base::state_file::StateFile;
+use crate::model::state::Repair;
 
 /// Previous data directories have this suffix and the Unix time.
 const OLD: &str = "old-";

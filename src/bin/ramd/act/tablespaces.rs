@@ -7,13 +7,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::files::remove_tree;
-use crate::clock::unix_ms;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::clock::unix_ms;
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::settings::beside;
+use crate::base::state_file::StateFile;
 use crate::observe::primary::Primary;
 use crate::observe::wal::is_segment_name;
-use crate::settings::beside;
-use crate::state::StateFile;
 
 const PREFIX: &str = "ramd-node";
 

@@ -10,8 +10,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use pgraft::http::{Request, Response};
 
 use super::attempts::Attempts;
-use super::envelope::ApiError;
-use crate::error::{Error, Result, TokenFileProblem};
+use crate::base::error::{Error, Result, TokenFileProblem};
+use crate::model::answer::ApiError;
 
 /// A shorter token could be guessed.
 const TOKEN_BYTES_MIN: usize = 16;

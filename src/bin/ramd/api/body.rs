@@ -6,12 +6,11 @@ use jiff::Timestamp;
 use pgraft::cluster::{Address, SettingChanges};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
-use serde_json::{Number, Value};
+use serde_json::Value;
 
-use super::envelope::ApiError;
-use super::plan::Change;
-use super::roles::RoleValues;
-use crate::act::site::SiteChange;
+use crate::model::answer::ApiError;
+use crate::model::change::{Change, SiteChange, Whole, whole};
+use crate::model::member::RoleValues;
 
 /// The id or name of a node.
 struct NodeName(String);
@@ -27,31 +26,6 @@ impl<'de> Deserialize<'de> for NodeName {
             _ => Err(D::Error::custom("a node must be given by its id or name")),
         }
     }
-}
-
-/// A number that is not negative.
-struct Whole(u64);
-
-impl<'de> Deserialize<'de> for Whole {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Whole, D::Error> {
-        // Above 2^53, not every number has a floating-point value.
-        let number = whole(&Number::deserialize(deserializer)?, 1 << 53);
-        number.map(Whole).ok_or_else(|| D::Error::custom("expected a whole number"))
-    }
-}
-
-/// Reads a field with a whole number or null.
-pub fn optional_whole<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
-    from: D,
-) -> Result<Option<T>, D::Error> {
-    let number = Option::deserialize(from)?.map(|Whole(number)| T::try_from(number));
-    number.transpose().map_err(|_| D::Error::custom("the number is too large"))
-}
-
-/// JSON does not distinguish 2 and 2.0.
-fn whole(number: &Number, max: u64) -> Option<u64> {
-    let number = number.as_f64().filter(|number| number.fract() == 0.0)?;
-    (0.0..=max as f64).contains(&number).then_some(number as u64)
 }
 
 #[derive(Default, Deserialize)]
@@ -262,6 +236,7 @@ pub fn roles(body: &[u8]) -> Result<Change, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::change::Change;
 
     #[test]
     fn invalid_bodies_are_refused() {

@@ -5,28 +5,27 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use pgraft::cluster::Address;
-use pgraft::cluster::PgRole;
+use pgraft::cluster::{Address, PgRole};
 use pgraft::http::{Request, Response};
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
 use serde_json::json;
 
-use super::envelope::{self, ApiError, OUTCOME_UNKNOWN};
 use super::operations::{Outcome, Running};
-use super::plan::{Change, Executor, Plan};
-use super::status::Status;
-use super::{Api, doctor, settings};
-use crate::act::commands::Command;
+use super::{Api, doctor, envelope, settings};
 use crate::act::control::check_restart;
-use crate::act::site::{self, SiteChange, Sites};
-use crate::clock::{iso8601, unix_ms};
-use crate::error::{Error, SqlError};
+use crate::act::site::{self, Sites};
+use crate::base::clock::{iso8601, unix_ms};
+use crate::base::error::{Error, SqlError};
+use crate::base::threads;
+use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
+use crate::model::change::{Change, Command, SiteChange};
+use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::state::Scheduled;
-use crate::threads;
+use crate::report::plan::{Executor, Plan};
+use crate::report::status::Status;
 
 /// Longer than `pgraft.command_timeout` (10 s), because pgraft's own error says more.
 pub const SQL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -409,6 +408,7 @@ fn describe(before: &Page, now: &Page, own: u32) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::answer::OUTCOME_UNKNOWN;
 
     #[test]
     fn interrupted_statements_have_an_unknown_outcome() {

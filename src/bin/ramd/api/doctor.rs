@@ -14,16 +14,16 @@ use pgraft::tls::Identity;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::Api;
-use super::settings::{self, Setting};
-use super::status::Status;
-use crate::clock::unix_ms;
+use super::{Api, settings};
+use crate::base::clock::unix_ms;
+use crate::model::reporter::{Disk, ServerState};
+use crate::model::settings::Setting;
+use crate::model::state::KnownMember;
+use crate::observe::configuration;
 use crate::observe::control_data::ControlData;
 use crate::observe::server::Server;
-use crate::observe::snapshot::{Disk, ServerState};
 use crate::observe::sql::{Row, Target, query};
-use crate::state::KnownMember;
-use crate::validate;
+use crate::report::status::Status;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Less free space is a finding.
@@ -108,7 +108,7 @@ pub fn examine(api: &Api) -> Vec<Finding> {
     if let Err(error) = Config::load(&daemon.settings.pgraft_config) {
         found.push(finding(error.to_string(), error.hint()));
     }
-    match validate::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
+    match configuration::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
         Ok(warnings) => found.extend(warnings.into_iter().map(|text| {
             let (problem, advice) = text.split_once("; ").unwrap_or((&text, ""));
             finding(problem, advice)
@@ -156,7 +156,9 @@ pub fn limits(api: &Api) -> Value {
     let server = Server::new(&api.daemon);
     let control = ControlData::read(&api.daemon, &server);
     json!(
-        control.and_then(|control| validate::limits(&api.daemon.settings, &server, &control)).ok()
+        control
+            .and_then(|control| configuration::limits(&api.daemon.settings, &server, &control))
+            .ok()
     )
 }
 
@@ -239,12 +241,10 @@ mod authority;
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use std::os::unix::fs::symlink;
-
-    use rcgen::date_time_ymd;
-
     use super::authority::Authority;
+    use super::*;
+    use rcgen::date_time_ymd;
+    use std::os::unix::fs::symlink;
 
     #[test]
     fn each_full_file_system_is_found_once() {

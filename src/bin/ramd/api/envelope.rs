@@ -3,9 +3,10 @@
 use pgraft::http::Response;
 use serde_json::{Value, json};
 
-use crate::clock::{iso8601, unix_ms};
-use crate::error::Error;
-use crate::former_names;
+use crate::base::clock::{iso8601, unix_ms};
+use crate::base::error::Error;
+use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
+use crate::model::former_names;
 
 pub fn json(status: u16, body: &Value) -> Response {
     let mut body = body.clone();
@@ -32,38 +33,6 @@ fn envelope(status: &str, code: u16, message: &str, data: Value) -> Response {
     json(code, &body)
 }
 
-/// The error of a request. Nothing was changed, unless the message says otherwise.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApiError {
-    /// The HTTP status. 400: malformed. 409: not possible in the present state. 412: the request
-    /// assumes something that is not so.
-    pub status: u16,
-    /// For programs.
-    pub reason: &'static str,
-    pub message: String,
-    /// What the user can do; may be empty.
-    pub hint: String,
-}
-
-/// The `reason` if a change may or may not take effect.
-pub const OUTCOME_UNKNOWN: &str = "outcome_unknown";
-
-impl ApiError {
-    pub fn new(status: u16, reason: &'static str, message: impl Into<String>) -> ApiError {
-        ApiError { status, reason, message: message.into(), hint: String::new() }
-    }
-
-    pub fn hint(mut self, hint: &str) -> ApiError {
-        hint.clone_into(&mut self.hint);
-        self
-    }
-
-    pub fn response(&self) -> Response {
-        let hint = (!self.hint.is_empty()).then_some(self.hint.as_str());
-        error(self.status, &self.message, json!({ "reason": self.reason, "hint": hint }))
-    }
-}
-
 impl From<Error> for ApiError {
     fn from(error: Error) -> ApiError {
         let (status, reason) = match &error {
@@ -75,5 +44,12 @@ impl From<Error> for ApiError {
             _ => (409, "failed"),
         };
         ApiError::new(status, reason, error.to_string()).hint(&error.hint())
+    }
+}
+
+impl ApiError {
+    pub fn response(&self) -> Response {
+        let hint = (!self.hint.is_empty()).then_some(self.hint.as_str());
+        error(self.status, &self.message, json!({ "reason": self.reason, "hint": hint }))
     }
 }

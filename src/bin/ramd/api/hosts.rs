@@ -9,7 +9,7 @@ use pgraft::cluster::Address;
 use pgraft::http::{Request, Response};
 
 use super::Api;
-use super::envelope::ApiError;
+use crate::model::answer::ApiError;
 
 /// Refuses a request with an unknown host name.
 pub fn check(api: &Api, request: &Request) -> Result<(), Response> {

@@ -2,13 +2,12 @@
 
 use pgraft::metrics::{Metric, exposition};
 
-use super::cluster::Cluster;
-use super::member::{lag_bytes, last_contact_ms};
 use super::patroni;
-use super::site::SiteState;
-use super::status::Status;
 use super::traffic::{BOUNDS, Traffic};
-use crate::observe::snapshot::ServerState;
+use crate::model::cluster::{Cluster, SiteState};
+use crate::model::reporter::ServerState;
+use crate::report::member::{lag_bytes, last_contact_ms};
+use crate::report::status::Status;
 
 /// `failovers` is the number of changes of the primary since ramd started.
 pub fn text(status: &Status, failovers: u64, traffic: &Traffic) -> String {
@@ -160,7 +159,7 @@ fn http(metrics: &mut Vec<Metric>, traffic: &Traffic) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::samples::*;
+    use crate::report::samples::*;
     use std::time::Duration;
 
     #[test]

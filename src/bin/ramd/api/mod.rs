@@ -18,30 +18,17 @@ mod attempts;
 mod auth;
 mod body;
 mod changes;
-mod checks;
-mod cluster;
 mod doctor;
 mod envelope;
-mod findings;
 mod hosts;
-mod member;
 mod metrics;
 mod node;
 mod operations;
 mod patroni;
 mod peers;
-mod plan;
-mod reporter;
-mod roles;
-#[cfg(test)]
-mod samples;
 pub mod settings;
-mod site;
-mod status;
-mod timeline;
 mod traffic;
 mod v1;
-mod verdict;
 
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -50,31 +37,31 @@ use std::time::{Duration, Instant};
 
 use pgraft::http::{Limits, Method, Request, Response, Server, Service};
 use pgraft::metrics::CONTENT_TYPE;
+use pgraft::sys::now_boottime_ns;
 use pgraft::tls::ServerFiles;
 use ring::rand::{SecureRandom, SystemRandom};
 use rustls::ServerConfig;
 use serde_json::{Value, json};
 
 use crate::act::commands::Commands;
-use crate::clock::iso8601;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
-use crate::history::{EVENTS_MAX, Event};
+use crate::base::clock::{iso8601, unix_ms};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::history::EVENTS_MAX;
+use crate::base::settings::Settings;
+use crate::base::threads;
+use crate::model::cluster::Cluster;
+use crate::model::event::{Event, Moment};
 use crate::observe::monitor::Monitor;
+use crate::observe::page::Page;
 use crate::observe::sql::Client;
-use crate::settings::Settings;
-use crate::threads;
+use crate::report::checks::{Check, Query, route};
+use crate::report::status::Status;
+use crate::report::timeline::{self, NodeEvent};
 use auth::Token;
-use checks::{Check, Query};
-pub use cluster::Cluster;
-pub use findings::WATCH;
-pub use member::{Member, Role, State};
 use operations::Operations;
 use peers::Peers;
-use status::Status;
-use timeline::{Moment, NodeEvent};
 use traffic::Traffic;
-pub use verdict::Writes;
 
 /// The web page, one file. `NONCE` stands for a random text that only its own script and style
 /// have.
@@ -229,7 +216,7 @@ impl Service for ApiService {
     }
 
     fn delay(&self, request: &Request) -> Duration {
-        let route = patroni::route(&request.path);
+        let route = route(&request.path);
         match v1::needs_token(request) || patroni::CHANGES.contains(&route) {
             true => self.0.token.delay(request),
             false => Duration::ZERO,
@@ -239,7 +226,7 @@ impl Service for ApiService {
 
 /// Returns the path for the statistics and the answer.
 fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
-    let path = patroni::route(&request.path);
+    let path = route(&request.path);
     // Load balancers and Prometheus may use host names that this node does not know.
     let is_monitoring = path == "/metrics" || Check::at(path).is_some();
     if !is_monitoring && let Err(refusal) = hosts::check(api, request) {
@@ -333,4 +320,26 @@ fn events(api: &Api, request: &Request) -> std::result::Result<Value, String> {
         value
     };
     Ok(api.daemon.history.latest(limit).iter().map(with_time).collect())
+}
+
+impl Status {
+    /// The time is read last, so that a window for commits that has just ended counts as closed.
+    fn now(api: &Api) -> Status {
+        let snapshot = api.monitor.latest();
+        let activity = api.daemon.activity();
+        let page = api.monitor.read_page();
+        let stand_in = Page::of_stand_in(api.monitor.stand_in_page());
+        let keeps_vote = stand_in.is_some()
+            || page.as_ref().is_ok_and(|page| page.keeps_vote(&api.daemon.settings));
+        Status {
+            snapshot,
+            page,
+            stand_in,
+            keeps_vote,
+            activity,
+            site_link: api.daemon.site_link().clone(),
+            unix_ms: unix_ms(),
+            now_ns: now_boottime_ns(),
+        }
+    }
 }

@@ -3,12 +3,12 @@
 
 use serde_json::{Map, Value, json};
 
-use super::checks::is_synchronous;
 use super::patroni;
-use super::reporter::Pgraft;
-use super::status::{Reason, Status};
-use crate::clock::iso8601;
+use crate::base::clock::iso8601;
+use crate::model::reporter::Pgraft;
 use crate::observe::snapshot::Standby;
+use crate::report::checks::{is_synchronous, tags};
+use crate::report::status::{Reason, Status};
 
 /// This node, as the health checks return it. `reason` says why a check failed.
 pub fn json(status: &Status, reason: Option<&Reason>) -> Value {
@@ -55,7 +55,7 @@ pub fn json(status: &Status, reason: Option<&Reason>) -> Value {
     put("ramd", ramd.clone());
     ramd["version"] = json!(patroni::VERSION);
     put("patroni", ramd);
-    put("tags", patroni::tags(status));
+    put("tags", tags(status));
     Value::Object(body)
 }
 
@@ -71,7 +71,7 @@ fn replication(standby: &Standby) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::samples::*;
+    use crate::report::samples::*;
 
     #[test]
     fn a_node_has_the_fields_that_clients_of_patroni_expect() {

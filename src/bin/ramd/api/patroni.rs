@@ -11,32 +11,20 @@ use pgraft::metrics::Metric;
 use pgraft::timeline_history::file_name;
 use serde_json::{Value, json};
 
-use super::checks::{Check, Query};
-use super::cluster::Cluster;
-use super::envelope::ApiError;
-use super::member::State;
-use super::plan::Change;
-use super::status::Status;
-use super::verdict::Writes;
 use super::{Api, body, changes};
-use crate::act::commands::Command;
-use crate::clock::iso8601;
+use crate::base::clock::iso8601;
+use crate::model::answer::ApiError;
+use crate::model::change::{Change, Command};
+use crate::model::cluster::{Cluster, Writes};
+use crate::model::member::State;
 use crate::observe::wal::parse_lsn;
+use crate::report::checks::{Check, Query, route};
+use crate::report::status::Status;
 
 /// The version of Patroni whose API ramd has. Clients choose by it how they read the answers.
 pub const VERSION: &str = "4.0.0";
 /// The paths of its changes.
 pub const CHANGES: [&str; 5] = ["/switchover", "/failover", "/restart", "/reinitialize", "/reload"];
-
-/// A path without slashes at its end, and with only one at its start. Clients that append
-/// `/leader` to a URL with a final slash ask for `//leader`.
-pub fn route(path: &str) -> &str {
-    let start = path.len() - path.trim_start_matches('/').len();
-    match path[start.saturating_sub(1)..].trim_end_matches('/') {
-        "" => "/",
-        route => route,
-    }
-}
 
 /// Answers a POST to one of the [`CHANGES`].
 pub fn change(api: &Arc<Api>, request: &Request) -> Result<Response, ApiError> {
@@ -97,25 +85,6 @@ pub fn cluster(cluster: &Cluster) -> Value {
             json!({ "at": iso8601(planned.unix_ms), "from": from, "to": planned.candidate });
     }
     json
-}
-
-/// The roles of this node as tags.
-pub fn tags(status: &Status) -> Value {
-    let Some(own) = status.standing(status.snapshot.node_id) else { return json!({}) };
-    json!({
-        "zone": own.roles.zone,
-        "failover_priority": own.roles.priority,
-        "nofailover": own.roles.priority == 0,
-        "noloadbalance": !own.roles.load_balance,
-        "nosync": !own.roles.synchronous,
-    })
-}
-
-pub fn has_tag(status: &Status, tag: &str, value: &str) -> bool {
-    match tags(status).get(tag) {
-        Some(Value::String(text)) => text == value,
-        other => other.is_some_and(|other| other.to_string().eq_ignore_ascii_case(value)),
-    }
 }
 
 /// The settings for failovers, with Patroni's names.
@@ -233,7 +202,7 @@ pub fn metrics(status: &Status) -> Vec<Metric> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::samples::*;
+    use crate::report::samples::*;
     use pgraft::metrics::exposition;
 
     #[test]
@@ -267,5 +236,14 @@ mod tests {
         for line in ["patroni_primary 0", "patroni_replica 0", "patroni_standby_leader 1"] {
             has(&site_leader(), line);
         }
+    }
+
+    #[test]
+    fn a_lag_is_a_number_only_beside_a_timeline() {
+        let mut seen = Cluster::seen_by(&primary()).merge(Vec::new());
+        let lags = |seen: &Cluster| [0, 1, 2].map(|at| cluster(seen)["members"][at]["lag"].clone());
+        assert_eq!(lags(&seen), [json!(null), json!("unknown"), json!("unknown")]);
+        seen.members[1].timeline = Some(3);
+        assert_eq!(lags(&seen)[1], 4096);
     }
 }

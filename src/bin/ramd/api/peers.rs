@@ -9,9 +9,9 @@ use serde_json::Value;
 use ureq::Agent;
 use ureq::tls::TlsConfig;
 
-use crate::client_tls::{self, TlsFiles};
-use crate::settings::Settings;
-use crate::threads;
+use crate::base::client_tls::{self, TlsFiles};
+use crate::base::settings::Settings;
+use crate::base::threads;
 
 /// Newer answers are used again, so that many clients cause few requests.
 const FRESH: Duration = Duration::from_millis(50);

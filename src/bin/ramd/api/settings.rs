@@ -2,23 +2,23 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use pgraft::cluster::settings::{SHARED_KEYS, is_auth_file, is_setting};
-use pgraft::cluster::{Address, AdminRequest, Failure, SettingChanges, SettingValues};
+use pgraft::cluster::{Address, AdminRequest, Failure, SettingChanges};
 use pgraft::raft::NodeId;
 use pgraft::server::settings::STANDBY_LIMITS;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Api;
 use super::changes::{SQL_TIMEOUT, api_error, local_server};
-use super::envelope::ApiError;
 use super::operations::Outcome;
 use crate::act::settings::ledger;
-use crate::clock::unix_ms;
-use crate::error::SqlError;
+use crate::base::clock::unix_ms;
+use crate::base::error::SqlError;
+use crate::base::settings::Settings;
+use crate::model::answer::ApiError;
+use crate::model::settings::{NodeSettings, Setting};
 use crate::observe::settings::{ask, in_log};
-use crate::observe::sql::{Target, first_value, literal, query};
-use crate::settings::Settings;
+use crate::observe::sql::{Target, first_value, query};
+use crate::report::plan::settings_statement;
 
 const TIMEOUT: Duration = Duration::from_secs(4);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,71 +30,6 @@ const SQL: &str = "SELECT json_build_object( \
     'loaded_unix_ms', (extract(epoch FROM pg_conf_load_time()) * 1000)::bigint, \
     'postgresql', (SELECT json_object_agg(name, current_setting(name)) FROM pg_settings \
         WHERE source IN ('configuration file', 'command line') AND name !~ 'conninfo'))";
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct NodeSettings {
-    pub cluster: Vec<Setting>,
-    /// The log entry with the last change that this node knows.
-    pub changed_at: u64,
-    pub pending_restart: Vec<String>,
-    /// A sentence for each value of the cluster that this server cannot have.
-    pub notes: Vec<String>,
-    /// Whether ramd could not log in, so that only `cluster` is known of PostgreSQL.
-    pub lacks_server: bool,
-    /// The settings on the command line of the server.
-    #[serde(skip_serializing)]
-    overridden: Vec<String>,
-    /// When `postgresql.auto.conf` was written, and when the server read its files.
-    pub written_unix_ms: u64,
-    pub loaded_unix_ms: u64,
-    /// The values in force, for PostgreSQL without its defaults.
-    pub postgresql: SettingValues,
-    pub pgraft: SettingValues,
-    pub ramd: Value,
-}
-
-/// A row of `pgraft_get_config()`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Setting {
-    pub name: String,
-    pub value: Option<String>,
-    pub node_id: Option<u32>,
-    pub state: Option<Progress>,
-    pub local_value: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Progress {
-    Written,
-    Altered,
-    Unwritten,
-}
-
-impl Setting {
-    /// How the node differs from the cluster, and what ends that.
-    pub fn difference(&self) -> Option<(String, String)> {
-        let name = &self.name;
-        Some(match (self.state?, &self.local_value) {
-            (Progress::Written, Some(local)) if SHARED_KEYS.contains(&name.as_str()) => (
-                format!("pgraft.conf has {name} = {local}, but the cluster's value counts"),
-                "Remove that line.".to_owned(),
-            ),
-            // It is usual to override `postgresql.conf`.
-            (Progress::Written, _) => return None,
-            (Progress::Altered, None) if is_auth_file(name) => (
-                format!("{name}.conf was changed by hand, which counts until the next change"),
-                format!("Run pgraftctl config set {name}=..., with the text that is right."),
-            ),
-            (Progress::Altered, Some(local)) => (
-                format!("ALTER SYSTEM has set {name} = {local}, which counts"),
-                format!("Run ALTER SYSTEM RESET {name} on that server, and reload it."),
-            ),
-            _ => (format!("{name} is not written yet"), "See the log of the server.".to_owned()),
-        })
-    }
-}
 
 pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
     let changed_at = api.monitor.read_page().map_or(0, |page| page.settings_changed_at);
@@ -154,33 +89,6 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
     })
 }
 
-/// The statement that makes these changes for one node or for all, or only checks them.
-pub(super) fn statement(
-    node: Option<u32>,
-    changes: &SettingChanges,
-    dry_run: bool,
-) -> Result<String, ApiError> {
-    let is_valid = |(name, value): (&String, &Option<String>)| {
-        is_setting(&name.to_lowercase(), value.as_deref().unwrap_or_default())
-    };
-    if changes.is_empty() || !changes.iter().all(is_valid) {
-        return Err(ApiError::new(
-            412,
-            "refused",
-            "settings need plain names, and values of one line",
-        ));
-    }
-    let names: Vec<String> = changes.keys().map(|name| literal(Some(name))).collect();
-    let values: Vec<String> = changes.values().map(|value| literal(value.as_deref())).collect();
-    let (names, values) = (names.join(", "), values.join(", "));
-    let node = node.map_or("NULL".to_owned(), |node| node.to_string());
-    // A low `pgraft.command_timeout` for the cluster must not prevent its own removal.
-    Ok(format!(
-        "SET pgraft.command_timeout = '12s'; \
-         SELECT pgraft_set_config(ARRAY[{names}], ARRAY[{values}]::text[], {node}, {dry_run})"
-    ))
-}
-
 /// Executes a statement on the first server of the cluster that lets ramd do so, the local one if
 /// it does. `None`: there is none. A setting may refuse the login, or end the session after it.
 pub(super) fn on_any_server(api: &Api, sql: &str) -> Option<Result<(), ApiError>> {
@@ -212,29 +120,12 @@ pub(super) fn remove(api: &Api, node: Option<u32>, changes: &SettingChanges) -> 
     let was_unset = |name: &&String| before.as_ref().is_some_and(|set| !set.contains_key(*name));
     let notes: String =
         changes.keys().filter(was_unset).map(|name| format!("; {name} was not set")).collect();
-    on_any_server(api, &statement(node, &changes, false)?).unwrap_or_else(|| {
+    on_any_server(api, &settings_statement(node, &changes, false)?).unwrap_or_else(|| {
         let request = AdminRequest::SetSettings { node: of, changes, dry_run: false };
         let refusal = |why: Failure| ApiError::new(409, "refused", why.message).hint(&why.hint);
         ask(&api.daemon, request)?.map(drop).map_err(refusal)
     })?;
     Ok(format!("done{notes}"))
-}
-
-/// The lines `name = value` of an object, below a heading.
-pub fn lines(heading: &str, values: &Value) -> String {
-    let plain = |value: &Value| match value {
-        Value::String(text) => text.replace(char::is_control, " "),
-        Value::Null => String::new(),
-        other => other.to_string(),
-    };
-    let line = |(name, value): (&String, &Value)| {
-        let items = value.as_array().map(|items| items.iter().map(plain).collect::<Vec<_>>());
-        format!("{name} = {}\n", items.map_or_else(|| plain(value), |items| items.join(", ")))
-    };
-    format!(
-        "# {heading}\n{}",
-        values.as_object().into_iter().flatten().map(line).collect::<String>()
-    )
 }
 
 /// The value of each key in `ramd.conf`; null if there is none. No value is a secret: secrets are

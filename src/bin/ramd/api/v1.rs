@@ -6,17 +6,16 @@ use std::time::Duration;
 use pgraft::http::{Method, Request, Response};
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
-use super::envelope::{self, ApiError};
-use super::member::Role;
-use super::plan::Change;
-use super::status::{Reason, Status};
-use super::{Api, body, changes, doctor, events, node, settings};
-use crate::act::commands::Command;
-use crate::clock::unix_ms;
-use crate::error::Error;
+use super::{Api, body, changes, doctor, envelope, events, node, settings};
+use crate::base::clock::unix_ms;
+use crate::base::error::Error;
+use crate::model::answer::ApiError;
+use crate::model::change::{Change, Command};
+use crate::model::cluster::Cluster;
+use crate::model::member::Role;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target};
+use crate::report::status::{Reason, Status};
 
 const LINES_DEFAULT: u32 = 100;
 const LINES_MAX: u32 = 1000;
@@ -305,8 +304,7 @@ fn logs(api: &Api, request: &Request) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::KEYS;
-    use crate::settings::Settings;
+    use crate::base::settings::{KEYS, Settings};
 
     #[test]
     fn the_configuration_shows_every_key_of_ramd_conf() {

@@ -12,9 +12,9 @@ use ureq::http::Response;
 use ureq::tls::TlsConfig;
 
 use super::{Connection, Exit, Failure, context};
-use crate::api::Cluster;
-use crate::client_tls::{self, TlsFiles};
-use crate::threads;
+use crate::base::client_tls::{self, TlsFiles};
+use crate::base::threads;
+use crate::model::cluster::Cluster;
 
 /// ramd's answers are shorter.
 const BODY_BYTES_MAX: u64 = 16 << 20;

@@ -16,9 +16,9 @@ use super::client::{Client, typed};
 use super::servers::{POLL_INTERVAL, client_of, find};
 use super::show::text;
 use super::{Connection, Exit, Failure, Mode, pretty, print, restart};
-use crate::api::settings::{NodeSettings, Progress, lines};
-use crate::api::{Member, State};
-use crate::clock::unix_ms;
+use crate::base::clock::unix_ms;
+use crate::model::member::{Member, State};
+use crate::model::settings::{NodeSettings, Progress, lines};
 
 /// How long the servers may need to write and load a change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,8 +6,8 @@ use pgraft::cluster::Address;
 use pgraft::config::{ConfigError, Fault, Keys};
 
 use super::{Connection, Exit, Failure};
-use crate::settings::Settings;
-use crate::state::StateFile;
+use crate::base::settings::Settings;
+use crate::base::state_file::StateFile;
 
 const KEYS: [&str; 6] =
     ["url", "token_file", "ca_file", "cert_file", "key_file", "ramd_config_file"];
@@ -92,7 +92,8 @@ fn parse(keys: &Keys) -> Result<Context, Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::KnownMember;
+    use crate::base::state_file::StateFile;
+    use crate::model::state::KnownMember;
 
     #[test]
     fn the_file_has_urls_and_paths() {

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::client::Client;
 use super::servers::client_of;
 use super::{Connection, Exit, Failure, pretty, print};
-use crate::api::Member;
-use crate::clock::unix_ms;
+use crate::base::clock::unix_ms;
+use crate::model::member::Member;
 
 /// Larger differences between clocks make logs and histories hard to read.
 const CLOCK_MS_MAX: i64 = 1000;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::client::Client;
 use super::servers::{client_of, find};
 use super::{Connection, Exit, Failure, pretty, print};
-use crate::clock::iso8601;
+use crate::base::clock::iso8601;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -38,7 +38,7 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use serde_json::{Value, json};
 
-use crate::api::Cluster;
+use crate::model::cluster::Cluster;
 use change::Request;
 use client::{Client, typed};
 

@@ -10,7 +10,7 @@ use super::change::Request;
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
 use super::{Connection, Exit, Failure, Mode};
-use crate::api::{Member, State};
+use crate::model::member::{Member, State};
 
 /// How long a restarted server may need until it does its work again.
 const TIMEOUT: Duration = Duration::from_secs(300);

@@ -13,7 +13,8 @@ use super::servers::find;
 use super::show::text;
 use super::times::parse_duration;
 use super::{Connection, Exit, Failure, Mode, pretty, print};
-use crate::api::{Cluster, Member};
+use crate::model::cluster::Cluster;
+use crate::model::member::Member;
 
 #[derive(Args, Debug, Default, PartialEq)]
 pub struct Options {

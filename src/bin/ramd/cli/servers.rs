@@ -9,7 +9,8 @@ use serde_json::json;
 use super::change::Request;
 use super::client::Client;
 use super::{Connection, Exit, Failure, Mode, Target, restart};
-use crate::api::{Cluster, Member, State};
+use crate::model::cluster::Cluster;
+use crate::model::member::{Member, State};
 
 const URL_TIMEOUT: Duration = Duration::from_secs(2);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -1,8 +1,10 @@
 //! The output of `pgraftctl status`.
 
 use super::times::local;
-use crate::api::{Cluster, Member, Role, WATCH, Writes};
+use crate::model::cluster::{Cluster, Writes};
+use crate::model::member::{Member, Role};
 use crate::observe::wal::format_lsn;
+use crate::report::findings::WATCH;
 
 /// Servers are asked once a second.
 const OLD_MS: u64 = 2000;

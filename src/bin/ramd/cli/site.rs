@@ -8,7 +8,7 @@ use super::change::Request;
 use super::client::Client;
 use super::show::{bytes, text};
 use super::{Connection, Exit, Failure, Mode, pretty, print};
-use crate::api::Cluster;
+use crate::model::cluster::Cluster;
 
 /// ramd asks both sites before it answers.
 const TIMEOUT_SECONDS: u64 = 30;

@@ -43,7 +43,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::unix_ms;
+    use crate::base::clock::unix_ms;
 
     #[test]
     fn times_and_durations_are_parsed() {

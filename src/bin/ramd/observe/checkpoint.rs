@@ -5,9 +5,9 @@ use std::fs;
 use super::control_data::ControlData;
 use super::server::Server;
 use super::wal::{format_lsn, parse_lsn};
-use crate::daemon::Daemon;
-use crate::error::Error;
-use crate::program::Program;
+use crate::base::daemon::Daemon;
+use crate::base::error::Error;
+use crate::base::program::Program;
 
 /// The LSN of a record that recovery needs at its start, and that `pg_wal` certainly lacks.
 pub fn missing_record(daemon: &Daemon, server: &Server, control: &ControlData) -> Option<String> {

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use super::server::Server;
 use super::wal::parse_lsn;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
-use crate::program::Program;
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::program::Program;
 
 /// The lines of `STANDBY_LIMITS`.
 const LIMITS: [&str; 5] = [

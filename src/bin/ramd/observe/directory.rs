@@ -4,7 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::error::{Error, Result};
+use crate::base::error::{Error, Result};
 
 /// Whether the directory is empty or does not exist. Fails if it cannot be read.
 pub fn is_empty(directory: &Path) -> Result<bool> {

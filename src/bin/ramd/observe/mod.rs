@@ -2,6 +2,7 @@
 //! Nothing here changes a server.
 
 pub mod checkpoint;
+pub mod configuration;
 pub mod control_data;
 pub mod directory;
 pub mod monitor;

@@ -16,16 +16,15 @@ use super::page::{Page, PageError, PageReader};
 use super::probe::{Probe, probe};
 use super::server::{Postmaster, Server};
 use super::settings::Seen;
-use super::snapshot::{
-    Disk, INTERVAL_OF_CHANGES, SNAPSHOT_AGE_MAX, ServerInfo, ServerState, ServerStatus, Snapshot,
-};
+use super::snapshot::{INTERVAL_OF_CHANGES, SNAPSHOT_AGE_MAX, ServerInfo, ServerStatus, Snapshot};
 use super::sql::{Client, Target};
 use super::writes::Outage;
-use crate::clock::unix_ms;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result, SqlError};
-use crate::state::KnownMember;
-use crate::threads;
+use crate::base::clock::unix_ms;
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result, SqlError};
+use crate::base::threads;
+use crate::model::reporter::{Disk, ServerState};
+use crate::model::state::KnownMember;
 
 /// A node is silent for a moment whenever its server starts or stops.
 const SILENT_MS_MIN: u64 = 2000;

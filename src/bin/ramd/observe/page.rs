@@ -1,11 +1,10 @@
 //! pgraft's status page in shared memory. Only a fresh page of this node's own server counts:
 //! another server on the host may have the same `postgresql_shmem_key`.
 
-use std::fmt;
-use std::fs;
 use std::ops::Deref;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::{fmt, fs};
 
 use pgraft::cluster::{PgRole, Runner, Version};
 use pgraft::config::Config;
@@ -16,7 +15,7 @@ use pgraft::shmem::{
 use pgraft::sys::now_boottime_ns;
 
 use super::server::works_in;
-use crate::settings::Settings;
+use crate::base::settings::Settings;
 
 /// The content of the page while it was fresh.
 #[derive(Clone, Debug, Default, PartialEq)]

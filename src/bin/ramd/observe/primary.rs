@@ -19,8 +19,8 @@ use super::server::Server;
 use super::site::ask_other;
 use super::sql::{Client, Row, Target, first_value, query};
 use super::wal::{has_diverged, segment_of};
-use crate::daemon::Daemon;
-use crate::error::{Error, NotPrimary, Result, SqlError};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, NotPrimary, Result, SqlError};
 
 /// For short queries to a server that has just responded.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,7 +7,7 @@ use pgraft::sys::now_boottime_ns;
 use super::snapshot::{ServerInfo, Standby};
 use super::sql::{Client, Row, Target};
 use super::wal::parse_lsn;
-use crate::error::SqlError;
+use crate::base::error::SqlError;
 
 /// One row about the server, then one for each of its standbys. A standby that has replayed all
 /// that it received is up to date only while it streams: otherwise nobody knows what it has not

@@ -8,8 +8,8 @@ use pgraft::sys::parent;
 use super::server::Server;
 use super::sql::{Target, first_value, query};
 use super::wal::{first_lsn, is_segment_name, segment_start};
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
 
 /// The wait events of a startup process that has found no more WAL in `pg_wal`, in the archive, and
 /// on the primary. It has others while `recovery_min_apply_delay` or a query delays the replay, and

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use pgraft::sys::{self, own_pid};
 
-use crate::daemon::Daemon;
-use crate::settings::Settings;
+use crate::base::daemon::Daemon;
+use crate::base::settings::Settings;
 
 #[derive(Clone, Debug)]
 pub struct Server {

@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pgraft::cluster::settings::is_auth_file;
-use pgraft::cluster::{Address, AdminRequest, Answer, Found, NodeRequest, Roles};
-use pgraft::cluster::{SettingValues, SharedSettings};
+use pgraft::cluster::{
+    Address, AdminRequest, Answer, Found, NodeRequest, Roles, SettingValues, SharedSettings,
+};
 use pgraft::node::host::local;
 use pgraft::server::privileges::may_be_secret;
 
 use super::page::Page;
 use super::sql::{Row, Target, query};
-use crate::daemon::Daemon;
-use crate::error::{Error, Result, SqlError};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result, SqlError};
 
 const READ_TIMEOUT: Duration = Duration::from_millis(300);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);

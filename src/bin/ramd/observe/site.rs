@@ -13,10 +13,10 @@ use pgraft::text::hex;
 use super::control_data::ControlData;
 use super::server::Server;
 use super::sql::{Row, Target, first_value, query};
-use crate::daemon::Daemon;
-use crate::error::{Error, Result, SqlError};
-use crate::state::KnownSite;
-use crate::threads;
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result, SqlError};
+use crate::base::threads;
+use crate::model::state::KnownSite;
 
 /// The lease is checked before the state is read, so the state has every completed change.
 const SQL: &str = "\

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
-use serde::{Deserialize, Serialize};
 
 use super::page::{Page, PageError};
-use crate::state::{KnownMember, Scheduled};
+use crate::model::reporter::{Disk, ServerState};
+use crate::model::state::{KnownMember, Scheduled};
 
 /// An older snapshot says nothing about the present.
 pub const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(2);
@@ -93,32 +93,6 @@ pub struct ServerStatus {
     pub since_unix_ms: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ServerState {
-    #[default]
-    Unknown,
-    /// There is no postmaster.
-    Stopped,
-    /// The server refuses ramd's connection, for example while it starts.
-    Rejecting,
-    /// The server does not respond within `probe_timeout_ms`.
-    Hung,
-    Running,
-}
-
-impl ServerState {
-    pub fn name(self) -> &'static str {
-        match self {
-            ServerState::Unknown => "unknown",
-            ServerState::Stopped => "stopped",
-            ServerState::Rejecting => "rejecting",
-            ServerState::Hung => "hung",
-            ServerState::Running => "running",
-        }
-    }
-}
-
 /// The answer of a server to a probe.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServerInfo {
@@ -162,13 +136,6 @@ pub struct Standby {
     pub replay_lsn: u64,
     /// Whether it uses the replication slot with its name.
     pub has_own_slot: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Disk {
-    pub total_bytes: u64,
-    /// Space that the server's user can use.
-    pub free_bytes: u64,
 }
 
 impl Disk {

@@ -14,9 +14,9 @@ use pgraft::conninfo::{Conninfo, NOT_FOR_SOCKETS};
 use pgraft::sys::libpq::{Connection, QueryError};
 
 use super::server::Postmaster;
-use crate::daemon::Daemon;
-use crate::error::SqlError;
-use crate::threads;
+use crate::base::daemon::Daemon;
+use crate::base::error::SqlError;
+use crate::base::threads;
 
 /// Settings of the role or the database that would make ramd's statements fail.
 const OPTIONS: &str = "-c search_path=pg_catalog -c default_transaction_isolation=read\\ committed \

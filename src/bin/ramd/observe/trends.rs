@@ -7,7 +7,8 @@ use pgraft::cluster::Impairment;
 use pgraft::sys::now_boottime_ns;
 
 use super::page::Page;
-use super::snapshot::{ServerInfo, ServerState, Snapshot};
+use super::snapshot::{ServerInfo, Snapshot};
+use crate::model::reporter::ServerState;
 
 /// A server that has worked for this time starts again without earlier failures.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
@@ -115,6 +116,7 @@ impl Trends {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::reporter::ServerState;
     use crate::observe::snapshot::ServerStatus;
     use pgraft::server::DIVERGED;
     use pgraft::shmem::View;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::server::Server;
 use super::wal::format_lsn;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
-use crate::program::Program;
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::program::Program;
 
 /// The repair of the server waits for `pg_waldump`.
 const TIMEOUT: Duration = Duration::from_secs(20);

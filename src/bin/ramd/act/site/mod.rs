@@ -13,8 +13,9 @@ use pgraft::cluster::ranking::{self, Contender, Occasion};
 use pgraft::cluster::{Address, Site, SiteRole};
 
 use super::settings::inherit;
-use crate::daemon::Daemon;
-use crate::error::{Error, Result, SqlError};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result, SqlError};
+use crate::model::change::SiteChange;
 use crate::observe::settings::{common, in_log};
 use crate::observe::site::{SiteView, ask, ask_other, proven_servers};
 use crate::observe::sql::{Target, literal, query};
@@ -32,20 +33,6 @@ const SKIPPED_TIMELINES: u32 = 10;
 const OUTDATED: &str = "55000";
 const ATTEMPTS_MAX: u32 = 3;
 const REPEAT: &str = "See `pgraftctl site status` at both sites, and repeat the command.";
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SiteChange {
-    Promote {
-        force: bool,
-    },
-    Demote {
-        /// A server of the other site; `None`: the log knows it, or there is only its archive.
-        follow: Option<Address>,
-        archive_only: bool,
-        force: bool,
-    },
-    Detach,
-}
 
 /// Both sites as they were when a change was checked.
 pub struct Sites<'a> {

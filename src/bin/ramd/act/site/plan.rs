@@ -2,9 +2,10 @@
 
 use pgraft::cluster::SiteRole;
 
-use super::{SiteChange, Sites, has_all, refuse};
-use crate::clock::iso8601;
-use crate::error::{Error, Result};
+use super::{Sites, has_all, refuse};
+use crate::base::clock::iso8601;
+use crate::base::error::{Error, Result};
+use crate::model::change::SiteChange;
 use crate::observe::settings;
 use crate::observe::site::SiteView;
 use crate::observe::wal::format_lsn;

@@ -8,8 +8,10 @@ use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
 use pgraft::cluster::{Address, Site, SiteRole};
 
 use crate::act::{control, files, site};
-use crate::daemon::{Daemon, SiteLink};
-use crate::error::{Error, Result};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::threads;
+use crate::model::cluster::SiteLink;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
@@ -17,7 +19,6 @@ use crate::observe::settings;
 use crate::observe::site::{SiteView, ask_other};
 use crate::observe::sql::{Target, query};
 use crate::observe::wal::format_lsn;
-use crate::threads;
 
 /// The slot advances by segments of the default size.
 const STEP_BYTES: u64 = 16 << 20;

@@ -12,9 +12,9 @@ use super::cluster::Cluster;
 use super::server::{Facts, Method, Server};
 use super::systemd::FormerUnit;
 use super::{access, files, refused, sql_failure};
+use crate::base::settings::beside;
 use crate::cli::Failure;
 use crate::observe::directory::is_empty;
-use crate::settings::beside;
 
 /// The default ports, which `pgraftctl init` does not change.
 const RAFT_PORT: u16 = 7400;

@@ -382,11 +382,10 @@ pub fn undo(changes: &[Change], failure: Failure) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use nix::unistd::{Uid, User};
-
     use super::*;
+    use crate::base::settings::Settings;
     use crate::observe::server::parse_pid_file;
-    use crate::settings::Settings;
+    use nix::unistd::{Uid, User};
 
     fn node() -> Node {
         let members =

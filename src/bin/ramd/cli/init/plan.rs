@@ -16,9 +16,9 @@ use super::start::FormerSlot;
 use super::systemd::{self, FormerUnit};
 use super::{Options, access, checks, contents, host, refused, sandbox, service, sql_failure};
 use crate::act::new_directory::{self, OwnSettings};
+use crate::base::clock::unix_ms;
+use crate::base::settings::beside;
 use crate::cli::Failure;
-use crate::clock::unix_ms;
-use crate::settings::beside;
 
 pub struct Plan {
     server: Server,

@@ -9,8 +9,8 @@ use pgraft::sys::random_bytes;
 
 use super::files::{PASSFILE, ROLE, SECRET, TOKEN};
 use super::refused;
+use crate::base::settings::Settings;
 use crate::cli::Failure;
-use crate::settings::Settings;
 
 /// The lengths of a token that ramd accepts, without the end of its line.
 const TOKEN_BYTES: std::ops::RangeInclusive<usize> = 16..=1024;

@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 
 use super::files::RAMD_CONF;
 use super::{refused, systemd};
+use crate::base::lock::LockFile;
+use crate::base::settings::Settings;
 use crate::cli::Failure;
-use crate::lock::LockFile;
-use crate::settings::Settings;
 
 /// So often may systemd start ramd again before the command gives up.
 const RESTARTS_MAX: u32 = 5;

@@ -15,13 +15,14 @@ use super::secrets::{Secrets, read_password};
 use super::server::{Facts, Server};
 use super::service::{self, Ramd, init_command};
 use super::{cluster, files, refused, sql_failure, systemd};
+use crate::base::clock::unix_ms;
+use crate::base::history::History;
+use crate::base::settings::Settings;
 use crate::cli::change::ProgressLine;
 use crate::cli::client::Client;
 use crate::cli::{Connection, Exit, Failure, print};
-use crate::clock::unix_ms;
-use crate::history::{History, Kind};
+use crate::model::event::Kind;
 use crate::observe::sql::literal;
-use crate::settings::Settings;
 
 /// Creates the role of ramd and the standbys, and the extension.
 const ROLE: &str = include_str!("../../../../../conf/role.sql");
@@ -294,7 +295,7 @@ fn join_command(settings: &Settings, config: &Config) -> Result<String, Failure>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lock::LockFile;
+    use crate::base::lock::LockFile;
 
     #[test]
     fn the_command_gives_up_although_each_failure_has_another_message() {

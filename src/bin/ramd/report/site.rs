@@ -2,24 +2,9 @@
 
 use pgraft::cluster::SiteRole;
 use pgraft::metrics::Metric;
-use serde::{Deserialize, Serialize};
 
 use super::status::Status;
-use crate::by_name;
-use crate::daemon::SiteLink;
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SiteState {
-    #[serde(with = "by_name")]
-    pub role: Option<SiteRole>,
-    pub generation: u64,
-    /// The name of the other site; empty if only its archive is known.
-    pub other: String,
-    pub streams: bool,
-    #[serde(flatten)]
-    pub link: SiteLink,
-}
+use crate::model::cluster::{SiteLink, SiteState};
 
 impl SiteState {
     /// `None` for a cluster without another site.
@@ -32,10 +17,6 @@ impl SiteState {
             streams: site.streams,
             link: status.site_link.clone(),
         })
-    }
-
-    pub fn follows(&self) -> bool {
-        self.role != Some(SiteRole::Primary)
     }
 
     /// What is wrong between the sites, and the next command.

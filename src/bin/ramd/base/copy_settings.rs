@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use pgraft::config::{Fault, Keys, required};
 
-use crate::settings::{BARMAN_COMMAND, COPY_FROM, COPY_MAX_RATE, COPY_METHOD, PGBACKREST_COMMAND};
+use super::settings::{BARMAN_COMMAND, COPY_FROM, COPY_MAX_RATE, COPY_METHOD, PGBACKREST_COMMAND};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CopyMethod {

@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use serde::Serialize;
-
-use crate::clock::iso8601;
-use crate::history::{Event, Kind, NO_LOSS};
+use crate::base::clock::iso8601;
+use crate::model::event::{Event, Kind, Moment, Mood, NO_LOSS};
 
 /// An outage that began longer ago is not the reason for a new primary.
 const OUTAGE_MS_MAX: u64 = 60_000;
@@ -17,22 +15,6 @@ const SEEN_LATE_MS_MAX: u64 = 1500;
 const SETTINGS_SEEN_MS_MAX: u64 = 24 * 3_600_000;
 /// The first ramd may see a new primary this long after the end of the request for it.
 const PRIMARY_SEEN_MS_MAX: u64 = 300;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Mood {
-    Good,
-    Bad,
-    Neutral,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Moment {
-    pub unix_ms: u64,
-    pub time: String,
-    pub mood: Mood,
-    pub text: String,
-}
 
 /// An event and the node whose ramd recorded it.
 pub type NodeEvent = (u32, Event);
@@ -228,6 +210,7 @@ impl Teller<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::event::{Event, Kind, NO_LOSS};
 
     fn event(unix_ms: u64, kind: Kind, name: &str, detail: &str, outcome: &str) -> Event {
         let (name, detail, outcome) = (name.into(), detail.into(), outcome.into());

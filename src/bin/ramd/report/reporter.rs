@@ -1,96 +1,11 @@
 //! What a ramd tells the others about its own node.
 
 use pgraft::cluster::{NoPrimary, Remedy, Version};
-use pgraft::shmem::{FenceMode, NodeState, RaftRole};
-use serde::{Deserialize, Serialize};
+use pgraft::shmem::FenceMode;
 
-use super::member::Role;
 use super::status::Status;
-use super::verdict::Help;
-use crate::by_name;
-use crate::daemon::Activity;
+use crate::model::reporter::{Help, Pgraft, Postgres, Reporter};
 use crate::observe::page::Page;
-use crate::observe::snapshot::{Disk, ServerState};
-
-/// What a ramd knows about its own node.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Reporter {
-    pub node_id: u32,
-    pub name: String,
-    pub unix_ms: u64,
-    /// The age of ramd's view of its server.
-    pub age_ms: u64,
-    /// Why that view is too old, if it is.
-    pub outdated: Option<String>,
-    pub pgraft: Pgraft,
-    pub postgres: Postgres,
-    pub disk: Option<Disk>,
-    pub activity: Activity,
-    pub keeps_vote: bool,
-    /// What is wrong with its files.
-    pub mistakes: Vec<String>,
-}
-
-/// pgraft's status page. Only `known`, `reason` and `boottime_ns` are set if it cannot be read.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Pgraft {
-    pub known: bool,
-    pub reason: String,
-    #[serde(serialize_with = "by_name::or_empty", deserialize_with = "by_name::deserialize")]
-    pub state: Option<NodeState>,
-    #[serde(serialize_with = "by_name::or_empty", deserialize_with = "by_name::deserialize")]
-    pub role: Option<RaftRole>,
-    pub term: u64,
-    pub leader_id: u32,
-    pub primary_id: u32,
-    pub has_quorum: bool,
-    /// `open`, `paused`, `closed`, or `off`.
-    pub fence: String,
-    /// The rest of the time in which commits are allowed.
-    pub window_left_ms: u64,
-    /// The rest of this node's lease as Raft leader.
-    pub lease_left_ms: u64,
-    pub last_error: String,
-    /// Why the cluster has no primary, and what helps.
-    pub no_primary: Option<(String, Help)>,
-    /// The stopped node for whose WAL the cluster waits.
-    pub awaited_id: Option<u32>,
-    /// The parts of `last_error` that are about the server.
-    pub server_problems: Vec<String>,
-    /// What makes the server a poor primary.
-    pub impairment: Option<String>,
-    /// The cluster version that this node has applied, and the latest one that it supports, such as
-    /// 1.1. Not known of pgraft 1.0.
-    pub cluster_version: Option<String>,
-    pub supported_version: Option<String>,
-    /// The time of this data on `CLOCK_BOOTTIME`.
-    pub boottime_ns: u64,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Postgres {
-    pub state: ServerState,
-    pub reason: String,
-    pub since_unix_ms: u64,
-    pub probe_us: u64,
-    /// The age of the latest probe.
-    pub age_ms: Option<u64>,
-    pub role: Role,
-    pub accepts_writes: bool,
-    pub version: Option<u32>,
-    pub timeline: Option<u32>,
-    pub lsn: Option<u64>,
-    pub received_lsn: Option<u64>,
-    pub lag: Option<u64>,
-    /// Whether this standby receives WAL from the primary.
-    pub streaming: bool,
-    pub pending_restart: Option<bool>,
-    /// The databases and roles for which `synchronous_commit` is `off` or `local`.
-    pub waivers: Vec<String>,
-}
 
 impl Reporter {
     pub fn new(status: &Status) -> Reporter {

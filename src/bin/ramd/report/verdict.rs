@@ -2,47 +2,11 @@
 
 use pgraft::server::reconciler::not_vouched;
 use pgraft::shmem::NodeState;
-use serde::{Deserialize, Serialize};
 
-use super::cluster::Cluster;
 use super::findings;
-use super::member::{Member, State};
-use super::reporter::Pgraft;
-
-/// What helps against the loss of the primary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Help {
-    /// Promote a standby.
-    Promote,
-    /// Start the primary if that is possible, because a standby may lack commits.
-    Start,
-    #[serde(other)]
-    None,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Writes {
-    /// A server accepts writes.
-    Ok,
-    None,
-    /// No node that answers knows the state of the cluster.
-    #[default]
-    Unknown,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Verdict {
-    pub writes: Writes,
-    /// The node that accepts writes, even if their commits have to wait.
-    pub node_id: Option<u32>,
-    /// One sentence, such as `Writes OK on db2`.
-    pub text: String,
-    /// The command that helps; empty if there is nothing to do but wait.
-    pub command: String,
-}
+use crate::model::cluster::{Cluster, Verdict, Writes};
+use crate::model::member::{Member, State};
+use crate::model::reporter::{Help, Pgraft};
 
 impl Verdict {
     /// `pgraft` is the status of the node that knows most of the cluster.
@@ -189,7 +153,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::member::Role;
+    use crate::model::cluster::{Cluster, Verdict, Writes};
+    use crate::model::member::{Member, Role, State};
+    use crate::model::reporter::{Help, Pgraft};
 
     /// Three nodes; node 1 is the primary and leads.
     fn cluster(states: [State; 3]) -> Cluster {

@@ -47,9 +47,8 @@ pub fn replace(event: &mut Value) {
 
 #[cfg(test)]
 mod tests {
+    use crate::model::event::{Event, Kind};
     use serde_json::json;
-
-    use crate::history::{Event, Kind};
 
     /// ramds read the events of each other from the API.
     #[test]

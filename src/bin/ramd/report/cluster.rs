@@ -5,69 +5,14 @@
 use pgraft::cluster::ranking::{self, Contender, Occasion};
 use pgraft::cluster::{Roles, Version};
 use pgraft::shmem::{NodeState, RaftRole};
-use serde::{Deserialize, Serialize};
 
-use super::findings::{self, Finding};
-use super::member::{Member, Role};
-use super::reporter::Reporter;
-use super::site::SiteState;
+use super::findings;
 use super::status::Status;
-use super::verdict::Verdict;
+use crate::model::cluster::{Cluster, SiteState, Upgrade, Verdict};
+use crate::model::member::{Member, Role};
+use crate::model::reporter::Reporter;
+use crate::model::state::Scheduled;
 use crate::observe::page::Page;
-use crate::state::Scheduled;
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Cluster {
-    /// `raft_cluster_id`.
-    pub scope: String,
-    /// Whether clients can write, and what to do if not.
-    pub verdict: Verdict,
-    /// Everything else that is wrong.
-    pub problems: Vec<String>,
-    /// The same with the commands that help.
-    pub findings: Vec<Finding>,
-    /// The members that have a server.
-    pub members: Vec<Member>,
-    pub witnesses: Vec<Member>,
-    /// `None` without another site.
-    pub site: Option<SiteState>,
-    /// Whether automatic failover is paused.
-    pub pause: bool,
-    pub synchronous_mode: bool,
-    /// On how many synchronous standbys the log promises each commit, if it promises anything.
-    pub standbys_needed: Option<u64>,
-    /// The databases and roles whose `synchronous_commit` does not wait for standbys.
-    pub waivers: Vec<String>,
-    /// Whether commits go on waiting if these are lost.
-    pub is_strict: bool,
-    /// Whether too few of them receive WAL, by pgraft's reports.
-    pub lacks_standbys: bool,
-    /// The last known end of the primary's WAL.
-    pub primary_location: Option<u64>,
-    pub term: Option<u64>,
-    /// The Raft leader.
-    pub leader_id: Option<u32>,
-    pub primary_id: Option<u32>,
-    /// Whether a majority of the nodes can reach each other.
-    pub has_quorum: bool,
-    /// Changes that are planned for later.
-    pub scheduled: Vec<Scheduled>,
-    /// The version of pgraft that all members support, and that the log records.
-    pub cluster_version: Option<String>,
-    /// A later version that waits for some members.
-    pub upgrade: Option<Upgrade>,
-    /// The node that answers, with details about itself.
-    pub reported_by: Reporter,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Upgrade {
-    pub version: String,
-    /// The names of the members that do not support the version, or are not known to.
-    pub waits_for: Vec<String>,
-}
 
 impl Cluster {
     /// The cluster as this node sees it by itself.
@@ -183,24 +128,6 @@ impl Cluster {
         )
     }
 
-    /// Whether commits wait for a standby. In a cluster of version 1.0 and in a standby site, the
-    /// log does not record that, so the value of `synchronous_mode` is used.
-    pub fn is_synchronous(&self) -> bool {
-        let is_1_0 = matches!(self.cluster_version.as_deref(), None | Some("1.0"));
-        match self.standbys_needed {
-            Some(needed) => needed > 0,
-            None => self.synchronous_mode && (is_1_0 || self.is_standby_site()),
-        }
-    }
-
-    pub fn is_standby_site(&self) -> bool {
-        self.site.as_ref().is_some_and(SiteState::follows)
-    }
-
-    pub fn member(&self, id: u32) -> Option<&Member> {
-        self.members.iter().find(|member| member.id == id)
-    }
-
     /// The standby that a failover should promote.
     pub fn best_standby(&self) -> Option<&Member> {
         let standbys = self.members.iter().filter(|member| member.is_standby() && member.is_up());
@@ -253,13 +180,13 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::member::State;
-    use crate::api::samples::*;
+    use crate::model::cluster::Cluster;
+    use crate::model::member::{Role, State};
+    use crate::model::reporter::ServerState;
+    use crate::model::state::KnownMember;
     use crate::observe::page::PageError;
-    use crate::observe::snapshot::ServerState;
-    use crate::state::KnownMember;
+    use crate::report::samples::*;
     use pgraft::cluster::PgRole;
-    use serde_json::json;
 
     /// The view of a node whose server and pgraft are down.
     fn stopped(mut status: Status) -> Cluster {
@@ -301,12 +228,6 @@ mod tests {
         assert_eq!(roles, [Role::Leader, Role::Replica, Role::Replica]);
         let [first, second, third] = &cluster.members[..] else { panic!("{cluster:?}") };
         assert_eq!((first.lag, second.lag, third.lag), (None, Some(4096), None));
-        let mut known = cluster.clone();
-        known.members[1].timeline = Some(3);
-        let json = crate::api::patroni::cluster(&known);
-        assert_eq!(serde_json::from_value::<Cluster>(json.clone()).unwrap(), known);
-        let lags: Vec<_> = (0..3).map(|at| json["members"][at].get("lag")).collect();
-        assert_eq!(lags, [None, Some(&json!(4096)), Some(&json!("unknown"))]);
         assert_eq!((first.state, second.state), (State::Running, State::Streaming));
         assert_eq!((first.host.as_deref(), first.port), (Some("127.0.0.1"), Some(5501)));
         assert_eq!(cluster.problems, [silent(2), silent(3)]);

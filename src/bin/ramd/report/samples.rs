@@ -8,9 +8,9 @@ use pgraft::shmem::{
 };
 
 use super::status::Status;
-use crate::daemon::Activity;
+use crate::model::reporter::{Activity, ServerState};
 use crate::observe::page::Page;
-use crate::observe::snapshot::{ServerInfo, ServerState, ServerStatus, Snapshot, Standby};
+use crate::observe::snapshot::{ServerInfo, ServerStatus, Snapshot, Standby};
 
 const NOW_NS: u64 = 1_000_000_000_000;
 const NOW_UNIX_MS: u64 = 1_764_251_000_000;

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use pgraft::sys::daemon::kill_with_parent;
 
-use crate::daemon::Daemon;
-use crate::error::{Error, Result};
-use crate::threads;
+use super::daemon::Daemon;
+use super::error::{Error, Result};
+use super::threads;
 
 /// How much of a program's output is kept, from its end.
 const OUTPUT_BYTES_MAX: usize = 8 << 10;

@@ -1,11 +1,10 @@
 //! Everything that can go wrong in ramd, with the messages for logs, the history and the API. The
 //! wording follows PostgreSQL's: "could not" if a retry may work, "cannot" if not.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
+use std::{fmt, io};
 
 use pgraft::cluster::Address;
 use pgraft::config::{ConfigError, Problem};

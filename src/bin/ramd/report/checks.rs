@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use pgraft::http::Request;
 use pgraft::shmem::{NodeState, Standing};
+use serde_json::{Value, json};
 
-use super::member::Role;
-use super::patroni;
 use super::status::{Reason, Status};
+use crate::model::member::Role;
 use crate::observe::snapshot::ServerInfo;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Query<'_> {
         let state = if server.streaming { "streaming" } else { "in archive recovery" };
         for (&name, &value) in &self.parameters {
             let matches = match name.strip_prefix("tag_") {
-                Some(tag) => patroni::has_tag(status, tag, value),
+                Some(tag) => has_tag(status, tag, value),
                 None => name != "replication_state" || !server.in_recovery || value == state,
             };
             if !matches {
@@ -83,7 +83,7 @@ impl Query<'_> {
 impl Check {
     /// The check at this path, and its path in the statistics.
     pub fn at(path: &str) -> Option<(&'static str, Check)> {
-        Some(match patroni::route(path) {
+        Some(match route(path) {
             "/" => ("/", Check::Primary),
             "/primary" | "/master" => ("/primary", Check::Primary),
             "/read-write" => ("/read-write", Check::Primary),
@@ -211,12 +211,41 @@ fn parse_bytes(text: &str) -> Option<u64> {
     number.is_finite().then(|| (number * unit as f64).round() as u64)
 }
 
+/// A path without slashes at its end, and with only one at its start. Clients that append
+/// `/leader` to a URL with a final slash ask for `//leader`.
+pub fn route(path: &str) -> &str {
+    let start = path.len() - path.trim_start_matches('/').len();
+    match path[start.saturating_sub(1)..].trim_end_matches('/') {
+        "" => "/",
+        route => route,
+    }
+}
+
+/// The roles of this node as tags.
+pub fn tags(status: &Status) -> Value {
+    let Some(own) = status.standing(status.snapshot.node_id) else { return json!({}) };
+    json!({
+        "zone": own.roles.zone,
+        "failover_priority": own.roles.priority,
+        "nofailover": own.roles.priority == 0,
+        "noloadbalance": !own.roles.load_balance,
+        "nosync": !own.roles.synchronous,
+    })
+}
+
+pub fn has_tag(status: &Status, tag: &str, value: &str) -> bool {
+    match tags(status).get(tag) {
+        Some(Value::String(text)) => text == value,
+        other => other.is_some_and(|other| other.to_string().eq_ignore_ascii_case(value)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::samples::*;
+    use crate::model::member::Role;
     use crate::observe::page::{Page, PageError};
-    use crate::observe::snapshot::ServerState;
+    use crate::report::samples::*;
     use pgraft::cluster::Roles;
     use pgraft::http::{Limits, read_head};
     use pgraft::shmem::{Fence, FenceMode};
@@ -421,7 +450,7 @@ mod tests {
 
     #[test]
     fn a_server_that_does_not_respond_fails_the_checks() {
-        use ServerState::{Hung, Rejecting, Stopped, Unknown};
+        use crate::model::reporter::ServerState::{Hung, Rejecting, Stopped, Unknown};
         for state in [Stopped, Hung, Rejecting, Unknown] {
             let mut status = primary();
             status.page = Err(PageError::WorkerEnded);

@@ -2,28 +2,12 @@
 
 use pgraft::cluster::roles::is_zone;
 use pgraft::cluster::{Roles, Source};
-use serde::{Deserialize, Serialize};
 
-use super::body::optional_whole;
-use super::envelope::ApiError;
 use super::plan::find_member;
+use crate::model::answer::ApiError;
+use crate::model::member::RoleValues;
 use crate::observe::page::Page;
 use crate::observe::sql::literal;
-
-/// Some roles: those to change, or those that do not have their defaults.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RoleValues {
-    #[serde(deserialize_with = "optional_whole")]
-    pub failover_priority: Option<u32>,
-    pub synchronous: Option<bool>,
-    pub load_balance: Option<bool>,
-    pub zone: Option<String>,
-    #[serde(deserialize_with = "optional_whole")]
-    pub apply_delay_ms: Option<u64>,
-    /// `primary`, `archive`, or the id or name of a node.
-    pub replicate_from: Option<String>,
-}
 
 impl RoleValues {
     pub fn of(roles: &Roles, page: &Page) -> RoleValues {

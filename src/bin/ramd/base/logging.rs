@@ -8,7 +8,7 @@ use std::path::Path;
 use log::{LevelFilter, Log, Metadata, Record};
 use pgraft::text::escape_controls;
 
-use crate::clock::{iso8601, unix_ms};
+use super::clock::{iso8601, unix_ms};
 
 struct StandardError;
 

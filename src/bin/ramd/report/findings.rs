@@ -1,34 +1,17 @@
 //! What is wrong in the cluster, and the next command for each problem. `pgraftctl status`,
 //! `pgraftctl doctor` and the web page show these sentences.
 
-use std::fmt;
-
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::NodeState;
-use serde::{Deserialize, Serialize};
 
-use super::cluster::Cluster;
-use super::member::{Member, Role, State};
-use super::reporter::Reporter;
+use crate::model::cluster::Cluster;
+use crate::model::finding::Finding;
+use crate::model::member::{Member, Role, State};
+use crate::model::reporter::Reporter;
 
 /// The command for what ends by itself.
 pub const WATCH: &str = "pgraftctl status --watch";
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Finding {
-    pub problem: String,
-    /// Empty if the problem follows from another one.
-    pub command: String,
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let colon = if self.command.is_empty() { "" } else { ": " };
-        write!(f, "{}{colon}{}", self.problem, self.command)
-    }
-}
 
 /// `reporters` are the ramds that answer.
 pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {

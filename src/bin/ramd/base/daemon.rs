@@ -5,18 +5,17 @@ use std::fs::File;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use pgraft::cluster::SiteRole;
 use pgraft::config::Config;
-use serde::{Deserialize, Serialize};
 
-use crate::by_name;
-use crate::clock::unix_ms;
-use crate::error::Result;
-use crate::history::History;
-use crate::lock::lock_data_directory;
-use crate::pgraft_conf::PgraftConf;
-use crate::settings::Settings;
-use crate::state::StateFile;
+use super::clock::unix_ms;
+use super::error::Result;
+use super::history::History;
+use super::lock::lock_data_directory;
+use super::pgraft_conf::PgraftConf;
+use super::settings::Settings;
+use super::state_file::StateFile;
+use crate::model::cluster::SiteLink;
+use crate::model::reporter::Activity;
 
 #[derive(Clone, Debug)]
 pub struct Daemon {
@@ -31,54 +30,6 @@ pub struct Daemon {
     site_link: Arc<Mutex<SiteLink>>,
     exiting: Arc<AtomicBool>,
     data_lock: Arc<Mutex<Option<File>>>,
-}
-
-/// What ramd is doing.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Activity {
-    /// `watch`, `wait`, `start`, `stop`, `restart`, `rewind`, `clone`, `join`.
-    pub name: String,
-    pub reason: String,
-    pub since_unix_ms: u64,
-    /// How far a copy or a rewind is; empty if unknown.
-    pub progress: String,
-    /// The error of the last action; empty if it succeeded.
-    pub last_error: String,
-}
-
-/// What ramd knows of the other site.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SiteLink {
-    /// The role of the other site; `None` if it does not answer.
-    #[serde(with = "by_name")]
-    pub other_role: Option<SiteRole>,
-    /// Why the other site does not answer.
-    pub error: String,
-    /// The known WAL of the primary site that the standby site lacks.
-    pub lag_bytes: Option<u64>,
-    /// The time since the standby site was last known to have all WAL.
-    pub lag_seconds: Option<f64>,
-    /// The settings in which the sites differed when both last answered.
-    #[serde(skip)]
-    pub differences: Vec<String>,
-}
-
-impl Activity {
-    /// How the server is being repaired, if it is.
-    pub fn repair(&self) -> Option<String> {
-        let how = match self.name.as_str() {
-            "rewind" => "being rewound",
-            "clone" => "being copied",
-            _ => return None,
-        };
-        Some(if self.progress.is_empty() {
-            how.to_owned()
-        } else {
-            format!("{how} ({})", self.progress)
-        })
-    }
 }
 
 impl Daemon {

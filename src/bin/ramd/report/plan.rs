@@ -1,69 +1,19 @@
 //! What a requested change would do now, or why it is refused. Planning changes nothing. pgraft may
 //! still refuse the change when it is executed.
 
-use std::time::Duration;
-
 use pgraft::cluster::ranking::{self, Contender, Occasion};
+use pgraft::cluster::settings::is_setting;
 use pgraft::cluster::{Address, NoPrimary, PgRole, SettingChanges};
 use pgraft::shmem::{MemberView, RaftRole};
 
-use super::envelope::ApiError;
-use super::roles::RoleValues;
-use super::settings;
 use super::status::Status;
-use crate::act::commands::Command;
-use crate::act::site::SiteChange;
-use crate::clock::iso8601;
+use crate::base::clock::iso8601;
+use crate::model::answer::ApiError;
+use crate::model::change::{Change, Command, SiteChange};
+use crate::model::reporter::ServerState;
+use crate::model::state::Scheduled;
 use crate::observe::page::Page;
-use crate::observe::snapshot::ServerState;
-use crate::state::Scheduled;
-
-/// A requested change. Nodes are given by id or name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    Switchover {
-        /// The request is valid only if this node is the primary.
-        leader: Option<String>,
-        candidate: Option<String>,
-        /// When it shall take place; `None`: now.
-        at_unix_ms: Option<u64>,
-    },
-    Failover {
-        candidate: Option<String>,
-    },
-    Pause {
-        /// How long it lasts; `None`: until a user resumes automatic failover.
-        duration: Option<Duration>,
-    },
-    Resume,
-    /// Cancels a switchover that was planned for later.
-    Cancel,
-    AddNode {
-        id: u32,
-        raft_address: Address,
-    },
-    RemoveNode {
-        node: String,
-        /// Also if this may lose data or the majority.
-        force: bool,
-    },
-    SetRoles {
-        node: String,
-        roles: RoleValues,
-    },
-    SetSettings {
-        /// The node whose exceptions change; `None`: the values for all nodes.
-        node: Option<String>,
-        changes: SettingChanges,
-    },
-    Site(SiteChange),
-    /// A command for the local server.
-    Server {
-        command: Command,
-        node: String,
-    },
-    Reload,
-}
+use crate::observe::sql::literal;
 
 /// Where a change is executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,25 +63,6 @@ impl Plan {
 }
 
 impl Change {
-    pub fn name(&self) -> &'static str {
-        match self {
-            Change::Switchover { .. } => "switchover",
-            Change::Failover { .. } => "failover",
-            Change::Pause { .. } => "pause",
-            Change::Resume => "resume",
-            Change::Cancel => "cancel",
-            Change::AddNode { .. } => "add_node",
-            Change::RemoveNode { .. } => "remove_node",
-            Change::SetRoles { .. } => "set_roles",
-            Change::SetSettings { .. } => "set_settings",
-            Change::Site(SiteChange::Promote { .. }) => "promote_site",
-            Change::Site(SiteChange::Demote { .. }) => "demote_site",
-            Change::Site(SiteChange::Detach) => "detach_site",
-            Change::Server { command, .. } => command.name(),
-            Change::Reload => Command::Reload.name(),
-        }
-    }
-
     pub fn plan(&self, status: &Status) -> Result<Plan, ApiError> {
         let sql = |sql: &str| Executor::LocalServer(sql.to_owned());
         match self {
@@ -184,7 +115,7 @@ impl Change {
                 let page = page.map_or_else(|| usable_page(status), Ok)?;
                 let member = node.as_ref().map(|node| find_member(page, node)).transpose()?;
                 let statement =
-                    |dry_run| settings::statement(member.map(|member| member.id), changes, dry_run);
+                    |dry_run| settings_statement(member.map(|member| member.id), changes, dry_run);
                 // Everyone can read the history, and a value may be a secret.
                 let names: Vec<&str> = changes.keys().map(String::as_str).collect();
                 let on = member.map_or("all nodes".to_owned(), name);
@@ -476,11 +407,40 @@ fn shortened(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
+/// The statement that makes these changes for one node or for all, or only checks them.
+pub fn settings_statement(
+    node: Option<u32>,
+    changes: &SettingChanges,
+    dry_run: bool,
+) -> Result<String, ApiError> {
+    let is_valid = |(name, value): (&String, &Option<String>)| {
+        is_setting(&name.to_lowercase(), value.as_deref().unwrap_or_default())
+    };
+    if changes.is_empty() || !changes.iter().all(is_valid) {
+        return Err(ApiError::new(
+            412,
+            "refused",
+            "settings need plain names, and values of one line",
+        ));
+    }
+    let names: Vec<String> = changes.keys().map(|name| literal(Some(name))).collect();
+    let values: Vec<String> = changes.values().map(|value| literal(value.as_deref())).collect();
+    let (names, values) = (names.join(", "), values.join(", "));
+    let node = node.map_or("NULL".to_owned(), |node| node.to_string());
+    // A low `pgraft.command_timeout` for the cluster must not prevent its own removal.
+    Ok(format!(
+        "SET pgraft.command_timeout = '12s'; \
+         SELECT pgraft_set_config(ARRAY[{names}], ARRAY[{values}]::text[], {node}, {dry_run})"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::samples::*;
+    use crate::model::change::{Change, Command};
+    use crate::model::reporter::ServerState;
     use crate::observe::page::PageError;
+    use crate::report::samples::*;
     use pgraft::shmem::NodeState;
 
     fn switchover(leader: Option<&str>, candidate: Option<&str>) -> Change {

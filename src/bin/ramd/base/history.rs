@@ -10,58 +10,20 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pgraft::storage::replace_file;
-use serde::{Deserialize, Serialize};
 
-use crate::clock::unix_ms;
-use crate::error::{Error, Result};
-use crate::former_names;
+use super::clock::unix_ms;
+use super::error::{Error, Result};
+use crate::model::event::{Event, Kind, OK};
+use crate::model::former_names;
 
-/// The last words of the outcome of a repair, if no transaction was lost.
-pub const NO_LOSS: &str = ", which has all transactions of this server";
 /// How many events are kept.
 pub const EVENTS_MAX: usize = 1000;
 /// The file is rewritten when it has this many lines.
 const LINES_MAX: usize = 2 * EVENTS_MAX;
-/// The outcome of a successful action begins with this word.
-const OK: &str = "ok";
 /// A failed action is merged with an equal one among this many latest events, so that a failure
 /// that repeats does not displace all others.
 const MERGED_MAX: usize = 12;
 const TEXT_BYTES_MAX: usize = 1000;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Kind {
-    /// ramd did something.
-    Action,
-    /// ramd saw a change.
-    #[serde(alias = "transition")]
-    Change,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
-    pub unix_ms: u64,
-    pub kind: Kind,
-    /// Actions: `start`, `stop`, `restart`, `reload`, `demote`, `rewind`, `clone`, `save_wal`,
-    /// `rejoin`, `join`, and the changes requested through the API. Changes: `primary`, `leader`,
-    /// `postgres`, `role`, `failover`, `writes`, `silent`, `answers`.
-    pub name: String,
-    /// The reason of an action; the old and the new value of a change.
-    pub detail: String,
-    /// `ok` with details, or the error message. Empty for changes.
-    pub outcome: String,
-    pub duration_ms: u64,
-    /// How many times in a row the action failed in this way. `unix_ms` is the last time.
-    pub count: u64,
-}
-
-impl Event {
-    /// Whether an action has succeeded.
-    pub fn has_succeeded(&self) -> bool {
-        self.outcome.starts_with(OK)
-    }
-}
 
 /// The events, for any thread.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use pgraft::config::{Config, ConfigError, Fault, Keys, required};
 use pgraft::conninfo::{Conninfo, SECRETS as PASSWORDS};
 use pgraft::tls::ServerFiles;
 
-use crate::copy_settings::CopySettings;
+use super::copy_settings::CopySettings;
 
 /// Declares a constant for each key, and `KEYS` with all of them.
 macro_rules! keys {
@@ -415,7 +415,7 @@ mod tests {
     use super::*;
     use std::fs;
 
-    const SAMPLE: &str = include_str!("../../../conf/ramd.conf");
+    const SAMPLE: &str = include_str!("../../../../conf/ramd.conf");
 
     fn load(text: &str) -> Result<Settings, String> {
         let file = tempfile::NamedTempFile::new().unwrap();

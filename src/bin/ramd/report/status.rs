@@ -8,14 +8,12 @@ use std::time::Duration;
 
 use pgraft::cluster::PgRole;
 use pgraft::shmem::{FenceMode, Replication, Standing};
-use pgraft::sys::now_boottime_ns;
 
-use super::Api;
-use super::member::Role;
-use crate::clock::unix_ms;
-use crate::daemon::{Activity, SiteLink};
+use crate::model::cluster::SiteLink;
+use crate::model::member::Role;
+use crate::model::reporter::{Activity, ServerState};
 use crate::observe::page::{Page, PageError};
-use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, ServerInfo, ServerState, Snapshot};
+use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, ServerInfo, Snapshot};
 
 /// Members report their positions every second.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
@@ -110,26 +108,6 @@ impl fmt::Display for Reason {
 }
 
 impl Status {
-    /// The time is read last, so that a window for commits that has just ended counts as closed.
-    pub(super) fn now(api: &Api) -> Status {
-        let snapshot = api.monitor.latest();
-        let activity = api.daemon.activity();
-        let page = api.monitor.read_page();
-        let stand_in = Page::of_stand_in(api.monitor.stand_in_page());
-        let keeps_vote = stand_in.is_some()
-            || page.as_ref().is_ok_and(|page| page.keeps_vote(&api.daemon.settings));
-        Status {
-            snapshot,
-            page,
-            stand_in,
-            keeps_vote,
-            activity,
-            site_link: api.daemon.site_link().clone(),
-            unix_ms: unix_ms(),
-            now_ns: now_boottime_ns(),
-        }
-    }
-
     /// Fails if the snapshot is too old.
     pub fn check_fresh(&self) -> Result<(), Reason> {
         let age = self.snapshot.age(self.now_ns);

@@ -1,0 +1,15 @@
+//! What all other folders need: settings, ramd's own files, programs, threads and errors.
+
+pub mod client_tls;
+pub mod clock;
+pub mod copy_settings;
+pub mod daemon;
+pub mod error;
+pub mod history;
+pub mod lock;
+pub mod logging;
+pub mod pgraft_conf;
+pub mod program;
+pub mod settings;
+pub mod state_file;
+pub mod threads;

@@ -1,0 +1,116 @@
+//! `state.json` in the state directory. The file is replaced as a whole and synced before ramd acts
+//! on a change.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
+
+use pgraft::storage::replace_file;
+
+use super::error::{Error, Result};
+use crate::model::state::State;
+
+/// The file and its content, for any thread.
+#[derive(Debug)]
+pub struct StateFile {
+    path: PathBuf,
+    state: Mutex<State>,
+}
+
+impl StateFile {
+    /// Reads the file. A missing file is an empty state. An unreadable file is an error, because it
+    /// may say that the data directory must not be used.
+    pub fn open(state_dir: &Path) -> Result<StateFile> {
+        let path = state_dir.join("state.json");
+        // The name of the file before pgraft 1.0.
+        let former = state_dir.join("memory.json");
+        if !path.exists() && former.exists() {
+            fs::rename(&former, &path).map_err(Error::file("rename", &former))?;
+        }
+        let state = match fs::read_to_string(&path) {
+            Ok(text) => serde_json::from_str(&text).map_err(io::Error::other),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(State::default()),
+            Err(error) => Err(error),
+        };
+        let state = Mutex::new(state.map_err(Error::file("read", &path))?);
+        Ok(StateFile { path, state })
+    }
+
+    pub fn get(&self) -> State {
+        self.lock().clone()
+    }
+
+    /// Changes the state. After `Ok` the change is on disk; after `Err` nothing has changed.
+    pub fn update(&self, change: impl FnOnce(&mut State)) -> Result<()> {
+        let mut state = self.lock();
+        let mut new = state.clone();
+        change(&mut new);
+        if new != *state {
+            let text = serde_json::to_string_pretty(&new).map_err(io::Error::other);
+            let text = text.map_err(Error::file("write", &self.path))? + "\n";
+            replace_file(&self.path, &text, 0o640)?;
+            *state = new;
+        }
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::state::Repair;
+    use std::fs;
+    use std::path::Path;
+
+    #[test]
+    fn the_state_survives_a_restart_and_an_unreadable_file_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || StateFile::open(dir.path());
+        let write = |text: &str| fs::write(dir.path().join("state.json"), text).unwrap();
+        let state = open().unwrap();
+        assert_eq!(state.get(), State::default());
+        state.update(|state| state.repair = Repair::Rewinding).unwrap();
+        assert_eq!(open().unwrap().get().repair, Repair::Rewinding);
+        write("{\"paused\": true, \"field_of_a_later_version\": 1}");
+        assert!(open().unwrap().get().paused);
+        for unreadable in ["{\"repair\": \"unknown\"}", ""] {
+            write(unreadable);
+            assert!(open().is_err());
+        }
+    }
+
+    #[test]
+    fn the_state_of_released_versions_is_read() {
+        let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
+        let released = StateFile::open(&samples.join("3fbd204/node1")).unwrap().get();
+        assert_eq!((released.paused, released.members.len()), (true, 3));
+        let released = StateFile::open(&samples.join("d7f967c/node1")).unwrap().get();
+        assert_eq!((released.settings_changed_at, released.members.len()), (226, 3));
+
+        let dir = tempfile::tempdir().unwrap();
+        let former = dir.path().join("memory.json");
+        fs::copy(samples.join("ab96afc/ramd-state/memory.json"), &former).unwrap();
+        let state = StateFile::open(dir.path()).unwrap().get();
+        assert_eq!(state.members.len(), 3);
+        assert_eq!(state.bin_directory, Some("/usr/lib/postgresql/18/bin".into()));
+        for (step, repair) in [
+            ("none", Repair::None),
+            ("rewinding", Repair::Rewinding),
+            ("settling", Repair::Configuring),
+            ("swapping", Repair::Replacing),
+        ] {
+            let text = format!("{{\"step\": \"{step}\", \"stopped_by_order\": true}}");
+            fs::remove_file(dir.path().join("state.json")).unwrap();
+            fs::write(&former, text).unwrap();
+            // The second time, it is in the present file.
+            for _ in 0..2 {
+                let state = StateFile::open(dir.path()).unwrap().get();
+                assert_eq!((state.repair, state.stopped_by_user), (repair, true));
+            }
+        }
+    }
+}

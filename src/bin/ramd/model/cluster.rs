@@ -1,0 +1,143 @@
+//! The state of the cluster. Names such as `scope` are those of Patroni's API (docs/ramd-api.md).
+
+use pgraft::cluster::SiteRole;
+use serde::{Deserialize, Serialize};
+
+use super::by_name;
+use super::finding::Finding;
+use super::member::Member;
+use super::reporter::Reporter;
+use super::state::Scheduled;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Cluster {
+    /// `raft_cluster_id`.
+    pub scope: String,
+    /// Whether clients can write, and what to do if not.
+    pub verdict: Verdict,
+    /// Everything else that is wrong.
+    pub problems: Vec<String>,
+    /// The same with the commands that help.
+    pub findings: Vec<Finding>,
+    /// The members that have a server.
+    pub members: Vec<Member>,
+    pub witnesses: Vec<Member>,
+    /// `None` without another site.
+    pub site: Option<SiteState>,
+    /// Whether automatic failover is paused.
+    pub pause: bool,
+    pub synchronous_mode: bool,
+    /// On how many synchronous standbys the log promises each commit, if it promises anything.
+    pub standbys_needed: Option<u64>,
+    /// The databases and roles whose `synchronous_commit` does not wait for standbys.
+    pub waivers: Vec<String>,
+    /// Whether commits go on waiting if these are lost.
+    pub is_strict: bool,
+    /// Whether too few of them receive WAL, by pgraft's reports.
+    pub lacks_standbys: bool,
+    /// The last known end of the primary's WAL.
+    pub primary_location: Option<u64>,
+    pub term: Option<u64>,
+    /// The Raft leader.
+    pub leader_id: Option<u32>,
+    pub primary_id: Option<u32>,
+    /// Whether a majority of the nodes can reach each other.
+    pub has_quorum: bool,
+    /// Changes that are planned for later.
+    pub scheduled: Vec<Scheduled>,
+    /// The version of pgraft that all members support, and that the log records.
+    pub cluster_version: Option<String>,
+    /// A later version that waits for some members.
+    pub upgrade: Option<Upgrade>,
+    /// The node that answers, with details about itself.
+    pub reported_by: Reporter,
+}
+
+impl Cluster {
+    /// Whether commits wait for a standby. In a cluster of version 1.0 and in a standby site, the
+    /// log does not record that, so the value of `synchronous_mode` is used.
+    pub fn is_synchronous(&self) -> bool {
+        let is_1_0 = matches!(self.cluster_version.as_deref(), None | Some("1.0"));
+        match self.standbys_needed {
+            Some(needed) => needed > 0,
+            None => self.synchronous_mode && (is_1_0 || self.is_standby_site()),
+        }
+    }
+
+    pub fn is_standby_site(&self) -> bool {
+        self.site.as_ref().is_some_and(SiteState::follows)
+    }
+
+    pub fn member(&self, id: u32) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Upgrade {
+    pub version: String,
+    /// The names of the members that do not support the version, or are not known to.
+    pub waits_for: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verdict {
+    pub writes: Writes,
+    /// The node that accepts writes, even if their commits have to wait.
+    pub node_id: Option<u32>,
+    /// One sentence, such as `Writes OK on db2`.
+    pub text: String,
+    /// The command that helps; empty if there is nothing to do but wait.
+    pub command: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Writes {
+    /// A server accepts writes.
+    Ok,
+    None,
+    /// No node that answers knows the state of the cluster.
+    #[default]
+    Unknown,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteState {
+    #[serde(with = "by_name")]
+    pub role: Option<SiteRole>,
+    pub generation: u64,
+    /// The name of the other site; empty if only its archive is known.
+    pub other: String,
+    pub streams: bool,
+    #[serde(flatten)]
+    pub link: SiteLink,
+}
+
+impl SiteState {
+    pub fn follows(&self) -> bool {
+        self.role != Some(SiteRole::Primary)
+    }
+}
+
+/// What ramd knows of the other site.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteLink {
+    /// The role of the other site; `None` if it does not answer.
+    #[serde(with = "by_name")]
+    pub other_role: Option<SiteRole>,
+    /// Why the other site does not answer.
+    pub error: String,
+    /// The known WAL of the primary site that the standby site lacks.
+    pub lag_bytes: Option<u64>,
+    /// The time since the standby site was last known to have all WAL.
+    pub lag_seconds: Option<f64>,
+    /// The settings in which the sites differed when both last answered.
+    #[serde(skip)]
+    pub differences: Vec<String>,
+}

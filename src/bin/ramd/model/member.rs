@@ -1,0 +1,144 @@
+//! A member in the state of the cluster.
+
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+use super::change::optional_whole;
+
+/// JSON has the names of Patroni.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// The primary that the log names, or the leader of a standby site.
+    #[serde(alias = "standby_leader")]
+    Leader,
+    /// A primary by its own account.
+    Primary,
+    Replica,
+    QuorumStandby,
+    /// A former primary that is not a standby yet.
+    Deposed,
+    Witness,
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// The aliases are for clients of Patroni, see `patroni::cluster`.
+    #[serde(alias = "blocked", alias = "in archive recovery")]
+    Running,
+    Streaming,
+    Rejecting,
+    Stopped,
+    Hung,
+    Unreachable,
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+fn number_or_unknown<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    Ok(Value::deserialize(from)?.as_u64())
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Member {
+    pub id: u32,
+    pub name: String,
+    pub role: Role,
+    pub state: State,
+    /// The reason if the server does not do its work; may be empty.
+    pub reason: String,
+    pub host: Option<String>,
+    pub port: Option<u16>,
+    pub timeline: Option<u32>,
+    /// `server_version_num`.
+    pub version: Option<u32>,
+    /// Whether a changed setting needs a restart of the server.
+    pub pending_restart: Option<bool>,
+    /// WAL of the primary that a standby has not replayed, in bytes.
+    #[serde(deserialize_with = "number_or_unknown")]
+    pub lag: Option<u64>,
+    /// The age of the values that come from the server.
+    pub age_ms: Option<u64>,
+    /// The WAL position as a number of bytes, and in PostgreSQL's format.
+    pub location: Option<u64>,
+    pub lsn: Option<String>,
+    pub raft_address: Option<String>,
+    pub raft_leader: bool,
+    pub voter: Option<bool>,
+    pub reachable: Option<bool>,
+    pub last_contact_ms: Option<u64>,
+    pub round_trip_us: Option<u64>,
+    /// Whether the server accepts writes, by its own ramd.
+    pub accepts_writes: Option<bool>,
+    /// The API of its ramd, if that answers.
+    pub api_url: Option<String>,
+    /// The roles that do not have their defaults.
+    pub roles: RoleValues,
+    /// Whether the server is behind on purpose: delayed, or following only the WAL archive.
+    pub held_back: bool,
+    /// Whether it is one of the standbys in the rule for commits.
+    pub confirms_commits: Option<bool>,
+    /// Whether its ramd votes for it while its server is down.
+    pub keeps_vote: bool,
+    /// Whether pgraft reports that its server runs as a primary.
+    pub is_promoted: bool,
+    /// The end of the WAL that it has, replayed or not.
+    pub wal_end: Option<u64>,
+    /// The number of its logical failover slots; on a standby, of those that are ready.
+    pub failover_slots: u32,
+    /// How its ramd repairs it, such as `being rewound (40 %)`.
+    pub repair: Option<String>,
+}
+
+impl Member {
+    /// Whether the server accepts connections, as far as that is known.
+    pub fn is_up(&self) -> bool {
+        matches!(self.state, State::Running | State::Streaming)
+    }
+
+    /// A sentence such as `db2 is stopped`.
+    pub fn describe_state(&self) -> String {
+        match self.state {
+            _ if let Some(repair) = &self.repair => format!("{} is {repair}", self.name),
+            State::Unknown => format!("the state of {} is unknown", self.name),
+            state => format!("{} is {state}", self.name),
+        }
+    }
+
+    pub fn is_standby(&self) -> bool {
+        matches!(self.role, Role::Replica | Role::QuorumStandby)
+    }
+
+    pub fn is_primary(&self) -> bool {
+        self.role == Role::Leader
+    }
+}
+
+/// Some roles: those to change, or those that do not have their defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RoleValues {
+    #[serde(deserialize_with = "optional_whole")]
+    pub failover_priority: Option<u32>,
+    pub synchronous: Option<bool>,
+    pub load_balance: Option<bool>,
+    pub zone: Option<String>,
+    #[serde(deserialize_with = "optional_whole")]
+    pub apply_delay_ms: Option<u64>,
+    /// `primary`, `archive`, or the id or name of a node.
+    pub replicate_from: Option<String>,
+}

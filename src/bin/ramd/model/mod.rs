@@ -1,0 +1,14 @@
+//! The types of the API, the history and the state file. The daemon and `pgraftctl` share them.
+
+pub mod answer;
+pub mod by_name;
+pub mod change;
+pub mod cluster;
+pub mod event;
+pub mod finding;
+pub mod former_names;
+pub mod member;
+pub mod operation;
+pub mod reporter;
+pub mod settings;
+pub mod state;

@@ -1,0 +1,162 @@
+//! What a ramd tells the others about its own node.
+
+use pgraft::shmem::{NodeState, RaftRole};
+use serde::{Deserialize, Serialize};
+
+use super::by_name;
+use super::member::Role;
+
+/// What a ramd knows about its own node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reporter {
+    pub node_id: u32,
+    pub name: String,
+    pub unix_ms: u64,
+    /// The age of ramd's view of its server.
+    pub age_ms: u64,
+    /// Why that view is too old, if it is.
+    pub outdated: Option<String>,
+    pub pgraft: Pgraft,
+    pub postgres: Postgres,
+    pub disk: Option<Disk>,
+    pub activity: Activity,
+    pub keeps_vote: bool,
+    /// What is wrong with its files.
+    pub mistakes: Vec<String>,
+}
+
+/// pgraft's status page. Only `known`, `reason` and `boottime_ns` are set if it cannot be read.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pgraft {
+    pub known: bool,
+    pub reason: String,
+    #[serde(serialize_with = "by_name::or_empty", deserialize_with = "by_name::deserialize")]
+    pub state: Option<NodeState>,
+    #[serde(serialize_with = "by_name::or_empty", deserialize_with = "by_name::deserialize")]
+    pub role: Option<RaftRole>,
+    pub term: u64,
+    pub leader_id: u32,
+    pub primary_id: u32,
+    pub has_quorum: bool,
+    /// `open`, `paused`, `closed`, or `off`.
+    pub fence: String,
+    /// The rest of the time in which commits are allowed.
+    pub window_left_ms: u64,
+    /// The rest of this node's lease as Raft leader.
+    pub lease_left_ms: u64,
+    pub last_error: String,
+    /// Why the cluster has no primary, and what helps.
+    pub no_primary: Option<(String, Help)>,
+    /// The stopped node for whose WAL the cluster waits.
+    pub awaited_id: Option<u32>,
+    /// The parts of `last_error` that are about the server.
+    pub server_problems: Vec<String>,
+    /// What makes the server a poor primary.
+    pub impairment: Option<String>,
+    /// The cluster version that this node has applied, and the latest one that it supports, such as
+    /// 1.1. Not known of pgraft 1.0.
+    pub cluster_version: Option<String>,
+    pub supported_version: Option<String>,
+    /// The time of this data on `CLOCK_BOOTTIME`.
+    pub boottime_ns: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Postgres {
+    pub state: ServerState,
+    pub reason: String,
+    pub since_unix_ms: u64,
+    pub probe_us: u64,
+    /// The age of the latest probe.
+    pub age_ms: Option<u64>,
+    pub role: Role,
+    pub accepts_writes: bool,
+    pub version: Option<u32>,
+    pub timeline: Option<u32>,
+    pub lsn: Option<u64>,
+    pub received_lsn: Option<u64>,
+    pub lag: Option<u64>,
+    /// Whether this standby receives WAL from the primary.
+    pub streaming: bool,
+    pub pending_restart: Option<bool>,
+    /// The databases and roles for which `synchronous_commit` is `off` or `local`.
+    pub waivers: Vec<String>,
+}
+
+/// What ramd is doing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Activity {
+    /// `watch`, `wait`, `start`, `stop`, `restart`, `rewind`, `clone`, `join`.
+    pub name: String,
+    pub reason: String,
+    pub since_unix_ms: u64,
+    /// How far a copy or a rewind is; empty if unknown.
+    pub progress: String,
+    /// The error of the last action; empty if it succeeded.
+    pub last_error: String,
+}
+
+impl Activity {
+    /// How the server is being repaired, if it is.
+    pub fn repair(&self) -> Option<String> {
+        let how = match self.name.as_str() {
+            "rewind" => "being rewound",
+            "clone" => "being copied",
+            _ => return None,
+        };
+        Some(if self.progress.is_empty() {
+            how.to_owned()
+        } else {
+            format!("{how} ({})", self.progress)
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ServerState {
+    #[default]
+    Unknown,
+    /// There is no postmaster.
+    Stopped,
+    /// The server refuses ramd's connection, for example while it starts.
+    Rejecting,
+    /// The server does not respond within `probe_timeout_ms`.
+    Hung,
+    Running,
+}
+
+impl ServerState {
+    pub fn name(self) -> &'static str {
+        match self {
+            ServerState::Unknown => "unknown",
+            ServerState::Stopped => "stopped",
+            ServerState::Rejecting => "rejecting",
+            ServerState::Hung => "hung",
+            ServerState::Running => "running",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    pub total_bytes: u64,
+    /// Space that the server's user can use.
+    pub free_bytes: u64,
+}
+
+/// What helps against the loss of the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Help {
+    /// Promote a standby.
+    Promote,
+    /// Start the primary if that is possible, because a standby may lack commits.
+    Start,
+    #[serde(other)]
+    None,
+}

@@ -1,0 +1,97 @@
+//! The settings of the cluster, and those in force on a node.
+
+use pgraft::cluster::SettingValues;
+use pgraft::cluster::settings::{SHARED_KEYS, is_auth_file};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeSettings {
+    pub cluster: Vec<Setting>,
+    /// The log entry with the last change that this node knows.
+    pub changed_at: u64,
+    pub pending_restart: Vec<String>,
+    /// A sentence for each value of the cluster that this server cannot have.
+    pub notes: Vec<String>,
+    /// Whether ramd could not log in, so that only `cluster` is known of PostgreSQL.
+    pub lacks_server: bool,
+    /// The settings on the command line of the server.
+    #[serde(skip_serializing)]
+    pub overridden: Vec<String>,
+    /// When `postgresql.auto.conf` was written, and when the server read its files.
+    pub written_unix_ms: u64,
+    pub loaded_unix_ms: u64,
+    /// The values in force, for PostgreSQL without its defaults.
+    pub postgresql: SettingValues,
+    pub pgraft: SettingValues,
+    pub ramd: Value,
+}
+
+/// A row of `pgraft_get_config()`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Setting {
+    pub name: String,
+    pub value: Option<String>,
+    pub node_id: Option<u32>,
+    pub state: Option<Progress>,
+    pub local_value: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Progress {
+    Written,
+    Altered,
+    Unwritten,
+}
+
+impl Setting {
+    /// How the node differs from the cluster, and what ends that.
+    pub fn difference(&self) -> Option<(String, String)> {
+        let name = &self.name;
+        Some(match (self.state?, &self.local_value) {
+            (Progress::Written, Some(local)) if SHARED_KEYS.contains(&name.as_str()) => (
+                format!("pgraft.conf has {name} = {local}, but the cluster's value counts"),
+                "Remove that line.".to_owned(),
+            ),
+            // It is usual to override `postgresql.conf`.
+            (Progress::Written, _) => return None,
+            (Progress::Altered, None) if is_auth_file(name) => (
+                format!("{name}.conf was changed by hand, which counts until the next change"),
+                format!("Run pgraftctl config set {name}=..., with the text that is right."),
+            ),
+            (Progress::Altered, Some(local)) => (
+                format!("ALTER SYSTEM has set {name} = {local}, which counts"),
+                format!("Run ALTER SYSTEM RESET {name} on that server, and reload it."),
+            ),
+            _ => (format!("{name} is not written yet"), "See the log of the server.".to_owned()),
+        })
+    }
+}
+
+/// The lines `name = value` of an object, below a heading.
+pub fn lines(heading: &str, values: &Value) -> String {
+    let plain = |value: &Value| match value {
+        Value::String(text) => text.replace(char::is_control, " "),
+        Value::Null => String::new(),
+        other => other.to_string(),
+    };
+    let line = |(name, value): (&String, &Value)| {
+        let items = value.as_array().map(|items| items.iter().map(plain).collect::<Vec<_>>());
+        format!("{name} = {}\n", items.map_or_else(|| plain(value), |items| items.join(", ")))
+    };
+    format!(
+        "# {heading}\n{}",
+        values.as_object().into_iter().flatten().map(line).collect::<String>()
+    )
+}
+
+/// A setting that must not be lower on a standby than on its primary.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Limit {
+    /// The value in the configuration files of this server.
+    pub configured: u32,
+    /// The value with which the primary runs.
+    pub primary: u32,
+}

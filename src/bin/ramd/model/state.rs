@@ -1,0 +1,116 @@
+//! What ramd must remember when it or the machine restarts: the content of `state.json`.
+
+use std::path::PathBuf;
+
+use pgraft::cluster::{SettingValues, Site};
+use serde::{Deserialize, Serialize};
+
+/// The content of the file. Unknown fields are ignored, missing ones have their defaults, so that
+/// other versions of ramd can read it. The aliases are names from before pgraft 1.0.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct State {
+    /// Whether automatic failover was paused when the status page was last read.
+    pub paused: bool,
+    /// Whether the roles of this node kept it from load balancers then.
+    pub no_load_balance: bool,
+    /// Whether the server was stopped through ramd. It stays down until a user starts it.
+    #[serde(alias = "stopped_by_order")]
+    pub stopped_by_user: bool,
+    /// The members when the status page was last read.
+    pub members: Vec<KnownMember>,
+    /// Whether the cluster had a witness beside them.
+    pub has_witness: bool,
+    /// The keys of `pgraft.conf` that the log set then, and its last change of any setting.
+    pub pgraft_settings: SettingValues,
+    pub settings_changed_at: u64,
+    /// What the log said about the sites then.
+    pub site: KnownSite,
+    /// The PostgreSQL address of a member while this node joins its cluster (`--join`).
+    pub joining: Option<String>,
+    /// Where PostgreSQL's programs were last found. The server's own record, `postmaster.opts`, is
+    /// lost when the data directory is rewound or replaced.
+    #[serde(alias = "programs")]
+    pub bin_directory: Option<PathBuf>,
+    /// The data directory is a copy that has not worked for a minute yet, so it is not kept if
+    /// another copy replaces it.
+    #[serde(alias = "untried")]
+    pub untested_copy: bool,
+    /// The tablespace directories of a copy that is not complete yet.
+    pub copied_tablespaces: Vec<PathBuf>,
+    /// The method of a copy that is not complete yet.
+    pub copying_by: Option<String>,
+    /// A user has requested a copy, which has neither ended nor failed yet.
+    pub copy_requested: bool,
+    /// The methods other than `basebackup` that have made copies since the server last worked.
+    pub unproven_methods: Vec<String>,
+    /// The repair that was in progress.
+    #[serde(alias = "step")]
+    pub repair: Repair,
+    /// The switchover that a user has planned for later.
+    pub scheduled: Vec<Scheduled>,
+}
+
+/// How far the conversion of this server to a standby has come. While it is not `None`, no server
+/// may be started on the data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Repair {
+    #[default]
+    None,
+    /// `pg_rewind` was started and has not succeeded. The node's own files are saved aside.
+    Rewinding,
+    /// `pg_rewind` has succeeded. The node's own files must be restored and the standby configured.
+    #[serde(alias = "settling")]
+    Configuring,
+    /// A complete copy is ready to replace the data directory. If the node's own files are saved
+    /// aside, a rewind was started before.
+    #[serde(alias = "swapping")]
+    Replacing,
+}
+
+/// A change that a user has planned for later.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Scheduled {
+    /// `switchover`, or `resume` of automatic failover.
+    pub name: String,
+    pub unix_ms: u64,
+    /// A switchover takes place only if this node is still the primary.
+    pub leader: Option<u32>,
+    /// The next primary of a switchover; `None`: pgraft chooses.
+    pub candidate: Option<String>,
+}
+
+/// Enough of the sites to find the server that accepts writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KnownSite {
+    /// Whether this cluster is a standby site.
+    pub follows: bool,
+    pub generation: u64,
+    /// The name of the other site, and its servers, separated by commas.
+    pub other: String,
+    pub servers: String,
+}
+
+impl From<&Site> for KnownSite {
+    fn from(site: &Site) -> KnownSite {
+        KnownSite {
+            follows: site.follows(),
+            generation: site.generation,
+            other: site.other.clone(),
+            servers: site.server_list(),
+        }
+    }
+}
+
+/// Enough of a member to connect to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KnownMember {
+    pub id: u32,
+    pub name: String,
+    /// `host:port` of its PostgreSQL server.
+    pub pg_address: String,
+}
