@@ -26,7 +26,7 @@ pub fn run(settings: &Settings, prints: bool) -> Result<()> {
     if let Err(error) = PageReader::new(settings, &pgraft).read()
         && error.is_of_other_server()
     {
-        return Err(Error::StatusPage(error));
+        return Err(Error::PageOfOtherServer(error.to_string()));
     }
     pgraft.security.load(&settings.pgraft_config, &settings.data)?;
     if settings.http.is_some() {
@@ -62,7 +62,7 @@ pub fn run(settings: &Settings, prints: bool) -> Result<()> {
 pub fn check(settings: &Settings, pgraft: &Config) -> Result<()> {
     let key = settings.shmem_key.unwrap_or(pgraft.shmem_key);
     if key == 0 {
-        return Err(Error::NoSharedMemoryKey { pgraft_conf: settings.pgraft_config.clone() });
+        return Err(Error::NoSharedMemoryKey(settings.pgraft_config.clone()));
     }
     if pgraft.shmem_key != key {
         return Err(Error::SharedMemoryKeys {

@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use pgraft::http::{Request, Response};
 
 use super::attempts::Attempts;
-use crate::base::error::{Error, Result, TokenFileProblem};
+use crate::base::error::{Error, Result};
 use crate::model::answer::ApiError;
 
 /// A shorter token could be guessed.
@@ -87,15 +87,15 @@ fn read(path: &Path) -> Result<String> {
     let invalid = |problem| Error::TokenFile { path: path.to_owned(), problem };
     let meta = fs::metadata(path).map_err(Error::file("read", path))?;
     if !meta.is_file() || meta.len() > TOKEN_BYTES_MAX as u64 {
-        return Err(invalid(TokenFileProblem::NotAFile));
+        return Err(invalid("it is not a file with a token"));
     }
     if meta.mode() & 0o077 != 0 {
-        return Err(invalid(TokenFileProblem::Permissions));
+        return Err(invalid("other users can read it; its permissions must be 0600 or less"));
     }
     let text = fs::read_to_string(path).map_err(Error::file("read", path))?;
     let token = text.trim_end_matches(['\n', '\r']);
     if token.len() < TOKEN_BYTES_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(invalid(TokenFileProblem::Content));
+        return Err(invalid("the token must be one line of at least 16 visible ASCII characters"));
     }
     Ok(token.to_owned())
 }

@@ -1,10 +1,10 @@
 //! pgraft's status page in shared memory. Only a fresh page of this node's own server counts:
 //! another server on the host may have the same `postgresql_shmem_key`.
 
+use std::fs;
 use std::ops::Deref;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::{fmt, fs};
 
 use pgraft::cluster::{PgRole, Runner, Version};
 use pgraft::config::Config;
@@ -110,17 +110,33 @@ impl Page {
 }
 
 /// Why the content of the page is unknown.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PageError {
+    #[error("the status page was not read yet")]
     NotRead,
-    NoSegment(String),
-    DataDirectory(String),
+    #[error("{0}")]
+    Inaccessible(String),
+    #[error("the server has another version of pgraft")]
     OtherVersion,
+    #[error(
+        "shared memory segment {key} was created by user {creator}, but the data directory belongs \
+         to user {owner}"
+    )]
     OtherUser { key: i32, creator: u32, owner: u32 },
+    #[error(
+        "shared memory segment {key} belongs to another server (process {pid}): give each server \
+         its own postgresql_shmem_key"
+    )]
     OtherServer { key: i32, pid: i32 },
+    #[error(
+        "the status page belongs to another server, node {node_id} of cluster \"{cluster_id}\""
+    )]
     OtherNode { node_id: u32, cluster_id: String },
+    #[error("pgraft's worker is not running")]
     WorkerEnded,
+    #[error("pgraft's worker is stopped")]
     WorkerStopped,
+    #[error("pgraft's worker has not responded for {age_ms} ms")]
     Stale { age_ms: u64 },
 }
 
@@ -129,36 +145,6 @@ impl PageError {
     pub fn is_of_other_server(&self) -> bool {
         use PageError::{OtherNode, OtherServer, OtherUser};
         matches!(self, OtherServer { .. } | OtherNode { .. } | OtherUser { .. })
-    }
-}
-
-impl fmt::Display for PageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PageError::NotRead => f.write_str("the status page was not read yet"),
-            PageError::NoSegment(reason) | PageError::DataDirectory(reason) => f.write_str(reason),
-            PageError::OtherVersion => f.write_str("the server has another version of pgraft"),
-            PageError::OtherUser { key, creator, owner } => write!(
-                f,
-                "shared memory segment {key} was created by user {creator}, but the data directory \
-                 belongs to user {owner}"
-            ),
-            PageError::OtherServer { key, pid } => write!(
-                f,
-                "shared memory segment {key} belongs to another server (process {pid}): give each \
-                 server its own postgresql_shmem_key"
-            ),
-            PageError::OtherNode { node_id, cluster_id } => write!(
-                f,
-                "the status page belongs to another server, node {node_id} of cluster \
-                 \"{cluster_id}\""
-            ),
-            PageError::WorkerEnded => f.write_str("pgraft's worker is not running"),
-            PageError::WorkerStopped => f.write_str("pgraft's worker is stopped"),
-            PageError::Stale { age_ms } => {
-                write!(f, "pgraft's worker has not responded for {age_ms} ms")
-            }
-        }
     }
 }
 
@@ -198,7 +184,7 @@ impl PageReader {
         }
         self.segment = None;
         let segment = SysvReader::attach(self.key);
-        let segment = segment.map_err(|error| PageError::NoSegment(error.to_string()))?;
+        let segment = segment.map_err(|error| PageError::Inaccessible(error.to_string()))?;
         self.check_user(&segment)?;
         let page = self.read_from(&segment);
         self.segment = Some(segment);
@@ -209,7 +195,7 @@ impl PageReader {
     fn check_user(&self, segment: &SysvReader) -> Result<(), PageError> {
         let data = &self.owner.data;
         let owner = fs::metadata(data).map_err(|error| {
-            PageError::DataDirectory(format!("could not access \"{}\": {error}", data.display()))
+            PageError::Inaccessible(format!("could not access \"{}\": {error}", data.display()))
         })?;
         let (creator, owner) = (segment.creator_uid(), owner.uid());
         match creator == owner {

@@ -13,11 +13,10 @@ use pgraft::server::privileges::may_be_secret;
 use super::page::Page;
 use super::sql::{Row, Target, query};
 use crate::base::daemon::Daemon;
-use crate::base::error::{Error, Result, SqlError};
+use crate::base::error::{Error, Result, SqlError, UNDEFINED_FUNCTION};
 
 const READ_TIMEOUT: Duration = Duration::from_millis(300);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
-const UNDEFINED_FUNCTION: &str = "42883";
 
 /// The settings in this node's log, and whether it has applied all of that. This needs no server.
 pub fn in_log(daemon: &Daemon) -> Option<(SharedSettings, bool)> {

@@ -2,7 +2,6 @@
 //! now, and the time. The health checks and all answers are functions of it.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,76 +33,68 @@ pub struct Status {
 }
 
 /// Why a condition does not hold, or is unknown.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
+    #[error("ramd has not checked the server yet")]
     NotObserved,
+    #[error("ramd last checked the server {age_ms} ms ago")]
     Outdated { age_ms: u64 },
+    #[error("{}{}{reason}", unavailable(*.state), if .reason.is_empty() { "" } else { ": " })]
     Server { state: ServerState, reason: String },
+    #[error("the status of pgraft is unknown: {0}")]
     Page(PageError),
+    #[error("this server is a standby")]
     IsStandby,
+    #[error("this server is the primary")]
     IsPrimary,
+    #[error("this server is a former primary")]
     IsDeposed,
+    #[error("this node was removed from the cluster")]
     IsRemoved,
+    #[error("this server leads a standby site")]
     IsSiteLeader,
+    #[error("node {0} is the primary")]
     OtherPrimary(u32),
+    #[error("this node has no valid lease as Raft leader")]
     NoLease,
+    #[error("this server does not lead a standby site")]
     NotSiteLeader,
+    #[error("{}", not_accepted(*.0))]
     NotAccepted(FenceMode),
+    #[error("this standby is not streaming")]
     NotStreaming,
+    #[error("this node has no vote")]
     NotVoter,
+    #[error("commits do not wait for this standby")]
     NotInRule,
+    #[error("the roles of this node keep it from load balancers")]
     NoLoadBalance,
+    #[error("synchronous_mode is off")]
     NotSynchronous,
+    #[error("commits may wait for this standby")]
     Synchronous,
+    #[error("this standby is {bytes} bytes behind")]
     Behind { bytes: u64 },
+    #[error("the lag of this standby is unknown")]
     LagUnknown,
+    #[error("this node does not match \"{0}\"")]
     Filter(String),
 }
 
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Reason::NotObserved => "ramd has not checked the server yet",
-            Reason::Outdated { age_ms } => {
-                return write!(f, "ramd last checked the server {age_ms} ms ago");
-            }
-            Reason::Server { state, reason } => {
-                f.write_str(match state {
-                    ServerState::Unknown | ServerState::Running => {
-                        "the state of PostgreSQL is unknown"
-                    }
-                    ServerState::Stopped => "PostgreSQL is down",
-                    ServerState::Rejecting => "PostgreSQL does not accept connections",
-                    ServerState::Hung => "PostgreSQL does not respond",
-                })?;
-                return if reason.is_empty() { Ok(()) } else { write!(f, ": {reason}") };
-            }
-            Reason::Page(error) => return write!(f, "the status of pgraft is unknown: {error}"),
-            Reason::IsStandby => "this server is a standby",
-            Reason::IsPrimary => "this server is the primary",
-            Reason::IsDeposed => "this server is a former primary",
-            Reason::IsRemoved => "this node was removed from the cluster",
-            Reason::IsSiteLeader => "this server leads a standby site",
-            Reason::OtherPrimary(id) => return write!(f, "node {id} is the primary"),
-            Reason::NoLease => "this node has no valid lease as Raft leader",
-            Reason::NotAccepted(FenceMode::Open) => "the time window for commits has ended",
-            Reason::NotAccepted(FenceMode::Paused | FenceMode::Yielded) => {
-                "commits are paused at the moment"
-            }
-            Reason::NotAccepted(FenceMode::Closed | FenceMode::Off) => {
-                "commits are not allowed on this server"
-            }
-            Reason::NotStreaming => "this standby is not streaming",
-            Reason::NotSiteLeader => "this server does not lead a standby site",
-            Reason::NotVoter => "this node has no vote",
-            Reason::NotInRule => "commits do not wait for this standby",
-            Reason::NoLoadBalance => "the roles of this node keep it from load balancers",
-            Reason::NotSynchronous => "synchronous_mode is off",
-            Reason::Synchronous => "commits may wait for this standby",
-            Reason::Behind { bytes } => return write!(f, "this standby is {bytes} bytes behind"),
-            Reason::Filter(name) => return write!(f, "this node does not match \"{name}\""),
-            Reason::LagUnknown => "the lag of this standby is unknown",
-        })
+fn unavailable(state: ServerState) -> &'static str {
+    match state {
+        ServerState::Unknown | ServerState::Running => "the state of PostgreSQL is unknown",
+        ServerState::Stopped => "PostgreSQL is down",
+        ServerState::Rejecting => "PostgreSQL does not accept connections",
+        ServerState::Hung => "PostgreSQL does not respond",
+    }
+}
+
+fn not_accepted(mode: FenceMode) -> &'static str {
+    match mode {
+        FenceMode::Open => "the time window for commits has ended",
+        FenceMode::Paused | FenceMode::Yielded => "commits are paused at the moment",
+        FenceMode::Closed | FenceMode::Off => "commits are not allowed on this server",
     }
 }
 
