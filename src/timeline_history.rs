@@ -13,6 +13,7 @@
 
 use crate::bugs::{self, Bug};
 use crate::cluster::{SWITCHES_MAX, SlotPosition, Switch};
+use crate::lsn::Lsn;
 
 /// The longest history file that is read: a thousand lines with long reasons.
 pub const HISTORY_BYTES_MAX: u64 = 512 << 10;
@@ -89,8 +90,7 @@ pub fn parse(text: &str) -> Option<Vec<Switch>> {
         }
         let mut fields = line.split_ascii_whitespace();
         let timeline = fields.next()?.parse().ok()?;
-        let (high, low) = fields.next()?.split_once('/')?;
-        let ends = u64::from(hex(high)?) << 32 | u64::from(hex(low)?);
+        let Lsn(ends) = Lsn::parse(fields.next()?)?;
         let increases = switches.last().is_none_or(|last| last.timeline < timeline);
         if timeline == 0 || !increases || switches.len() == SWITCHES_MAX {
             return None;
@@ -98,11 +98,6 @@ pub fn parse(text: &str) -> Option<Vec<Switch>> {
         switches.push(Switch { timeline, ends });
     }
     Some(switches)
-}
-
-fn hex(digits: &str) -> Option<u32> {
-    let all = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
-    if all { u32::from_str_radix(digits, 16).ok() } else { None }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use log::LevelFilter;
 use super::CONFIG_BYTES_MAX;
 use super::error::{ConfigError, Problem};
 use super::lines::{self, Setting, Value};
+use crate::size::UNITS as BYTES;
 
 /// An error and its line.
 pub type Fault = (Option<u32>, Problem);
@@ -177,8 +178,6 @@ impl Keys {
 
 /// PostgreSQL's units.
 type Units = &'static [(&'static str, i64)];
-const BYTES: Units =
-    &[("B", 1), ("kB", 1 << 10), ("MB", 1 << 20), ("GB", 1 << 30), ("TB", 1 << 40)];
 const MILLISECONDS: Units =
     &[("ms", 1), ("s", 1000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 

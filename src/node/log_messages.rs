@@ -2,6 +2,7 @@
 
 use crate::calendar::iso8601;
 use crate::cluster::Applied;
+use crate::lsn::Lsn;
 use crate::raft::Note;
 
 /// Logs an event of the Raft core.
@@ -64,10 +65,9 @@ pub(super) fn log_applied(applied: &Applied, cluster_id: &str) {
             primary.timeline
         ),
         Applied::ForkKnown { timeline, fork } => log::info!(
-            "timeline {timeline} begins at the end of timeline {}, at {:X}/{:X}",
+            "timeline {timeline} begins at the end of timeline {}, at {}",
             fork.timeline,
-            fork.ends >> 32,
-            fork.ends as u32
+            Lsn(fork.ends)
         ),
         Applied::Paused(true) => log::info!("automatic failover is paused"),
         Applied::PausedUntil(unix_ms) => {

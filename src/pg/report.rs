@@ -4,6 +4,7 @@ use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use crate::cluster::{Done, Failure, FailureKind, Switch};
+use crate::lsn::Lsn;
 
 /// The SQLSTATE of each kind of failure.
 fn sqlstate(kind: FailureKind) -> PgSqlErrorCode {
@@ -69,8 +70,7 @@ pub(super) fn raise_fenced(message: String, detail: &str, hint: &str) -> ! {
 
 /// ERROR: the consumer of a slot wants to go on at a position that a failover has undone.
 pub(super) fn raise_consumer_ahead(slot: &str, start_lsn: u64, switch: Switch) -> ! {
-    let [start, end] =
-        [start_lsn, switch.ends].map(|lsn| format!("{:X}/{:X}", lsn >> 32, lsn as u32));
+    let (start, end) = (Lsn(start_lsn), Lsn(switch.ends));
     let message = format!(
         "a failover has undone changes that the consumer of replication slot \"{slot}\" has \
          received"

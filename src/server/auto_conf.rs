@@ -2,33 +2,27 @@
 //! which the last one counts.
 
 use crate::cluster::{SettingChanges, SettingValues};
+use crate::postgresql_conf::{line, parse_line};
 
 /// The name of the file.
 pub const FILE: &str = "postgresql.auto.conf";
 
-/// The name in a line, in lower case, and what follows it.
-fn split(line: &str) -> Option<(String, &str)> {
-    let (name, rest) = line.split_once('=')?;
-    let name = name.trim();
-    (!name.starts_with('#')).then(|| (name.to_ascii_lowercase(), rest.trim()))
+/// The name in a line, in lower case, and its value.
+fn split(line: &str) -> Option<(String, String)> {
+    // A line with an error has a name, too, so that it can be removed.
+    let as_written = || line.split_once('=').map(|(name, rest)| (name.trim(), rest.trim().into()));
+    let (name, value) = parse_line(line).or_else(as_written)?;
+    (!name.starts_with('#')).then(|| (name.to_ascii_lowercase(), value))
 }
 
-/// All values. One that `ALTER SYSTEM` has not written may include a comment.
+/// All values.
 pub fn values(text: &str) -> SettingValues {
-    let unquote = |rest: &str| match rest.strip_prefix('\'').and_then(|s| s.strip_suffix('\'')) {
-        Some(quoted) => quoted.replace("''", "'").replace("\\\\", "\\"),
-        None => rest.to_owned(),
-    };
-    text.lines().filter_map(split).map(|(name, rest)| (name, unquote(rest))).collect()
+    text.lines().filter_map(split).collect()
 }
 
 /// The value of a setting.
 pub fn get(text: &str, name: &str) -> Option<String> {
     values(text).remove(name)
-}
-
-fn line(name: &str, value: &str) -> String {
-    format!("{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 /// Returns the text with a changed setting.

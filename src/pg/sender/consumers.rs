@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use pgrx::pg_sys;
 
 use crate::cluster::SlotPosition;
+use crate::lsn::Lsn;
 use crate::pg::{facts, guc, latch, report, shared, slots, synchronous, timelines};
 use crate::shmem::FenceMode;
 use crate::storage::{StorageError, replace_file};
@@ -91,11 +92,8 @@ pub(super) extern "C-unwind" fn start() {
 
 /// The position in `START_REPLICATION SLOT name LOGICAL 0/15D68C50 …`. A name has no slash.
 fn first_lsn(command: &str) -> Option<u64> {
-    let (before, after) = command.split_once('/')?;
-    let is_other = |letter: char| !letter.is_ascii_hexdigit();
-    let [high, low] = [before.rsplit(is_other).next()?, after.split(is_other).next()?]
-        .map(|digits| u64::from_str_radix(digits, 16).ok());
-    Some(high? << 32 | low?)
+    let mut words = command.split(|letter: char| !letter.is_ascii_hexdigit() && letter != '/');
+    Some(Lsn::parse(words.find(|word| word.contains('/'))?)?.0)
 }
 
 /// Waits until a message of the stream may be sent.

@@ -19,12 +19,11 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
-use crate::observe::configuration;
-use crate::observe::control_data::ControlData;
 use crate::observe::primary::Primary;
 use crate::observe::server::Server;
 use crate::observe::sql::first_value;
 use crate::observe::wal::has_diverged;
+use crate::observe::{configuration, control_data};
 
 pub struct Copier<'a> {
     pub daemon: &'a Daemon,
@@ -196,7 +195,7 @@ impl Copier<'_> {
         let _progress =
             watch_restore(self.daemon, &self.primary.address, to.directories().cloned().collect());
         program.run(self.daemon)?;
-        let control = ControlData::read_in(self.daemon, self.server, &to.data)?;
+        let control = control_data::read_in(self.server, &to.data)?;
         let (timeline, lsn) = control.position();
         if control.system_identifier != self.primary.system_identifier {
             return Err(Error::UnusableCopy("it is a backup of another database cluster"));

@@ -6,6 +6,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::Address;
+use pgraft::size;
 
 use crate::base::daemon::Daemon;
 use crate::base::threads;
@@ -33,17 +34,17 @@ pub fn watch_restore(daemon: &Daemon, primary: &Address, directories: Vec<PathBu
     let total = query(&Target::member(daemon, primary), sql, TIMEOUT).ok().and_then(first_value);
     let total = total.map_or(String::new(), |total| format!(" of about {total}"));
     watch(daemon, move || {
-        let bytes: u64 = directories.iter().map(|directory| size(directory)).sum();
-        Some(format!("{} MB{total} restored", bytes >> 20))
+        let bytes: u64 = directories.iter().map(|directory| bytes_in(directory)).sum();
+        Some(format!("{}{total} restored", size::format(bytes)))
     })
 }
 
-fn size(directory: &Path) -> u64 {
+fn bytes_in(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| {
             let found = entry.metadata().ok()?;
-            Some(if found.is_dir() { size(&entry.path()) } else { found.len() })
+            Some(if found.is_dir() { bytes_in(&entry.path()) } else { found.len() })
         })
         .sum()
 }

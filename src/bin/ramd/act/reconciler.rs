@@ -6,6 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
+use pgraft::lsn::Lsn;
 use pgraft::sys::now_boottime_ns;
 
 use super::commands::Request;
@@ -24,7 +25,7 @@ use crate::model::change::Command;
 use crate::model::reporter::ServerState;
 use crate::model::state::Repair;
 use crate::observe::checkpoint::missing_record;
-use crate::observe::control_data::ControlData;
+use crate::observe::control_data;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::primary::{Primary, PrimarySearch};
@@ -32,7 +33,7 @@ use crate::observe::recovery::{Progress, has_next_segment, waits_for_wal};
 use crate::observe::server::Server;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
-use crate::observe::wal::{format_lsn, segment_start};
+use crate::observe::wal::segment_start;
 
 /// The running thread.
 pub struct Handle {
@@ -355,7 +356,7 @@ impl Reconciler {
         if let Some(method) = daemon.state.get().unproven_methods.last() {
             return Some(format!("its copy by {method} does not work"));
         }
-        let control = ControlData::read(daemon, server).ok()?;
+        let control = control_data::read(server).ok()?;
         let primary = self.search.find(daemon, 0).ok()?;
         if let Some(lsn) = missing_record(daemon, server, &control) {
             return Some(format!("its WAL lacks the record at {lsn}, where recovery begins"));
@@ -539,7 +540,7 @@ impl Reconciler {
         if primary.has_wal_from(&self.daemon, lsn)? {
             return healthy("the primary has the WAL that it needs");
         }
-        let lsn = format_lsn(lsn);
+        let lsn = Lsn(lsn);
         let cause = format!("{primary} has removed the WAL from {lsn} on");
         Ok(Diagnosis::Repair(Method::Copy, cause))
     }

@@ -7,6 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use pgraft::lsn::Lsn;
+
 use super::control::{self, Shutdown};
 use super::copy::Copier;
 use super::files::remove_tree;
@@ -24,11 +26,11 @@ use crate::base::program::Program;
 use crate::model::event::NO_LOSS;
 use crate::model::state::Repair;
 use crate::observe::checkpoint::missing_record;
-use crate::observe::control_data::ControlData;
+use crate::observe::control_data;
 use crate::observe::primary::Primary;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
-use crate::observe::wal::{fork_lsn, format_lsn};
+use crate::observe::wal::fork_lsn;
 
 /// A checkpoint may have much to write.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -89,7 +91,7 @@ impl Rejoin<'_> {
     /// Whether this server and the primary have two timelines of one number. `pg_rewind` would find
     /// nothing to do.
     fn shares_timeline(&self) -> bool {
-        let Ok(control) = ControlData::read(self.daemon, self.server) else { return false };
+        let Ok(control) = control_data::read(self.server) else { return false };
         self.primary
             .timeline_history(self.daemon)
             .is_ok_and(|history| self.primary.reuses(self.daemon, control.position().0, &history))
@@ -98,7 +100,7 @@ impl Rejoin<'_> {
     /// Whether the cause of a failed rewind may pass. It does not count if the primary is the
     /// cause.
     fn may_rewind_later(&self, error: &Error, failures: &mut u32) -> bool {
-        let control = ControlData::read(self.daemon, self.server);
+        let control = control_data::read(self.server);
         let lacks_wal = matches!(error, Error::WalRemoved { .. })
             || control.is_ok_and(|data| missing_record(self.daemon, self.server, &data).is_some());
         *failures += u32::from(self.check_still_primary().is_ok());
@@ -189,7 +191,7 @@ impl Rejoin<'_> {
              AND NOT EXISTS (SELECT FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') \
              AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name !~ '^pgraft_') \
              WHERE NOT pg_is_in_recovery()",
-            format_lsn(fork.ends),
+            Lsn(fork.ends),
             fork.timeline
         );
         Some(first_value(query(&target, &sql, self.daemon.settings.probe_timeout).ok()?)? == "t")
@@ -231,7 +233,7 @@ impl Rejoin<'_> {
         // server recover on it first, that server would write WAL that the primary does not have.
         // pg_rewind changes nothing before the recovery of a crashed primary is complete.
         let is_untouched =
-            is_first_attempt || ControlData::read(self.daemon, self.server)?.needs_crash_recovery();
+            is_first_attempt || control_data::read(self.server)?.needs_crash_recovery();
         self.pg_rewind(if is_untouched { &[] } else { &["--no-ensure-shutdown"] })?;
         self.set_repair(Repair::Configuring)?;
         self.configure()
@@ -239,7 +241,7 @@ impl Rejoin<'_> {
 
     /// Fails if the primary has removed the WAL that `pg_rewind` needs.
     fn check_wal(&self) -> Result<()> {
-        let timeline = ControlData::read(self.daemon, self.server)?.timeline;
+        let timeline = control_data::read(self.server)?.timeline;
         let history = match self.primary.timeline_history(self.daemon) {
             Ok(history) => history,
             Err(error) => {
@@ -250,7 +252,7 @@ impl Rejoin<'_> {
         let Some(fork) = fork_lsn(timeline, &history) else { return Ok(()) };
         match self.primary.has_wal_from(self.daemon, fork) {
             Ok(false) => {
-                Err(Error::WalRemoved { node: self.primary.id, fork_lsn: format_lsn(fork) })
+                Err(Error::WalRemoved { node: self.primary.id, fork_lsn: Lsn(fork).to_string() })
             }
             // If the answer is unknown, pg_rewind finds out.
             Ok(true) | Err(_) => Ok(()),
@@ -259,7 +261,7 @@ impl Rejoin<'_> {
 
     /// Tests `pg_rewind` while nothing but links has changed.
     fn dry_run(&self) -> Result<()> {
-        match ControlData::read(self.daemon, self.server)?.is_shut_down() {
+        match control_data::read(self.server)?.is_shut_down() {
             true => {
                 resolve_links(&self.daemon.settings.data)?;
                 self.pg_rewind(&["--dry-run"])

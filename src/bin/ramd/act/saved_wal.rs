@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgraft::cluster::Switch;
+use pgraft::lsn::Lsn;
 use pgraft::timeline_history;
 use serde::Serialize;
 
@@ -16,13 +17,11 @@ use super::files::{remove_tree, rename, replace};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
-use crate::observe::control_data::ControlData;
+use crate::observe::control_data;
 use crate::observe::primary::Primary;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::wal::{
-    first_lsn, fork_lsn, format_lsn, is_segment_name, segment_of, segment_start,
-};
+use crate::observe::wal::{first_lsn, fork_lsn, is_segment_name, segment_of, segment_start};
 use crate::observe::waldump::{Committed, Relation, committed};
 
 const DIRECTORY: &str = "saved_wal";
@@ -71,7 +70,7 @@ pub enum Saved {
 /// Saves the transactions that are lost when this server, which is stopped, follows `primary`.
 pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved> {
     let settings = &daemon.settings;
-    let control = ControlData::read(daemon, server)?;
+    let control = control_data::read(server)?;
     let timeline = control.timeline.max(control.recovery_timeline);
     let wal = settings.data.join("pg_wal");
     let history = primary.timeline_history(daemon)?;
@@ -101,7 +100,7 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
     let summary = Summary {
         node_id: daemon.pgraft.node_id.get(),
         timeline,
-        fork_lsn: format_lsn(lost.fork_lsn),
+        fork_lsn: Lsn(lost.fork_lsn).to_string(),
         last_commit_lsn: &found.last_lsn,
         transactions: found.transactions,
         tables: &tables,

@@ -10,7 +10,7 @@ use pgraft::timeline_history;
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::observe::configuration;
-use crate::observe::control_data::ControlData;
+use crate::observe::control_data::{self, ControlData};
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
 use crate::observe::wal::has_diverged;
@@ -21,8 +21,8 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
     if !daemon.settings.data.join("standby.signal").exists() {
         return Ok(options);
     }
-    let control = ControlData::read(daemon, server)?;
-    for (name, limit) in configuration::limits(&daemon.settings, server, &control)? {
+    let control = control_data::read(server)?;
+    for (name, limit) in configuration::limits(&daemon.settings, server)? {
         if limit.configured < limit.primary {
             log::warn!("starting with {name} = {}, the value of the primary", limit.primary);
             options.push(format!("-c {name}={}", limit.primary));

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use pgraft::cluster::Address;
 use pgraft::config::Config;
+use pgraft::size;
 use pgraft::tls::Identity;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -20,7 +21,6 @@ use crate::model::reporter::{Disk, ServerState};
 use crate::model::settings::Setting;
 use crate::model::state::KnownMember;
 use crate::observe::configuration;
-use crate::observe::control_data::ControlData;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, query};
 use crate::report::status::Status;
@@ -153,13 +153,7 @@ pub fn rules(api: &Api) -> Value {
 
 /// The settings that must not be lower on a standby than on its primary; null if unknown.
 pub fn limits(api: &Api) -> Value {
-    let server = Server::new(&api.daemon);
-    let control = ControlData::read(&api.daemon, &server);
-    json!(
-        control
-            .and_then(|control| configuration::limits(&api.daemon.settings, &server, &control))
-            .ok()
-    )
+    json!(configuration::limits(&api.daemon.settings, &Server::new(&api.daemon)).ok())
 }
 
 fn local_server(api: &Api) -> Option<Target> {
@@ -202,8 +196,8 @@ fn full_file_systems(data: &Path, raft: &Path) -> Vec<Finding> {
         let is_next = devices.insert(fs::metadata(&path).ok()?.dev());
         let disk = Disk::of(&path).filter(|_| is_next)?;
         let is_full = disk.free_bytes < DISK_FREE_MIN || disk.free_bytes < disk.total_bytes / 20;
-        let free = disk.free_bytes >> 20;
-        let problem = format!("the file system of {name} has only {free} MB left");
+        let free = size::format(disk.free_bytes);
+        let problem = format!("the file system of {name} has only {free} left");
         let advice = "Enlarge it, or remove files that do not belong to PostgreSQL or pgraft.";
         is_full.then(|| finding(problem, advice))
     };
@@ -257,8 +251,8 @@ mod tests {
         };
         assert!(found("/nonexistent").is_empty());
         // It has no space at all.
-        let wal = "the file system of pg_wal has only 0 MB left";
-        let raft = "the file system of raft_data_dir has only 0 MB left";
+        let wal = "the file system of pg_wal has only 0 B left";
+        let raft = "the file system of raft_data_dir has only 0 B left";
         assert_eq!(found("/proc"), [raft]);
         symlink("/proc", data.path().join("pg_wal")).unwrap();
         assert_eq!(found("/proc"), [wal]);

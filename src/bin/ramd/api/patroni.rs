@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use pgraft::http::{Request, Response};
+use pgraft::lsn::Lsn;
 use pgraft::metrics::Metric;
 use pgraft::timeline_history::file_name;
 use serde_json::{Value, json};
@@ -17,7 +18,6 @@ use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command};
 use crate::model::cluster::{Cluster, Writes};
 use crate::model::member::State;
-use crate::observe::wal::parse_lsn;
 use crate::report::checks::{Check, Query, route};
 use crate::report::status::Status;
 
@@ -104,7 +104,7 @@ pub fn history(wal: &Path, timeline: u32) -> Value {
     let lines = text.lines().filter_map(|line| {
         let mut fields = line.split('\t');
         let number: u32 = fields.next()?.trim().parse().ok()?;
-        Some((number, parse_lsn(fields.next()?)?, fields.next().unwrap_or_default()))
+        Some((number, Lsn::parse(fields.next()?)?.0, fields.next().unwrap_or_default()))
     });
     let lines: Vec<_> = lines.collect();
     let next = lines.iter().skip(1).map(|(number, ..)| *number).chain([timeline]);

@@ -97,17 +97,24 @@ impl Program {
         self
     }
 
-    /// Runs the program and returns its standard output.
+    /// Returns the standard output of a program that only reads a file, and so ends at once.
+    pub fn output(mut self) -> Result<String> {
+        kill_with_parent(&mut self.command);
+        let ended = self.command.output();
+        let ended = ended
+            .map_err(|error| Error::ProgramNotStarted { program: self.path.clone(), error })?;
+        let [stdout, stderr] = [ended.stdout, ended.stderr].map(|bytes| last_part(&bytes[..]));
+        let (program, status) = (self.name(), ended.status);
+        Ended { program, status, timed_out: false, stdout, stderr }.output()
+    }
+
+    fn name(&self) -> String {
+        self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    /// Runs the program and returns its standard output. It is killed when ramd exits.
     pub fn run(self, daemon: &Daemon) -> Result<String> {
-        let ended = self.run_with(daemon, Duration::MAX, last_part)?;
-        match ended.status.success() {
-            true => Ok(ended.stdout),
-            // pgBackRest and Barman report errors there.
-            false if ended.stderr.is_empty() => {
-                Err(Ended { stderr: ended.stdout.clone(), ..ended }.error())
-            }
-            false => Err(ended.error()),
-        }
+        self.run_with(daemon, Duration::MAX, last_part)?.output()
     }
 
     /// Runs the program and kills it after `timeout`. `read` reads its standard output meanwhile.
@@ -141,9 +148,8 @@ impl Program {
                 None => sleep(POLL_INTERVAL),
             }
         };
-        let program = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let (stdout, stderr) = (received(stdout), received(stderr));
-        Ok(Ended { program, status, timed_out, stdout, stderr })
+        Ok(Ended { program: self.name(), status, timed_out, stdout, stderr })
     }
 }
 
@@ -155,6 +161,19 @@ pub struct Ended<T> {
     pub stdout: T,
     /// The end of its standard error.
     pub stderr: String,
+}
+
+impl Ended<String> {
+    fn output(self) -> Result<String> {
+        match self.status.success() {
+            true => Ok(self.stdout),
+            // pgBackRest and Barman report errors there.
+            false if self.stderr.is_empty() => {
+                Err(Ended { stderr: self.stdout.clone(), ..self }.error())
+            }
+            false => Err(self.error()),
+        }
+    }
 }
 
 impl<T> Ended<T> {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use pgraft::cluster::{SettingChanges, SettingValues};
+use pgraft::postgresql_conf;
 use serde_json::json;
 
 use super::change::Request;
@@ -153,10 +154,7 @@ fn values(settings: &NodeSettings, node: Option<u32>) -> SettingValues {
 
 /// In the syntax of `postgresql.conf`.
 fn file(values: &SettingValues) -> String {
-    values
-        .iter()
-        .map(|(name, value)| format!("{name} = '{}'\n", value.replace('\'', "''")))
-        .collect()
+    values.iter().map(|(name, value)| postgresql_conf::line(name, value)).collect()
 }
 
 /// Where nodes differ in the settings that `counts` selects, and which need a restart.
@@ -272,53 +270,19 @@ fn run_editor(path: &Path, text: &str) -> std::io::Result<String> {
     }
 }
 
-/// Reads lines `name = value`. A quoted value may have several lines, as that of `pg_hba`.
 fn parse(text: &str) -> Result<SettingValues, String> {
-    let (mut lines, mut line) = (Vec::new(), String::new());
-    let (mut is_quoted, mut is_comment) = (false, false);
-    for letter in text.trim_start_matches('\u{feff}').chars().chain(['\n']) {
-        is_comment |= letter == '#' && !is_quoted;
-        is_quoted ^= letter == '\'' && !is_comment;
-        match letter {
-            '\n' if !is_quoted => {
-                lines.push(std::mem::take(&mut line));
-                is_comment = false;
-            }
-            _ if is_comment => {}
-            _ => line.push(letter),
-        }
-    }
-    if is_quoted {
-        return Err(format!("a quote is not closed: {}", line.lines().next().unwrap_or_default()));
-    }
-    lines.iter().map(|line| line.trim()).filter(|line| !line.is_empty()).map(assignment).collect()
+    let settings = postgresql_conf::settings(text);
+    let settings =
+        settings.map(|setting| setting.map(|(name, value)| (name.to_lowercase(), value)));
+    settings.collect::<Result<_, _>>().map_err(|line| format!("expected NAME = 'VALUE': {line}"))
 }
 
+/// An argument. A value without quotes is taken as it is, because the shell has removed them.
 fn assignment(text: &str) -> Result<(String, String), String> {
     let (name, value) =
         text.split_once('=').ok_or_else(|| format!("expected NAME=VALUE: {text}"))?;
-    let quoted = value.trim().strip_prefix('\'').and_then(|value| value.strip_suffix('\''));
+    let quoted = postgresql_conf::unquote(value.trim()).filter(|(_, rest)| rest.is_empty());
     // A space at the end belongs to values such as that of `log_line_prefix`.
-    Ok((
-        name.trim().to_lowercase(),
-        quoted.map_or(value.trim_start().to_owned(), |value| value.replace("''", "'")),
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_edited_file_keeps_each_value() {
-        let values = ["", "it's # no comment ", "'a'", "c:\\x=1", "# a\r\nb 'c'\n"].iter().zip(1..);
-        let values: SettingValues =
-            values.map(|(value, n)| (format!("a.b{n}"), (*value).to_owned())).collect();
-        assert_eq!(parse(&file(&values)), Ok(values));
-        assert_eq!(
-            parse("\u{feff}# it's\r\n\r\n Work_Mem = 4MB # more\r\n").unwrap()["work_mem"],
-            "4MB"
-        );
-        assert!(parse("work_mem").is_err() && parse("a = 'b").is_err());
-    }
+    let value = quoted.map_or(value.trim_start().to_owned(), |(value, _)| value);
+    Ok((name.trim().to_lowercase(), value))
 }

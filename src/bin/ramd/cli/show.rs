@@ -1,9 +1,11 @@
 //! The output of `pgraftctl status`.
 
+use pgraft::lsn::Lsn;
+use pgraft::size;
+
 use super::times::local;
 use crate::model::cluster::{Cluster, Writes};
 use crate::model::member::{Member, Role};
-use crate::observe::wal::format_lsn;
 use crate::report::findings::WATCH;
 
 /// Servers are asked once a second.
@@ -72,10 +74,10 @@ fn choices(cluster: &Cluster) -> String {
         let loss = match cluster.primary_location.map(|known| known.max(most.unwrap_or(0)) - end) {
             None => "an unknown amount".to_owned(),
             Some(0) => "nothing that is known".to_owned(),
-            Some(lost) => format!("at least {}", bytes(lost)),
+            Some(lost) => format!("at least {}", size::format(lost)),
         };
         let wal = if Some(end) == most { "the most WAL," } else { "WAL" };
-        let (name, end) = (text(&member.name), format_lsn(end));
+        let (name, end) = (text(&member.name), Lsn(end));
         Some(format!("{name} has {wal} up to {end}; a failover to it loses {loss}\n"))
     };
     let lines: String = standbys().filter_map(line).collect();
@@ -111,7 +113,7 @@ pub fn members(cluster: &Cluster) -> String {
             text(&member.name),
             role.to_owned(),
             member.repair.as_deref().map_or(member.state.to_string(), text) + restart,
-            member.lag.map_or("-".to_owned(), bytes) + &age(member.age_ms),
+            member.lag.map_or("-".to_owned(), size::format) + &age(member.age_ms),
             member.timeline.map_or("-".to_owned(), |timeline| timeline.to_string()),
             member.version.map_or("-".to_owned(), |number| version(number.into())),
             address,
@@ -145,20 +147,6 @@ fn table<const N: usize>(rows: &[[String; N]]) -> String {
 /// Control characters could change the terminal.
 pub fn text(text: &str) -> String {
     text.replace(char::is_control, " ")
-}
-
-pub fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 4] = ["kB", "MB", "GB", "TB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut number = bytes as f64 / 1024.0;
-    let mut unit = 0;
-    while number >= 1024.0 && unit + 1 < UNITS.len() {
-        number /= 1024.0;
-        unit += 1;
-    }
-    format!("{number:.1} {}", UNITS[unit])
 }
 
 #[cfg(test)]
@@ -200,18 +188,5 @@ version 1.1 begins once pgraft 1.1 runs on db1, db2
 ";
         let cluster = serde_json::from_value(cluster).unwrap();
         assert_eq!(status(&cluster), expected.replace("TIME:", &(local(0) + ":")));
-    }
-
-    #[test]
-    fn sizes_have_units() {
-        for (number, shown) in [
-            (0, "0 B"),
-            (1023, "1023 B"),
-            (2048, "2.0 kB"),
-            (10 << 20, "10.0 MB"),
-            (3 << 41, "6.0 TB"),
-        ] {
-            assert_eq!(bytes(number), shown);
-        }
     }
 }

@@ -2,11 +2,12 @@
 
 use clap::Subcommand;
 use pgraft::cluster::SiteRole;
+use pgraft::size;
 use serde_json::json;
 
 use super::change::Request;
 use super::client::Client;
-use super::show::{bytes, text};
+use super::show::text;
 use super::{Connection, Exit, Failure, Mode, pretty, print};
 use crate::model::cluster::Cluster;
 
@@ -93,6 +94,6 @@ pub fn summary(cluster: &Cluster) -> Option<String> {
     }
     line += if site.streams { ", by streaming" } else { ", by the archive" };
     line.extend(site.link.lag_seconds.map(|seconds| format!(", lag {seconds:.0} s")));
-    line.extend(site.link.lag_bytes.map(|lag| format!(" ({})", bytes(lag))));
+    line.extend(site.link.lag_bytes.map(|lag| format!(" ({})", size::format(lag))));
     Some(text(&line) + "\n")
 }

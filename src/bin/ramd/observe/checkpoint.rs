@@ -2,37 +2,39 @@
 
 use std::fs;
 
+use pgraft::lsn::Lsn;
+
 use super::control_data::ControlData;
 use super::server::Server;
-use super::wal::{format_lsn, parse_lsn};
 use crate::base::daemon::Daemon;
 use crate::base::error::Error;
 use crate::base::program::Program;
 
 /// The LSN of a record that recovery needs at its start, and that `pg_wal` certainly lacks.
-pub fn missing_record(daemon: &Daemon, server: &Server, control: &ControlData) -> Option<String> {
+pub fn missing_record(daemon: &Daemon, server: &Server, control: &ControlData) -> Option<Lsn> {
     let wal = daemon.settings.data.join("pg_wal");
     // Its file system may not be mounted yet.
     fs::read_dir(&wal).ok()?.next()?.ok()?;
     let label = fs::read_to_string(daemon.settings.data.join("backup_label")).unwrap_or_default();
     let own = (control.timeline, [control.checkpoint_lsn, control.redo_lsn]);
     let (first, records) = parse_label(&label).unwrap_or(own);
-    let is_missing = |lsn: &str, timeline: u32| {
+    let is_missing = |lsn: &Lsn, timeline: u32| {
         let program = Program::new(&server.program("pg_waldump")).arg("-p").arg(&wal);
-        let program = program.args(["-n", "1", "-t", &timeline.to_string(), "-s", lsn]);
+        let program =
+            program.args(["-n", "1", "-t", &timeline.to_string(), "-s", &lsn.to_string()]);
         let failure = program.run(daemon);
         matches!(failure, Err(Error::ProgramFailed { status, .. }) if status.code() == Some(1))
     };
     // The first segment of a timeline has the last records of the one before.
     let timelines = || first..=control.position().0.max(first);
-    records.map(format_lsn).into_iter().find(|lsn| timelines().all(|at| is_missing(lsn, at)))
+    records.into_iter().find(|lsn| timelines().all(|at| is_missing(lsn, at)))
 }
 
 /// The timeline and the records in the `backup_label` of a copy or a rewind.
-fn parse_label(text: &str) -> Option<(u32, [u64; 2])> {
+fn parse_label(text: &str) -> Option<(u32, [Lsn; 2])> {
     let word = |name| text.lines().find_map(|line| line.strip_prefix(name)?.split(' ').next());
     let file = text.split_once("(file ")?.1;
     let (checkpoint, redo) = (word("CHECKPOINT LOCATION: ")?, word("START WAL LOCATION: ")?);
     let timeline = u32::from_str_radix(file.get(..8)?, 16).ok()?;
-    Some((timeline, [parse_lsn(checkpoint)?, parse_lsn(redo)?]))
+    Some((timeline, [Lsn::parse(checkpoint)?, Lsn::parse(redo)?]))
 }

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use pgraft::lsn::Lsn;
+
 use super::server::Server;
-use super::wal::parse_lsn;
-use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
 
@@ -28,31 +28,24 @@ pub struct ControlData {
     pub recovery_timeline: u32,
     pub system_identifier: u64,
     /// The record of the latest checkpoint, and the one with which its recovery begins.
-    pub checkpoint_lsn: u64,
-    pub redo_lsn: u64,
+    pub checkpoint_lsn: Lsn,
+    pub redo_lsn: Lsn,
     /// The minimum recovery point; 0 if there is none.
-    pub recovery_lsn: u64,
+    pub recovery_lsn: Lsn,
     /// The values of `STANDBY_LIMITS` on the primary, as far as its WAL is replayed.
     pub limits: [u32; 5],
     /// The secret of [`pgraft::site_proof`].
     pub nonce: String,
+    /// Whether data pages have checksums.
+    pub has_checksums: bool,
 }
 
 impl ControlData {
-    pub fn read(daemon: &Daemon, server: &Server) -> Result<ControlData> {
-        ControlData::read_in(daemon, server, &daemon.settings.data)
-    }
-
-    pub fn read_in(daemon: &Daemon, server: &Server, data: &Path) -> Result<ControlData> {
-        let program = Program::new(&server.program("pg_controldata")).untranslated();
-        let text = program.arg("-D").arg(data).run(daemon)?;
-        parse(&text).ok_or(Error::ProgramOutput { program: "pg_controldata" })
-    }
-
     /// The timeline and the LSN up to which the data files have changes.
     pub fn position(&self) -> (u32, u64) {
         // The record of the checkpoint begins at its LSN, so the data go beyond that.
-        (self.timeline, self.checkpoint_lsn + 1).max((self.recovery_timeline, self.recovery_lsn))
+        (self.timeline, self.checkpoint_lsn.0 + 1)
+            .max((self.recovery_timeline, self.recovery_lsn.0))
     }
 
     /// Whether the server was a primary, and has crashed.
@@ -66,14 +59,27 @@ impl ControlData {
     }
 }
 
+/// The control file of the server.
+pub fn read(server: &Server) -> Result<ControlData> {
+    read_in(server, server.data())
+}
+
+/// The control file in another data directory.
+pub fn read_in(server: &Server, data: &Path) -> Result<ControlData> {
+    let program = Program::new(&server.program("pg_controldata")).untranslated();
+    let text = program.arg("-D").arg(data).output()?;
+    parse(&text).ok_or(Error::ProgramOutput { program: "pg_controldata" })
+}
+
 fn parse(text: &str) -> Option<ControlData> {
     let value = |name: &str| {
         let line = text.lines().find(|line| line.starts_with(name))?;
         Some(line.split_once(':')?.1.trim())
     };
-    let lsn = |name| value(name).and_then(parse_lsn).unwrap_or(0);
+    let lsn = |name| value(name).and_then(Lsn::parse).unwrap_or_default();
     Some(ControlData {
         nonce: value("Mock authentication nonce:").unwrap_or_default().to_owned(),
+        has_checksums: value("Data page checksum version:").is_some_and(|version| version != "0"),
         checkpoint_lsn: lsn("Latest checkpoint location:"),
         redo_lsn: lsn("Latest checkpoint's REDO location:"),
         recovery_lsn: lsn("Minimum recovery ending location:"),

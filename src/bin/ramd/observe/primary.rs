@@ -14,7 +14,7 @@ use pgraft::numbered::Numbered;
 use pgraft::shmem::NodeState;
 use pgraft::timeline_history;
 
-use super::control_data::ControlData;
+use super::control_data;
 use super::server::Server;
 use super::site::ask_other;
 use super::sql::{Client, Row, Target, first_value, query};
@@ -79,7 +79,7 @@ impl PrimarySearch {
         members.sort_by_key(|member| member.id != expected);
         let mut others = Vec::new();
         let own_timeline =
-            || ControlData::read(daemon, &Server::new(daemon)).map_or(0, |own| own.position().0);
+            || control_data::read(&Server::new(daemon)).map_or(0, |own| own.position().0);
         for member in members {
             let client = self.clients.entry(member.id).or_default();
             let address = Address::parse(&member.pg_address);
@@ -206,7 +206,7 @@ impl Primary {
         if !server.has_data() {
             return Ok(());
         }
-        let ours = ControlData::read(daemon, server)?.system_identifier;
+        let ours = control_data::read(server)?.system_identifier;
         if ours == self.system_identifier {
             return Ok(());
         }

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use pgraft::lsn::Lsn;
 use pgraft::sys::now_boottime_ns;
 
 use super::snapshot::{ServerInfo, Standby};
 use super::sql::{Client, Row, Target};
-use super::wal::parse_lsn;
 use crate::base::error::SqlError;
 
 /// One row about the server, then one for each of its standbys. A standby that has replayed all
@@ -60,7 +60,7 @@ pub fn probe(client: &Client, target: &Target, timeout: Duration) -> Probe {
 fn parse(rows: &[Row]) -> Option<ServerInfo> {
     let (server, standbys) = rows.split_first()?;
     let text = |n: usize| server.get(n).and_then(Option::as_deref);
-    let lsn = |n: usize| text(n).and_then(parse_lsn).unwrap_or(0);
+    let lsn = |n: usize| text(n).and_then(Lsn::parse).unwrap_or_default().0;
     Some(ServerInfo {
         in_recovery: text(0)? == "t",
         timeline: text(1)?.parse().ok()?,
@@ -86,7 +86,7 @@ fn standby(row: &Row) -> Option<Standby> {
         name: text(0),
         state: text(1),
         sync_state: text(2),
-        replay_lsn: parse_lsn(&text(3)).unwrap_or(0),
+        replay_lsn: Lsn::parse(&text(3)).unwrap_or_default().0,
         has_own_slot: text(4) == "t",
     })
 }

@@ -72,6 +72,10 @@ impl Server {
         Server { data, bin: bin.or_else(ramd_directory) }
     }
 
+    pub fn data(&self) -> &Path {
+        &self.data
+    }
+
     pub fn bin_directory(&self) -> Option<&Path> {
         self.bin.as_deref()
     }

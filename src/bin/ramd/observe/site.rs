@@ -10,7 +10,7 @@ use pgraft::site_proof;
 use pgraft::sys::random_bytes;
 use pgraft::text::hex;
 
-use super::control_data::ControlData;
+use super::control_data;
 use super::server::Server;
 use super::sql::{Row, Target, first_value, query};
 use crate::base::daemon::Daemon;
@@ -89,7 +89,7 @@ pub fn ask(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
 /// The servers of the site that has this one, once it has proven that it has the same data as this
 /// site. Until then it could be anybody's, and does not get the password.
 pub fn proven_servers(daemon: &Daemon, server: &Address) -> Result<Vec<Address>> {
-    let nonce = ControlData::read(daemon, &Server::new(daemon))?.nonce;
+    let nonce = control_data::read(&Server::new(daemon))?.nonce;
     let challenge = hex(&random_bytes::<16>().map_err(Error::system("get random bytes"))?);
     let (target, timeout) =
         (Target::member(daemon, server).for_stranger(), daemon.settings.probe_timeout);

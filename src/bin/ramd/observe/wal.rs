@@ -9,17 +9,6 @@ use pgraft::cluster::Switch;
 /// A WAL page begins with magic number, flags, timeline, and its LSN.
 const PAGE_HEADER_BYTES: usize = 16;
 
-/// Parses `16/B374D848`.
-pub fn parse_lsn(text: &str) -> Option<u64> {
-    let (high, low) = text.split_once('/')?;
-    let part = |text: &str| u32::from_str_radix(text, 16).ok().map(u64::from);
-    Some(part(high)? << 32 | part(low)?)
-}
-
-pub fn format_lsn(lsn: u64) -> String {
-    format!("{:X}/{:X}", lsn >> 32, lsn as u32)
-}
-
 /// Whether this is the name of a segment: 8 hexadecimal digits for the timeline, then 16.
 pub fn is_segment_name(name: &str) -> bool {
     let is_hex = |b: u8| b.is_ascii_digit() || (b'A'..=b'F').contains(&b);
@@ -36,7 +25,7 @@ pub fn segment_of(lsn: u64, segment_bytes: u64) -> String {
 pub fn segment_start(segment: &str, segment_bytes: u64) -> Option<u64> {
     let (high, low) = segment.split_at_checked(8)?;
     let number = u64::from_str_radix(low, 16).ok()?;
-    parse_lsn(&format!("{high}/0")).map(|high| high + number * segment_bytes)
+    Some(u64::from_str_radix(high, 16).ok()? << 32 | (number * segment_bytes))
 }
 
 /// The LSN in the first page of a segment file. It differs from the file's name if PostgreSQL has
@@ -63,15 +52,6 @@ mod tests {
     use super::*;
 
     const MB: u64 = 1 << 20;
-
-    #[test]
-    fn lsns_are_parsed_and_formatted() {
-        assert_eq!(parse_lsn("16/B374D848"), Some(0x16_B374_D848));
-        assert_eq!(format_lsn(0x16_B374_D848), "16/B374D848");
-        for invalid in ["", "16", "16/", "g/0", "1/123456789"] {
-            assert_eq!(parse_lsn(invalid), None, "{invalid}");
-        }
-    }
 
     #[test]
     fn segment_names_follow_the_segment_size() {

@@ -6,8 +6,9 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::time::Duration;
 
+use pgraft::lsn::Lsn;
+
 use super::server::Server;
-use super::wal::format_lsn;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
@@ -56,7 +57,7 @@ pub fn committed(
 ) -> (Committed, Result<()>) {
     let program = Program::new(&server.program("pg_waldump")).untranslated();
     let program = program.arg("-p").arg(wal).args(["-t", &timeline.to_string()]);
-    let program = program.args(["-s", &format_lsn(start), "-e", &format_lsn(end)]);
+    let program = program.args([format!("--start={}", Lsn(start)), format!("--end={}", Lsn(end))]);
     let program = program.args(["-r", "Transaction", "-r", "Heap", "-r", "Heap2"]);
     let mut ended = match program.run_with(daemon, TIMEOUT, Committed::read) {
         Ok(ended) => ended,

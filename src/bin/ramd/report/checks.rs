@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use pgraft::http::Request;
 use pgraft::shmem::{NodeState, Standing};
+use pgraft::size;
 use serde_json::{Value, json};
 
 use super::status::{Reason, Status};
@@ -60,7 +61,7 @@ impl Query<'_> {
 
     /// The maximum lag of a standby in bytes. As in Patroni, an invalid value is ignored.
     fn lag_max(&self) -> Option<u64> {
-        parse_bytes(self.parameters.get("lag")?)
+        size::parse(self.parameters.get("lag")?)
     }
 
     /// Applies `tag_NAME` and `replication_state`. As in Patroni, unknown parameters are ignored.
@@ -193,22 +194,6 @@ pub fn is_synchronous(status: &Status, server: &ServerInfo) -> Result<(), Reason
         true => Err(Reason::NotStreaming),
         false => Err(Reason::NotVoter),
     }
-}
-
-/// Parses `10MB`, `1.5 GB`, `16KiB`, or a number of bytes. A negative number counts as 0.
-fn parse_bytes(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit: u64 = match text[number.len()..].to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kb" | "kib" => 1 << 10,
-        "m" | "mb" | "mib" => 1 << 20,
-        "g" | "gb" | "gib" => 1 << 30,
-        "t" | "tb" | "tib" => 1 << 40,
-        _ => return None,
-    };
-    let number: f64 = number.trim_end().parse().ok()?;
-    number.is_finite().then(|| (number * unit as f64).round() as u64)
 }
 
 /// A path without slashes at its end, and with only one at its start. Clients that append
@@ -547,24 +532,5 @@ mod tests {
         change_server(&mut status, |server| server.streaming = true);
         page_of(&mut status).view.members[1].voter = false;
         assert_eq!(reason(Check::Sync, &status, None), Reason::NotVoter);
-    }
-
-    #[test]
-    fn sizes_are_parsed_with_their_units() {
-        for (text, bytes) in [
-            ("0", 0),
-            ("-1", 0),
-            ("1e6", 1_000_000),
-            ("10MB", 10 << 20),
-            ("16 kB", 16 << 10),
-            ("1.5MB", 3 << 19),
-            ("1GiB", 1 << 30),
-            ("9999999999TB", u64::MAX),
-        ] {
-            assert_eq!(parse_bytes(text), Some(bytes), "{text}");
-        }
-        for invalid in ["", "MB", "10 apples", "1,5MB", "inf", "nan B", "10 µB"] {
-            assert_eq!(parse_bytes(invalid), None, "{invalid}");
-        }
     }
 }

@@ -1,6 +1,7 @@
 //! A member in the state of the cluster: what pgraft reports about it, and what its ramd adds.
 
 use pgraft::cluster::{Address, PgRole};
+use pgraft::lsn::Lsn;
 use pgraft::shmem::{MemberView, NodeState};
 
 use super::status::Status;
@@ -9,7 +10,6 @@ use crate::model::reporter::{Reporter, ServerState};
 use crate::model::state::KnownMember;
 use crate::observe::page::Page;
 use crate::observe::snapshot::Standby;
-use crate::observe::wal::format_lsn;
 
 impl Member {
     pub fn new(status: &Status, page: &Page, member: &MemberView) -> Member {
@@ -40,7 +40,7 @@ impl Member {
             port,
             lag: lag_bytes(status, member.id),
             location: (member.wal_lsn != 0).then_some(member.wal_lsn),
-            lsn: (member.wal_lsn != 0).then(|| format_lsn(member.wal_lsn)),
+            lsn: (member.wal_lsn != 0).then(|| Lsn(member.wal_lsn).to_string()),
             raft_address: raft_address.map(|address| address.to_string()),
             raft_leader: page.leader == member.id,
             voter: Some(member.voter),
@@ -118,7 +118,7 @@ impl Member {
         self.lag = postgres.lag.filter(|_| !is_primary);
         self.age_ms = postgres.age_ms;
         self.location = postgres.lsn;
-        self.lsn = postgres.lsn.map(format_lsn);
+        self.lsn = postgres.lsn.map(|lsn| Lsn(lsn).to_string());
     }
 }
 

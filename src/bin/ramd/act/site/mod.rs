@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::ranking::{self, Contender, Occasion};
 use pgraft::cluster::{Address, Site, SiteRole};
+use pgraft::lsn::Lsn;
 
 use super::settings::inherit;
 use crate::base::daemon::Daemon;
@@ -19,7 +20,6 @@ use crate::model::change::SiteChange;
 use crate::observe::settings::{common, in_log};
 use crate::observe::site::{SiteView, ask, ask_other, proven_servers};
 use crate::observe::sql::{Target, literal, query};
-use crate::observe::wal::format_lsn;
 
 /// For an election, or for WAL that is on its way.
 const SHORT: Duration = Duration::from_secs(15);
@@ -266,8 +266,7 @@ impl<'a> Sites<'a> {
                 // The other site may have been promoted without the knowledge of this one.
                 (generation, timeline) = (generation + 1, timeline + SKIPPED_TIMELINES);
                 let (best, _) = self.most_advanced();
-                let outcome =
-                    format!("WAL of the other site after {} is lost", format_lsn(best.lsn));
+                let outcome = format!("WAL of the other site after {} is lost", Lsn(best.lsn));
                 (best, outcome)
             }
         };

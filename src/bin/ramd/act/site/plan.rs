@@ -1,6 +1,7 @@
 //! What a change of the sites would do, or why it is refused.
 
 use pgraft::cluster::SiteRole;
+use pgraft::lsn::Lsn;
 
 use super::{Sites, has_all, refuse};
 use crate::base::clock::iso8601;
@@ -8,7 +9,6 @@ use crate::base::error::{Error, Result};
 use crate::model::change::SiteChange;
 use crate::observe::settings;
 use crate::observe::site::SiteView;
-use crate::observe::wal::format_lsn;
 
 const FORCE: &str =
     "Make sure that its servers are down, or that no client reaches them. Then add --force.";
@@ -107,7 +107,7 @@ impl Sites<'_> {
             .lag_bytes
             .map_or(String::new(), |bytes| format!(" (at least {bytes} bytes)"));
         let (best, silent) = self.most_advanced();
-        let mut loss = format!("its WAL after {}{known} is lost{time}", format_lsn(best.lsn));
+        let mut loss = format!("its WAL after {}{known} is lost{time}", Lsn(best.lsn));
         for server in silent {
             loss += &format!("; WARNING: {server} may have more, so start it first if you can");
         }

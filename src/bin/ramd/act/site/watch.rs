@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
 use pgraft::cluster::{Address, Site, SiteRole};
+use pgraft::lsn::Lsn;
 
 use crate::act::{control, files, site};
 use crate::base::daemon::Daemon;
@@ -18,7 +19,6 @@ use crate::observe::server::Server;
 use crate::observe::settings;
 use crate::observe::site::{SiteView, ask_other};
 use crate::observe::sql::{Target, query};
-use crate::observe::wal::format_lsn;
 
 /// The slot advances by segments of the default size.
 const STEP_BYTES: u64 = 16 << 20;
@@ -124,8 +124,7 @@ fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
     if let Some((needed, kept)) = needed.zip(other.kept_lsn)
         && needed / STEP_BYTES > kept / STEP_BYTES
     {
-        let sql =
-            format!("SELECT pg_replication_slot_advance('{SITE_SLOT}', '{}')", format_lsn(needed));
+        let sql = format!("SELECT pg_replication_slot_advance('{SITE_SLOT}', '{}')", Lsn(needed));
         let advanced =
             query(&Target::member(daemon, &other.address), &sql, daemon.settings.probe_timeout);
         advanced.map_err(|error| Error::Query { server: other.address.to_string(), error })?;

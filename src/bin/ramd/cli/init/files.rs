@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use pgraft::config::Config;
+use pgraft::postgresql_conf;
 
 use super::access::{as_owner_of, may_write};
 use super::cluster::{Cluster, Member};
@@ -243,7 +244,7 @@ fn settings(node: &Node, facts: &Facts) -> String {
 
 /// A line of postgresql.conf with the present value of a setting.
 fn line(facts: &Facts, name: &str) -> String {
-    format!("{name} = '{}'\n", facts.setting(name).replace('\\', "\\\\").replace('\'', "''"))
+    postgresql_conf::line(name, facts.setting(name))
 }
 
 /// Whether the administrator's value of a setting stays in force.
