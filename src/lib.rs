@@ -17,6 +17,7 @@ pub mod primary;
 pub mod queue;
 pub mod raft;
 pub mod random;
+pub mod repair;
 pub mod security;
 pub mod server;
 pub mod setting_files;

@@ -29,7 +29,7 @@ pub fn run(settings: &Settings, prints: bool) -> Result<()> {
         return Err(Error::PageOfOtherServer(error.to_string()));
     }
     pgraft.security.load(&settings.pgraft_config, &settings.data)?;
-    if settings.http.is_some() {
+    if settings.http().is_some() {
         api::read_files(settings)?;
     }
     let server = Server::with_settings(settings, None);
@@ -46,7 +46,7 @@ pub fn run(settings: &Settings, prints: bool) -> Result<()> {
         .unwrap_or_default();
     let pgraft = pgraft.with_shared(&shared);
     if prints {
-        println!("{}", lines("ramd", &api::settings::of_ramd(settings)));
+        println!("{}", lines("ramd", &settings.values()));
         print!("{}", lines("pgraft", &json!(pgraft.values())));
     }
     for (key, value) in Config::contradictions(&settings.pgraft_config, &shared)? {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use pgraft::cluster::Address;
+use pgraft::repair::CopyMethod;
 
 use super::files::{remove_tree, rename};
 use super::own_files::copy_own;
@@ -14,7 +15,6 @@ use super::progress::{watch_copy, watch_restore};
 use super::standby::{self, RESTORE_COMMAND};
 use super::swap::{copy_dir, remove_old_copies};
 use super::tablespaces::{Layout, mapping, remove_incomplete};
-use crate::base::copy_settings::CopyMethod;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
@@ -39,14 +39,14 @@ impl Copier<'_> {
         let (daemon, state) = (self.daemon, self.daemon.state.get());
         // A user asks for a copy when the present data may be damaged.
         let has_base = !state.copy_requested && self.server.postmaster().is_some();
-        let methods = daemon.settings.copy.methods.iter().filter(|method| {
+        let methods = daemon.settings.copy_methods.iter().filter(|method| {
             !state.unproven_methods.contains(&method.to_string())
                 && (has_base || **method != CopyMethod::Incremental)
         });
         let mut attempts = Vec::new();
         for method in methods {
             let standby = (matches!(method, CopyMethod::Basebackup | CopyMethod::Incremental)
-                && daemon.settings.copy.from_standby)
+                && daemon.settings.copy_from_standby)
                 .then(|| self.other_standby());
             attempts.extend(
                 standby
@@ -101,7 +101,7 @@ impl Copier<'_> {
     }
 
     fn fill(&self, method: &CopyMethod, source: &Primary, to: &Layout) -> Result<()> {
-        let (settings, data) = (&self.daemon.settings.copy, to.data.display());
+        let (settings, data) = (&self.daemon.settings, to.data.display());
         let program = match method {
             CopyMethod::Basebackup => {
                 let wal = to.wal.iter().map(|wal| format!("--waldir={}", wal.display()));
@@ -118,7 +118,7 @@ impl Copier<'_> {
                 ),
             CopyMethod::Barman => Program::shell(&settings.barman)
                 .arg(&to.data)
-                .args(settings.max_rate.map(|rate| format!("--bwlimit={rate}")))
+                .args(settings.copy_max_rate.map(|rate| format!("--bwlimit={rate}")))
                 .args(
                     to.tablespaces
                         .iter()
@@ -148,7 +148,7 @@ impl Copier<'_> {
         more: impl IntoIterator<Item = String>,
     ) -> Result<()> {
         let _progress = watch_copy(self.daemon, &source.address);
-        let rate = self.daemon.settings.copy.max_rate.map(|rate| format!("--max-rate={rate}"));
+        let rate = self.daemon.settings.copy_max_rate.map(|rate| format!("--max-rate={rate}"));
         self.client(&self.server.program("pg_basebackup"), "--dbname", source)?
             .args(["-X", "stream", "-c", "fast", "--no-password", "-D"])
             .arg(&to.data)

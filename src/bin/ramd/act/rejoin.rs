@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use pgraft::lsn::Lsn;
+use pgraft::repair::CopyMethod;
 
 use super::control::{self, Shutdown};
 use super::copy::Copier;
@@ -19,7 +20,6 @@ use super::standby;
 use super::swap::{
     finish_replacement, own_files_dir, remove_failed_copy, remove_own_files, replace_data_directory,
 };
-use crate::base::copy_settings::CopyMethod;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result};
 use crate::base::program::Program;

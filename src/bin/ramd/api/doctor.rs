@@ -207,8 +207,8 @@ fn full_file_systems(data: &Path, raft: &Path) -> Vec<Finding> {
 fn certificates(api: &Api) -> Vec<Finding> {
     let raft = &api.daemon.current_pgraft_conf().security;
     let raft = raft.cert_file.as_deref().zip(raft.key_file.as_deref());
-    let http = api.daemon.settings.http_tls.as_ref();
-    let http = http.map(|files| (files.cert.as_path(), files.key.as_path()));
+    let http =
+        api.daemon.settings.http_cert.as_deref().zip(api.daemon.settings.http_key.as_deref());
     let reload = format!("pgraftctl reload {}", api.daemon.pgraft.node_name);
     let raft = raft.and_then(|files| certificate("pgraft", files, &reload));
     let http = http.and_then(|files| certificate("the API", files, "systemctl reload ramd"));

@@ -144,7 +144,7 @@ pub struct Listener {
 impl Listener {
     /// `None`: the API is disabled.
     pub fn open(settings: &Settings) -> Result<Option<Listener>> {
-        let Some(address) = settings.http else { return Ok(None) };
+        let Some(address) = settings.http() else { return Ok(None) };
         let (token, tls) = read_files(settings)?;
         let socket = TcpListener::bind(address);
         let socket = socket.map_err(|error| Error::HttpAddress { address, error })?;
@@ -155,7 +155,7 @@ impl Listener {
 /// Reads the token, certificate and key.
 pub fn read_files(settings: &Settings) -> Result<(Token, Option<Arc<ServerConfig>>)> {
     let token = Token::open(settings.http_token.as_deref())?;
-    let tls = settings.http_tls.as_ref().map(ServerFiles::load).transpose()?;
+    let tls = settings.http_tls().as_ref().map(ServerFiles::load).transpose()?;
     Ok((token, tls))
 }
 
@@ -190,7 +190,7 @@ pub fn start(
 
 /// Loads new versions of the certificate, key, and client authorities.
 pub fn reload(server: &Server, settings: &Settings) {
-    match settings.http_tls.as_ref().map(ServerFiles::load) {
+    match settings.http_tls().as_ref().map(ServerFiles::load) {
         Some(Ok(tls)) => server.renew_tls(tls),
         Some(Err(error)) => {
             log::error!("{error}; the API keeps its old certificate ({})", error.hint());

@@ -136,7 +136,7 @@ impl Peers {
         if let Some(agent) = &*agent {
             return Ok(agent.clone());
         }
-        let needs_tls = self.0.settings.http_tls.is_some()
+        let needs_tls = self.0.settings.http_tls().is_some()
             || self.0.settings.http_cluster_urls.iter().any(|url| url.starts_with("https:"));
         let tls = match needs_tls {
             true => client_tls::config(&self.tls_files()).map_err(|error| error.to_string())?,
@@ -155,7 +155,7 @@ impl Peers {
     /// This node shows the other ramds its own certificate. It accepts the authorities of client
     /// certificates, and the certificates in its own file, which may be shared.
     fn tls_files(&self) -> TlsFiles {
-        let Some(own) = &self.0.settings.http_tls else { return TlsFiles::default() };
+        let Some(own) = &self.0.settings.http_tls() else { return TlsFiles::default() };
         TlsFiles {
             ca: Some(own.ca.clone().unwrap_or_else(|| own.cert.clone())),
             identity: Some((own.cert.clone(), own.key.clone())),

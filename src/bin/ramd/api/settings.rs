@@ -5,7 +5,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use pgraft::cluster::{Address, AdminRequest, Failure, SettingChanges};
 use pgraft::raft::NodeId;
 use pgraft::server::settings::STANDBY_LIMITS;
-use serde_json::{Value, json};
 
 use super::Api;
 use super::changes::{SQL_TIMEOUT, api_error, local_server};
@@ -13,7 +12,6 @@ use super::operations::Outcome;
 use crate::act::settings::ledger;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
-use crate::base::settings::Settings;
 use crate::model::answer::ApiError;
 use crate::model::settings::{NodeSettings, Setting};
 use crate::observe::settings::{ask, in_log};
@@ -84,7 +82,7 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
         changed_at,
         written_unix_ms: written.unwrap_or_default().as_millis() as u64,
         pgraft: api.daemon.pgraft_in_force().values(),
-        ramd: of_ramd(&api.daemon.settings),
+        ramd: api.daemon.settings.values(),
         ..of_server
     })
 }
@@ -126,64 +124,4 @@ pub(super) fn remove(api: &Api, node: Option<u32>, changes: &SettingChanges) -> 
         ask(&api.daemon, request)?.map(drop).map_err(refusal)
     })?;
     Ok(format!("done{notes}"))
-}
-
-/// The value of each key in `ramd.conf`; null if there is none. No value is a secret: secrets are
-/// in separate files.
-pub fn of_ramd(settings: &Settings) -> Value {
-    let ms = |duration: Duration| duration.as_millis() as u64;
-    let copy = &settings.copy;
-    // A command may have a password among its arguments.
-    let program =
-        |command: &str| command.split_whitespace().next().map(|first| format!("{first} ..."));
-    json!({
-        "postgresql_data_directory": settings.data,
-        "postgresql_bin_directory": settings.bin,
-        "postgresql_config_file": settings.config_file,
-        "postgresql_log_file": settings.server_log,
-        "postgresql_host": settings.host,
-        "postgresql_user": settings.user,
-        "postgresql_database": settings.database,
-        "postgresql_conninfo": settings.conninfo.to_string(),
-        "postgresql_passfile": settings.passfile,
-        "postgresql_replication_user": settings.replication_user,
-        "postgresql_shmem_key": settings.shmem_key,
-        "postgresql_start_timeout_seconds": settings.start_timeout.as_secs(),
-        "postgresql_stop_timeout_seconds": settings.stop_timeout.as_secs(),
-        "pgraft_config_file": settings.pgraft_config,
-        "ramd_state_directory": settings.state,
-        "ramd_log_level": settings.log_level.as_str().to_ascii_lowercase(),
-        "ramd_log_file": settings.log_file,
-        "monitor_interval_ms": ms(settings.monitor_interval),
-        "probe_timeout_ms": ms(settings.probe_timeout),
-        "hung_timeout_seconds": settings.hung_timeout.as_secs(),
-        "auto_start_enabled": settings.auto_start,
-        "auto_rejoin_enabled": settings.auto_rejoin,
-        "auto_clone_enabled": settings.auto_clone,
-        "create_replica_method": Vec::from_iter(copy.methods.iter().map(ToString::to_string)),
-        "pgbackrest_command": program(&copy.pgbackrest),
-        "barman_command": program(&copy.barman),
-        "copy_from": if copy.from_standby { "standby" } else { "primary" },
-        "copy_max_rate": copy.max_rate.unwrap_or(0) << 10,
-        "stand_in_enabled": settings.stand_in,
-        "saved_wal_size_mb": settings.saved_wal_bytes >> 20,
-        "saved_wal_count": settings.saved_wal_count,
-        "retry_interval_ms": ms(settings.retry_interval),
-        "retry_interval_max_ms": ms(settings.retry_interval_max),
-        "join": settings.join.as_ref().map(ToString::to_string),
-        "follow": settings.follow.as_ref().map(ToString::to_string),
-        "on_promote": settings.on_promote,
-        "on_demote": settings.on_demote,
-        "hook_timeout_seconds": settings.hook_timeout.as_secs(),
-        "hook_arguments": if settings.hooks_as_patroni { "patroni" } else { "pgraft" },
-        "http_enabled": settings.http.is_some(),
-        "http_bind_address": settings.http.map(|address| address.ip().to_string()),
-        "http_port": settings.http.map(|address| address.port()),
-        "http_token_file": settings.http_token,
-        "http_host_names": settings.http_host_names,
-        "http_cluster_urls": settings.http_cluster_urls,
-        "http_ssl_cert_file": settings.http_tls.as_ref().map(|tls| &tls.cert),
-        "http_ssl_key_file": settings.http_tls.as_ref().map(|tls| &tls.key),
-        "http_ssl_ca_file": settings.http_tls.as_ref().map(|tls| &tls.ca),
-    })
 }

@@ -256,7 +256,7 @@ fn config(api: &Api, _: &Request) -> Response {
     let pgraft = api.daemon.pgraft_in_force();
     let data = json!({
         "file": api.daemon.settings.path,
-        "ramd": settings::of_ramd(&api.daemon.settings),
+        "ramd": api.daemon.settings.values(),
         "pgraft": {
             "file": api.daemon.settings.pgraft_config,
             "raft_node_id": api.daemon.pgraft.node_id.get(),
@@ -299,26 +299,4 @@ fn logs(api: &Api, request: &Request) -> Response {
     };
     let lines: Vec<Value> = rows.iter().map(line).collect();
     envelope::success(200, "log lines, oldest first", json!({ "lines": lines }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::settings::{KEYS, Settings};
-
-    #[test]
-    fn the_configuration_shows_every_key_of_ramd_conf() {
-        let shown = settings::of_ramd(&Settings::for_tests(
-            "postgresql_data_directory = /data\njoin = db1:5432\nhttp_port = 8009\n",
-        ));
-        let mut keys: Vec<&str> = shown.as_object().unwrap().keys().map(String::as_str).collect();
-        let mut expected = KEYS;
-        keys.sort_unstable();
-        expected.sort_unstable();
-        assert_eq!(keys, expected);
-        assert_eq!(shown["pgraft_config_file"], "/data/pgraft.conf");
-        assert_eq!((&shown["join"], &shown["http_port"]), (&json!("db1:5432"), &json!(8009)));
-        assert_eq!(shown["http_enabled"], json!(true));
-        assert_eq!(shown["postgresql_shmem_key"], json!(null));
-    }
 }

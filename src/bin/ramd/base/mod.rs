@@ -2,10 +2,10 @@
 
 pub mod client_tls;
 pub mod clock;
-pub mod copy_settings;
 pub mod daemon;
 pub mod error;
 pub mod history;
+pub mod key;
 pub mod lock;
 pub mod logging;
 pub mod pgraft_conf;

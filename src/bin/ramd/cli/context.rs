@@ -6,6 +6,7 @@ use pgraft::cluster::Address;
 use pgraft::config::{ConfigError, Fault, Keys};
 
 use super::{Connection, Exit, Failure};
+use crate::base::key::Key;
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
 
@@ -13,7 +14,6 @@ const KEYS: [&str; 6] =
     ["url", "token_file", "ca_file", "cert_file", "key_file", "ramd_config_file"];
 const RAMD_CONF: &str = "/etc/pgraft/ramd.conf";
 const DEFAULT_URL: &str = "http://127.0.0.1:8008";
-const PATH_BYTES_MAX: usize = 1024;
 
 /// Adds what neither the options nor the environment say.
 pub fn complete(connection: &Connection) -> Result<Connection, Failure> {
@@ -76,7 +76,7 @@ fn load(path: &Path) -> Result<Context, ConfigError> {
 }
 
 fn parse(keys: &Keys) -> Result<Context, Fault> {
-    let file = |key| keys.path(key, PATH_BYTES_MAX);
+    let file = |name| Key { keys, name }.path();
     let urls = keys.word("url", "URLs, separated by commas")?.unwrap_or_default();
     let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
     Ok(Context {

@@ -1,0 +1,5 @@
+//! The decisions of ramd.
+
+mod method;
+
+pub use method::CopyMethod;
