@@ -8,13 +8,13 @@ use std::{fs, io};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgraft::config::Config;
+use pgraft::repair::{Shutdown, Stage};
 use pgraft::sys::{is_stopped, pid_in_use};
 
 use super::{debian, settings, site, start_options};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
-use crate::model::state::Repair;
 use crate::observe::configuration::loads_pgraft;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
 use crate::observe::server_log;
@@ -25,15 +25,9 @@ const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shutdown {
-    Fast,
-    Immediate,
-}
-
 /// Starts the server and waits until it accepts connections. Returns what was done.
 pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
-    if daemon.state.get().repair != Repair::None {
+    if daemon.state.get().progress.stage != Stage::None {
         return Err(Error::RepairPending);
     }
     if let Some(postmaster) = server.postmaster() {
@@ -111,8 +105,8 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
         return Err(Error::WithoutPgraft);
     }
     // A server that does not answer may need the restart all the more.
-    let target = server.postmaster().and_then(|postmaster| Target::local(daemon, &postmaster));
-    let rows = target.and_then(|target| query(&target, SQL, settings.probe_timeout).ok());
+    let rows =
+        Target::local(daemon).ok().and_then(|own| query(&own, SQL, settings.probe_timeout).ok());
     rows.and_then(first_value).map_or(Ok(()), |error| Err(Error::HbaFile(error)))
 }
 

@@ -1,29 +1,24 @@
-//! Makes a complete copy beside the data directory, by the first method that succeeds
-//! (docs/operations/copies.md). `rejoin` puts it in place.
+//! Makes a complete copy beside the data directory (docs/operations/copies.md).
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use pgraft::cluster::Address;
-use pgraft::repair::CopyMethod;
+use pgraft::repair::{CopyMethod, Primary, check_backup};
 
 use super::files::{remove_tree, rename};
 use super::own_files::copy_own;
 use super::progress::{watch_copy, watch_restore};
 use super::standby::{self, RESTORE_COMMAND};
-use super::swap::{copy_dir, remove_old_copies};
-use super::tablespaces::{Layout, mapping, remove_incomplete};
+use super::swap::copy_dir;
+use super::tablespaces::{Layout, mapping};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
-use crate::observe::primary::Primary;
 use crate::observe::server::Server;
-use crate::observe::sql::first_value;
-use crate::observe::wal::has_diverged;
-use crate::observe::{configuration, control_data};
+use crate::observe::{configuration, control_data, primary};
 
 pub struct Copier<'a> {
     pub daemon: &'a Daemon,
@@ -34,70 +29,13 @@ pub struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Makes a copy that is configured as a standby, and returns its method.
-    pub fn make(&self) -> Result<CopyMethod> {
-        let (daemon, state) = (self.daemon, self.daemon.state.get());
-        // A user asks for a copy when the present data may be damaged.
-        let has_base = !state.copy_requested && self.server.postmaster().is_some();
-        let methods = daemon.settings.copy_methods.iter().filter(|method| {
-            !state.unproven_methods.contains(&method.to_string())
-                && (has_base || **method != CopyMethod::Incremental)
-        });
-        let mut attempts = Vec::new();
-        for method in methods {
-            let standby = (matches!(method, CopyMethod::Basebackup | CopyMethod::Incremental)
-                && daemon.settings.copy_from_standby)
-                .then(|| self.other_standby());
-            attempts.extend(
-                standby
-                    .flatten()
-                    .into_iter()
-                    .chain([self.primary.clone()])
-                    .map(|source| (method, source)),
-            );
-        }
-        let mut attempts = attempts.into_iter().peekable();
-        loop {
-            let (method, source) = attempts.next().expect("basebackup is always among the methods");
-            let (started, is_last) = (Instant::now(), attempts.peek().is_none());
-            let result = self.attempt(method, &source).map(|()| String::new());
-            // The history has the outcome of the whole repair, too.
-            if !is_last {
-                let how = if source == *self.primary {
-                    method.to_string()
-                } else {
-                    format!("{method} of node {}", source.id)
-                };
-                daemon.history.action("copy", &how, &result, started.elapsed());
-            }
-            if result.is_ok() || is_last || daemon.is_exiting() {
-                return result.map(|_| method.clone());
-            }
-        }
-    }
-
-    fn attempt(&self, method: &CopyMethod, source: &Primary) -> Result<()> {
-        let (state, copy) = (&self.daemon.state, copy_dir(&self.daemon.settings));
-        let discard = || remove_incomplete(state).and_then(|()| remove_tree(&copy));
-        // pgBackRest goes on where it was interrupted.
-        let resumes = *method == CopyMethod::PgBackRest;
-        if !(resumes && state.get().copying_by == Some(method.to_string())) {
-            discard()?;
-            remove_old_copies(&self.daemon.settings).unwrap_or_else(|error| log::warn!("{error}"));
-        }
-        state.update(|state| state.copying_by = Some(method.to_string()))?;
-        let result = Layout::choose(self.daemon, source, copy.clone()).and_then(|layout| {
-            self.fill(method, source, &layout)?;
-            self.configure(method, &layout.data)
-        });
-        if !(resumes && self.daemon.is_exiting()) {
-            if result.is_err() {
-                // The incomplete copy may fill the disk.
-                discard().unwrap_or_else(|error| log::warn!("{error}"));
-            }
-            state.update(|state| state.copying_by = None)?;
-        }
-        result
+    /// Makes a copy that is configured as a standby. `standby` is its source, unless that is the
+    /// primary.
+    pub fn make(&self, method: &CopyMethod, standby: Option<u32>) -> Result<()> {
+        let source = standby.map_or(Ok(self.primary.clone()), |id| self.member(id))?;
+        let layout = Layout::choose(self.daemon, &source, copy_dir(&self.daemon.settings))?;
+        self.fill(method, &source, &layout)?;
+        self.configure(method, &layout.data)
     }
 
     fn fill(&self, method: &CopyMethod, source: &Primary, to: &Layout) -> Result<()> {
@@ -159,10 +97,10 @@ impl Copier<'_> {
 
     /// Combines a backup of this node's own server with the blocks that have changed since.
     fn incremental(&self, source: &Primary, to: &Layout) -> Result<()> {
-        if first_value(source.query(self.daemon, "SHOW summarize_wal")?).as_deref() != Some("on") {
+        if primary::value(self.daemon, source, "SHOW summarize_wal")? != "on" {
             return Err(Error::UnusableCopy("summarize_wal is off"));
         }
-        let own = self.member(self.daemon.pgraft.node_id.get()).ok_or(Error::ServerDown)?;
+        let own = self.member(self.daemon.pgraft.node_id.get())?;
         let (base, changes) = (
             to.temporary(self.daemon, &own, "base")?,
             to.temporary(self.daemon, source, "changes")?,
@@ -196,18 +134,8 @@ impl Copier<'_> {
             watch_restore(self.daemon, &self.primary.address, to.directories().cloned().collect());
         program.run(self.daemon)?;
         let control = control_data::read_in(self.server, &to.data)?;
-        let (timeline, lsn) = control.position();
-        if control.system_identifier != self.primary.system_identifier {
-            return Err(Error::UnusableCopy("it is a backup of another database cluster"));
-        }
-        if has_diverged(
-            timeline,
-            lsn,
-            self.primary.timeline,
-            &self.primary.timeline_history(self.daemon)?,
-        ) {
-            return Err(Error::UnusableCopy("it is not in the history of the primary"));
-        }
+        let timeline = primary::timeline(self.daemon, self.primary)?;
+        check_backup(&control, self.primary, &timeline).map_err(Error::UnusableCopy)?;
         if !to.has_tablespaces() {
             return Err(Error::UnusableCopy("it has other tablespaces than the primary"));
         }
@@ -278,28 +206,11 @@ impl Copier<'_> {
         standby::configure(self.daemon, copy, self.primary, &more)
     }
 
-    /// The most advanced other standby, unless it is delayed or far behind.
-    fn other_standby(&self) -> Option<Primary> {
-        if self.primary.site.is_some() {
-            return None;
-        }
-        let sql = format!(
-            "SELECT substr(application_name, 8) FROM pg_stat_replication \
-             WHERE application_name ~ '^pgraft_[0-9]+$' AND application_name <> 'pgraft_{}' \
-             AND state = 'streaming' AND coalesce(replay_lag < '1 min', true) \
-             ORDER BY replay_lsn DESC NULLS LAST",
-            self.daemon.pgraft.node_id
-        );
-        self.member(first_value(self.primary.query(self.daemon, &sql).ok()?)?.parse().ok()?)
-    }
-
     /// The server of a member as the source of a copy.
-    fn member(&self, id: u32) -> Option<Primary> {
-        let member = self.daemon.state.get().members.into_iter().find(|member| member.id == id)?;
-        Some(Primary {
-            id,
-            address: Address::parse(&member.pg_address).ok()?,
-            ..self.primary.clone()
-        })
+    fn member(&self, id: u32) -> Result<Primary> {
+        let member = self.daemon.state.get().members.into_iter().find(|member| member.id == id);
+        let address = member.and_then(|member| Address::parse(&member.pg_address).ok());
+        let address = address.ok_or(Error::UnusableCopy("the address of its source is unknown"))?;
+        Ok(Primary { id, address, ..self.primary.clone() })
     }
 }

@@ -1,6 +1,8 @@
 //! Restores a consistent state after ramd was killed in a repair: the data directory is in its
 //! place, and the node's own files are in it. Then the reconciler continues the repair.
 
+use pgraft::repair::Stage;
+
 use super::own_files::copy_own;
 use super::swap::{
     copy_dir, finish_replacement, own_files_dir, remove_own_files, replace_data_directory,
@@ -8,29 +10,26 @@ use super::swap::{
 use crate::base::error::Result;
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
-use crate::model::state::Repair;
 
 pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
     let saved = own_files_dir(settings);
-    match state.get().repair {
+    match state.get().progress.stage {
         // At least the first of the two renames was made.
-        Repair::Replacing if !settings.data.exists() || !copy_dir(settings).exists() => {
+        Stage::Replacing if !settings.data.exists() || !copy_dir(settings).exists() => {
             replace_data_directory(settings, false)?;
             finish_replacement(settings, state)
         }
         // The copy may be outdated by now. If it is still needed, it is made again.
-        Repair::Replacing => {
+        Stage::Replacing => {
             let was_rewinding = saved.exists();
-            let repair = if was_rewinding { Repair::Rewinding } else { Repair::None };
-            state.update(|state| state.repair = repair)?;
+            let repair = if was_rewinding { Stage::Rewinding } else { Stage::None };
+            state.update(|state| state.progress.stage = repair)?;
             if was_rewinding { copy_own(&saved, &settings.data) } else { Ok(()) }
         }
-        Repair::Rewinding | Repair::Configuring if saved.exists() => {
-            copy_own(&saved, &settings.data)
-        }
-        Repair::Rewinding | Repair::Configuring => Ok(()),
+        Stage::Rewinding | Stage::Configuring if saved.exists() => copy_own(&saved, &settings.data),
+        Stage::Rewinding | Stage::Configuring => Ok(()),
         // ramd was killed just before or after a rewind.
-        Repair::None => remove_own_files(settings),
+        Stage::None => remove_own_files(settings),
     }
 }
 
@@ -41,6 +40,7 @@ mod tests {
     use super::*;
     use crate::base::settings::beside;
     use crate::base::state_file::StateFile;
+    use pgraft::repair::Stage;
     use std::fs;
     use std::path::{Path, PathBuf};
 
@@ -68,8 +68,8 @@ mod tests {
             StateFile::open(&self.settings.state).unwrap()
         }
 
-        fn set_repair(&self, repair: Repair) {
-            self.state().update(|state| state.repair = repair).unwrap();
+        fn set_repair(&self, repair: Stage) {
+            self.state().update(|state| state.progress.stage = repair).unwrap();
         }
 
         /// Does what an incomplete rewind does to the node's own files.
@@ -101,11 +101,11 @@ mod tests {
         let steps: [&dyn Fn(); 7] = [
             &|| create_data_directory(&saved.with_extension("new"), "incomplete"),
             &|| save_own(data, &saved).unwrap(),
-            &|| node.set_repair(Repair::Rewinding),
+            &|| node.set_repair(Stage::Rewinding),
             &|| node.overwrite(),
-            &|| node.set_repair(Repair::Configuring),
+            &|| node.set_repair(Stage::Configuring),
             &|| copy_own(&saved, data).unwrap(),
-            &|| node.set_repair(Repair::None),
+            &|| node.set_repair(Stage::None),
         ];
         steps[..steps_done].iter().for_each(|step| step());
     }
@@ -115,13 +115,13 @@ mod tests {
         let (settings, copy) = (&node.settings, copy_dir(&node.settings));
         let steps: [&dyn Fn(); 5] = [
             &|| create_data_directory(&copy, "copy"),
-            &|| node.set_repair(Repair::Replacing),
+            &|| node.set_repair(Stage::Replacing),
             &|| rename(&settings.data, &node.old()).unwrap(),
             &|| rename(&copy, &settings.data).unwrap(),
             &|| {
                 let state = node.state();
                 let finish = |state: &mut crate::model::state::State| {
-                    (state.repair, state.untested_copy) = (Repair::None, true);
+                    (state.progress.stage, state.untested_copy) = (Stage::None, true);
                 };
                 state.update(finish).unwrap();
             },
@@ -137,23 +137,23 @@ mod tests {
                 let found = fs::read_to_string(node.settings.data.join(name));
                 assert_eq!(found.ok().as_deref(), Some(text), "{case}: {name}");
             }
-            let repair = node.state().get().repair;
+            let repair = node.state().get().progress.stage;
             let saved = own_files_dir(&node.settings);
-            assert_ne!(repair, Repair::Replacing, "{case}");
-            assert_eq!(saved.exists(), repair != Repair::None, "{case}: keys are removed in time");
+            assert_ne!(repair, Stage::Replacing, "{case}");
+            assert_eq!(saved.exists(), repair != Stage::None, "{case}: keys are removed in time");
             assert!(!saved.with_extension("new").exists(), "{case}");
         }
     }
 
     #[test]
     fn a_rewind_that_was_interrupted_anywhere_can_continue() {
-        use Repair::{Configuring, None, Rewinding};
+        use Stage::{Configuring, None, Rewinding};
         let repairs = [None, None, None, Rewinding, Rewinding, Configuring, Configuring, None];
         for (steps, repair) in repairs.into_iter().enumerate() {
             let node = Node::new();
             rewind(&node, steps);
             restart(&node, &format!("rewind, {steps} steps"));
-            assert_eq!(node.state().get().repair, repair, "{steps} steps");
+            assert_eq!(node.state().get().progress.stage, repair, "{steps} steps");
             assert_eq!(node.version().as_deref(), Some("original"), "{steps} steps");
         }
     }
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn a_replacement_that_was_interrupted_anywhere_is_completed_or_undone() {
         // Alone, and after a rewind that failed.
-        for (rewind_steps, repair) in [(0, Repair::None), (4, Repair::Rewinding)] {
+        for (rewind_steps, repair) in [(0, Stage::None), (4, Stage::Rewinding)] {
             for steps in 0..=5 {
                 let case = format!("replacement, {steps} steps, {repair:?}");
                 let node = Node::new();
@@ -172,8 +172,12 @@ mod tests {
                 let version = if is_done { "copy" } else { "original" };
                 assert_eq!(node.version().as_deref(), Some(version), "{case}");
                 let state = node.state().get();
-                let repair = if is_done { Repair::None } else { repair };
-                assert_eq!((state.repair, state.untested_copy), (repair, is_done), "{case}");
+                let repair = if is_done { Stage::None } else { repair };
+                assert_eq!(
+                    (state.progress.stage, state.untested_copy),
+                    (repair, is_done),
+                    "{case}"
+                );
                 assert_eq!(copy_dir(&node.settings).exists(), (1..=2).contains(&steps), "{case}");
                 assert_eq!(node.old().exists(), is_done, "{case}");
             }

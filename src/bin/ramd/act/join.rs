@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use pgraft::cluster::Address;
 use pgraft::numbered::Numbered;
+use pgraft::repair::{Goal, Primary, Stage};
 use pgraft::shmem::NodeState;
 
-use super::rejoin::{Method, Rejoin, replace_by_copy};
+use super::rejoin::{self, Rejoin, replace_by_copy};
 use super::site::{change, check_pairing};
 use super::{control, new_directory, settings};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::model::change::SiteChange;
-use crate::model::state::{KnownMember, Repair};
-use crate::observe::primary::{self, Primary, PrimarySearch};
+use crate::model::state::KnownMember;
+use crate::observe::primary::{self, PrimarySearch};
 use crate::observe::server::Server;
 use crate::observe::settings::common as common_settings;
 use crate::observe::site;
@@ -48,7 +49,7 @@ pub fn prepare(daemon: &Daemon, server: &Server) -> Result<()> {
 /// Does the remaining steps. `member` is the PostgreSQL address of any member.
 pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> {
     let member = Address::parse(member).map_err(|_| Error::JoinAddress(member.to_owned()))?;
-    if daemon.state.get().repair == Repair::Replacing {
+    if daemon.state.get().progress.stage == Stage::Replacing {
         replace_by_copy(daemon, server)?;
     }
     if !server.has_data() {
@@ -64,14 +65,14 @@ pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> 
     while let Err(error) = start() {
         // A backup may lack its WAL. Each further copy has another method.
         if !matches!(error, Error::StartFailed { .. })
-            || daemon.state.get().unproven_methods.is_empty()
+            || daemon.state.get().progress.unproven_methods.is_empty()
         {
             return Err(error);
         }
         log::warn!("{error}");
         copy(daemon, server, &member)?;
     }
-    let state = start_pgraft(daemon, server)?;
+    let state = start_pgraft(daemon)?;
     if founds_site(daemon) {
         let port =
             server.postmaster().and_then(|postmaster| postmaster.port).ok_or(Error::ServerDown)?;
@@ -101,7 +102,8 @@ fn founds_site(daemon: &Daemon) -> bool {
 
 fn copy(daemon: &Daemon, server: &Server, member: &Address) -> Result<()> {
     let (primary, reason) = (find_primary(daemon, member)?, "this node joins the cluster");
-    Rejoin { daemon, server, primary, reason, loses_nothing: false }.run(Method::Copy, &mut 0)
+    let request = rejoin::request(&daemon.settings, Goal::Copy);
+    Rejoin::new(daemon, server, Ok(primary), reason).repair(&request).map(drop)
 }
 
 fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
@@ -131,16 +133,15 @@ fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
 }
 
 /// Starts pgraft on the new server and returns its state.
-fn start_pgraft(daemon: &Daemon, server: &Server) -> Result<Option<NodeState>> {
-    let postmaster = server.postmaster().ok_or(Error::ServerDown)?;
-    let target = Target::local(daemon, &postmaster).ok_or(Error::NotListening)?;
+fn start_pgraft(daemon: &Daemon) -> Result<Option<NodeState>> {
+    let target = Target::local(daemon)?;
     execute(&target, "new server", "SELECT pgraft_init(); SELECT pgraft_start()")?;
     let rows = execute(&target, "new server", "SELECT state FROM pgraft_status()")?;
     Ok(first_value(rows).and_then(|state| NodeState::from_name(&state)))
 }
 
 fn execute(target: &Target, server: &str, sql: &str) -> Result<Vec<Row>> {
-    query(target, sql, TIMEOUT).map_err(|error| Error::Query { server: server.to_owned(), error })
+    query(target, sql, TIMEOUT).map_err(Error::query(server))
 }
 
 /// The address at which other nodes reach this node's Raft port.

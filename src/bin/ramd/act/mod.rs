@@ -23,7 +23,6 @@ pub mod interrupted;
 pub mod join;
 pub mod new_directory;
 mod own_files;
-mod policy;
 mod progress;
 pub mod reconciler;
 mod rejoin;

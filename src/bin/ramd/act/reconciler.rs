@@ -1,39 +1,37 @@
 //! The only thread that changes the server. It takes the latest snapshot, does the one action that
 //! leads towards what the Raft log decided, and starts again: the next snapshot shows whether the
-//! action has succeeded. `policy.rs` chooses the action.
+//! action has succeeded. [`pgraft::repair`] chooses the action.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
+use pgraft::cluster::WalPosition;
 use pgraft::lsn::Lsn;
+use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
+use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
+use pgraft::repair::{self, Goal, Method, Outcome, Primary, Shutdown, Stage};
 use pgraft::sys::now_boottime_ns;
 
 use super::commands::Request;
-use super::control::{self, Shutdown};
-use super::policy::{Action, Observed, decide};
-use super::rejoin::{Method, Rejoin, replace_by_copy};
+use super::rejoin::{self, Rejoin};
 use super::replaced::forget_interrupted;
-use super::standby::{demote, drop_lost_slot};
+use super::standby::demote;
 use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
-use super::{join, settings};
+use super::{control, join, settings};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::threads;
 use crate::model::change::Command;
-use crate::model::reporter::ServerState;
-use crate::model::state::Repair;
-use crate::observe::checkpoint::missing_record;
-use crate::observe::control_data;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
-use crate::observe::primary::{Primary, PrimarySearch};
-use crate::observe::recovery::{Progress, has_next_segment, waits_for_wal};
+use crate::observe::primary::PrimarySearch;
+use crate::observe::recovery::Startup;
 use crate::observe::server::Server;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
-use crate::observe::wal::segment_start;
+use crate::observe::wal::{history_of, segment_start};
 
 /// The running thread.
 pub struct Handle {
@@ -73,19 +71,12 @@ struct Reconciler {
     next_pause_check: Option<Instant>,
     /// Why the data directory cannot be used, if a start has failed for that reason.
     unusable_data: Option<String>,
-    /// The last repair was a rewind, and the server has not worked since.
-    was_rewound: bool,
+    /// The method of the last repair, if the server has not worked since.
+    last_method: Option<Method>,
     /// How often `pg_rewind` has failed in this repair although the primary answered.
     failed_rewinds: u32,
     /// Old copies were removed since the last repair.
     is_clean: bool,
-}
-
-/// Whether a standby that receives no WAL can follow the primary.
-enum Diagnosis {
-    /// It can, or will receive WAL later.
-    Healthy(String),
-    Repair(Method, String),
 }
 
 impl Reconciler {
@@ -103,7 +94,7 @@ impl Reconciler {
             next_search: None,
             next_pause_check: None,
             unusable_data: None,
-            was_rewound: false,
+            last_method: None,
             failed_rewinds: 0,
             is_clean: false,
         }
@@ -176,27 +167,16 @@ impl Reconciler {
     /// Replaces the data of this standby by a new copy of the primary.
     fn reinitialize(&mut self, reason: &str) -> Result<String> {
         let primary = self.search.find(&self.daemon, self.monitor.latest().primary_id())?;
-        let from = primary.id;
-        let rejoin = Rejoin {
-            daemon: &self.daemon,
-            server: &self.server,
-            primary,
-            reason,
-            loses_nothing: false,
-        };
-        let result = rejoin.replace();
-        self.daemon.set_last_error(&result);
-        self.trends.acted();
-        result?;
-        (self.unusable_data, self.was_rewound, self.is_clean) = (None, false, false);
+        let (from, request) = (primary.id, rejoin::request(&self.daemon.settings, Goal::Reinit));
+        self.repair(Ok(primary), reason, &request)?;
         let started = self.act("start", reason, Reconciler::start_for_user)?;
         Ok(format!("copied node {from}; {started}"))
     }
 
     /// Takes up a copy that the end of ramd has interrupted, if another node is the primary.
     fn resume_requested_copy(&mut self) {
-        if self.daemon.state.get().copy_requested {
-            let result = self.daemon.state.update(|state| state.copy_requested = false);
+        if self.daemon.state.get().progress.copy_requested {
+            let result = self.daemon.state.update(|state| state.progress.copy_requested = false);
             if let Err(error) =
                 result.and_then(|()| self.reinitialize("a requested copy was interrupted"))
             {
@@ -237,16 +217,17 @@ impl Reconciler {
             self.daemon.set_activity("wait", "ramd's view of the server is outdated");
             return;
         }
-        let observed = self.observe(&snapshot);
+        let situation = self.observe(&snapshot);
         self.clean_up(&snapshot);
-        if snapshot.paused && snapshot.page.is_err() {
+        if snapshot.orders.paused && snapshot.page.is_err() {
             self.check_pause();
         }
         if let Err(error) = settings::publish_login(&self.daemon) {
             log::debug!("{error}");
         }
-        let state = self.daemon.state.get();
-        match decide(&snapshot, &state, &self.daemon.settings, &observed) {
+        // The snapshot may have been begun before a user's command.
+        let orders = Orders { stopped: self.daemon.state.get().stopped_by_user, ..snapshot.orders };
+        match decide(&situation, &orders) {
             Action::Watch(reason) => self.daemon.set_activity("watch", &reason),
             Action::Start(reason) => self.start(&reason),
             Action::Restart(reason) => self.restart(&reason, |this| {
@@ -267,9 +248,9 @@ impl Reconciler {
                 // The history has the result.
                 let _ = self.act("stop", &reason, Reconciler::stop);
             }
-            Action::Rejoin(reason) => self.rejoin(&snapshot, &reason, Method::Rewind),
+            Action::Rejoin(reason) => self.rejoin(&snapshot, &reason, Goal::Standby),
             Action::CheckStandby(reason) => self.check_standby(&snapshot, &reason),
-            Action::Join => self.join(&state.joining.unwrap_or_default()),
+            Action::Join => self.join(&self.daemon.state.get().joining.unwrap_or_default()),
         }
     }
 
@@ -285,10 +266,10 @@ impl Reconciler {
         }
     }
 
-    fn observe(&mut self, snapshot: &Snapshot) -> Observed {
+    fn observe(&mut self, snapshot: &Snapshot) -> Situation {
         self.trends.observe(snapshot);
         if self.trends.is_working() {
-            (self.unusable_data, self.was_rewound) = (None, false);
+            (self.unusable_data, self.last_method) = (None, None);
         }
         if self.trends.is_stable(snapshot) {
             self.start_backoff.reset();
@@ -301,14 +282,39 @@ impl Reconciler {
         {
             log::warn!("{error}");
         }
-        Observed {
+        let (server, state) = (&snapshot.server, self.daemon.state.get());
+        let node = |page: &Page| {
+            let standbys = page.members.iter().filter(|member| member.id != page.primary_id);
+            Node {
+                id: snapshot.node_id,
+                primary: page.primary_id,
+                role: page.pg_role,
+                is_member: page.is_member(),
+                is_current: page.leader != 0 && page.applied == page.last_index,
+                in_standby_site: page.site.follows(),
+                is_needed_for_majority: page.is_needed_for_majority(&self.daemon.settings),
+                earlier_standbys: standbys.filter(|member| member.id < page.node_id).count() as u32,
+            }
+        };
+        Situation {
+            server: server.state,
+            reason: match &snapshot.page {
+                Err(error) if server.state == ServerState::Running => error.to_string(),
+                _ => server.reason.clone(),
+            },
+            in_state: self.trends.in_state(snapshot),
+            is_ready: server.is_ready,
+            is_standby: server.info.as_ref().is_some_and(|info| info.in_recovery),
+            lacks_pgraft: server.info.as_ref().is_some_and(|info| info.lacks_pgraft)
+                && control::is_member(&self.daemon),
+            has_failed_settings: settings::ledger(&self.daemon).needs_restart,
             unusable_data: self.unusable_data.clone(),
             not_following: self.trends.not_following(snapshot),
-            in_state: self.trends.in_state(snapshot),
             without_wal: self.trends.without_wal(snapshot),
             with_low_settings: self.trends.with_low_settings(snapshot),
-            is_member: control::is_member(&self.daemon),
-            has_failed_settings: settings::ledger(&self.daemon).needs_restart,
+            is_joining: state.joining.is_some(),
+            stage: state.progress.stage,
+            node: snapshot.page.as_ref().ok().map(node),
         }
     }
 
@@ -324,10 +330,11 @@ impl Reconciler {
         }
         let standing = snapshot.page.as_ref().ok().and_then(|page| page.standing(snapshot.node_id));
         let works = self.trends.is_working() || standing.is_some_and(|own| own.is_held_back());
-        if works && !state.unproven_methods.is_empty() {
-            result = result.and(self.daemon.state.update(|state| state.unproven_methods.clear()));
+        if works && !state.progress.unproven_methods.is_empty() {
+            result = result
+                .and(self.daemon.state.update(|state| state.progress.unproven_methods.clear()));
         }
-        let is_pending = state.repair != Repair::None || state.joining.is_some();
+        let is_pending = state.progress.stage != Stage::None || state.joining.is_some();
         if is_stable && !self.is_clean && !is_pending {
             self.is_clean = true;
             let removed = remove_incomplete(&self.daemon.state);
@@ -345,27 +352,12 @@ impl Reconciler {
         let result = self.act("start", reason, |this| control::start(&this.daemon, &this.server));
         self.start_backoff.schedule(now_boottime_ns());
         if let Err(Error::StartFailed { .. }) = result {
-            self.unusable_data = self.examine_data();
+            let (primary, progress) =
+                (self.search.find(&self.daemon, 0), self.daemon.state.get().progress);
+            let mut examination = Rejoin::new(&self.daemon, &self.server, primary, reason);
+            let found = examination.run(|facts| diagnosis::of_failed_start(facts, &progress));
+            self.unusable_data = found.ok().flatten();
         }
-    }
-
-    /// Why no start can make a standby of this data directory. Without a primary there is no
-    /// repair, so further starts are the only hope.
-    fn examine_data(&mut self) -> Option<String> {
-        let (daemon, server) = (&self.daemon, &self.server);
-        if let Some(method) = daemon.state.get().unproven_methods.last() {
-            return Some(format!("its copy by {method} does not work"));
-        }
-        let control = control_data::read(server).ok()?;
-        let primary = self.search.find(daemon, 0).ok()?;
-        if let Some(lsn) = missing_record(daemon, server, &control) {
-            return Some(format!("its WAL lacks the record at {lsn}, where recovery begins"));
-        }
-        let (history, (timeline, lsn)) =
-            (primary.timeline_history(daemon).ok()?, control.position());
-        primary
-            .has_left(timeline, lsn, &history)
-            .then(|| format!("it has WAL that {primary} does not have"))
     }
 
     fn restart(&mut self, reason: &str, action: fn(&Self) -> Result<String>) {
@@ -388,161 +380,106 @@ impl Reconciler {
     }
 
     /// Makes the server a standby, if another node is the primary.
-    fn rejoin(&mut self, snapshot: &Snapshot, reason: &str, method: Method) {
-        if !self.rejoin_backoff.allows(now_boottime_ns()) {
-            return;
-        }
-        if snapshot
-            .page
-            .as_ref()
-            .is_ok_and(|page| page.is_needed_for_majority(&self.daemon.settings))
-        {
-            return self.daemon.set_activity(
-                "wait",
-                &format!("{reason}; the primary needs the vote of this server"),
-            );
-        }
-        let is_replacing = self.daemon.state.get().repair == Repair::Replacing;
-        if is_replacing && !self.daemon.settings.data.exists() {
-            // After the first of two renames this server cannot be the primary, and the copy is the
-            // only way on.
-            return self.replace(reason);
-        }
-        if !is_due(self.next_search) {
-            return;
-        }
-        let primary = match self.find_primary(snapshot) {
-            Ok(primary) => primary,
-            Err(error) => {
-                self.daemon.set_activity("wait", &format!("{reason}; {error}"));
-                return;
-            }
+    fn rejoin(&mut self, snapshot: &Snapshot, reason: &str, goal: Goal) {
+        let Some(primary) = self.find_primary(snapshot) else { return };
+        let (settings, page) = (&self.daemon.settings, snapshot.page.as_ref());
+        let request = repair::Request {
+            is_needed_for_majority: page.is_ok_and(|page| page.is_needed_for_majority(settings)),
+            cannot_start: self.unusable_data.is_some(),
+            last_method: self.last_method,
+            failed_rewinds: self.failed_rewinds,
+            ..rejoin::request(settings, goal)
         };
-        if is_replacing {
-            return self.replace(reason);
-        }
         let started = Instant::now();
-        // If the server cannot start after a rewind or a restore, only another copy helps.
-        let is_restored = !self.daemon.state.get().unproven_methods.is_empty();
-        let needs_copy = (self.was_rewound || is_restored) && self.unusable_data.is_some();
-        let method = if needs_copy { Method::Copy } else { method };
-        let mut rejoin = Rejoin {
-            daemon: &self.daemon,
-            server: &self.server,
-            primary,
-            reason,
-            loses_nothing: false,
-        };
-        let result = rejoin.run(method, &mut self.failed_rewinds);
-        self.rejoin_backoff.schedule(now_boottime_ns());
-        self.daemon.set_last_error(&result);
-        self.trends.acted();
-        if let Err(error) = result {
-            log::warn!("could not make this server a standby: {error}");
-            return;
+        let outcome = self.repair(primary, reason, &request);
+        if let Ok(Outcome::Wait(why)) = outcome {
+            return self.daemon.set_activity("wait", &format!("{reason}; {why}"));
         }
-        self.failed_rewinds = 0;
-        self.was_rewound = method == Method::Rewind;
-        (self.unusable_data, self.is_clean) = (None, false);
+        self.rejoin_backoff.schedule(now_boottime_ns());
+        if let Err(error) = outcome {
+            return log::warn!("could not make this server a standby: {error}");
+        }
         log::info!("this server is now a standby, after {} ms", started.elapsed().as_millis());
         self.start_backoff.reset();
         self.start("the server is now a standby");
     }
 
-    fn replace(&mut self, reason: &str) {
-        // The history has the result.
-        let _ = self.act("clone", reason, |this| {
-            replace_by_copy(&this.daemon, &this.server)?;
-            Ok("the copy has replaced the data directory".to_owned())
-        });
-        self.rejoin_backoff.schedule(now_boottime_ns());
+    /// Makes one attempt, and remembers what it has shown.
+    fn repair(
+        &mut self,
+        primary: Result<Primary>,
+        reason: &str,
+        request: &repair::Request,
+    ) -> Result<Outcome> {
+        let mut attempt = Rejoin::new(&self.daemon, &self.server, primary, reason);
+        let outcome = attempt.repair(request);
+        self.failed_rewinds += attempt.failures;
+        match outcome {
+            Ok(Outcome::Wait(_)) => return outcome,
+            Ok(Outcome::Repaired(method)) => {
+                (self.last_method, self.failed_rewinds) = (Some(method), 0);
+                (self.unusable_data, self.is_clean) = (None, false);
+            }
+            Err(_) => {}
+        }
+        self.daemon.set_last_error(&outcome);
+        self.trends.acted();
+        outcome
     }
 
     /// Repairs a standby that receives no WAL, if it can never follow the primary.
     fn check_standby(&mut self, snapshot: &Snapshot, reason: &str) {
-        if !self.rejoin_backoff.allows(now_boottime_ns()) || !is_due(self.next_search) {
-            return;
-        }
-        match self.diagnose(snapshot) {
-            Ok(Diagnosis::Repair(method, cause)) => {
+        let Some(primary) = self.find_primary(snapshot) else { return };
+        let state = match primary.and_then(|primary| self.diagnose(snapshot, primary, reason)) {
+            Ok(Diagnosis::Needs(goal, cause)) => {
                 self.next_search = None;
-                self.rejoin(snapshot, &format!("{reason}: {cause}"), method);
+                return self.rejoin(snapshot, &format!("{reason}: {cause}"), goal);
             }
-            Ok(Diagnosis::Healthy(state)) => {
-                self.daemon.set_activity("watch", &format!("{reason}: {state}"));
-            }
-            Err(error) => self.daemon.set_activity("watch", &format!("{reason}: {error}")),
-        }
+            Ok(Diagnosis::Healthy(state)) => state.to_owned(),
+            Err(error) => error.to_string(),
+        };
+        self.daemon.set_activity("watch", &format!("{reason}: {state}"));
     }
 
-    fn find_primary(&mut self, snapshot: &Snapshot) -> Result<Primary> {
-        self.next_search = Some(Instant::now() + self.daemon.settings.retry_interval);
-        self.search.find(&self.daemon, snapshot.primary_id())
+    /// `None`: the next search or the next attempt is not due yet.
+    fn find_primary(&mut self, snapshot: &Snapshot) -> Option<Result<Primary>> {
+        (self.rejoin_backoff.allows(now_boottime_ns()) && is_due(self.next_search)).then(|| {
+            self.next_search = Some(Instant::now() + self.daemon.settings.retry_interval);
+            self.search.find(&self.daemon, snapshot.primary_id())
+        })
     }
 
-    fn diagnose(&mut self, snapshot: &Snapshot) -> Result<Diagnosis> {
-        let primary = self.find_primary(snapshot)?;
-        primary.check_system(&self.daemon, &self.server)?;
-        drop_lost_slot(&self.daemon, &primary)?;
-        let progress = Progress::read(&self.server);
-        if let Some(info) = &snapshot.server.info {
-            let history = primary.timeline_history(&self.daemon)?;
-            // The control file has the timeline of the last restartpoint, which may be older.
-            let timeline = progress.as_ref().map_or(0, |progress| progress.timeline);
-            let timeline = timeline.max(info.timeline);
-            // pgraft knows this also of a standby that receives the timeline of the primary, but
-            // has replayed too much of an older one.
-            if snapshot.page.as_ref().is_ok_and(Page::has_diverged)
-                || primary.has_left(timeline, info.lsn, &history)
-                || primary.reuses(&self.daemon, timeline, &history)
-            {
-                let cause = format!("it has WAL that {primary} does not have");
-                return Ok(Diagnosis::Repair(Method::Rewind, cause));
-            }
-        }
-        self.check_wal(snapshot, &primary, progress)
-    }
-
-    /// Whether the primary still has the WAL that the server needs, if it needs any.
-    fn check_wal(
+    fn diagnose(
         &mut self,
         snapshot: &Snapshot,
-        primary: &Primary,
-        progress: Option<Progress>,
+        primary: Primary,
+        reason: &str,
     ) -> Result<Diagnosis> {
-        let healthy = |state: &str| Ok(Diagnosis::Healthy(state.to_owned()));
-        let bytes = primary.segment_bytes;
-        let start = progress.as_ref().and_then(|p| segment_start(&p.segment, bytes));
-        let lsn = match &snapshot.server.info {
-            Some(info) if info.replay_paused => return healthy("its replay is paused"),
-            Some(_) if !self.trends.is_recovery_stuck(snapshot) => {
-                return healthy("it replays WAL that it has");
-            }
-            Some(_) if !waits_for_wal(&self.daemon, &self.server)? => {
-                return healthy("its replay is delayed");
-            }
-            // An incomplete record begins before the end of the replayed WAL.
-            Some(info) => info.lsn.max(start.unwrap_or(0)),
-            None => {
-                let (Some(progress), Some(start)) = (progress, start) else {
-                    return healthy("the progress of its recovery is unknown");
-                };
-                self.trends.observe_recovery(snapshot, start);
-                if !self.trends.is_recovery_stuck(snapshot)
-                    || progress.restoring
-                    || has_next_segment(&self.daemon.settings.data, &progress.segment, bytes)
-                {
-                    return healthy("it is recovering");
-                }
-                start
-            }
-        };
-        if primary.has_wal_from(&self.daemon, lsn)? {
-            return healthy("the primary has the WAL that it needs");
+        let (startup, info) = (Startup::read(&self.server), snapshot.server.info.as_ref());
+        let segment =
+            startup.as_ref().and_then(|at| segment_start(&at.segment, primary.segment_bytes));
+        if let (None, Some(lsn)) = (info, segment) {
+            self.trends.observe_recovery(snapshot, lsn);
         }
-        let lsn = Lsn(lsn);
-        let cause = format!("{primary} has removed the WAL from {lsn} on");
-        Ok(Diagnosis::Repair(Method::Copy, cause))
+        let replayed = info.map(|info| {
+            // The control file has the timeline of the last restartpoint, which may be older.
+            let timeline = info.timeline.max(startup.as_ref().map_or(0, |at| at.timeline));
+            WalPosition {
+                timeline,
+                lsn: info.lsn,
+                history: history_of(self.server.data(), timeline),
+            }
+        });
+        let recovery = Recovery {
+            replayed,
+            segment: segment.map(Lsn),
+            cannot_follow: snapshot.page.as_ref().is_ok_and(Page::cannot_follow),
+            is_paused: info.is_some_and(|info| info.replay_paused),
+            is_stuck: self.trends.is_recovery_stuck(snapshot),
+            is_restoring: startup.is_some_and(|startup| startup.restoring),
+        };
+        let mut examination = Rejoin::new(&self.daemon, &self.server, Ok(primary), reason);
+        examination.run(|facts| diagnosis::of_standby(facts, &recovery))
     }
 }
 
@@ -556,9 +493,9 @@ mod tests {
     use crate::base::history::History;
     use crate::base::settings::Settings;
     use crate::base::state_file::StateFile;
-    use crate::model::reporter::ServerState;
     use crate::observe::snapshot::{ServerInfo, ServerStatus};
     use pgraft::config::Config;
+    use pgraft::repair::policy::{ServerState, Situation};
     use pgraft::shmem::{ConsensusStatus, NodeState, View};
     use std::fs;
     use std::sync::Arc;
@@ -570,8 +507,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().display();
         let settings = Settings::for_tests(&format!(
-            "postgresql_data_directory = {path}/data\nramd_state_directory = {path}/state\n\
-             hung_timeout_seconds = 30"
+            "postgresql_data_directory = {path}/data\nramd_state_directory = {path}/state"
         ));
         fs::create_dir(&settings.state).unwrap();
         let conf = dir.path().join("pgraft.conf");
@@ -590,13 +526,15 @@ mod tests {
         (from, to): (u64, u64),
         state: ServerState,
         info: Option<&ServerInfo>,
-    ) -> Observed {
+    ) -> Situation {
         let now = now_boottime_ns();
-        let mut observed = Observed::default();
+        let mut observed = Situation::default();
         for ago in (to..=from).rev() {
             let mut snapshot = (*reconciler.monitor.latest()).clone();
             snapshot.set_taken(now - ago * SECOND);
             snapshot.node_id = 1;
+            (snapshot.orders.auto_start, snapshot.orders.hung_timeout) =
+                (true, Duration::from_secs(30));
             let consensus =
                 ConsensusStatus { state: NodeState::Member, ..ConsensusStatus::default() };
             let view = View { consensus, ..View::default() };

@@ -8,15 +8,15 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use pgraft::repair::{Primary, Shutdown};
 use pgraft::server::reconciler::REPLACED_FILE;
 use pgraft::server::standby_name;
 
 use super::control;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::observe::primary::Primary;
+use crate::observe::primary;
 use crate::observe::server::Server;
-use crate::observe::sql::{Target, query};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,7 +53,7 @@ impl Replaced {
         while synchronous_standbys(daemon, primary)?.1.contains(&own) {
             if started.elapsed() >= TIMEOUT || daemon.is_exiting() {
                 // It cannot confirm anything when it is down.
-                control::stop(daemon, server, control::Shutdown::Fast)?;
+                control::stop(daemon, server, Shutdown::Fast)?;
                 break;
             }
             sleep(POLL_INTERVAL);
@@ -80,10 +80,7 @@ pub fn forget_interrupted(daemon: &Daemon) {
 
 /// How many standbys a commit waits for, and the names of those that may confirm it.
 fn synchronous_standbys(daemon: &Daemon, primary: &Primary) -> Result<(usize, Vec<String>)> {
-    let target = Target::member(daemon, &primary.address);
-    let rows = query(&target, SQL, TIMEOUT);
-    let rows =
-        rows.map_err(|error| Error::Query { server: format!("node {}", primary.id), error })?;
+    let rows = primary::rows(daemon, primary, SQL)?;
     let text = |n: usize| rows.first()?.get(n)?.as_deref();
     let needed =
         text(0).and_then(|names| names.strip_prefix("ANY ")?.split(' ').next()?.parse().ok());

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use pgraft::cluster::Switch;
 use pgraft::lsn::Lsn;
+use pgraft::repair::Primary;
 use pgraft::timeline_history;
 use serde::Serialize;
 
@@ -17,12 +18,11 @@ use super::files::{remove_tree, rename, replace};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
-use crate::observe::control_data;
-use crate::observe::primary::Primary;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::wal::{first_lsn, fork_lsn, is_segment_name, segment_of, segment_start};
+use crate::observe::wal::{first_lsn, is_segment_name, segment_of, segment_start};
 use crate::observe::waldump::{Committed, Relation, committed};
+use crate::observe::{control_data, primary};
 
 const DIRECTORY: &str = "saved_wal";
 const SUMMARY: &str = "summary.json";
@@ -71,9 +71,9 @@ pub enum Saved {
 pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved> {
     let settings = &daemon.settings;
     let control = control_data::read(server)?;
-    let timeline = control.timeline.max(control.recovery_timeline);
+    let timeline = control.position().timeline;
     let wal = settings.data.join("pg_wal");
-    let history = primary.timeline_history(daemon)?;
+    let history = primary::timeline(daemon, primary)?.history;
     let Some(lost) = LostWal::find(&wal, timeline, primary, &history) else {
         return Ok(Saved::NothingLost);
     };
@@ -128,7 +128,8 @@ impl LostWal {
             let text = fs::read_to_string(wal.join(timeline_history::file_name(timeline))).ok()?;
             Some(timeline_history::parse(&text)?.last()?.ends)
         };
-        let fork_lsn = fork_lsn(timeline, history).or_else(begin)?;
+        let fork_lsn = history.iter().find(|switch| switch.timeline == timeline);
+        let fork_lsn = fork_lsn.map(|switch| switch.ends).or_else(begin)?;
         let bytes = primary.segment_bytes;
         let start = |name: &str| segment_start(&name[8..], bytes);
         let first = format!("{timeline:08X}{}", segment_of(fork_lsn, bytes));
@@ -267,6 +268,7 @@ fn names_in(
 mod tests {
     use super::*;
     use pgraft::cluster::Address;
+    use pgraft::repair::Primary;
 
     const MB: u64 = 1 << 20;
 

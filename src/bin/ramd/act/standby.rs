@@ -9,6 +9,7 @@ use pgraft::cluster::Address;
 use pgraft::cluster::site::SITE_SLOT;
 use pgraft::config::Config;
 use pgraft::conninfo::{Conninfo, SECRETS};
+use pgraft::repair::Primary;
 use pgraft::server::auto_conf::{self, FILE as AUTO_CONF};
 use pgraft::server::standby_name;
 
@@ -16,9 +17,8 @@ use super::files::{replace, sync_dir};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::settings::Settings;
-use crate::observe::configuration;
-use crate::observe::primary::Primary;
 use crate::observe::server::Server;
+use crate::observe::{configuration, primary};
 
 const CONNINFO: &str = "primary_conninfo";
 const SLOT: &str = "primary_slot_name";
@@ -41,8 +41,9 @@ pub fn configure(
     } else {
         standby_name(daemon.pgraft.node_id)
     };
-    let has_slot = drop_lost_slot(daemon, primary).and_then(|()| primary.has_slot(daemon, &name));
-    let slot = match has_slot {
+    let sql = format!("SELECT 1 FROM pg_replication_slots WHERE slot_name = '{name}'");
+    let slots = drop_lost_slot(daemon, primary).and_then(|()| primary::rows(daemon, primary, &sql));
+    let slot = match slots.map(|slots| !slots.is_empty()) {
         _ if primary.site.is_some() => "",
         Ok(true) => name.as_str(),
         // pgraft sets the name when it has created the slot.
@@ -127,7 +128,7 @@ pub fn drop_lost_slot(daemon: &Daemon, primary: &Primary) -> Result<()> {
         "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
          WHERE slot_name = '{name}' AND wal_status = 'lost' AND NOT active"
     );
-    primary.query(daemon, &sql).map(drop)
+    primary::rows(daemon, primary, &sql).map(drop)
 }
 
 /// The connection of `pg_basebackup`.

@@ -2,18 +2,17 @@
 //! on the command line, so the administrator's files stay as they are.
 
 use std::fs;
-use std::path::Path;
 
-use pgraft::cluster::Switch;
+use pgraft::cluster::WalPosition;
+use pgraft::repair::{Control, has_diverged};
 use pgraft::timeline_history;
 
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
-use crate::observe::configuration;
-use crate::observe::control_data::{self, ControlData};
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
-use crate::observe::wal::has_diverged;
+use crate::observe::wal::history_of;
+use crate::observe::{configuration, control_data};
 
 /// Returns options of `postgres`.
 pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
@@ -38,26 +37,19 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
 /// The timeline to follow, if the latest one comes from a manual promotion or a test restore.
 /// PostgreSQL copies its history from the WAL archive at the first attempt. pgraft lets the server
 /// go on to later timelines when the log names one.
-fn target_timeline(daemon: &Daemon, control: &ControlData) -> Option<u32> {
-    let (own, lsn) = control.position();
-    let later = histories_after(&daemon.settings.data.join("pg_wal"), own);
-    let latest = later.iter().map(|(timeline, _)| *timeline).max()?;
+fn target_timeline(daemon: &Daemon, control: &Control) -> Option<u32> {
+    let (own, data) = (control.position(), &daemon.settings.data);
+    let files = fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten();
+    let later: Vec<WalPosition> = files
+        .filter_map(|file| timeline_history::of_file_name(file.file_name().to_str()?))
+        .filter(|timeline| *timeline > own.timeline)
+        .map(|timeline| WalPosition { timeline, lsn: 0, history: history_of(data, timeline) })
+        .filter(|later| !later.history.is_empty())
+        .collect();
+    let latest = later.iter().map(|later| later.timeline).max()?;
     // The primary may need the vote of this server before it is one.
     let named = PrimarySearch::default().find(daemon, 0).map_or(latest, |primary| primary.timeline);
-    let usable = later.iter().filter(|(timeline, history)| {
-        *timeline <= named && !has_diverged(own, lsn, *timeline, history)
-    });
-    let target = usable.map(|(timeline, _)| *timeline).max().unwrap_or(own);
+    let usable = later.iter().filter(|later| later.timeline <= named && !has_diverged(&own, later));
+    let target = usable.map(|later| later.timeline).max().unwrap_or(own.timeline);
     (target != latest).then_some(target)
-}
-
-/// The timelines after `own` that have a history file, with their histories.
-fn histories_after(wal: &Path, own: u32) -> Vec<(u32, Vec<Switch>)> {
-    let read = |file: fs::DirEntry| {
-        let timeline = timeline_history::of_file_name(file.file_name().to_str()?);
-        let timeline = timeline.filter(|timeline| *timeline > own)?;
-        let text = fs::read(file.path()).ok()?;
-        Some((timeline, timeline_history::parse(&String::from_utf8_lossy(&text))?))
-    };
-    fs::read_dir(wal).into_iter().flatten().flatten().filter_map(read).collect()
 }

@@ -5,13 +5,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pgraft::repair::Stage;
+
 use super::files::{remove_tree, rename};
 use super::tablespaces::remove_data_directory;
 use crate::base::clock::unix_ms;
 use crate::base::error::{Error, Result};
 use crate::base::settings::{Settings, beside};
 use crate::base::state_file::StateFile;
-use crate::model::state::Repair;
 
 /// Previous data directories have this suffix and the Unix time.
 const OLD: &str = "old-";
@@ -68,7 +69,7 @@ pub fn replace_data_directory(settings: &Settings, untested: bool) -> Result<()>
 /// Records that the copy has replaced the data directory.
 pub fn finish_replacement(settings: &Settings, state: &StateFile) -> Result<()> {
     state.update(|state| {
-        (state.repair, state.untested_copy) = (Repair::None, true);
+        (state.progress.stage, state.untested_copy) = (Stage::None, true);
         state.copied_tablespaces.clear();
     })?;
     remove_own_files(settings)

@@ -6,13 +6,15 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pgraft::repair::Primary;
+
 use super::files::remove_tree;
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::settings::beside;
 use crate::base::state_file::StateFile;
-use crate::observe::primary::Primary;
+use crate::observe::primary;
 use crate::observe::wal::is_segment_name;
 
 const PREFIX: &str = "ramd-node";
@@ -47,7 +49,7 @@ impl Layout {
         let folder = earlier
             .unwrap_or_else(|| format!("{PREFIX}{}-{}", daemon.pgraft.node_id, unix_ms()).into());
         let mut tablespaces = Vec::new();
-        for [oid, name, location] in source.tablespaces(daemon)? {
+        for [oid, name, location] in primary::tablespaces(daemon, source)? {
             // This server may have the tablespace in another location than the source.
             let own = fs::read_link(data.join("pg_tblspc").join(&oid))
                 .unwrap_or_else(|_| PathBuf::from(&location));

@@ -80,7 +80,8 @@ pub fn try_answer(
                 settings::on_any_server(api, sql).unwrap_or(Ok(()))?
             }
             (Some(sql), _) => {
-                query(&local_server(api)?, sql, SQL_TIMEOUT).map_err(|error| api_error(&error))?;
+                query(&Target::local(&api.daemon)?, sql, SQL_TIMEOUT)
+                    .map_err(|error| api_error(&error))?;
             }
             (None, _) => {}
         }
@@ -117,7 +118,7 @@ pub fn try_answer(
 /// after a switchover, the former primary starts again as a standby.
 fn wait_for_start(api: &Api) {
     let deadline = Instant::now() + START_TIMEOUT;
-    let Ok(target) = local_server(api) else { return };
+    let Ok(target) = Target::local(&api.daemon) else { return };
     while let Err(SqlError::Server { sqlstate, .. }) = query(&target, "SELECT 1", START_TIMEOUT)
         && sqlstate == CANNOT_CONNECT_NOW
         && Instant::now() < deadline
@@ -155,9 +156,9 @@ fn execute(
     let started = Instant::now();
     operation.add_step(plan.text.clone());
     let outcome = match &plan.executor {
-        Executor::LocalServer(sql) => {
-            local_server(api).and_then(|target| call_pgraft(api, plan, sql, target, operation))
-        }
+        Executor::LocalServer(sql) => Target::local(&api.daemon)
+            .map_err(ApiError::from)
+            .and_then(|target| call_pgraft(api, plan, sql, target, operation)),
         Executor::LeaderServer(sql) => call_leader(api, plan, sql, operation),
         Executor::Removal(node, changes) => settings::remove(api, *node, changes),
         // The reconciler records its actions itself.
@@ -239,11 +240,6 @@ fn send_command(api: &Api, command: Command, requester: &str, operation: &Runnin
     Ok(result?)
 }
 
-pub fn local_server(api: &Api) -> Result<Target, ApiError> {
-    let postmaster = Server::new(&api.daemon).postmaster().ok_or(Error::ServerDown)?;
-    Ok(Target::local(&api.daemon, &postmaster).ok_or(Error::NotListening)?)
-}
-
 /// `None` if the address of the leader's server is unknown.
 fn leader_server(api: &Api) -> Option<Target> {
     let page = api.monitor.read_page().ok()?;
@@ -255,7 +251,7 @@ fn leader_server(api: &Api) -> Option<Target> {
 fn call_leader(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcome {
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     loop {
-        let target = leader_server(api).map_or_else(|| local_server(api), Ok)?;
+        let target = leader_server(api).map_or_else(|| Target::local(&api.daemon), Ok)?;
         match call_pgraft(api, plan, sql, target, operation) {
             Err(error) if error.reason == "no_server" && Instant::now() < deadline => {
                 std::thread::sleep(POLL_INTERVAL);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use pgraft::cluster::Address;
 use pgraft::config::Config;
+use pgraft::repair::policy::ServerState;
 use pgraft::size;
 use pgraft::tls::Identity;
 use serde::Serialize;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{Api, settings};
 use crate::base::clock::unix_ms;
-use crate::model::reporter::{Disk, ServerState};
+use crate::model::reporter::Disk;
 use crate::model::settings::Setting;
 use crate::model::state::KnownMember;
 use crate::observe::configuration;
@@ -115,7 +116,7 @@ pub fn examine(api: &Api) -> Vec<Finding> {
         })),
         Err(error) => found.push(finding(error.to_string(), error.hint())),
     }
-    if let Some(target) = local_server(api) {
+    if let Ok(target) = Target::local(daemon) {
         match query(&target, SQL, TIMEOUT) {
             Ok(rows) => found.extend(rows.into_iter().filter_map(from_row)),
             Err(error) => found.push(finding(
@@ -132,7 +133,8 @@ pub fn examine(api: &Api) -> Vec<Finding> {
 
 /// The versions of the programs that run on this node; null if unknown.
 pub fn versions(api: &Api) -> Value {
-    let rows = local_server(api).and_then(|target| query(&target, VERSIONS, TIMEOUT).ok());
+    let rows =
+        Target::local(&api.daemon).ok().and_then(|target| query(&target, VERSIONS, TIMEOUT).ok());
     let mut row = rows.into_iter().flatten().flatten();
     let mut next = || row.next().flatten();
     json!({ "PostgreSQL": next(), "pgraft": next(), "ramd": env!("CARGO_PKG_VERSION") })
@@ -147,17 +149,13 @@ pub fn rules(api: &Api) -> Value {
         FROM pg_hba_file_rules WHERE error IS NULL ORDER BY rule_number";
     const IDENT: &str = "SELECT concat_ws(' ', map_name, sys_name, pg_username) \
         FROM pg_ident_file_mappings WHERE error IS NULL ORDER BY 1";
-    let read = |sql| Some(query(&local_server(api)?, sql, TIMEOUT).ok()?.concat());
+    let read = |sql| Some(query(&Target::local(&api.daemon).ok()?, sql, TIMEOUT).ok()?.concat());
     json!({ "pg_hba": read(HBA), "pg_ident": read(IDENT) })
 }
 
 /// The settings that must not be lower on a standby than on its primary; null if unknown.
 pub fn limits(api: &Api) -> Value {
     json!(configuration::limits(&api.daemon.settings, &Server::new(&api.daemon)).ok())
-}
-
-fn local_server(api: &Api) -> Option<Target> {
-    Target::local(&api.daemon, &Server::new(&api.daemon).postmaster()?)
 }
 
 fn from_row(row: Row) -> Option<Finding> {

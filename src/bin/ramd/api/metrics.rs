@@ -5,9 +5,9 @@ use pgraft::metrics::{Metric, exposition};
 use super::patroni;
 use super::traffic::{BOUNDS, Traffic};
 use crate::model::cluster::{Cluster, SiteState};
-use crate::model::reporter::ServerState;
 use crate::report::member::{lag_bytes, last_contact_ms};
 use crate::report::status::Status;
+use pgraft::repair::policy::ServerState;
 
 /// `failovers` is the number of changes of the primary since ramd started.
 pub fn text(status: &Status, failovers: u64, traffic: &Traffic) -> String {
@@ -32,7 +32,7 @@ fn node(metrics: &mut Vec<Metric>, status: &Status) {
 }
 
 fn cluster(metrics: &mut Vec<Metric>, status: &Status, failovers: u64) {
-    let paused = status.snapshot.paused;
+    let paused = status.snapshot.orders.paused;
     metrics.extend([
         Metric::counter(
             "ramd_failover_count_total",

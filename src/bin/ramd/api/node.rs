@@ -43,7 +43,7 @@ pub fn json(status: &Status, reason: Option<&Reason>) -> Value {
             put("replication", server.standbys.iter().map(replication).collect());
         }
     }
-    put("pause", json!(snapshot.paused));
+    put("pause", json!(snapshot.orders.paused));
     put("cluster_unlocked", json!(status.page.as_ref().map_or(true, |page| page.leader == 0)));
     put("pgraft", json!(Pgraft::new(status)));
     let mut ramd = json!({

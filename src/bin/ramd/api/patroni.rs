@@ -191,7 +191,7 @@ pub fn metrics(status: &Status) -> Vec<Metric> {
             server.is_some_and(|server| server.pending_restart),
             "Whether a changed setting needs a restart",
         ),
-        flag("patroni_is_paused", snapshot.paused, "Whether automatic failover is paused"),
+        flag("patroni_is_paused", snapshot.orders.paused, "Whether automatic failover is paused"),
     ];
     let label = |metric: Metric| {
         metric.with("scope", &snapshot.cluster_id).with("name", &snapshot.node_name)

@@ -7,7 +7,7 @@ use pgraft::raft::NodeId;
 use pgraft::server::settings::STANDBY_LIMITS;
 
 use super::Api;
-use super::changes::{SQL_TIMEOUT, api_error, local_server};
+use super::changes::{SQL_TIMEOUT, api_error};
 use super::operations::Outcome;
 use crate::act::settings::ledger;
 use crate::base::clock::unix_ms;
@@ -31,7 +31,7 @@ const SQL: &str = "SELECT json_build_object( \
 
 pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
     let changed_at = api.monitor.read_page().map_or(0, |page| page.settings_changed_at);
-    let answer = local_server(api).and_then(|target| {
+    let answer = Target::local(&api.daemon).map_err(ApiError::from).and_then(|target| {
         query(&target, SQL, TIMEOUT).map_err(|error| ApiError { status: 503, ..api_error(&error) })
     });
     let mut of_server: NodeSettings = match (answer, in_log(&api.daemon)) {
@@ -95,7 +95,7 @@ pub(super) fn on_any_server(api: &Api, sql: &str) -> Option<Result<(), ApiError>
     let members = api.daemon.state.get().members;
     let addresses = members.iter().filter_map(|member| Address::parse(&member.pg_address).ok());
     let others = addresses.map(|address| Target::member(&api.daemon, &address));
-    local_server(api).into_iter().chain(others).find_map(|target| {
+    Target::local(&api.daemon).into_iter().chain(others).find_map(|target| {
         query(&target, "SELECT 1", LOGIN_TIMEOUT).ok()?;
         match query(&target, sql, SQL_TIMEOUT) {
             Ok(_) => Some(Ok(())),

@@ -13,7 +13,6 @@ use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command};
 use crate::model::cluster::Cluster;
 use crate::model::member::Role;
-use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target};
 use crate::report::status::{Reason, Status};
 
@@ -278,9 +277,9 @@ fn logs(api: &Api, request: &Request) -> Response {
             return ApiError::new(400, "bad_request", message).response();
         }
     };
-    let postmaster = Server::new(&api.daemon).postmaster();
-    let target = postmaster.and_then(|postmaster| Target::local(&api.daemon, &postmaster));
-    let Some(target) = target else { return ApiError::from(Error::ServerDown).response() };
+    let Ok(target) = Target::local(&api.daemon) else {
+        return ApiError::from(Error::ServerDown).response();
+    };
     let sql = format!(
         "SELECT (extract(epoch FROM logged_at) * 1000)::bigint, level, message \
          FROM pgraft_get_logs({lines})"

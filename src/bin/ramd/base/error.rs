@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
-use pgraft::cluster::Address;
 use pgraft::config::{ConfigError, Problem};
 use pgraft::conninfo::ConninfoError;
+use pgraft::repair::Fault;
 use pgraft::storage::StorageError;
 use pgraft::sys::libpq::LoadError;
 use pgraft::tls::TlsError;
@@ -133,11 +133,6 @@ pub enum Error {
     #[error("{}", no_primary(.0))]
     NoPrimary(Vec<(u32, NotPrimary)>),
     #[error(
-        "node {node} at {address} has system identifier {theirs}, but {data:?} has {ours}; nothing \
-         was changed"
-    )]
-    OtherSystem { node: u32, address: Address, theirs: u64, ours: u64, data: PathBuf },
-    #[error(
         "node {node} has not completed its promotion{}",
         .error.as_ref().map_or(String::new(), |error| format!(": {error}"))
     )]
@@ -146,8 +141,6 @@ pub enum Error {
     PrimaryChanged { node: u32, reason: NotPrimary },
     #[error("cannot parse timeline history {file:?}")]
     TimelineHistory { file: String },
-    #[error("node {node} has removed the WAL from {fork_lsn} on, where the timelines fork")]
-    WalRemoved { node: u32, fork_lsn: String },
 
     // Sites
     #[error("no server of another site is known")]
@@ -158,8 +151,8 @@ pub enum Error {
     SiteRefused { why: String, hint: &'static str },
 
     // Repairs
-    #[error("a new copy of the primary is needed, but auto_clone_enabled is off")]
-    CloneDisabled,
+    #[error("{}", .0.message)]
+    Refused(Fault),
     #[error("the copy cannot be used: {0}")]
     UnusableCopy(&'static str),
     #[error("{0:?} is a mount point, so a new copy cannot replace it")]
@@ -228,10 +221,16 @@ impl Error {
         move |error| Error::System { action, error }
     }
 
+    /// For `map_err`.
+    pub fn query(server: impl ToString) -> impl Fn(SqlError) -> Error {
+        move |error| Error::Query { server: server.to_string(), error }
+    }
+
     /// What the user can do, as a sentence. Empty if there is no advice.
     pub fn hint(&self) -> String {
         let hint = match self {
             Error::Config(error) => return config_hint(error),
+            Error::Refused(fault) => &fault.hint,
             Error::Tls(error) => return error.hint().to_string(),
             Error::SettingsTakenBack(_) => {
                 "The server runs with the former values. Correct the new ones with `pgraftctl \
@@ -282,6 +281,12 @@ impl Error {
             hint if hint.is_empty() => self.to_string(),
             hint => format!("{self}\nhint: {hint}"),
         }
+    }
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Fault {
+        Fault { message: error.to_string(), hint: error.hint() }
     }
 }
 

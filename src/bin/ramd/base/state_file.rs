@@ -62,7 +62,7 @@ impl StateFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::state::Repair;
+    use pgraft::repair::Stage;
     use std::fs;
     use std::path::Path;
 
@@ -73,8 +73,8 @@ mod tests {
         let write = |text: &str| fs::write(dir.path().join("state.json"), text).unwrap();
         let state = open().unwrap();
         assert_eq!(state.get(), State::default());
-        state.update(|state| state.repair = Repair::Rewinding).unwrap();
-        assert_eq!(open().unwrap().get().repair, Repair::Rewinding);
+        state.update(|state| state.progress.stage = Stage::Rewinding).unwrap();
+        assert_eq!(open().unwrap().get().progress.stage, Stage::Rewinding);
         write("{\"paused\": true, \"field_of_a_later_version\": 1}");
         assert!(open().unwrap().get().paused);
         for unreadable in ["{\"repair\": \"unknown\"}", ""] {
@@ -98,10 +98,10 @@ mod tests {
         assert_eq!(state.members.len(), 3);
         assert_eq!(state.bin_directory, Some("/usr/lib/postgresql/18/bin".into()));
         for (step, repair) in [
-            ("none", Repair::None),
-            ("rewinding", Repair::Rewinding),
-            ("settling", Repair::Configuring),
-            ("swapping", Repair::Replacing),
+            ("none", Stage::None),
+            ("rewinding", Stage::Rewinding),
+            ("settling", Stage::Configuring),
+            ("swapping", Stage::Replacing),
         ] {
             let text = format!("{{\"step\": \"{step}\", \"stopped_by_order\": true}}");
             fs::remove_file(dir.path().join("state.json")).unwrap();
@@ -109,7 +109,7 @@ mod tests {
             // The second time, it is in the present file.
             for _ in 0..2 {
                 let state = StateFile::open(dir.path()).unwrap().get();
-                assert_eq!((state.repair, state.stopped_by_user), (repair, true));
+                assert_eq!((state.progress.stage, state.stopped_by_user), (repair, true));
             }
         }
     }

@@ -16,3 +16,11 @@ pub fn or_empty<S: Serializer>(value: &Option<impl Numbered>, to: S) -> Result<S
 pub fn deserialize<'de, T: Numbered, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
     Ok(Option::<String>::deserialize(from)?.and_then(|name| T::from_name(&name)))
 }
+
+/// The name that a variant has in JSON.
+pub fn of(variant: impl Serialize) -> String {
+    serde_json::to_value(variant)
+        .ok()
+        .and_then(|name| Some(name.as_str()?.to_owned()))
+        .unwrap_or_default()
+}

@@ -1,5 +1,6 @@
 //! What a ramd tells the others about its own node.
 
+use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{NodeState, RaftRole};
 use serde::{Deserialize, Serialize};
 
@@ -113,32 +114,6 @@ impl Activity {
         } else {
             format!("{how} ({})", self.progress)
         })
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ServerState {
-    #[default]
-    Unknown,
-    /// There is no postmaster.
-    Stopped,
-    /// The server refuses ramd's connection, for example while it starts.
-    Rejecting,
-    /// The server does not respond within `probe_timeout_ms`.
-    Hung,
-    Running,
-}
-
-impl ServerState {
-    pub fn name(self) -> &'static str {
-        match self {
-            ServerState::Unknown => "unknown",
-            ServerState::Stopped => "stopped",
-            ServerState::Rejecting => "rejecting",
-            ServerState::Hung => "hung",
-            ServerState::Running => "running",
-        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use pgraft::cluster::{SettingValues, Site};
+use pgraft::repair::Progress;
 use serde::{Deserialize, Serialize};
 
 /// The content of the file. Unknown fields are ignored, missing ones have their defaults, so that
@@ -38,35 +39,11 @@ pub struct State {
     pub untested_copy: bool,
     /// The tablespace directories of a copy that is not complete yet.
     pub copied_tablespaces: Vec<PathBuf>,
-    /// The method of a copy that is not complete yet.
-    pub copying_by: Option<String>,
-    /// A user has requested a copy, which has neither ended nor failed yet.
-    pub copy_requested: bool,
-    /// The methods other than `basebackup` that have made copies since the server last worked.
-    pub unproven_methods: Vec<String>,
     /// The repair that was in progress.
-    #[serde(alias = "step")]
-    pub repair: Repair,
+    #[serde(flatten)]
+    pub progress: Progress,
     /// The switchover that a user has planned for later.
     pub scheduled: Vec<Scheduled>,
-}
-
-/// How far the conversion of this server to a standby has come. While it is not `None`, no server
-/// may be started on the data directory.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Repair {
-    #[default]
-    None,
-    /// `pg_rewind` was started and has not succeeded. The node's own files are saved aside.
-    Rewinding,
-    /// `pg_rewind` has succeeded. The node's own files must be restored and the standby configured.
-    #[serde(alias = "settling")]
-    Configuring,
-    /// A complete copy is ready to replace the data directory. If the node's own files are saved
-    /// aside, a rewind was started before.
-    #[serde(alias = "swapping")]
-    Replacing,
 }
 
 /// A change that a user has planned for later.

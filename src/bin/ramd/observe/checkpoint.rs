@@ -3,15 +3,15 @@
 use std::fs;
 
 use pgraft::lsn::Lsn;
+use pgraft::repair::Control;
 
-use super::control_data::ControlData;
 use super::server::Server;
 use crate::base::daemon::Daemon;
 use crate::base::error::Error;
 use crate::base::program::Program;
 
 /// The LSN of a record that recovery needs at its start, and that `pg_wal` certainly lacks.
-pub fn missing_record(daemon: &Daemon, server: &Server, control: &ControlData) -> Option<Lsn> {
+pub fn missing_record(daemon: &Daemon, server: &Server, control: &Control) -> Option<Lsn> {
     let wal = daemon.settings.data.join("pg_wal");
     // Its file system may not be mounted yet.
     fs::read_dir(&wal).ok()?.next()?.ok()?;
@@ -26,7 +26,7 @@ pub fn missing_record(daemon: &Daemon, server: &Server, control: &ControlData) -
         matches!(failure, Err(Error::ProgramFailed { status, .. }) if status.code() == Some(1))
     };
     // The first segment of a timeline has the last records of the one before.
-    let timelines = || first..=control.position().0.max(first);
+    let timelines = || first..=control.position().timeline.max(first);
     records.into_iter().find(|lsn| timelines().all(|at| is_missing(lsn, at)))
 }
 

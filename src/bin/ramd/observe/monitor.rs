@@ -9,6 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
+use pgraft::repair::policy::{Orders, ServerState};
 use pgraft::shmem::StatusPage;
 use pgraft::sys::{is_stopped, now_boottime_ns};
 
@@ -23,7 +24,8 @@ use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::base::threads;
-use crate::model::reporter::{Disk, ServerState};
+use crate::model::by_name;
+use crate::model::reporter::Disk;
 use crate::model::state::KnownMember;
 
 /// A node is silent for a moment whenever its server starts or stops.
@@ -125,7 +127,7 @@ fn probe_regularly(daemon: &Daemon, latest: &LatestProbe) {
     loop {
         let started = Instant::now();
         let result = server.postmaster().map(|postmaster| {
-            let result = match Target::local(daemon, &postmaster) {
+            let result = match Target::of(daemon, &postmaster) {
                 Some(target) => probe(&client, &target, daemon.settings.probe_timeout),
                 None => Probe {
                     took: Duration::ZERO,
@@ -205,7 +207,7 @@ impl Observer {
             false => unix_ms(),
         };
         let state = self.daemon.state.get();
-        let pgraft = &self.daemon.pgraft;
+        let Daemon { pgraft, settings, .. } = &self.daemon;
         let mut new = Snapshot {
             node_id: pgraft.node_id.get(),
             node_name: pgraft.node_name.clone(),
@@ -213,7 +215,13 @@ impl Observer {
             synchronous: self.daemon.pgraft_in_force().synchronous,
             is_strict: self.daemon.is_strict(),
             mistakes: self.daemon.settings.mistakes(&self.daemon.current_pgraft_conf()),
-            paused: page.as_ref().map_or(state.paused, |page| page.paused),
+            orders: Orders {
+                auto_start: settings.auto_start,
+                auto_rejoin: settings.auto_rejoin,
+                hung_timeout: settings.hung_timeout,
+                paused: page.as_ref().map_or(state.paused, |page| page.paused),
+                stopped: state.stopped_by_user,
+            },
             no_load_balance: state.no_load_balance,
             known_members: state.members,
             scheduled: state.scheduled,
@@ -267,7 +275,7 @@ impl Observer {
         let new_reason = now.state == ServerState::Rejecting && now.reason != before.reason;
         if now.state != before.state || new_reason {
             let colon = if now.reason.is_empty() { "" } else { ": " };
-            let (from, to) = (before.state.name(), now.state.name());
+            let (from, to) = (by_name::of(before.state), by_name::of(now.state));
             history.change("postgres", &format!("{from} -> {to}{colon}{}", now.reason));
         }
         if let Some(info) = &now.info {

@@ -96,7 +96,7 @@ impl Page {
     }
 
     /// Whether pgraft reports that this standby cannot follow the primary.
-    pub fn has_diverged(&self) -> bool {
+    pub fn cannot_follow(&self) -> bool {
         match self.supported_version {
             Some(_) => self.replication == Some(Replication::Diverged),
             // The library of pgraft 1.0 runs until the server is restarted after an upgrade.

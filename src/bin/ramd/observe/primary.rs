@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
-use std::{fmt, fs};
 
-use pgraft::cluster::{Address, Switch};
+use pgraft::cluster::{Address, WalPosition};
+use pgraft::lsn::Lsn;
 use pgraft::numbered::Numbered;
+use pgraft::repair::Primary;
 use pgraft::shmem::NodeState;
 use pgraft::timeline_history;
 
@@ -18,9 +19,9 @@ use super::control_data;
 use super::server::Server;
 use super::site::ask_other;
 use super::sql::{Client, Row, Target, first_value, query};
-use super::wal::{has_diverged, segment_of};
+use super::wal::segment_of;
 use crate::base::daemon::Daemon;
-use crate::base::error::{Error, NotPrimary, Result, SqlError};
+use crate::base::error::{Error, NotPrimary, Result};
 
 /// For short queries to a server that has just responded.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,33 +36,6 @@ const SQL: &str = "\
     FROM pgraft_status() s, (SELECT pg_is_in_recovery() AS r, \
         greatest(timeline_id, min_recovery_end_timeline) AS t \
         FROM pg_control_checkpoint(), pg_control_recovery()) q";
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Primary {
-    pub id: u32,
-    /// The address of its PostgreSQL server.
-    pub address: Address,
-    /// The timeline that it writes.
-    pub timeline: u32,
-    /// The timeline of its latest checkpoint. It differs from `timeline` until the promotion is
-    /// complete on disk.
-    pub checkpoint_timeline: u32,
-    pub segment_bytes: u64,
-    pub system_identifier: u64,
-    /// The name of its cluster, if that is the other site.
-    pub site: Option<String>,
-    /// Whether it leads a standby site.
-    pub is_standby: bool,
-}
-
-impl fmt::Display for Primary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.site {
-            Some(site) => write!(f, "site {site}"),
-            None => write!(f, "node {}", self.id),
-        }
-    }
-}
 
 /// Searches the primary among the known members.
 #[derive(Debug, Default)]
@@ -79,7 +53,7 @@ impl PrimarySearch {
         members.sort_by_key(|member| member.id != expected);
         let mut others = Vec::new();
         let own_timeline =
-            || control_data::read(&Server::new(daemon)).map_or(0, |own| own.position().0);
+            || control_data::read(&Server::new(daemon)).map_or(0, |own| own.position().timeline);
         for member in members {
             let client = self.clients.entry(member.id).or_default();
             let address = Address::parse(&member.pg_address);
@@ -103,9 +77,7 @@ impl PrimarySearch {
         }
         Err(Error::NoPrimary(others))
     }
-}
 
-impl PrimarySearch {
     /// Whether automatic failover is paused, by any other member that knows.
     pub fn is_paused(&mut self, daemon: &Daemon) -> Option<bool> {
         const SQL: &str = "SELECT paused FROM pgraft_status() WHERE has_quorum AND cluster_id = ";
@@ -181,79 +153,53 @@ fn parse(
     if known { Ok(primary) } else { Err(NotPrimary::UnexpectedAnswer) }
 }
 
-impl Primary {
-    pub fn ask_again(&self, daemon: &Daemon) -> std::result::Result<Primary, NotPrimary> {
-        ask(daemon, &Client::default(), self.id, self.address.clone(), self.site.clone())
-    }
+pub fn ask_again(daemon: &Daemon, primary: &Primary) -> std::result::Result<Primary, NotPrimary> {
+    ask(daemon, &Client::default(), primary.id, primary.address.clone(), primary.site.clone())
+}
 
-    /// Whether its history does not lead through this position. A standby may not be there yet.
-    pub fn has_left(&self, timeline: u32, lsn: u64, history: &[Switch]) -> bool {
-        !(self.is_standby && timeline > self.timeline)
-            && has_diverged(timeline, lsn, self.timeline, history)
+/// The timeline of the primary with its history.
+pub fn timeline(daemon: &Daemon, primary: &Primary) -> Result<WalPosition> {
+    let mut position = WalPosition { timeline: primary.timeline, ..WalPosition::default() };
+    if primary.timeline > 1 {
+        let file = timeline_history::file_name(primary.timeline);
+        let text = value(daemon, primary, &format!("SELECT pg_read_file('pg_wal/{file}')"))?;
+        position.history = timeline_history::parse(&text).ok_or(Error::TimelineHistory { file })?;
     }
+    Ok(position)
+}
 
-    /// Whether its timeline has the number of this server's, but another history. Two sites choose
-    /// their numbers independently.
-    pub fn reuses(&self, daemon: &Daemon, timeline: u32, history: &[Switch]) -> bool {
-        let file = daemon.settings.data.join("pg_wal").join(timeline_history::file_name(timeline));
-        let own = fs::read_to_string(file).ok().and_then(|text| timeline_history::parse(&text));
-        timeline == self.timeline && own.is_some_and(|own| own != history)
-    }
+pub fn has_wal_from(daemon: &Daemon, primary: &Primary, Lsn(lsn): Lsn) -> Result<bool> {
+    let sql = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'";
+    Ok(value(daemon, primary, sql)? <= segment_of(lsn, primary.segment_bytes))
+}
 
-    /// Fails if the local data directory belongs to another database system. Another cluster may
-    /// have the same name, and its server a member's former address.
-    pub fn check_system(&self, daemon: &Daemon, server: &Server) -> Result<()> {
-        if !server.has_data() {
-            return Ok(());
-        }
-        let ours = control_data::read(server)?.system_identifier;
-        if ours == self.system_identifier {
-            return Ok(());
-        }
-        Err(Error::OtherSystem {
-            node: self.id,
-            address: self.address.clone(),
-            theirs: self.system_identifier,
-            ours,
-            data: daemon.settings.data.clone(),
-        })
-    }
+/// The most advanced standby other than this node's, unless it is delayed or far behind.
+pub fn other_standby(daemon: &Daemon, primary: &Primary) -> Result<Option<u32>> {
+    let sql = format!(
+        "SELECT substr(application_name, 8) FROM pg_stat_replication \
+         WHERE application_name ~ '^pgraft_[0-9]+$' AND application_name <> 'pgraft_{}' \
+         AND state = 'streaming' AND coalesce(replay_lag < '1 min', true) \
+         ORDER BY replay_lsn DESC NULLS LAST",
+        daemon.pgraft.node_id
+    );
+    Ok(value(daemon, primary, &sql)?.parse().ok())
+}
 
-    /// The timelines before its own.
-    pub fn timeline_history(&self, daemon: &Daemon) -> Result<Vec<Switch>> {
-        if self.timeline == 1 {
-            return Ok(Vec::new());
-        }
-        let file = timeline_history::file_name(self.timeline);
-        let rows = self.query(daemon, &format!("SELECT pg_read_file('pg_wal/{file}')"))?;
-        let text = first_value(rows).unwrap_or_default();
-        timeline_history::parse(&text).ok_or(Error::TimelineHistory { file })
-    }
+/// The OIDs, names and paths of its tablespaces outside the data directory.
+pub fn tablespaces(daemon: &Daemon, primary: &Primary) -> Result<Vec<[String; 3]>> {
+    let sql = "SELECT oid, spcname, pg_tablespace_location(oid) FROM pg_tablespace \
+               WHERE pg_tablespace_location(oid) LIKE '/%'";
+    let columns = |row: Row| Vec::from_iter(row.into_iter().flatten()).try_into().ok();
+    Ok(rows(daemon, primary, sql)?.into_iter().filter_map(columns).collect())
+}
 
-    /// Whether it still has the WAL from this LSN on.
-    pub fn has_wal_from(&self, daemon: &Daemon, lsn: u64) -> Result<bool> {
-        let sql = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'";
-        let oldest = first_value(self.query(daemon, sql)?).unwrap_or_default();
-        Ok(oldest <= segment_of(lsn, self.segment_bytes))
-    }
+pub fn rows(daemon: &Daemon, primary: &Primary, sql: &str) -> Result<Vec<Row>> {
+    query(&Target::member(daemon, &primary.address), sql, TIMEOUT).map_err(Error::query(primary))
+}
 
-    /// The OIDs, names and paths of its tablespaces outside the data directory.
-    pub fn tablespaces(&self, daemon: &Daemon) -> Result<Vec<[String; 3]>> {
-        let sql = "SELECT oid, spcname, pg_tablespace_location(oid) FROM pg_tablespace \
-                   WHERE pg_tablespace_location(oid) LIKE '/%'";
-        let columns = |row: Row| Vec::from_iter(row.into_iter().flatten()).try_into().ok();
-        Ok(self.query(daemon, sql)?.into_iter().filter_map(columns).collect())
-    }
-
-    pub fn has_slot(&self, daemon: &Daemon, name: &str) -> Result<bool> {
-        let sql = format!("SELECT 1 FROM pg_replication_slots WHERE slot_name = '{name}'");
-        Ok(!self.query(daemon, &sql)?.is_empty())
-    }
-
-    pub fn query(&self, daemon: &Daemon, sql: &str) -> Result<Vec<Row>> {
-        query(&Target::member(daemon, &self.address), sql, TIMEOUT)
-            .map_err(|error: SqlError| Error::Query { server: self.to_string(), error })
-    }
+/// The first column of the first row; empty if there is none.
+pub fn value(daemon: &Daemon, primary: &Primary, sql: &str) -> Result<String> {
+    Ok(first_value(rows(daemon, primary, sql)?).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use pgraft::lsn::Lsn;
 use pgraft::sys::parent;
 
 use super::server::Server;
@@ -18,17 +19,30 @@ const WAITING_FOR_WAL: [&str; 2] = ["RecoveryWalStream", "RecoveryRetrieveRetryI
 const SQL: &str = "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'";
 
 /// Whether the recovery of a server that accepts connections waits for WAL.
-pub fn waits_for_wal(daemon: &Daemon, server: &Server) -> Result<bool> {
-    let postmaster = server.postmaster().ok_or(Error::ServerDown)?;
-    let target = Target::local(daemon, &postmaster).ok_or(Error::NotListening)?;
-    let rows = query(&target, SQL, daemon.settings.probe_timeout);
-    let rows = rows.map_err(|error| Error::Query { server: "local server".into(), error })?;
-    Ok(first_value(rows).is_some_and(|event| WAITING_FOR_WAL.contains(&event.as_str())))
+pub fn waits_for_wal(daemon: &Daemon) -> Result<bool> {
+    Ok(WAITING_FOR_WAL.contains(&local_value(daemon, SQL)?.as_str()))
+}
+
+/// Answers [`pgraft::repair::Question::EndsAt`].
+pub fn ends_at(daemon: &Daemon, timeline: u32, lsn: Lsn) -> Result<bool> {
+    let sql = format!(
+        "SELECT pg_current_wal_insert_lsn() = '{lsn}' \
+         AND pg_walfile_name(pg_current_wal_lsn()) LIKE '{timeline:08X}%' \
+         AND NOT EXISTS (SELECT FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') \
+         AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name !~ '^pgraft_') \
+         WHERE NOT pg_is_in_recovery()"
+    );
+    Ok(local_value(daemon, &sql)? == "t")
+}
+
+fn local_value(daemon: &Daemon, sql: &str) -> Result<String> {
+    let rows = query(&Target::local(daemon)?, sql, daemon.settings.probe_timeout);
+    Ok(first_value(rows.map_err(Error::query("local server"))?).unwrap_or_default())
 }
 
 /// What the startup process works on, from the titles of the server's processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct Startup {
     /// The newest timeline that recovery knows on its way to the target timeline.
     pub timeline: u32,
     /// The last 16 digits of the name of the segment that is replayed or needed next.
@@ -37,28 +51,27 @@ pub struct Progress {
     pub restoring: bool,
 }
 
-impl Progress {
-    pub fn read(server: &Server) -> Option<Progress> {
+impl Startup {
+    pub fn read(server: &Server) -> Option<Startup> {
         let processes = server.processes();
         let title = |pid: i32| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok();
-        let parse = |pid: &i32| Some((*pid, Progress::parse(title(*pid)?.trim_matches('\0'))?));
+        let parse = |pid: &i32| Some((*pid, Startup::parse(title(*pid)?.trim_matches('\0'))?));
         let (startup, progress) = processes.iter().find_map(parse)?;
         let restoring = processes.iter().any(|pid| parent(*pid) == Some(startup));
-        Some(Progress { restoring, ..progress })
+        Some(Startup { restoring, ..progress })
     }
 
     /// Parses `startup recovering 0000...` or `startup waiting for 0000...`.
-    fn parse(title: &str) -> Option<Progress> {
+    fn parse(title: &str) -> Option<Startup> {
         let name = title.split("startup").nth(1)?.split_whitespace().last()?;
         let (timeline, segment) = name.split_at_checked(8).filter(|_| is_segment_name(name))?;
         let timeline = u32::from_str_radix(timeline, 16).ok()?;
-        Some(Progress { timeline, segment: segment.to_owned(), restoring: false })
+        Some(Startup { timeline, segment: segment.to_owned(), restoring: false })
     }
 }
 
-/// Whether `pg_wal` has the segment after this one, on any timeline.
-pub fn has_next_segment(data: &Path, segment: &str, segment_bytes: u64) -> bool {
-    let Some(start) = segment_start(segment, segment_bytes) else { return false };
+/// Whether `pg_wal` has the segment after the one that begins here, on any timeline.
+pub fn has_next_segment(data: &Path, Lsn(start): Lsn, segment_bytes: u64) -> bool {
     let next = start + segment_bytes;
     let is_next = |name: &str| {
         is_segment_name(name) && segment_start(&name[8..], segment_bytes) == Some(next)
@@ -71,12 +84,13 @@ pub fn has_next_segment(data: &Path, segment: &str, segment_bytes: u64) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pgraft::lsn::Lsn;
 
     #[test]
     fn the_title_of_the_startup_process_names_the_segment() {
         for activity in ["recovering", "waiting for"] {
             let title = format!("postgres: node1: startup {activity} 000000030000000000000007");
-            let progress = Progress::parse(&title).unwrap();
+            let progress = Startup::parse(&title).unwrap();
             assert_eq!((progress.timeline, progress.segment.as_str()), (3, "0000000000000007"));
         }
         for other in [
@@ -84,7 +98,7 @@ mod tests {
             "postgres: node1: startup",
             "postgres: checkpointer",
         ] {
-            assert_eq!(Progress::parse(other), None, "{other}");
+            assert_eq!(Startup::parse(other), None, "{other}");
         }
     }
 
@@ -105,17 +119,17 @@ mod tests {
             page[8..16].copy_from_slice(&lsn.to_ne_bytes());
             fs::write(wal.join(name), page).unwrap();
         };
-        let has_next = |segment| has_next_segment(dir.path(), segment, 16 * MB);
-        assert!(!has_next("0000000000000005"));
+        let has_next = |segment: u64| has_next_segment(dir.path(), Lsn(segment * 16 * MB), 16 * MB);
+        assert!(!has_next(5));
         write("000000010000000000000006", 0);
-        assert!(!has_next("0000000000000005"), "an empty segment");
+        assert!(!has_next(5), "an empty segment");
         write("000000010000000000000006", 2 * 16 * MB);
-        assert!(!has_next("0000000000000005"), "a segment that was renamed");
+        assert!(!has_next(5), "a segment that was renamed");
         write("000000020000000000000006", 6 * 16 * MB);
-        assert!(has_next("0000000000000005") && !has_next("0000000000000006"));
+        assert!(has_next(5) && !has_next(6));
         write("000000020000000100000000", 1 << 32);
-        assert!(has_next("00000000000000FF"));
+        assert!(has_next(255));
         fs::write(wal.join("000000020000000000000008"), "short").unwrap();
-        assert!(!has_next("0000000000000007") && !has_next("none"));
+        assert!(!has_next(7));
     }
 }

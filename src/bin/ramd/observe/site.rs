@@ -122,7 +122,7 @@ fn ask_one(daemon: &Daemon, address: &Address) -> Result<SiteView> {
     let rows = query(&Target::member(daemon, address), SQL, daemon.settings.probe_timeout);
     let no_member = || SqlError::Local("it is not a member of a cluster".to_owned());
     rows.and_then(|rows| parse(&rows.concat(), address).ok_or_else(no_member))
-        .map_err(|error| Error::Query { server: address.to_string(), error })
+        .map_err(Error::query(address))
 }
 
 fn parse(row: &Row, address: &Address) -> Option<SiteView> {

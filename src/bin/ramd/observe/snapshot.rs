@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
+use pgraft::repair::policy::{Orders, ServerState};
 
 use super::page::{Page, PageError};
-use crate::model::reporter::{Disk, ServerState};
+use crate::model::reporter::Disk;
 use crate::model::state::{KnownMember, Scheduled};
 
 /// An older snapshot says nothing about the present.
@@ -29,9 +30,9 @@ pub struct Snapshot {
     pub cluster_id: String,
     pub page: Result<Page, PageError>,
     pub server: ServerStatus,
-    /// Whether automatic failover is paused. While the status page is unknown, this is its last
-    /// value, because a user may have paused the cluster to stop the server.
-    pub paused: bool,
+    /// While the status page is unknown, `paused` is its last value, because a user may have paused
+    /// the cluster to stop the server.
+    pub orders: Orders,
     /// Whether the roles of this node keep it from load balancers; also their last value.
     pub no_load_balance: bool,
     /// `synchronous_mode`.
@@ -60,7 +61,7 @@ impl Default for Snapshot {
             cluster_id: String::new(),
             page: Err(PageError::NotRead),
             server: ServerStatus::default(),
-            paused: false,
+            orders: Orders::default(),
             no_load_balance: false,
             synchronous: false,
             is_strict: true,

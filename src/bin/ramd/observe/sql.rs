@@ -13,9 +13,9 @@ use pgraft::cluster::Address;
 use pgraft::conninfo::{Conninfo, NOT_FOR_SOCKETS};
 use pgraft::sys::libpq::{Connection, QueryError};
 
-use super::server::Postmaster;
+use super::server::{Postmaster, Server};
 use crate::base::daemon::Daemon;
-use crate::base::error::SqlError;
+use crate::base::error::{Error, SqlError};
 use crate::base::threads;
 
 /// Settings of the role or the database that would make ramd's statements fail.
@@ -71,8 +71,14 @@ impl Target {
         Target::new(daemon, vec![address.host().to_owned()], address.port())
     }
 
-    /// The local server; `None` if it does not listen yet.
-    pub fn local(daemon: &Daemon, postmaster: &Postmaster) -> Option<Target> {
+    /// The local server.
+    pub fn local(daemon: &Daemon) -> Result<Target, Error> {
+        let postmaster = Server::new(daemon).postmaster().ok_or(Error::ServerDown)?;
+        Target::of(daemon, &postmaster).ok_or(Error::NotListening)
+    }
+
+    /// The same with its postmaster; `None` if that does not listen yet.
+    pub fn of(daemon: &Daemon, postmaster: &Postmaster) -> Option<Target> {
         let hosts = match &daemon.settings.host {
             Some(host) => vec![host.clone()],
             None => postmaster.hosts(&daemon.settings.data),

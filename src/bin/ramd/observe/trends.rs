@@ -8,7 +8,7 @@ use pgraft::sys::now_boottime_ns;
 
 use super::page::Page;
 use super::snapshot::{ServerInfo, Snapshot};
-use crate::model::reporter::ServerState;
+use pgraft::repair::policy::ServerState;
 
 /// A server that has worked for this time starts again without earlier failures.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
@@ -45,7 +45,7 @@ impl Trends {
         let now = snapshot.taken_ns;
         let since = |since: Option<u64>, is_so: bool| is_so.then(|| since.unwrap_or(now));
         let info = snapshot.server.info.as_ref();
-        let diverged = snapshot.page.as_ref().is_ok_and(Page::has_diverged);
+        let diverged = snapshot.page.as_ref().is_ok_and(Page::cannot_follow);
         let is_lost = |info: &ServerInfo| info.in_recovery && (!info.streaming || diverged);
         self.not_following_since = since(self.not_following_since, info.is_some_and(is_lost));
         let page = snapshot.page.as_ref().ok();
@@ -116,8 +116,8 @@ impl Trends {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::reporter::ServerState;
     use crate::observe::snapshot::ServerStatus;
+    use pgraft::repair::policy::ServerState;
     use pgraft::server::DIVERGED;
     use pgraft::shmem::View;
 

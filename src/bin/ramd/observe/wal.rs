@@ -1,10 +1,11 @@
 //! WAL positions (LSNs), segment names, and timelines.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
 use pgraft::cluster::Switch;
+use pgraft::timeline_history;
 
 /// A WAL page begins with magic number, flags, timeline, and its LSN.
 const PAGE_HEADER_BYTES: usize = 16;
@@ -36,15 +37,13 @@ pub fn first_lsn(path: &Path) -> Option<u64> {
     header.last_chunk::<8>().map(|lsn| u64::from_ne_bytes(*lsn))
 }
 
-/// Whether a server at this position has WAL that a primary with this timeline history lacks.
-pub fn has_diverged(timeline: u32, lsn: u64, primary_timeline: u32, history: &[Switch]) -> bool {
-    let end = history.iter().find(|switch| switch.timeline == timeline);
-    timeline != primary_timeline && end.is_none_or(|switch| lsn > switch.ends)
-}
-
-/// Where a timeline history leaves this timeline.
-pub fn fork_lsn(timeline: u32, history: &[Switch]) -> Option<u64> {
-    history.iter().find(|switch| switch.timeline == timeline).map(|switch| switch.ends)
+/// The history of a timeline in a data directory; empty if it has none that can be read.
+pub fn history_of(data: &Path, timeline: u32) -> Vec<Switch> {
+    let bytes = fs::read(data.join("pg_wal").join(timeline_history::file_name(timeline)));
+    bytes
+        .ok()
+        .and_then(|bytes| timeline_history::parse(&String::from_utf8_lossy(&bytes)))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -61,15 +60,5 @@ mod tests {
         assert_eq!(segment_of(MB, MB), "0000000000000001");
         assert_eq!(segment_start("0000000100000002", 16 * MB), Some(0x1_0200_0000));
         assert_eq!(segment_start("short", 16 * MB), None);
-    }
-
-    #[test]
-    fn a_server_with_wal_after_the_fork_has_diverged() {
-        let history = [Switch { timeline: 1, ends: 100 }, Switch { timeline: 2, ends: 200 }];
-        assert!(!has_diverged(3, 1000, 3, &history));
-        assert!(!has_diverged(1, 100, 3, &history) && has_diverged(1, 101, 3, &history));
-        assert!(!has_diverged(2, 200, 3, &history) && has_diverged(2, 201, 3, &history));
-        assert!(has_diverged(4, 1, 3, &history), "a timeline unknown to the primary");
-        assert_eq!((fork_lsn(1, &history), fork_lsn(4, &history)), (Some(100), None));
     }
 }

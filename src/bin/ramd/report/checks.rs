@@ -117,7 +117,7 @@ impl Check {
             Check::SiteLeader => status.leads_site().then_some(()).ok_or(Reason::NotSiteLeader),
             Check::Readiness => readiness(status, query),
             // A failed check makes Kubernetes restart the container, which a pause must prevent.
-            Check::Liveness if status.snapshot.paused => Ok(()),
+            Check::Liveness if status.snapshot.orders.paused => Ok(()),
             Check::Liveness => status.check_fresh(),
             Check::Health => filter(),
             Check::ReadOnly | Check::ReadOnlySync if is_leader => filter(),
@@ -380,7 +380,7 @@ mod tests {
         let mut status = standby();
         change_snapshot(&mut status, |snapshot| snapshot.taken_ns -= 3 * SECOND);
         assert!(ask(&status, "/liveness").unwrap().is_err());
-        change_snapshot(&mut status, |snapshot| snapshot.paused = true);
+        change_snapshot(&mut status, |snapshot| snapshot.orders.paused = true);
         assert_eq!(ask(&status, "/liveness"), Some(Ok(())));
     }
 
@@ -435,7 +435,7 @@ mod tests {
 
     #[test]
     fn a_server_that_does_not_respond_fails_the_checks() {
-        use crate::model::reporter::ServerState::{Hung, Rejecting, Stopped, Unknown};
+        use pgraft::repair::policy::ServerState::{Hung, Rejecting, Stopped, Unknown};
         for state in [Stopped, Hung, Rejecting, Unknown] {
             let mut status = primary();
             status.page = Err(PageError::WorkerEnded);

@@ -40,7 +40,7 @@ impl Cluster {
             scope: snapshot.cluster_id.clone(),
             members,
             witnesses,
-            pause: page.map_or(snapshot.paused, |page| page.paused),
+            pause: page.map_or(snapshot.orders.paused, |page| page.paused),
             synchronous_mode: snapshot.synchronous,
             standbys_needed: page.and_then(|page| page.standbys_needed),
             is_strict: snapshot.is_strict,
@@ -182,11 +182,11 @@ mod tests {
     use super::*;
     use crate::model::cluster::Cluster;
     use crate::model::member::{Role, State};
-    use crate::model::reporter::ServerState;
     use crate::model::state::KnownMember;
     use crate::observe::page::PageError;
     use crate::report::samples::*;
     use pgraft::cluster::PgRole;
+    use pgraft::repair::policy::ServerState;
 
     /// The view of a node whose server and pgraft are down.
     fn stopped(mut status: Status) -> Cluster {

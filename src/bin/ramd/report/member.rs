@@ -2,11 +2,12 @@
 
 use pgraft::cluster::{Address, PgRole};
 use pgraft::lsn::Lsn;
+use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{MemberView, NodeState};
 
 use super::status::Status;
 use crate::model::member::{Member, Role, RoleValues, State};
-use crate::model::reporter::{Reporter, ServerState};
+use crate::model::reporter::Reporter;
 use crate::model::state::KnownMember;
 use crate::observe::page::Page;
 use crate::observe::snapshot::Standby;

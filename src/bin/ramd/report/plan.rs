@@ -10,10 +10,10 @@ use super::status::Status;
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, SiteChange};
-use crate::model::reporter::ServerState;
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::sql::literal;
+use pgraft::repair::policy::ServerState;
 
 /// Where a change is executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -319,7 +319,7 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
         }
         _ => {}
     }
-    let consequence = match status.snapshot.paused {
+    let consequence = match status.snapshot.orders.paused {
         _ if command == Command::Reload => "",
         _ if status.page.as_ref().map_or(0, |page| page.primary_id) != own => "",
         true => "; it remains the primary",
@@ -438,9 +438,9 @@ pub fn settings_statement(
 mod tests {
     use super::*;
     use crate::model::change::{Change, Command};
-    use crate::model::reporter::ServerState;
     use crate::observe::page::PageError;
     use crate::report::samples::*;
+    use pgraft::repair::policy::ServerState;
     use pgraft::shmem::NodeState;
 
     fn switchover(leader: Option<&str>, candidate: Option<&str>) -> Change {

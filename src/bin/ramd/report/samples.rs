@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use pgraft::cluster::{Address, PgRole, SiteRole};
+use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{
     ConsensusStatus, Fence, FenceMode, MemberView, NodeState, PeerCounters, RaftRole, View,
 };
 
 use super::status::Status;
-use crate::model::reporter::{Activity, ServerState};
+use crate::model::reporter::Activity;
 use crate::observe::page::Page;
 use crate::observe::snapshot::{ServerInfo, ServerStatus, Snapshot, Standby};
 

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgraft::cluster::PgRole;
+use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{FenceMode, Replication, Standing};
 
 use crate::model::cluster::SiteLink;
 use crate::model::member::Role;
-use crate::model::reporter::{Activity, ServerState};
+use crate::model::reporter::Activity;
 use crate::observe::page::{Page, PageError};
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, ServerInfo, Snapshot};
 

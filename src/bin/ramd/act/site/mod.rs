@@ -83,9 +83,7 @@ pub fn set(
 }
 
 fn execute(daemon: &Daemon, server: &Address, sql: &str) -> Result<()> {
-    query(&Target::member(daemon, server), sql, LONG)
-        .map(drop)
-        .map_err(|error| Error::Query { server: server.to_string(), error })
+    query(&Target::member(daemon, server), sql, LONG).map(drop).map_err(Error::query(server))
 }
 
 /// Waits until the leader among these servers has an answer for which `holds`.

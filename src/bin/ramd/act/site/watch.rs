@@ -127,7 +127,7 @@ fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
         let sql = format!("SELECT pg_replication_slot_advance('{SITE_SLOT}', '{}')", Lsn(needed));
         let advanced =
             query(&Target::member(daemon, &other.address), &sql, daemon.settings.probe_timeout);
-        advanced.map_err(|error| Error::Query { server: other.address.to_string(), error })?;
+        advanced.map_err(Error::query(&other.address))?;
     }
     Ok(())
 }

@@ -1,0 +1,82 @@
+//! Whether a server that does not start, or a standby that receives no WAL, needs a repair.
+
+use super::{Facts, Goal, Next, Progress, Question, Step};
+use crate::cluster::WalPosition;
+use crate::lsn::Lsn;
+
+/// The recovery of a standby.
+#[derive(Clone, Debug, Default)]
+pub struct Recovery {
+    /// The end of the replayed WAL; `None` while the server accepts no connections.
+    pub replayed: Option<WalPosition>,
+    /// The beginning of the segment that it replays or needs next, if that is known.
+    pub segment: Option<Lsn>,
+    /// pgraft reports that it cannot follow. It knows this also of a standby that receives the
+    /// timeline of the primary, but has replayed too much of an older one.
+    pub cannot_follow: bool,
+    /// A user has paused the replay.
+    pub is_paused: bool,
+    /// It has been at its position for long.
+    pub is_stuck: bool,
+    /// `restore_command` is running.
+    pub is_restoring: bool,
+}
+
+/// Whether a standby can follow the primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Diagnosis {
+    /// It can, or will receive WAL later, for this reason.
+    Healthy(&'static str),
+    /// It never can, for this reason.
+    Needs(Goal, String),
+}
+
+/// Examines a standby that receives no WAL.
+pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
+    let (mut facts, primary) = (facts.clone(), facts.primary.clone()?);
+    let healthy = |reason| Ok(Diagnosis::Healthy(reason));
+    facts.check_system()?;
+    facts.run(Step::DropLostSlot)?;
+    let needed = if let Some(own) = &recovery.replayed {
+        if primary.has_left(own, &facts.primary_timeline()??) || recovery.cannot_follow {
+            let reason = format!("it has WAL that {primary} does not have");
+            return Ok(Diagnosis::Needs(Goal::Standby, reason));
+        } else if recovery.is_paused {
+            return healthy("its replay is paused");
+        } else if !recovery.is_stuck {
+            return healthy("it replays WAL that it has");
+        } else if !facts.ask(Question::WaitsForWal)?? {
+            return healthy("its replay is delayed");
+        }
+        // An incomplete record begins before the end of the replayed WAL.
+        Lsn(own.lsn).max(recovery.segment.unwrap_or_default())
+    } else {
+        let Some(segment) = recovery.segment else {
+            return healthy("the progress of its recovery is unknown");
+        };
+        let is_busy = !recovery.is_stuck || recovery.is_restoring;
+        if is_busy || facts.ask(Question::HasSegmentAfter(segment))?? {
+            return healthy("it is recovering");
+        }
+        segment
+    };
+    if facts.ask(Question::PrimaryHasWal(needed))?? {
+        return healthy("the primary has the WAL that it needs");
+    }
+    Ok(Diagnosis::Needs(Goal::Copy, format!("{primary} has removed the WAL from {needed} on")))
+}
+
+/// After a failed start: why no start can make a standby of this data directory, if that is so.
+/// Without a primary there is no repair, so further starts are the only hope.
+pub fn of_failed_start(facts: &Facts, progress: &Progress) -> Next<Option<String>> {
+    if let Some(method) = progress.unproven_methods.last() {
+        return Ok(Some(format!("its copy by {method} does not work")));
+    }
+    let (mut facts, primary) = (facts.clone(), facts.primary.clone()?);
+    let own = facts.control()??.position();
+    if let Some(lsn) = facts.missing_record()? {
+        return Ok(Some(format!("its WAL lacks the record at {lsn}, where recovery begins")));
+    }
+    let has_left = primary.has_left(&own, &facts.primary_timeline()??);
+    Ok(has_left.then(|| format!("it has WAL that {primary} does not have")))
+}

@@ -1,0 +1,210 @@
+//! What a repair knows of this server and of the primary.
+
+use std::cmp::Ordering;
+use std::fmt;
+
+use super::{Answers, Known, Next, Question, Step, refuse};
+use crate::cluster::{Address, Switch, WalPosition};
+use crate::lsn::Lsn;
+
+/// The facts of one attempt. A new attempt begins without answers.
+#[derive(Clone, Debug)]
+pub struct Facts {
+    /// The server to follow, as it was at the beginning.
+    pub primary: Known<Primary>,
+    /// Whether steps have succeeded.
+    pub outcomes: Answers<()>,
+    /// Yes or no.
+    pub truths: Answers<bool>,
+    /// For [`Question::Control`].
+    pub controls: Answers<Control>,
+    /// For [`Question::PrimaryTimeline`]. Their LSNs are 0.
+    pub timelines: Answers<WalPosition>,
+    /// For [`Question::OtherStandby`].
+    pub standbys: Answers<Option<u32>>,
+    /// For [`Question::MissingRecord`].
+    pub records: Answers<Option<Lsn>>,
+}
+
+impl Facts {
+    /// The facts before the first step.
+    pub fn new(primary: Known<Primary>) -> Facts {
+        let (outcomes, truths, controls, timelines, standbys, records) = Default::default();
+        Facts { primary, outcomes, truths, controls, timelines, standbys, records }
+    }
+
+    /// A step whose failure the decision handles.
+    pub(super) fn attempt(&mut self, step: Step) -> Next<Known<()>> {
+        self.outcomes.to(step)
+    }
+
+    /// A step that must succeed.
+    pub(super) fn run(&mut self, step: Step) -> Next<()> {
+        Ok(self.attempt(step)??)
+    }
+
+    pub(super) fn ask(&mut self, question: Question) -> Next<Known<bool>> {
+        self.truths.to(Step::Ask(question))
+    }
+
+    pub(super) fn control(&mut self) -> Next<Known<Control>> {
+        self.controls.to(Step::Ask(Question::Control))
+    }
+
+    pub(super) fn primary_timeline(&mut self) -> Next<Known<WalPosition>> {
+        self.timelines.to(Step::Ask(Question::PrimaryTimeline))
+    }
+
+    /// `None` also if that is unknown.
+    pub(super) fn missing_record(&mut self) -> Next<Option<Lsn>> {
+        Ok(self.records.to(Step::Ask(Question::MissingRecord))?.ok().flatten())
+    }
+
+    /// Fails if the data directory belongs to another database cluster. Another cluster may have the
+    /// same name, and its server a member's former address.
+    pub(super) fn check_system(&mut self) -> Next<()> {
+        let Primary { id, address, system_identifier: theirs, .. } = self.primary.clone()?;
+        if !self.ask(Question::HasData)?? {
+            return Ok(());
+        }
+        let ours = self.control()??.system_identifier;
+        let difference = format!("system identifier {theirs}, but this server has {ours}");
+        match ours == theirs {
+            true => Ok(()),
+            false => {
+                refuse(format!("node {id} at {address} has {difference}; nothing was changed"), "")
+            }
+        }
+    }
+}
+
+/// What a repair must remember when ramd or the machine restarts: a part of `state.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize), serde(default))]
+pub struct Progress {
+    /// The stage of the repair.
+    #[cfg_attr(feature = "ramd", serde(rename = "repair", alias = "step"))]
+    pub stage: Stage,
+    /// The method of a copy that is not complete yet.
+    pub copying_by: Option<String>,
+    /// A user has requested a copy, which has neither ended nor failed yet.
+    pub copy_requested: bool,
+    /// The methods other than `basebackup` that have made copies since the server last worked.
+    pub unproven_methods: Vec<String>,
+}
+
+/// How far the conversion of this server to a standby has come. While it is not `None`, no server
+/// may be started on the data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "ramd", serde(rename_all = "lowercase"))]
+pub enum Stage {
+    /// The data directory is whole.
+    #[default]
+    None,
+    /// `pg_rewind` was started and has not succeeded. The node's own files are saved aside.
+    Rewinding,
+    /// `pg_rewind` has succeeded. The node's own files must be restored and the standby configured.
+    #[cfg_attr(feature = "ramd", serde(alias = "settling"))]
+    Configuring,
+    /// A complete copy is ready to replace the data directory. If the node's own files are saved
+    /// aside, a rewind was started before.
+    #[cfg_attr(feature = "ramd", serde(alias = "swapping"))]
+    Replacing,
+}
+
+/// The server that this one has to follow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Primary {
+    /// The id of its node.
+    pub id: u32,
+    /// The address of its PostgreSQL server.
+    pub address: Address,
+    /// The timeline that it writes.
+    pub timeline: u32,
+    /// The timeline of its latest checkpoint. It differs from `timeline` until the promotion is
+    /// complete on disk.
+    pub checkpoint_timeline: u32,
+    /// `wal_segment_size`
+    pub segment_bytes: u64,
+    /// Identifies the database cluster.
+    pub system_identifier: u64,
+    /// The name of its cluster, if that is the other site.
+    pub site: Option<String>,
+    /// Whether it leads a standby site.
+    pub is_standby: bool,
+}
+
+impl fmt::Display for Primary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.site {
+            Some(site) => write!(f, "site {site}"),
+            None => write!(f, "node {}", self.id),
+        }
+    }
+}
+
+impl Primary {
+    /// [`has_diverged`], except that the leader of a standby site may not have reached this
+    /// server's timeline yet.
+    pub(super) fn has_left(&self, own: &WalPosition, theirs: &WalPosition) -> bool {
+        !(self.is_standby && own.timeline > theirs.timeline) && has_diverged(own, theirs)
+    }
+}
+
+/// Whether a server at `own` has WAL that is not in the history of `other`, so that it can never
+/// follow that. Two sites choose the numbers of their timelines independently, so the same number
+/// may have another history.
+pub fn has_diverged(own: &WalPosition, other: &WalPosition) -> bool {
+    match own.timeline == other.timeline {
+        true => !own.history.is_empty() && own.history != other.history,
+        false => own.compare(other) != Some(Ordering::Less),
+    }
+}
+
+/// What ramd uses of the output of `pg_controldata`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Control {
+    /// For example `in production` or `shut down`.
+    pub state: String,
+    /// The timeline of the latest checkpoint.
+    pub timeline: u32,
+    /// The timeline of the minimum recovery point; 0 if there is none.
+    pub recovery_timeline: u32,
+    /// Identifies the database cluster.
+    pub system_identifier: u64,
+    /// The record of the latest checkpoint.
+    pub checkpoint_lsn: Lsn,
+    /// The record with which its recovery begins.
+    pub redo_lsn: Lsn,
+    /// The minimum recovery point; 0 if there is none.
+    pub recovery_lsn: Lsn,
+    /// The values of `STANDBY_LIMITS` on the primary, as far as its WAL is replayed.
+    pub limits: [u32; 5],
+    /// The secret of [`crate::site_proof`].
+    pub nonce: String,
+    /// Whether data pages have checksums.
+    pub has_checksums: bool,
+    /// The history of the later of the two timelines; empty if unknown.
+    pub history: Vec<Switch>,
+}
+
+impl Control {
+    /// The position up to which the data files have changes.
+    pub fn position(&self) -> WalPosition {
+        // The record of the checkpoint begins at its LSN, so the data go beyond that.
+        let checkpoint = (self.timeline, self.checkpoint_lsn.0 + 1);
+        let (timeline, lsn) = checkpoint.max((self.recovery_timeline, self.recovery_lsn.0));
+        WalPosition { timeline, lsn, history: self.history.clone() }
+    }
+
+    /// Whether the server was a primary, and has crashed.
+    pub fn needs_crash_recovery(&self) -> bool {
+        matches!(self.state.as_str(), "in production" | "shutting down" | "in crash recovery")
+    }
+
+    /// Whether the data files are complete without recovery.
+    pub fn is_shut_down(&self) -> bool {
+        matches!(self.state.as_str(), "shut down" | "shut down in recovery")
+    }
+}

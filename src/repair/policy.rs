@@ -1,0 +1,231 @@
+//! Whether to start, stop, check or repair the server. The Raft log decides which node is the
+//! primary, not ramd.
+
+use std::time::Duration;
+
+use super::Stage;
+use crate::cluster::PgRole;
+
+/// A standby that has not followed for this time is checked. pgraft connects it to a new primary
+/// earlier, if the standby can follow at all.
+const CHECK_STANDBY_AFTER: Duration = Duration::from_secs(5);
+/// A server that has rejected connections for this time is checked. Recovery may take hours.
+const CHECK_RECOVERY_AFTER: Duration = Duration::from_secs(20);
+/// Standbys that all need a restart begin so far apart, because the primary needs their votes.
+const RESTARTS_APART: Duration = Duration::from_secs(3);
+
+/// The server as ramd's probes find it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "ramd", serde(rename_all = "lowercase"))]
+pub enum ServerState {
+    /// It was not probed yet, or cannot be.
+    #[default]
+    Unknown,
+    /// There is no postmaster.
+    Stopped,
+    /// The server refuses ramd's connection, for example while it starts.
+    Rejecting,
+    /// The server does not respond within `probe_timeout_ms`.
+    Hung,
+    /// The server responds.
+    Running,
+}
+
+/// What users have ordered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Orders {
+    /// `auto_start_enabled`
+    pub auto_start: bool,
+    /// `auto_rejoin_enabled`
+    pub auto_rejoin: bool,
+    /// `hung_timeout_seconds`
+    pub hung_timeout: Duration,
+    /// Automatic failover is paused.
+    pub paused: bool,
+    /// The server was stopped through ramd.
+    pub stopped: bool,
+}
+
+impl Orders {
+    /// Why ramd does not start a server that is down; `None` if it does.
+    pub fn keep_down(&self) -> Option<&'static str> {
+        match self {
+            Orders { stopped: true, .. } => Some("the server was stopped through the API"),
+            Orders { paused: true, .. } => {
+                Some("the server is down, and automatic failover is paused")
+            }
+            Orders { auto_start: false, .. } => {
+                Some("the server is down, and auto_start_enabled is off")
+            }
+            _ => None,
+        }
+    }
+}
+
+/// What ramd observes now, and has observed over time.
+#[derive(Clone, Debug, Default)]
+pub struct Situation {
+    /// The state of the server.
+    pub server: ServerState,
+    /// Why that is not `Running`, or else why `node` is unknown.
+    pub reason: String,
+    /// How long the server has been in its state.
+    pub in_state: Duration,
+    /// The postmaster says that it takes clients.
+    pub is_ready: bool,
+    /// The server answers that it is in recovery.
+    pub is_standby: bool,
+    /// The server may belong to a member, but runs without pgraft.
+    pub lacks_pgraft: bool,
+    /// It still runs with a value that was taken back.
+    pub has_failed_settings: bool,
+    /// Why the data directory cannot be used, if a start has failed for that reason.
+    pub unusable_data: Option<String>,
+    /// How long the standby has received no WAL that it can replay.
+    pub not_following: Duration,
+    /// How long the server has written no WAL.
+    pub without_wal: Duration,
+    /// How long its replay has waited for higher settings.
+    pub with_low_settings: Option<Duration>,
+    /// The node is being added to a cluster.
+    pub is_joining: bool,
+    /// The stage of an earlier repair.
+    pub stage: Stage,
+    /// What pgraft's status page says, if that is known.
+    pub node: Option<Node>,
+}
+
+/// This node by pgraft's status page.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Node {
+    /// `raft_node_id`
+    pub id: u32,
+    /// The primary in the log; 0 if there is none.
+    pub primary: u32,
+    /// The role of this server.
+    pub role: Option<PgRole>,
+    /// The node is a member of the cluster.
+    pub is_member: bool,
+    /// It has a leader and has applied its log. After a start, it first shows an old part.
+    pub is_current: bool,
+    /// The cluster is a standby site.
+    pub in_standby_site: bool,
+    /// No server could commit while this one is down.
+    pub is_needed_for_majority: bool,
+    /// The number of standbys with lower ids.
+    pub earlier_standbys: u32,
+}
+
+/// The next action, with its reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Do nothing. The reason may be empty.
+    Watch(String),
+    /// Start the server.
+    Start(String),
+    /// Stop the server immediately, because it hangs, and start it.
+    Restart(String),
+    /// Stop the server.
+    Stop(String),
+    /// Restart the server with settings that work, such as those that the WAL of its primary needs.
+    ChangeSettings(String),
+    /// Make the server a standby of the primary.
+    Rejoin(String),
+    /// Restart the primary as a standby, because its site was demoted.
+    Demote,
+    /// Check whether the standby can follow the primary.
+    CheckStandby(String),
+    /// Continue to create a new member.
+    Join,
+}
+
+/// The one action that leads towards what the Raft log has decided.
+pub fn decide(now: &Situation, orders: &Orders) -> Action {
+    let watch = |reason: &str| Action::Watch(reason.to_owned());
+    let may_restart = orders.auto_start && !orders.paused;
+    match now.server {
+        _ if now.is_joining => Action::Join,
+        _ if now.stage != Stage::None => match orders.auto_rejoin {
+            true => Action::Rejoin("an earlier repair is incomplete".to_owned()),
+            false => watch("an earlier repair is incomplete, but auto_rejoin_enabled is off"),
+        },
+        ServerState::Stopped => match (orders.keep_down(), &now.unusable_data) {
+            (Some(reason), _) => watch(reason),
+            (None, Some(cause)) if orders.auto_rejoin => {
+                Action::Rejoin(format!("the server cannot start: {cause}"))
+            }
+            (None, _) => Action::Start("the server is down".to_owned()),
+        },
+        // This applies in any other state, because the bad value may keep ramd from logging in.
+        _ if now.has_failed_settings && may_restart => {
+            Action::ChangeSettings("the server does not work with its new settings".to_owned())
+        }
+        ServerState::Hung if serves_sessions(now, orders) => {
+            watch("logins do not complete, but pgraft reports that the server works")
+        }
+        ServerState::Hung => {
+            let is_due = !orders.hung_timeout.is_zero() && now.in_state >= orders.hung_timeout;
+            let seconds = now.in_state.as_secs();
+            match may_restart && is_due {
+                true => Action::Restart(format!("the server has not responded for {seconds} s")),
+                false => watch("the server does not respond"),
+            }
+        }
+        ServerState::Rejecting if now.in_state >= CHECK_RECOVERY_AFTER && may_rejoin(orders) => {
+            Action::CheckStandby("the server does not accept connections".to_owned())
+        }
+        ServerState::Running if now.lacks_pgraft => {
+            Action::Stop("the server of a member runs without pgraft".to_owned())
+        }
+        ServerState::Running if let Some(node) = &now.node => running(now, node, orders),
+        ServerState::Unknown | ServerState::Rejecting | ServerState::Running => watch(&now.reason),
+    }
+}
+
+/// Whether a server on which ramd cannot log in is of use to the sessions that it has.
+fn serves_sessions(now: &Situation, orders: &Orders) -> bool {
+    now.node.is_some_and(|node| match node.role {
+        Some(PgRole::Primary) if node.primary != node.id => false,
+        Some(PgRole::Primary) if now.without_wal < orders.hung_timeout => true,
+        _ => now.is_ready,
+    })
+}
+
+fn may_rejoin(orders: &Orders) -> bool {
+    orders.auto_rejoin && !orders.paused
+}
+
+fn running(now: &Situation, node: &Node, orders: &Orders) -> Action {
+    let (nothing, primary) = (Action::Watch(String::new()), node.primary);
+    if node.in_standby_site && !now.is_standby {
+        return if node.is_current { Action::Demote } else { nothing };
+    }
+    if !node.is_member || primary == 0 || (primary == node.id && !node.in_standby_site) {
+        return nothing;
+    }
+    if !now.is_standby {
+        let reason = format!("node {primary} is the primary, but this server is not a standby");
+        return match (orders.auto_rejoin, orders.paused) {
+            (true, false) => Action::Rejoin(reason),
+            (false, _) => Action::Watch(format!("{reason}; auto_rejoin_enabled is off")),
+            (_, true) => Action::Watch(format!("{reason}; automatic failover is paused")),
+        };
+    }
+    if let Some(waited) = now.with_low_settings {
+        let reason = "the standby has lower settings than the primary".to_owned();
+        let is_due =
+            !node.is_needed_for_majority && waited >= RESTARTS_APART * node.earlier_standbys;
+        return match orders.auto_start && !orders.paused && is_due {
+            true => Action::ChangeSettings(reason),
+            false => Action::Watch(reason),
+        };
+    }
+    match now.not_following >= CHECK_STANDBY_AFTER && may_rejoin(orders) {
+        true if primary == node.id => {
+            Action::CheckStandby("the standby does not follow the other site".to_owned())
+        }
+        true => Action::CheckStandby(format!("the standby does not follow node {primary}")),
+        false => nothing,
+    }
+}

@@ -1,0 +1,346 @@
+//! Makes this server a standby of the primary: by a restart, by `pg_rewind`, or by a new copy that
+//! replaces the data directory when it is complete (docs/decisions/repair.md).
+
+use super::{Control, CopyMethod, Facts, Method, Next, Primary, Progress, Question};
+use super::{Shutdown, Stage, Step, caught, has_diverged, refuse};
+use crate::cluster::WalPosition;
+use crate::lsn::Lsn;
+
+/// So often `pg_rewind` is tried for an unknown reason before the whole primary is copied.
+const REWINDS_MAX: u32 = 5;
+
+/// What a repair is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Goal {
+    /// A standby by the cheapest method that works.
+    #[default]
+    Standby,
+    /// A copy, because nothing else can work.
+    Copy,
+    /// A copy, because a user wants it.
+    Reinit,
+}
+
+/// The goal of an attempt, its settings, and what earlier attempts of this ramd have shown.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// What it is for.
+    pub goal: Goal,
+    /// `auto_clone_enabled`
+    pub may_copy: bool,
+    /// `create_replica_method`
+    pub methods: Vec<CopyMethod>,
+    /// `copy_from`
+    pub from_standby: bool,
+    /// No server could commit while this one is down.
+    pub is_needed_for_majority: bool,
+    /// The data directory does not exist.
+    pub lacks_directory: bool,
+    /// The last start has failed because of the data.
+    pub cannot_start: bool,
+    /// The method of the last repair, if the server has not worked since.
+    pub last_method: Option<Method>,
+    /// How often `pg_rewind` has failed in this repair although the primary answered.
+    pub failed_rewinds: u32,
+}
+
+/// The end of an attempt that has not failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The server is a stopped standby. This method has made it one.
+    Repaired(Method),
+    /// Nothing was changed, for this reason.
+    Wait(String),
+}
+
+/// The next step of an attempt that has begun with this progress.
+pub fn next(request: &Request, facts: &Facts, progress: &Progress) -> Next<Outcome> {
+    Repair { request, facts: facts.clone(), progress: progress.clone() }.choose()
+}
+
+/// Why a restored backup cannot become a standby of the primary with this timeline.
+pub fn check_backup(
+    backup: &Control,
+    primary: &Primary,
+    timeline: &WalPosition,
+) -> Result<(), &'static str> {
+    if backup.system_identifier != primary.system_identifier {
+        Err("it is a backup of another database cluster")
+    } else if has_diverged(&backup.position(), timeline) {
+        Err("it is not in the history of the primary")
+    } else {
+        Ok(())
+    }
+}
+
+struct Repair<'a> {
+    request: &'a Request,
+    facts: Facts,
+    progress: Progress,
+}
+
+impl Repair<'_> {
+    fn choose(&mut self) -> Next<Outcome> {
+        let (request, stage) = (self.request, self.progress.stage);
+        if request.is_needed_for_majority {
+            return Ok(Outcome::Wait("the primary needs the vote of this server".to_owned()));
+        }
+        // After the first of two renames this server cannot be the primary, and the copy is the
+        // only way on.
+        let is_half_swapped = stage == Stage::Replacing && request.lacks_directory;
+        if !is_half_swapped && let Err(fault) = &self.facts.primary {
+            return Ok(Outcome::Wait(fault.message.clone()));
+        }
+        if stage == Stage::Replacing && request.goal != Goal::Reinit {
+            return self.by(Method::Copy, |this| this.facts.run(Step::Swap).map(|()| false));
+        }
+        if let Err(fault) = caught(self.facts.check_system())? {
+            self.facts.run(Step::Refuse(fault.message.clone()))?;
+            return Err(fault.into());
+        }
+        if request.goal == Goal::Reinit {
+            return self.reinitialize();
+        }
+        // If the server cannot start after a rewind or a restore, only another copy helps.
+        let was_repaired = request.last_method == Some(Method::Rewind)
+            || !self.progress.unproven_methods.is_empty();
+        let may_rewind = request.goal == Goal::Standby
+            && !(request.cannot_start && was_repaired)
+            && !self.shares_timeline()?;
+        if may_rewind && stage == Stage::None && self.ends_at_fork()? {
+            return self.by(Method::Demote, Repair::demote);
+        }
+        let primary = self.facts.primary.clone()?;
+        if primary.checkpoint_timeline != primary.timeline {
+            self.facts.run(Step::Checkpoint)?;
+        }
+        if stage == Stage::Configuring {
+            return self.by(Method::Rewind, |this| this.configure().map(|()| false));
+        }
+        if may_rewind || stage == Stage::Rewinding {
+            let mut lacks_wal = false;
+            match caught(self.by(Method::Rewind, |this| this.rewind(&mut lacks_wal)))? {
+                Err(_) if self.copies_instead(lacks_wal)? => {}
+                outcome => return Ok(outcome?),
+            }
+        }
+        if !request.may_copy {
+            return refuse(
+                "a new copy of the primary is needed, but auto_clone_enabled is off",
+                "",
+            );
+        }
+        self.by(Method::Copy, Repair::copy)
+    }
+
+    /// `steps` return whether it is certain that the primary has all transactions of this server.
+    fn by(&mut self, method: Method, steps: impl FnOnce(&mut Self) -> Next<bool>) -> Next<Outcome> {
+        self.facts.run(Step::Begin(method))?;
+        let outcome = caught(steps(self))?;
+        self.facts.run(Step::End(method, outcome.clone()))?;
+        Ok(outcome.map(|_| Outcome::Repaired(method))?)
+    }
+
+    fn record(&mut self, change: impl FnOnce(&mut Progress)) -> Next<()> {
+        let mut progress = self.progress.clone();
+        change(&mut progress);
+        self.facts.run(Step::Record(progress.clone()))?;
+        self.progress = progress;
+        Ok(())
+    }
+
+    fn is_exiting(&mut self) -> Next<bool> {
+        Ok(self.facts.ask(Question::IsExiting)??)
+    }
+
+    /// The server must be stopped and unchanged. The repair continues if this fails.
+    fn save_wal(&mut self) -> Next<bool> {
+        Ok(self.facts.truths.to(Step::SaveWal)? == Ok(true))
+    }
+
+    /// Whether this server and the primary have two timelines of one number. `pg_rewind` would find
+    /// nothing to do.
+    fn shares_timeline(&mut self) -> Next<bool> {
+        let Ok(own) = self.facts.control()?.map(|own| own.position()) else { return Ok(false) };
+        let is_other =
+            |theirs: WalPosition| own.timeline == theirs.timeline && has_diverged(&own, &theirs);
+        Ok(self.facts.primary_timeline()?.is_ok_and(is_other))
+    }
+
+    /// Whether this is a former primary that has written nothing since the other server took over.
+    fn ends_at_fork(&mut self) -> Next<bool> {
+        let fork = self.facts.primary_timeline()?.ok().and_then(|theirs| theirs.fork());
+        let Some(fork) = fork else { return Ok(false) };
+        Ok(self.facts.ask(Question::EndsAt(fork.timeline, Lsn(fork.ends)))? == Ok(true))
+    }
+
+    /// Any other shutdown would write a checkpoint. If the server writes WAL in its last moment, it
+    /// is rewound later, like any standby that has diverged.
+    fn demote(&mut self) -> Next<bool> {
+        self.facts.run(Step::Stop(Shutdown::Immediate))?;
+        self.facts.run(Step::Configure).map(|()| true)
+    }
+
+    // ---- pg_rewind ----
+
+    fn rewind(&mut self, lacks_wal: &mut bool) -> Next<bool> {
+        let (is_first, mut loses_nothing) = (self.progress.stage == Stage::None, false);
+        // Before the server is stopped, so that it answers queries while a copy is made.
+        if is_first && let Some(fork) = self.removed_fork()? {
+            *lacks_wal = true;
+            let node = self.facts.primary.clone()?.id;
+            return refuse(
+                format!("node {node} has removed the WAL from {fork} on, where the timelines fork"),
+                "",
+            );
+        }
+        self.facts.run(Step::Stop(Shutdown::Fast))?;
+        if is_first {
+            self.facts.run(Step::EnableRestore)?;
+            loses_nothing = self.save_wal()?;
+            self.facts.run(Step::KeepOwnFiles)?;
+            if let Err(fault) = caught(self.try_rewind())? {
+                self.facts.run(Step::RestoreOwnFiles)?;
+                self.facts.run(Step::DiscardOwnFiles)?;
+                return Err(fault.into());
+            }
+            self.record(|progress| progress.stage = Stage::Rewinding)?;
+        }
+        // After an interruption the data directory may be the primary's already. If pg_rewind let a
+        // server recover on it first, that server would write WAL that the primary does not have.
+        // pg_rewind changes nothing before the recovery of a crashed primary is complete.
+        let recovers = is_first || self.facts.control()??.needs_crash_recovery();
+        self.facts.run(Step::Rewind { recovers })?;
+        self.record(|progress| progress.stage = Stage::Configuring)?;
+        self.configure().map(|()| loses_nothing)
+    }
+
+    /// The fork of the timelines, if it is certain that the server cannot get the WAL from there
+    /// on. Otherwise `pg_rewind` finds out.
+    fn removed_fork(&mut self) -> Next<Option<Lsn>> {
+        if self.facts.ask(Question::Restores)?? {
+            return Ok(None);
+        }
+        let own = self.facts.control()??.timeline;
+        let history = self.facts.primary_timeline()?.unwrap_or_default().history;
+        let Some(fork) = history.iter().find(|switch| switch.timeline == own) else {
+            return Ok(None);
+        };
+        let has_wal = self.facts.ask(Question::PrimaryHasWal(Lsn(fork.ends)))?;
+        Ok((has_wal == Ok(false)).then_some(Lsn(fork.ends)))
+    }
+
+    /// After a crash, even a dry run would start the server, and so change the data directory.
+    fn try_rewind(&mut self) -> Next<()> {
+        if self.facts.control()??.is_shut_down() { self.facts.run(Step::TryRewind) } else { Ok(()) }
+    }
+
+    fn configure(&mut self) -> Next<()> {
+        self.facts.run(Step::RestoreOwnFiles)?;
+        self.facts.run(Step::Configure)?;
+        self.record(|progress| progress.stage = Stage::None)?;
+        self.facts.run(Step::DiscardOwnFiles)
+    }
+
+    /// Whether a failed rewind is given up. A failure does not count if the primary is its cause.
+    fn copies_instead(&mut self, lacks_wal: bool) -> Next<bool> {
+        // After a successful rewind only the configuration has to be repeated.
+        if self.progress.stage == Stage::Configuring
+            || !self.request.may_copy
+            || self.is_exiting()?
+        {
+            return Ok(false);
+        }
+        let lacks_wal = lacks_wal || self.facts.missing_record()?.is_some();
+        let counts = self.facts.attempt(Step::Ask(Question::IsStillPrimary))?.is_ok();
+        if counts {
+            self.facts.run(Step::CountFailure)?;
+        }
+        Ok(lacks_wal || self.request.failed_rewinds + u32::from(counts) >= REWINDS_MAX)
+    }
+
+    // ---- a new copy ----
+
+    fn reinitialize(&mut self) -> Next<Outcome> {
+        self.record(|progress| progress.copy_requested = true)?;
+        let outcome = caught(self.by(Method::Copy, Repair::copy))?;
+        // Only a copy that the end of ramd has interrupted is taken up again.
+        if self.progress.copy_requested && !self.is_exiting()? {
+            self.record(|progress| progress.copy_requested = false)?;
+        }
+        Ok(outcome?)
+    }
+
+    fn copy(&mut self) -> Next<bool> {
+        let (is_whole, mut loses_nothing) = (self.progress.stage == Stage::None, false);
+        self.facts.run(Step::Ask(Question::CanRename))?;
+        if is_whole {
+            // If these files remained, they would look like those of an interrupted rewind.
+            self.facts.run(Step::DiscardOwnFiles)?;
+        }
+        self.facts.run(Step::PauseReplication)?;
+        let method = self.first_copy()?;
+        // This server may have become the primary during the copy.
+        self.facts.run(Step::Ask(Question::IsStillPrimary))?;
+        if is_whole {
+            self.facts.run(Step::Stop(Shutdown::Fast))?;
+            loses_nothing = self.save_wal()?;
+        }
+        self.record(|progress| {
+            (progress.stage, progress.copy_requested) = (Stage::Replacing, false);
+            match method {
+                CopyMethod::Basebackup => progress.unproven_methods.clear(),
+                _ => progress.unproven_methods.push(method.to_string()),
+            }
+        })?;
+        self.facts.run(Step::Swap).map(|()| loses_nothing)
+    }
+
+    /// Makes a copy by the first method that succeeds.
+    fn first_copy(&mut self) -> Next<CopyMethod> {
+        // A user asks for a copy when the present data may be damaged.
+        let has_base = !self.progress.copy_requested && self.facts.ask(Question::IsRunning)??;
+        let mut attempts = Vec::new();
+        for method in &self.request.methods {
+            let has_failed = self.progress.unproven_methods.contains(&method.to_string());
+            if has_failed || (*method == CopyMethod::Incremental && !has_base) {
+                continue;
+            }
+            if self.request.from_standby
+                && matches!(method, CopyMethod::Basebackup | CopyMethod::Incremental)
+                && self.facts.primary.clone()?.site.is_none()
+                && let Ok(Some(standby)) =
+                    self.facts.standbys.to(Step::Ask(Question::OtherStandby))?
+            {
+                attempts.push((method, Some(standby)));
+            }
+            attempts.push((method, None));
+        }
+        for (at, (method, source)) in attempts.iter().enumerate() {
+            let is_last = at + 1 == attempts.len();
+            match caught(self.copy_by(method, *source, is_last))? {
+                Err(_) if !is_last && !self.is_exiting()? => {}
+                outcome => return Ok(outcome.map(|()| (*method).clone())?),
+            }
+        }
+        refuse("no method is left to copy the primary", "")
+    }
+
+    fn copy_by(&mut self, method: &CopyMethod, source: Option<u32>, is_last: bool) -> Next<()> {
+        // pgBackRest goes on where it was interrupted.
+        let (resumes, name) = (*method == CopyMethod::PgBackRest, Some(method.to_string()));
+        if !(resumes && self.progress.copying_by == name) {
+            self.facts.run(Step::DiscardCopy)?;
+        }
+        self.record(|progress| progress.copying_by = name)?;
+        let outcome = self.facts.attempt(Step::Copy { method: method.clone(), source, is_last })?;
+        if !(resumes && self.is_exiting()?) {
+            if outcome.is_err() {
+                // The incomplete copy may fill the disk. The first failure says more.
+                let _ = self.facts.attempt(Step::DiscardCopy)?;
+            }
+            self.record(|progress| progress.copying_by = None)?;
+        }
+        Ok(outcome?)
+    }
+}
