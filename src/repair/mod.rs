@@ -15,6 +15,7 @@ pub mod diagnosis;
 mod facts;
 pub mod policy;
 mod rejoin;
+pub mod site;
 mod step;
 
 use std::collections::VecDeque;

@@ -5,6 +5,7 @@
 mod all_answers;
 mod policy;
 mod server;
+mod sites;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use pgraft::cluster::Address;
 use pgraft::numbered::Numbered;
+use pgraft::repair::site::{SiteChange, check_pairing};
 use pgraft::repair::{Goal, Primary, Stage};
 use pgraft::shmem::NodeState;
 
 use super::rejoin::{self, Rejoin, replace_by_copy};
-use super::site::{change, check_pairing};
+use super::site::change;
 use super::{control, new_directory, settings};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::model::change::SiteChange;
 use crate::model::state::KnownMember;
 use crate::observe::primary::{self, PrimarySearch};
 use crate::observe::server::Server;
@@ -110,7 +110,7 @@ fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
     let view = site::ask(daemon, std::slice::from_ref(member));
     if founds_site(daemon) {
         let other = site::ask(daemon, &view?.servers)?;
-        check_pairing(&daemon.pgraft.cluster_id, &other)?;
+        check_pairing(&daemon.pgraft.cluster_id, &other).map_err(Error::Refused)?;
         let found =
             primary::ask(daemon, &Client::default(), other.node, other.address, Some(other.name));
         return found.map_err(|reason| Error::NoPrimary(vec![(other.node, reason)]));

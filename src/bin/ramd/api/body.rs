@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pgraft::cluster::{Address, SettingChanges};
+use pgraft::repair::site::SiteChange;
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::model::answer::ApiError;
-use crate::model::change::{Change, SiteChange, Whole, whole};
+use crate::model::change::{Change, Whole, whole};
 use crate::model::member::RoleValues;
 
 /// The id or name of a node.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::{Address, PgRole};
 use pgraft::http::{Request, Response};
+use pgraft::repair::site::SiteChange;
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
 use serde_json::json;
@@ -14,12 +15,12 @@ use serde_json::json;
 use super::operations::{Outcome, Running};
 use super::{Api, doctor, envelope, settings};
 use crate::act::control::check_restart;
-use crate::act::site::{self, Sites};
+use crate::act::site;
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::{Error, SqlError};
 use crate::base::threads;
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
-use crate::model::change::{Change, Command, SiteChange};
+use crate::model::change::{Change, Command};
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
@@ -62,7 +63,7 @@ pub fn try_answer(
     wait_for_start(api);
     let mut plan = change.plan(&Status::now(api))?;
     if let Executor::Site(change, servers) = &plan.executor {
-        plan.text = Sites::read(&api.daemon, servers, change)?.plan()?;
+        plan.text = site::plan(&api.daemon, servers, change)?;
     }
     let stopped = match plan.executor {
         Executor::Reconciler(Command::Stop | Command::Restart | Command::Reinit) => {

@@ -147,8 +147,6 @@ pub enum Error {
     NoOtherSite,
     #[error("cluster \"{0}\" is not paired with this one")]
     NotPaired(String),
-    #[error("{why}")]
-    SiteRefused { why: String, hint: &'static str },
 
     // Repairs
     #[error("{}", .0.message)]
@@ -246,7 +244,6 @@ impl Error {
                 "Remove postgresql_shmem_key from pgraft.conf, or set it to a number that no other \
                  server on this host uses."
             }
-            Error::SiteRefused { hint, .. } => hint,
             Error::SharedMemoryKeys { .. } => "Remove the setting from ramd.conf.",
             Error::SecretInConninfo { .. } => {
                 "Use a passfile, or a key without a passphrase that only ramd's user can read."

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pgraft::cluster::{Address, SettingChanges};
+use pgraft::repair::site::SiteChange;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use serde_json::Number;
@@ -75,20 +76,6 @@ impl Change {
             Change::Reload => Command::Reload.name(),
         }
     }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SiteChange {
-    Promote {
-        force: bool,
-    },
-    Demote {
-        /// A server of the other site; `None`: the log knows it, or there is only its archive.
-        follow: Option<Address>,
-        archive_only: bool,
-        force: bool,
-    },
-    Detach,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

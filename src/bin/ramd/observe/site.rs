@@ -4,8 +4,10 @@
 use std::sync::mpsc::channel;
 
 use pgraft::cluster::site::SERVERS_MAX;
-use pgraft::cluster::{Address, Site, SiteRole, Switch};
+use pgraft::cluster::{Address, Roles, Site, SiteRole, Source, Switch};
+use pgraft::lsn::Lsn;
 use pgraft::numbered::Numbered;
+use pgraft::repair::site::SiteView;
 use pgraft::site_proof;
 use pgraft::sys::random_bytes;
 use pgraft::text::hex;
@@ -28,36 +30,10 @@ const SQL: &str = "\
         (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::bigint, \
         (SELECT restart_lsn - '0/0' FROM pg_replication_slots WHERE slot_name = 'pgraft_site'), \
         EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical'), \
-        (SELECT failover_priority > 0 AND apply_delay = '0' AND replicate_from <> 'archive' \
-            FROM pgraft_get_roles() r WHERE r.node_id = s.node_id) \
-    FROM pgraft_get_site() t, pgraft_status() s";
-
-/// The answer of a server.
-#[derive(Clone, Debug)]
-pub struct SiteView {
-    pub address: Address,
-    pub node: u32,
-    /// `raft_cluster_id`.
-    pub name: String,
-    pub system_identifier: i64,
-    /// Whether its node has the lease as Raft leader. Other answers may be outdated.
-    pub leads: bool,
-    /// Whether it is the primary, or the leader of a standby site.
-    pub is_named: bool,
-    pub site: Site,
-    /// The servers of its own cluster, the named one first.
-    pub servers: Vec<Address>,
-    /// The end of its WAL.
-    pub timeline: u32,
-    pub lsn: u64,
-    /// The time of the last commit that it has replayed.
-    pub replayed_unix_ms: Option<u64>,
-    /// The oldest WAL that it keeps for the other site.
-    pub kept_lsn: Option<u64>,
-    pub has_logical_slots: bool,
-    /// Whether its roles allow a promotion.
-    pub is_candidate: bool,
-}
+        failover_priority, (extract(epoch FROM apply_delay) * 1000)::bigint, replicate_from \
+    FROM pgraft_get_site() t, pgraft_status() s LEFT JOIN \
+        (SELECT node_id, failover_priority, apply_delay, replicate_from FROM pgraft_get_roles()) r \
+        USING (node_id)";
 
 /// The answer of the leader among these servers, or else the latest one.
 pub fn ask(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
@@ -103,16 +79,15 @@ pub fn proven_servers(daemon: &Daemon, server: &Address) -> Result<Vec<Address>>
         Ok(_) => "it holds another database cluster".to_owned(),
         Err(error) => error.to_string(),
     };
-    Err(Error::SiteRefused {
-        why: format!("{server} has not proven that it is a site of this cluster: {why}"),
-        hint: "That needs the extension of pgraft 1.3 there. Or set \"follow\" in ramd.conf.",
-    })
+    let why = format!("{server} has not proven that it is a site of this cluster: {why}");
+    let hint = "That needs the extension of pgraft 1.3 there. Or set \"follow\" in ramd.conf.";
+    Err(Error::Refused((why, hint).into()))
 }
 
 /// The answer of the site that this one is paired with.
 pub fn ask_other(daemon: &Daemon, known: &KnownSite) -> Result<SiteView> {
     let view = ask(daemon, &addresses(&known.servers))?;
-    match view.name == known.other && view.site.other == daemon.pgraft.cluster_id {
+    match view.is_paired(&daemon.pgraft.cluster_id, &known.other) {
         true => Ok(view),
         false => Err(Error::NotPaired(view.name)),
     }
@@ -130,9 +105,9 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
     let ([leads, role, serial, generation, other, others, streams], rest) =
         row.split_first_chunk()?;
     let ([end_timeline, end, timeline, lsn], rest) = rest.split_first_chunk()?;
-    let [name, node, system, servers, is_named, replayed, kept, logical, candidate] = *rest else {
-        return None;
-    };
+    let ([name, node, system, servers, is_named, replayed, kept, logical], roles) =
+        rest.split_first_chunk()?;
+    let [priority, delay_ms, source] = *roles else { return None };
     let end = end_timeline
         .parse()
         .ok()
@@ -141,10 +116,10 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
     Some(SiteView {
         address: address.clone(),
         node: node.parse().ok()?,
-        name: name.to_owned(),
+        name: (*name).to_owned(),
         system_identifier: system.parse().ok()?,
         leads: *leads == "t",
-        is_named: is_named == "t",
+        is_named: *is_named == "t",
         site: Site {
             role: SiteRole::from_name(role)?,
             serial: serial.parse().ok()?,
@@ -156,11 +131,16 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         },
         servers: addresses(servers).into_iter().map(|own| reachable(own, address)).collect(),
         timeline: timeline.parse().ok()?,
-        lsn: lsn.parse().ok()?,
+        lsn: Lsn(lsn.parse().ok()?),
         replayed_unix_ms: replayed.parse().ok(),
-        kept_lsn: kept.parse().ok(),
-        has_logical_slots: logical == "t",
-        is_candidate: candidate == "t",
+        kept_lsn: kept.parse().ok().map(Lsn),
+        has_logical_slots: *logical == "t",
+        roles: Roles {
+            priority: priority.parse().unwrap_or(0),
+            delay_ms: delay_ms.parse().unwrap_or(0),
+            source: Source::parse(source).unwrap_or(Source::Primary),
+            ..Roles::default()
+        },
     })
 }
 

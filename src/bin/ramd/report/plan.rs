@@ -4,16 +4,17 @@
 use pgraft::cluster::ranking::{self, Contender, Occasion};
 use pgraft::cluster::settings::is_setting;
 use pgraft::cluster::{Address, NoPrimary, PgRole, SettingChanges};
+use pgraft::repair::policy::ServerState;
+use pgraft::repair::site::SiteChange;
 use pgraft::shmem::{MemberView, RaftRole};
 
 use super::status::Status;
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
-use crate::model::change::{Change, Command, SiteChange};
+use crate::model::change::{Change, Command};
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::sql::literal;
-use pgraft::repair::policy::ServerState;
 
 /// Where a change is executed.
 #[derive(Clone, Debug, PartialEq, Eq)]

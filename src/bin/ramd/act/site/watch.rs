@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
 use pgraft::cluster::{Address, Site, SiteRole};
 use pgraft::lsn::Lsn;
+use pgraft::repair::site::SiteView;
 
 use crate::act::{control, files, site};
 use crate::base::daemon::Daemon;
@@ -17,7 +18,7 @@ use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::settings;
-use crate::observe::site::{SiteView, ask_other};
+use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 
 /// The slot advances by segments of the default size.
@@ -74,16 +75,9 @@ pub fn check(daemon: &Daemon) -> Result<SiteView> {
         let _ = fs::remove_file(&file); // another thread may have done that
     }
     let other = ask_other(daemon, &known)?;
-    // Both sites may have been promoted by force.
-    let wins_tie = !known.follows
-        && other.leads
-        && other.site.generation == known.generation
-        && known.generation > 0
-        && other.name < daemon.pgraft.cluster_id;
-    let generation = other.site.generation + u64::from(wins_tie);
+    let later = other.supersedes(&daemon.pgraft.cluster_id, known.follows, known.generation);
     let server = Server::new(daemon);
-    if !other.site.follows()
-        && generation > known.generation.max(noted.unwrap_or(0))
+    if let Some(generation) = later.filter(|generation| Some(*generation) > noted)
         && server.has_data()
     {
         files::replace(&file, &format!("{generation}\n"))?;
@@ -121,7 +115,7 @@ fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
         })
         .map(|member| member.wal_lsn)
         .min();
-    if let Some((needed, kept)) = needed.zip(other.kept_lsn)
+    if let Some((needed, Lsn(kept))) = needed.zip(other.kept_lsn)
         && needed / STEP_BYTES > kept / STEP_BYTES
     {
         let sql = format!("SELECT pg_replication_slot_advance('{SITE_SLOT}', '{}')", Lsn(needed));
@@ -160,7 +154,7 @@ impl Lag {
             *own = (presence.timeline, named.wal_lsn);
         }
         if let Some(other) = other {
-            *others = (other.timeline, other.lsn);
+            *others = (other.timeline, other.lsn.0);
             if self.mark.is_none_or(|(mark, _)| mark <= self.received) {
                 self.mark = Some((self.written, Instant::now()));
             }

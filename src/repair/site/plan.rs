@@ -1,81 +1,80 @@
 //! What a change of the sites would do, or why it is refused.
 
-use pgraft::cluster::SiteRole;
-use pgraft::lsn::Lsn;
-
-use super::{Sites, has_all, refuse};
-use crate::base::clock::iso8601;
-use crate::base::error::{Error, Result};
-use crate::model::change::SiteChange;
-use crate::observe::settings;
-use crate::observe::site::SiteView;
+use super::{Next, SiteChange, SiteView, Sites, Step};
+use crate::calendar::iso8601;
+use crate::cluster::SiteRole;
+use crate::repair::{Known, refuse};
 
 const FORCE: &str =
     "Make sure that its servers are down, or that no client reaches them. Then add --force.";
 
 /// Fails unless the cluster with this name can be the second site of `other`.
-pub fn check_pairing(name: &str, other: &SiteView) -> Result<()> {
-    let theirs = &other.name;
-    if theirs == name {
-        return refuse(
+pub fn check_pairing(name: &str, other: &SiteView) -> Known<()> {
+    let (theirs, paired) = (&other.name, other.site.other.as_str());
+    let refusal = if theirs == name {
+        (
             format!("both clusters have the name \"{name}\""),
             "Each site needs its own raft_cluster_id.",
-        );
-    }
-    if !["", name].contains(&&*other.site.other) {
-        return refuse(
-            format!("site {theirs} is paired with site {}", other.site.other),
+        )
+    } else if !["", name].contains(&paired) {
+        (
+            format!("site {theirs} is paired with site {paired}"),
             "Run `pgraftctl site detach` there.",
-        );
-    }
-    Ok(())
+        )
+    } else {
+        return Ok(());
+    };
+    Err(refusal.into())
 }
 
-impl Sites<'_> {
-    /// What the change would do, or why it is refused.
-    pub fn plan(&self) -> Result<String> {
-        let name = &self.own.name;
-        match *self.change {
-            SiteChange::Promote { force } => Ok(self.plan_promotion(force)? + &self.differences()),
-            SiteChange::Demote { force, .. } => self.plan_demotion(force),
-            SiteChange::Detach if self.own.site.other.is_empty() => Err(Error::NoOtherSite),
+impl Sites {
+    pub(super) fn plan(&mut self, change: &SiteChange) -> Next<String> {
+        let (name, other) = (&self.own.name, &self.own.site.other);
+        match *change {
+            SiteChange::Promote { force } => Ok(self.plan_promotion(force)? + &self.differences()?),
+            SiteChange::Demote { ref follow, force, .. } => {
+                self.plan_demotion(follow.is_some(), force)
+            }
+            SiteChange::Detach if other.is_empty() => {
+                refuse("no server of another site is known", "")
+            }
             SiteChange::Detach => Ok(format!(
-                "make site {name} forget site {}, so that neither checks the other",
-                self.own.site.other
+                "make site {name} forget site {other}, so that neither checks the other"
             )),
         }
     }
 
     /// A warning about the settings that change for the applications with a promotion.
-    fn differences(&self) -> String {
-        let now = self.other.as_ref().ok().and_then(|other| {
-            settings::differences(self.daemon, [&self.own.address, &other.address]).ok()
-        });
-        match now.unwrap_or_else(|| self.daemon.site_link().differences.clone()).join(", ") {
+    fn differences(&mut self) -> Next<String> {
+        let compare =
+            |other: &SiteView| Step::Compare([&self.own, other].map(|on| on.address.clone()));
+        let now = self.other.as_ref().ok().map(|other| self.facts.differences.to(compare(other)));
+        let now = now.transpose()?.and_then(Result::ok);
+        Ok(match now.as_ref().unwrap_or(&self.facts.last_differences).join(", ") {
             names if names.is_empty() => names,
             names => format!("; WARNING: the sites differ in {names}"),
-        }
+        })
     }
 
-    fn plan_promotion(&self, force: bool) -> Result<String> {
-        let (own, name) = (&self.own, &self.own.name);
+    fn plan_promotion(&mut self, force: bool) -> Next<String> {
+        let (own, name) = (&self.own, self.own.name.clone());
         if !own.site.follows() {
             return refuse(format!("site {name} is the primary site already"), "");
         }
-        if !own.is_candidate {
+        if !own.roles.is_candidate() {
             return refuse(
                 "the roles allow no running server here to be promoted",
                 "See `pgraftctl node`.",
             );
         }
         let why = match &self.other {
-            Err(error @ Error::NotPaired(_)) => {
+            Err(fault) if self.is_stranger => {
                 return refuse(
-                    error.to_string(),
+                    &fault.message,
                     "To use this cluster by itself, run `pgraftctl site detach`.",
                 );
             }
-            Err(error) => format!("the other site does not answer ({error})"),
+            Err(fault) => format!("the other site does not answer ({})", fault.message),
             Ok(other) if !other.leads => format!("site {} has no leader", other.name),
             Ok(other) if other.site.role == SiteRole::Promoting => {
                 return refuse(
@@ -86,7 +85,11 @@ impl Sites<'_> {
             Ok(other) if other.site.role == SiteRole::Standby && other.site.end.is_none() => {
                 format!("site {} has lost its last primary", other.name)
             }
-            Ok(other) if force && other.site.role == SiteRole::Standby && !has_all(own, other) => {
+            Ok(other)
+                if force
+                    && other.site.role == SiteRole::Standby
+                    && !own.has_all(other.site.end) =>
+            {
                 format!("site {} has more WAL", other.name)
             }
             Ok(other) => {
@@ -102,12 +105,11 @@ impl Sites<'_> {
             .replayed_unix_ms
             .map_or(String::new(), |ms| format!("; the last commit here is from {}", iso8601(ms)));
         let known = self
-            .daemon
-            .site_link()
+            .facts
             .lag_bytes
             .map_or(String::new(), |bytes| format!(" (at least {bytes} bytes)"));
-        let (best, silent) = self.most_advanced();
-        let mut loss = format!("its WAL after {}{known} is lost{time}", Lsn(best.lsn));
+        let (best, silent) = self.most_advanced()?;
+        let mut loss = format!("its WAL after {}{known} is lost{time}", best.lsn);
         for server in silent {
             loss += &format!("; WARNING: {server} may have more, so start it first if you can");
         }
@@ -118,17 +120,16 @@ impl Sites<'_> {
         }
     }
 
-    fn plan_demotion(&self, force: bool) -> Result<String> {
+    fn plan_demotion(&self, is_new: bool, force: bool) -> Next<String> {
         let (own, name) = (&self.own, &self.own.name);
-        let is_new = matches!(self.change, SiteChange::Demote { follow: Some(_), .. });
         let other = match &self.other {
             Ok(other) => other,
             Err(_) if force && !is_new => {
                 return Ok(format!("make {name} a standby site, without a check"));
             }
-            Err(error) => {
+            Err(fault) => {
                 return refuse(
-                    error.to_string(),
+                    &fault.message,
                     "Name one of its servers with --follow, or use --force to do without a check.",
                 );
             }

@@ -1,0 +1,114 @@
+//! The steps of a change of the sites that has passed its checks.
+
+use super::{Next, REPEAT, SiteChange, SiteView, Sites, Step, Until};
+use crate::cluster::{Site, SiteRole};
+use crate::repair::{caught, refuse};
+
+/// A forced promotion leaves so many timelines to failovers of the other site, which may still run.
+const SKIPPED_TIMELINES: u32 = 10;
+
+impl Sites {
+    pub(super) fn execute(&mut self, change: &SiteChange) -> Next<String> {
+        let site = self.own.site.with_role(self.own.site.role);
+        match *change {
+            SiteChange::Promote { force } => self.promote(force),
+            SiteChange::Demote { ref follow, archive_only, .. } => {
+                self.demote(!archive_only && (follow.is_some() || site.streams))
+            }
+            SiteChange::Detach => {
+                let alone =
+                    Site { other: String::new(), servers: Vec::new(), streams: false, ..site };
+                self.facts.set(&self.own, alone).map(|()| "done".to_owned())
+            }
+        }
+    }
+
+    fn demote(&mut self, streams: bool) -> Next<String> {
+        let Sites { facts, own, other, .. } = self;
+        let mut site = Site { streams, ..own.site.clone() };
+        if let Ok(other) = other {
+            // Otherwise, the other site could find this one promoted, and stop its own writes.
+            let both_write = !other.site.follows() && !site.follows();
+            site.generation = other.site.generation.max(site.generation + u64::from(both_write));
+            let paired = Site {
+                other: own.name.clone(),
+                servers: own.servers.clone(),
+                streams,
+                generation: site.generation,
+                ..other.site.with_role(other.site.role)
+            };
+            facts.set(other, paired)?;
+            (site.other, site.servers) = (other.name.clone(), other.servers.clone());
+        }
+        let role = match site.role {
+            SiteRole::Primary | SiteRole::Demoting => SiteRole::Demoting,
+            SiteRole::Standby | SiteRole::Promoting => SiteRole::Standby,
+        };
+        facts.set(own, site.with_role(role))?;
+        facts.wait(&own.servers, Until::Demoted)?;
+        if let Some(other) = other.as_ref().ok().filter(|_| own.site.other.is_empty()) {
+            facts.run(Step::Inherit(other.address.clone()))?;
+        }
+        Ok(format!("{} is a standby site", own.name))
+    }
+
+    fn promote(&mut self, force: bool) -> Next<String> {
+        let other = self.other.clone().ok().filter(|other| other.leads);
+        let other = other.map(|other| self.stop_writes(&other)).transpose()?;
+        let own = self.facts.wait(&self.own.servers, Until::Demoted)?;
+        let servers = other.as_ref().map_or(&own.site.servers, |other| &other.servers).clone();
+        let claim = Site { servers, ..own.site.with_role(SiteRole::Promoting) };
+        self.facts.set(&own, claim.clone())?;
+        let promoted = caught(self.complete(&claim, other.is_some(), force))?;
+        if promoted.is_err() {
+            // The first failure says more, and the command can be repeated.
+            let _ = caught(self.facts.set(&own, claim.with_role(SiteRole::Standby)))?;
+        }
+        Ok(promoted?)
+    }
+
+    /// Demotes the other site, once this one is near it.
+    fn stop_writes(&mut self, other: &SiteView) -> Next<SiteView> {
+        let Sites { facts, own, .. } = self;
+        if !other.site.follows() {
+            // This shortens the shutdown checkpoint, during which no site accepts writes.
+            facts.run(Step::Checkpoint(other.address.clone()))?;
+            facts.wait(&own.servers, Until::Near(other.timeline, other.lsn))?;
+            facts.set(other, other.site.with_role(SiteRole::Demoting))?;
+            facts.run(Step::Report(format!("site {} no longer accepts writes", other.name)))?;
+        }
+        facts.wait(&other.servers, Until::Demoted)
+    }
+
+    /// Each site records its claim before it reads the other, so two promotions never both succeed.
+    fn complete(&mut self, claim: &Site, is_reached: bool, force: bool) -> Next<String> {
+        let Sites { facts, own, .. } = self;
+        let (mut generation, mut timeline, mut complete) = (claim.generation, own.timeline, None);
+        // The link may have returned meanwhile.
+        if is_reached || facts.ask(&claim.servers)?.is_ok_and(|other| other.leads) {
+            let other = facts.wait(&claim.servers, Until::Leader)?;
+            if other.site.role != SiteRole::Standby {
+                return refuse(format!("site {} is not a standby site now", other.name), REPEAT);
+            }
+            generation = generation.max(other.site.generation);
+            timeline = timeline.max(other.timeline);
+            complete = match caught(facts.wait(&own.servers, Until::Complete(other.site.end)))? {
+                Err(_) if force => None,
+                leader => Some(leader?),
+            };
+        }
+        let (best, outcome) = match complete {
+            Some(leader) => (leader, "nothing is lost".to_owned()),
+            None => {
+                // The other site may have been promoted without the knowledge of this one.
+                (generation, timeline) = (generation + 1, timeline + SKIPPED_TIMELINES);
+                let (best, _) = self.most_advanced()?;
+                let outcome = format!("WAL of the other site after {} is lost", best.lsn);
+                (best, outcome)
+            }
+        };
+        let promoted = Site { generation: generation + 1, ..claim.with_role(SiteRole::Primary) };
+        self.facts.run(Step::Set(best.address, promoted, Some((best.node, timeline + 1))))?;
+        Ok(format!("{} is the primary site; {outcome}", self.own.name))
+    }
+}

@@ -1,0 +1,269 @@
+//! Changes the roles of the two sites (docs/decisions/two-sites.md). Each change can be repeated
+//! after an interruption. In between, at most one site accepts writes.
+
+mod change;
+mod plan;
+
+use std::time::Duration;
+
+pub use plan::check_pairing;
+
+use super::{Answers, Known, refuse};
+use crate::cluster::ranking::{self, Contender, Occasion};
+use crate::cluster::{Address, Roles, Site, SiteRole, Switch};
+use crate::lsn::Lsn;
+
+type Next<T> = super::Next<T, Step>;
+
+const REPEAT: &str = "See `pgraftctl site status` at both sites, and repeat the command.";
+
+/// What a user requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SiteChange {
+    /// This site accepts the writes.
+    Promote {
+        /// Also if WAL of the other site is lost.
+        force: bool,
+    },
+    /// This site follows the other one.
+    Demote {
+        /// A server of the other site; `None`: the log knows it, or there is only its archive.
+        follow: Option<Address>,
+        /// It does not stream.
+        archive_only: bool,
+        /// Also without an answer of the other site, or if this undoes writes.
+        force: bool,
+    },
+    /// This site forgets the other one.
+    Detach,
+}
+
+/// What a server says about both sites.
+#[derive(Clone, Debug)]
+pub struct SiteView {
+    /// Where it was asked.
+    pub address: Address,
+    /// The id of its node.
+    pub node: u32,
+    /// `raft_cluster_id`.
+    pub name: String,
+    /// Identifies the database cluster.
+    pub system_identifier: i64,
+    /// Whether its node has the lease as Raft leader. Other answers may be outdated.
+    pub leads: bool,
+    /// Whether it is the primary, or the leader of a standby site.
+    pub is_named: bool,
+    /// What its log says.
+    pub site: Site,
+    /// The servers of its own cluster, the named one first.
+    pub servers: Vec<Address>,
+    /// The timeline at the end of its WAL.
+    pub timeline: u32,
+    /// The end of its WAL.
+    pub lsn: Lsn,
+    /// The time of the last commit that it has replayed.
+    pub replayed_unix_ms: Option<u64>,
+    /// The oldest WAL that it keeps for the other site.
+    pub kept_lsn: Option<Lsn>,
+    /// Whether it has logical replication slots.
+    pub has_logical_slots: bool,
+    /// The roles of its node that concern a promotion.
+    pub roles: Roles,
+}
+
+impl SiteView {
+    /// Whether this is the site `other`, and names the site `own` as its other one.
+    pub fn is_paired(&self, own: &str, other: &str) -> bool {
+        self.name == other && self.site.other == own
+    }
+
+    /// The generation that deposes the site `own`, if this one was promoted later. If both were
+    /// promoted by force, their names decide.
+    pub fn supersedes(&self, own: &str, follows: bool, generation: u64) -> Option<u64> {
+        let is_tie = !follows && self.leads && self.site.generation == generation && generation > 0;
+        let theirs = self.site.generation + u64::from(is_tie && self.name.as_str() < own);
+        (!self.site.follows() && theirs > generation).then_some(theirs)
+    }
+
+    /// Whether this standby site has all that both have written. Its own WAL counts until it has
+    /// followed another timeline.
+    fn has_all(&self, end_of_other: Option<Switch>) -> bool {
+        let (timeline, Lsn(lsn)) = (self.timeline, self.lsn);
+        self.site.end.is_none_or(|end| timeline != end.timeline || lsn >= end.ends)
+            && end_of_other.is_some_and(|end| (timeline, lsn) >= (end.timeline, end.ends))
+    }
+}
+
+/// The facts of one attempt.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// The servers of this site.
+    pub servers: Vec<Address>,
+    /// `follow` in `ramd.conf`.
+    pub trusted: Option<Address>,
+    /// The known WAL of the primary site that the standby site lacks.
+    pub lag_bytes: Option<u64>,
+    /// The settings in which the sites differed when both last answered.
+    pub last_differences: Vec<String>,
+    /// For [`Step::Ask`] and [`Step::Await`].
+    pub views: Answers<SiteView>,
+    /// For [`Step::Prove`].
+    pub proofs: Answers<Vec<Address>>,
+    /// For [`Step::Compare`].
+    pub differences: Answers<Vec<String>>,
+    /// For all other steps.
+    pub outcomes: Answers<()>,
+}
+
+/// A step of a change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Get the answer of the leader among these servers, or else the latest one.
+    Ask(Vec<Address>),
+    /// Ask until the leader's answer has this condition, or the time is over.
+    Await(Vec<Address>, Until),
+    /// Get the servers of a site once this one has proven that it has the same data.
+    Prove(Address),
+    /// Get the settings in which a server here and one there differ.
+    Compare([Address; 2]),
+    /// Run `CHECKPOINT`.
+    Checkpoint(Address),
+    /// Write to the log of the site that has this server, perhaps with a primary and its timeline.
+    Set(Address, Site, Option<(u32, u32)>),
+    /// Copy the settings of this server's site, unless this site has some.
+    Inherit(Address),
+    /// Tell the user.
+    Report(String),
+}
+
+/// What a change waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Until {
+    /// The site has a leader.
+    Leader,
+    /// It is not being demoted, and its named server answers.
+    Demoted,
+    /// It has received WAL up to here, or does not stream.
+    Near(u32, Lsn),
+    /// It has all WAL of both sites. That of the other one ends here.
+    Complete(Option<Switch>),
+}
+
+impl Until {
+    /// Whether the wait is over.
+    pub fn holds(self, now: &SiteView) -> bool {
+        now.leads
+            && match self {
+                Until::Leader => true,
+                Until::Demoted => now.is_named && now.site.role != SiteRole::Demoting,
+                Until::Near(timeline, lsn) => {
+                    now.timeline == timeline && (now.lsn >= lsn || !now.site.streams)
+                }
+                Until::Complete(end) => now.has_all(end),
+            }
+    }
+
+    /// The limit: for the restart of a primary, or for an election or WAL that is on its way.
+    pub fn timeout(self) -> Duration {
+        Duration::from_secs(if self == Until::Demoted { 120 } else { 15 })
+    }
+}
+
+/// What a change would do, or why it is refused.
+pub fn plan(change: &SiteChange, facts: &Facts) -> Next<String> {
+    Sites::read(change, facts.clone())?.plan(change)
+}
+
+/// The next step of a change. Its result is a sentence.
+pub fn next(change: &SiteChange, facts: &Facts) -> Next<String> {
+    let mut sites = Sites::read(change, facts.clone())?;
+    sites.plan(change)?;
+    sites.execute(change)
+}
+
+/// Both sites as they were when a change was checked.
+struct Sites {
+    facts: Facts,
+    own: SiteView,
+    other: Known<SiteView>,
+    /// The cluster that answers for the other site is not paired with this one.
+    is_stranger: bool,
+}
+
+impl Facts {
+    fn ask(&mut self, servers: &[Address]) -> Next<Known<SiteView>> {
+        self.views.to(Step::Ask(servers.to_vec()))
+    }
+
+    fn wait(&mut self, servers: &[Address], until: Until) -> Next<SiteView> {
+        let view = self.views.to(Step::Await(servers.to_vec(), until))??;
+        let what = match until {
+            _ if until.holds(&view) => return Ok(view),
+            Until::Leader => "the site has a leader",
+            Until::Demoted => {
+                &format!("ramd has restarted the primary of site {} as a standby", view.name)
+            }
+            Until::Near(..) => "this site has caught up; nothing was changed",
+            Until::Complete(_) => "this site has all WAL; no site accepts writes",
+        };
+        refuse(format!("timed out waiting until {what}"), REPEAT)
+    }
+
+    fn run(&mut self, step: Step) -> Next<()> {
+        Ok(self.outcomes.to(step)??)
+    }
+
+    fn set(&mut self, on: &SiteView, site: Site) -> Next<()> {
+        self.run(Step::Set(on.address.clone(), site, None))
+    }
+}
+
+impl Sites {
+    fn read(change: &SiteChange, mut facts: Facts) -> Next<Sites> {
+        let (own, mut is_stranger) = (facts.wait(&facts.servers.clone(), Until::Leader)?, false);
+        let mut other = if let SiteChange::Demote { follow: Some(server), .. } = change {
+            // Whoever has the token of the API may name any host.
+            let is_known =
+                facts.trusted.as_ref() == Some(server) || own.site.servers.contains(server);
+            let servers = match is_known {
+                true => facts.ask(std::slice::from_ref(server))?.map(|view| view.servers),
+                false => Ok(facts.proofs.to(Step::Prove(server.clone()))??),
+            };
+            servers.map_or_else(|fault| Ok(Err(fault)), |servers| facts.ask(&servers))?
+        } else {
+            facts.ask(&own.site.servers)?.and_then(|view| {
+                is_stranger = !view.is_paired(&own.name, &own.site.other);
+                let refusal =
+                    (format!("cluster \"{}\" is not paired with this one", view.name), "");
+                if is_stranger { Err(refusal.into()) } else { Ok(view) }
+            })
+        };
+        // A site that answers during an election is not lost.
+        if let Some(view) = other.as_ref().ok().filter(|view| !view.leads) {
+            other = super::caught(facts.wait(&view.servers, Until::Leader))?.or(other);
+        }
+        Ok(Sites { facts, own, other, is_stranger })
+    }
+
+    /// The candidate with the most WAL, and the servers that do not answer. A former leader may
+    /// have more WAL than the present one.
+    fn most_advanced(&mut self) -> Next<(SiteView, Vec<Address>)> {
+        let (mut able, mut silent) = (Vec::new(), Vec::new());
+        for server in &self.own.servers {
+            match self.facts.ask(std::slice::from_ref(server))? {
+                Ok(view) => able.extend(view.roles.is_candidate().then_some(view)),
+                Err(_) => silent.push(server.clone()),
+            }
+        }
+        let contenders = able.iter().map(|view| Contender {
+            node: view.node,
+            epoch: view.timeline.into(),
+            lsn: view.lsn.0,
+            leads: view.leads,
+            ..Contender::default()
+        });
+        let best = ranking::best(Occasion::Failover, contenders);
+        let best = able.into_iter().find(|view| Some(view.node) == best);
+        Ok((best.unwrap_or_else(|| self.own.clone()), silent))
+    }
+}
