@@ -25,7 +25,6 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
-use crate::model::event::NO_LOSS;
 use crate::observe::checkpoint::missing_record;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, query};
@@ -140,14 +139,15 @@ impl<'a> Rejoin<'a> {
                 daemon.set_activity(method.name(), reason);
             }
             Step::End(method, outcome) => {
-                let from = self.primary().map_or("a copy".to_owned(), Primary::to_string);
-                let done = |loses_nothing| {
-                    format!("from {from}{}", if loses_nothing { NO_LOSS } else { "" })
-                };
-                let outcome = outcome.map(done).map_err(Error::Refused);
-                daemon.history.action(method.name(), reason, &outcome, self.began.elapsed());
+                let from =
+                    self.primary().map_or("from a copy".to_owned(), |of| format!("from {of}"));
+                let outcome = outcome.map(|loses_nothing| (&*from, loses_nothing));
+                let outcome = outcome.map_err(|fault| fault.message);
+                daemon.history.finished(method.name(), reason, outcome, self.began.elapsed());
             }
-            Step::Refuse(why) => daemon.history.finished("rejoin", reason, &why, Duration::ZERO),
+            Step::Refuse(why) => {
+                daemon.history.finished("rejoin", reason, Err(why), Duration::ZERO)
+            }
             Step::DropLostSlot => standby::drop_lost_slot(daemon, self.primary()?)?,
             Step::Checkpoint => self.primary = Ok(self.checkpoint()?),
             Step::Stop(shutdown) => drop(control::stop(daemon, server, shutdown)?),

@@ -15,6 +15,7 @@ use super::files::replace;
 use super::standby::{RESTORE_COMMAND, SAVED_RESTORE_COMMAND};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
+use crate::model::event::Occurrence;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::settings::{ask, in_log};
@@ -192,7 +193,7 @@ pub fn inherit(daemon: &Daemon, mut common: SettingValues) -> Result<()> {
     for setting in &common {
         if let Some(why) = set(&mut [setting].into_iter())? {
             let text = format!("this site does not get the setting {}: {why}", setting.0);
-            daemon.history.change("settings", &text);
+            daemon.history.change(Occurrence::Settings { text });
         }
     }
     Ok(())

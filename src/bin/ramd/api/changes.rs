@@ -168,9 +168,9 @@ fn execute(
         Executor::Site(change, servers) => change_site(api, change, servers, operation),
         Executor::Cancel => update_schedule(api, Vec::clear),
     };
-    let text = outcome.as_ref().map_or_else(|error| error.message.as_str(), |_| "ok");
+    let result = outcome.as_ref().map(|_| ("", false)).map_err(|error| error.message.clone());
     let reason = format!("{} ({requester})", plan.text);
-    api.daemon.history.finished(change.name(), &reason, text, started.elapsed());
+    api.daemon.history.finished(change.name(), &reason, result, started.elapsed());
     outcome
 }
 
@@ -225,7 +225,7 @@ fn run_planned(api: &Api, planned: &Scheduled) {
         Ok(plan) => execute(api, &change, &plan, &requester, &operation),
         Err(error) => {
             let history = &api.daemon.history;
-            history.finished(change.name(), &requester, &error.message, Duration::ZERO);
+            history.finished(change.name(), &requester, Err(error.message.clone()), Duration::ZERO);
             Err(error)
         }
     };

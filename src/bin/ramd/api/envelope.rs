@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::Error;
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
-use crate::model::former_names;
+use crate::model::former;
 
 pub fn json(status: u16, body: &Value) -> Response {
     let mut body = body.clone();
-    former_names::add(&mut body);
+    former::add_names(&mut body);
     Response::new(status, "application/json", body.to_string() + "\n")
 }
 

@@ -120,7 +120,8 @@ impl Api {
             let theirs: Vec<Event> =
                 serde_json::from_value(json["data"]["events"].clone()).unwrap_or_default();
             events.extend(
-                node.into_iter().flat_map(|id| theirs.iter().map(move |e| (id, e.clone()))),
+                node.into_iter()
+                    .flat_map(|id| theirs.iter().map(move |e| (id, e.clone().with_value()))),
             );
         }
         let cluster = own.merge(others);

@@ -13,8 +13,8 @@ use pgraft::storage::replace_file;
 
 use super::clock::unix_ms;
 use super::error::{Error, Result};
-use crate::model::event::{Event, Kind, OK};
-use crate::model::former_names;
+use crate::model::event::{Event, Kind, NO_LOSS, Occurrence};
+use crate::model::former;
 
 /// How many events are kept.
 pub const EVENTS_MAX: usize = 1000;
@@ -60,36 +60,54 @@ impl History {
 
     /// Records and logs an action and its outcome.
     pub fn action(&self, name: &str, reason: &str, result: &Result<String>, took: Duration) {
-        let outcome = match result {
-            Ok(done) if done.is_empty() => OK.to_owned(),
-            Ok(done) => format!("{OK}, {done}"),
-            Err(error) => error.to_string(),
-        };
-        self.finished(name, reason, &outcome, took);
+        let result = result.as_ref().map(|done| (done.as_str(), false)).map_err(Error::to_string);
+        self.finished(name, reason, result, took);
     }
 
-    /// Records and logs an action with the outcome as text.
-    pub fn finished(&self, name: &str, reason: &str, outcome: &str, took: Duration) {
+    /// The same with the message of a failure, or with `loses_nothing` of [`Occurrence::Done`].
+    pub fn finished(
+        &self,
+        name: &str,
+        reason: &str,
+        result: std::result::Result<(&str, bool), String>,
+        took: Duration,
+    ) {
+        let (outcome, value) = match result {
+            Ok((done, loses_nothing)) => {
+                let comma = if done.is_empty() { "" } else { ", " };
+                let loss = if loses_nothing { NO_LOSS } else { "" };
+                (
+                    format!("ok{comma}{done}{loss}"),
+                    Occurrence::Done { result: short(done), loses_nothing },
+                )
+            }
+            Err(message) => (message, Occurrence::Failed),
+        };
         let duration_ms = took.as_millis() as u64;
         log::info!("{name} ({reason}): {outcome} ({duration_ms} ms)");
-        self.add(Kind::Action, name, reason, outcome, duration_ms);
+        self.add(Kind::Action, [name, reason, &outcome], value, duration_ms);
     }
 
     /// Records and logs a change that ramd saw.
-    pub fn change(&self, name: &str, change: &str) {
-        log::info!("{name}: {change}");
-        self.add(Kind::Change, name, change, "", 0);
+    pub fn change(&self, mut value: Occurrence) {
+        if let Occurrence::Postgres { reason: text, .. }
+        | Occurrence::Settings { text }
+        | Occurrence::Site { text } = &mut value
+        {
+            *text = short(text);
+        }
+        let (name, detail) = value.describe();
+        log::info!("{name}: {detail}");
+        self.add(Kind::Change, [name, &detail, ""], value, 0);
     }
 
-    fn add(&self, kind: Kind, name: &str, detail: &str, outcome: &str, duration_ms: u64) {
-        let short = |text: &str| pgraft::text::one_line(text, TEXT_BYTES_MAX);
-        let (name, detail, outcome) = (short(name), short(detail), short(outcome));
+    fn add(&self, kind: Kind, texts: [&str; 3], value: Occurrence, duration_ms: u64) {
+        let [name, detail, outcome] = texts.map(short);
         let mut event =
-            Event { unix_ms: unix_ms(), kind, name, detail, outcome, duration_ms, count: 1 };
+            Event { unix_ms: unix_ms(), kind, name, detail, outcome, duration_ms, count: 1, value };
         let mut log = self.lock();
         let is_same_failure = |other: &Event| {
-            other.kind == Kind::Action
-                && !other.has_succeeded()
+            other.value == Occurrence::Failed
                 && (&other.name, &other.detail, &other.outcome)
                     == (&event.name, &event.detail, &event.outcome)
         };
@@ -137,8 +155,12 @@ impl History {
 /// The event in a line of the file; `None` if the line is damaged.
 fn read_line(line: &str) -> Option<Event> {
     let mut json = serde_json::from_str(line).ok()?;
-    former_names::replace(&mut json);
-    serde_json::from_value(json).ok()
+    former::replace_names(&mut json);
+    serde_json::from_value(json).ok().map(Event::with_value)
+}
+
+fn short(text: &str) -> String {
+    pgraft::text::one_line(text, TEXT_BYTES_MAX)
 }
 
 fn line(event: &Event) -> String {
@@ -148,6 +170,7 @@ fn line(event: &Event) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::event::Occurrence;
 
     #[test]
     fn the_history_of_released_versions_is_read() {
@@ -158,6 +181,18 @@ mod tests {
             let history = History::open(&samples.join(&dir)).unwrap();
             let text = fs::read_to_string(&history.path).unwrap();
             assert_eq!(history.latest(usize::MAX).len(), text.lines().count(), "{dir}");
+            for event in history.latest(usize::MAX) {
+                let sentences = (event.name.as_str(), event.detail.clone());
+                match event.value {
+                    Occurrence::Unknown => {
+                        assert!(["role", "leader"].contains(&sentences.0), "{event:?}")
+                    }
+                    Occurrence::Done { .. } | Occurrence::Failed => {
+                        assert_eq!(event.kind, Kind::Action)
+                    }
+                    _ => assert_eq!(event.value.describe(), sentences),
+                }
+            }
         }
     }
 
@@ -168,14 +203,14 @@ mod tests {
         let ms = Duration::from_millis;
         let history = open();
         for n in 0..LINES_MAX + 5 {
-            history.change("leader", &format!("{n}\n"));
+            history.change(Occurrence::Site { text: format!("{n}\n") });
         }
-        history.finished("start", "it was down", "no space", ms(12));
-        history.finished("start", "it was down", "no space", ms(13));
+        history.finished("start", "it was down", Err("no space".into()), ms(12));
+        history.finished("start", "it was down", Err("no space".into()), ms(13));
         let last = history.latest(1)[0].clone();
         assert_eq!((last.count, last.duration_ms), (2, 13));
-        history.finished("start", "it was down", "ok", ms(12));
-        history.finished("start", "it was down", "ok", ms(12));
+        history.finished("start", "it was down", Ok(("", false)), ms(12));
+        history.finished("start", "it was down", Ok(("", false)), ms(12));
         assert_eq!(history.latest(1)[0].count, 1);
         assert_eq!(history.latest(usize::MAX).len(), EVENTS_MAX);
         let text = fs::read_to_string(&history.path).unwrap();
@@ -183,7 +218,7 @@ mod tests {
         fs::write(&history.path, text + "{\"unix_ms\": 1, ").unwrap();
         let second = open();
         assert_eq!(second.latest(3), history.latest(3));
-        second.finished("stop", "requested", "ok", ms(1));
+        second.finished("stop", "requested", Ok(("", false)), ms(1));
         let third = open();
         assert_eq!(third.latest(2), second.latest(2));
         assert_eq!(third.latest(1)[0].name, "stop");

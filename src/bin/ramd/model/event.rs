@@ -1,12 +1,9 @@
 //! The events in the history of a ramd.
 
+use pgraft::repair::policy::ServerState;
 use serde::{Deserialize, Serialize};
 
-/// The last words of the outcome of a repair, if no transaction was lost.
-pub const NO_LOSS: &str = ", which has all transactions of this server";
-
-/// The outcome of a successful action begins with this word.
-pub const OK: &str = "ok";
+use super::by_name;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -33,14 +30,108 @@ pub struct Event {
     pub duration_ms: u64,
     /// How many times in a row the action failed in this way. `unix_ms` is the last time.
     pub count: u64,
+    /// The same for programs. Events of ramd 1.2 get it from [`Event::with_value`].
+    #[serde(default)]
+    pub value: Occurrence,
+}
+
+/// What an event says. A text in it is for people, and no program takes it apart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum Occurrence {
+    /// An action has succeeded. `loses_nothing`: the primary has all transactions of the server
+    /// that was repaired.
+    Done {
+        result: String,
+        loses_nothing: bool,
+    },
+    Failed,
+    Postgres {
+        from: ServerState,
+        to: ServerState,
+        reason: String,
+    },
+    Role {
+        was_standby: Option<bool>,
+        is_standby: bool,
+        timeline: u32,
+    },
+    Primary {
+        from: Option<u32>,
+        to: u32,
+    },
+    Leader {
+        from: Option<u32>,
+        to: u32,
+        term: u64,
+    },
+    /// A node does not answer the leader.
+    Silent {
+        node: u32,
+    },
+    Answers {
+        node: u32,
+    },
+    Failover {
+        paused: bool,
+    },
+    /// An outage has ended.
+    Writes {
+        text: String,
+    },
+    Settings {
+        text: String,
+    },
+    Site {
+        text: String,
+    },
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl Occurrence {
+    /// `name` and `detail` of a change.
+    pub fn describe(&self) -> (&'static str, String) {
+        let node = |id: Option<u32>| id.map_or("unknown".to_owned(), |id| format!("node {id}"));
+        let role = |is_standby| if is_standby { "standby" } else { "primary" };
+        match *self {
+            Occurrence::Postgres { from, to, ref reason } => {
+                let ([from, to], colon) =
+                    ([from, to].map(by_name::of), if reason.is_empty() { "" } else { ": " });
+                ("postgres", format!("{from} -> {to}{colon}{reason}"))
+            }
+            Occurrence::Role { was_standby, is_standby, timeline } => {
+                let (from, to) = (was_standby.map_or("unknown", role), role(is_standby));
+                ("role", format!("{from} -> {to}, timeline {timeline}"))
+            }
+            Occurrence::Primary { from, to } => ("primary", format!("{} -> node {to}", node(from))),
+            Occurrence::Leader { from, to, term } => {
+                ("leader", format!("{} -> node {to}, term {term}", node(from)))
+            }
+            Occurrence::Silent { node } => ("silent", format!("node {node}")),
+            Occurrence::Answers { node } => ("answers", format!("node {node}")),
+            Occurrence::Failover { paused } => {
+                ("failover", if paused { "paused" } else { "resumed" }.into())
+            }
+            Occurrence::Writes { ref text } => ("writes", text.clone()),
+            Occurrence::Settings { ref text } => ("settings", text.clone()),
+            Occurrence::Site { ref text } => ("site", text.clone()),
+            Occurrence::Done { .. } | Occurrence::Failed | Occurrence::Unknown => {
+                ("", String::new())
+            }
+        }
+    }
 }
 
 impl Event {
-    /// Whether an action has succeeded.
     pub fn has_succeeded(&self) -> bool {
-        self.outcome.starts_with(OK)
+        matches!(self.value, Occurrence::Done { .. })
     }
 }
+
+/// The last words of the outcome of a repair, if no transaction was lost.
+pub const NO_LOSS: &str = ", which has all transactions of this server";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

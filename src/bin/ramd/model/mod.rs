@@ -6,7 +6,7 @@ pub mod change;
 pub mod cluster;
 pub mod event;
 pub mod finding;
-pub mod former_names;
+pub mod former;
 pub mod member;
 pub mod operation;
 pub mod reporter;

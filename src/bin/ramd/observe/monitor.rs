@@ -24,7 +24,7 @@ use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::base::threads;
-use crate::model::by_name;
+use crate::model::event::Occurrence;
 use crate::model::reporter::Disk;
 use crate::model::state::KnownMember;
 
@@ -70,7 +70,7 @@ impl Monitor {
             daemon: daemon.clone(),
             monitor: self.clone(),
             server,
-            role: None,
+            is_standby: None,
             primary_id: None,
             leader_id: None,
             paused: false,
@@ -158,7 +158,7 @@ struct Observer {
     monitor: Monitor,
     server: Server,
     // The last known values, which outlast times when the current ones are unknown.
-    role: Option<&'static str>,
+    is_standby: Option<bool>,
     primary_id: Option<u32>,
     leader_id: Option<u32>,
     paused: bool,
@@ -200,7 +200,7 @@ impl Observer {
         if let Some(text) =
             self.outage.observe(page.as_ref().ok().or(stand_in.as_ref()), now_ns, unix_ms())
         {
-            self.daemon.history.change("writes", &text);
+            self.daemon.history.change(Occurrence::Writes { text });
         }
         server.since_unix_ms = match server.state == previous.server.state {
             true => previous.server.since_unix_ms,
@@ -274,29 +274,23 @@ impl Observer {
         let (before, now) = (&previous.server, &new.server);
         let new_reason = now.state == ServerState::Rejecting && now.reason != before.reason;
         if now.state != before.state || new_reason {
-            let colon = if now.reason.is_empty() { "" } else { ": " };
-            let (from, to) = (by_name::of(before.state), by_name::of(now.state));
-            history.change("postgres", &format!("{from} -> {to}{colon}{}", now.reason));
+            let (from, to, reason) = (before.state, now.state, now.reason.clone());
+            history.change(Occurrence::Postgres { from, to, reason });
         }
-        if let Some(info) = &now.info {
-            let role = if info.in_recovery { "standby" } else { "primary" };
-            let before = self.role.replace(role);
-            if before != Some(role) {
-                let before = before.unwrap_or("unknown");
-                history.change("role", &format!("{before} -> {role}, timeline {}", info.timeline));
+        if let Some(ServerInfo { in_recovery: is_standby, timeline, .. }) = now.info {
+            let was_standby = self.is_standby.replace(is_standby);
+            if was_standby != Some(is_standby) {
+                history.change(Occurrence::Role { was_standby, is_standby, timeline });
             }
         }
         // After a restart, a server shows an old part of the log until it hears from the leader.
         let Some(page) = new.page.as_ref().ok().filter(|page| page.leader != 0) else { return };
-        if let Some(before) = changed(&mut self.primary_id, page.primary_id) {
-            if before.is_some() {
-                self.monitor.0.failovers.fetch_add(1, Ordering::Relaxed);
-            }
-            history.change("primary", &format!("{} -> node {}", node(before), page.primary_id));
+        if let Some(from) = changed(&mut self.primary_id, page.primary_id) {
+            self.monitor.0.failovers.fetch_add(from.is_some().into(), Ordering::Relaxed);
+            history.change(Occurrence::Primary { from, to: page.primary_id });
         }
-        if let Some(before) = changed(&mut self.leader_id, page.leader) {
-            let change = format!("{} -> node {}, term {}", node(before), page.leader, page.term);
-            history.change("leader", &change);
+        if let Some(from) = changed(&mut self.leader_id, page.leader) {
+            history.change(Occurrence::Leader { from, to: page.leader, term: page.term });
         }
         // The ramd of a frozen machine records nothing, so that of the leader does.
         for member in &page.members {
@@ -304,16 +298,16 @@ impl Observer {
             let is_silent = member.reachable == Some(false)
                 && heard_ms.is_some_and(|ms| ms + SILENT_MS_MIN < unix_ms());
             if is_silent && page.leader == page.node_id && self.silent.insert(member.id) {
-                history.change("silent", &node(Some(member.id)));
+                history.change(Occurrence::Silent { node: member.id });
             } else if member.reachable == Some(true) && self.silent.remove(&member.id) {
-                history.change("answers", &node(Some(member.id)));
+                history.change(Occurrence::Answers { node: member.id });
             }
         }
-        for sentence in self.seen.changes(&self.daemon, page) {
-            history.change("settings", &sentence);
+        for text in self.seen.changes(&self.daemon, page) {
+            history.change(Occurrence::Settings { text });
         }
         if std::mem::replace(&mut self.paused, page.paused) != page.paused {
-            history.change("failover", if page.paused { "paused" } else { "resumed" });
+            history.change(Occurrence::Failover { paused: page.paused });
         }
     }
 }
@@ -322,10 +316,6 @@ impl Observer {
 fn changed(last: &mut Option<u32>, id: u32) -> Option<Option<u32>> {
     let is_new = id != 0 && *last != Some(id);
     is_new.then(|| last.replace(id))
-}
-
-fn node(id: Option<u32>) -> String {
-    id.map_or_else(|| "unknown".to_owned(), |id| format!("node {id}"))
 }
 
 fn server_status(postmaster: Option<&Postmaster>, probe: Option<(i32, Probe)>) -> ServerStatus {

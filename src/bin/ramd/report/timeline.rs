@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use pgraft::repair::policy::ServerState;
+
 use crate::base::clock::iso8601;
-use crate::model::event::{Event, Kind, Moment, Mood, NO_LOSS};
+use crate::model::event::{Event, Moment, Mood, Occurrence};
 
 /// An outage that began longer ago is not the reason for a new primary.
 const OUTAGE_MS_MAX: u64 = 60_000;
@@ -24,7 +26,7 @@ pub fn tell(mut events: Vec<NodeEvent>, names: &BTreeMap<u32, String>) -> Vec<Mo
     events.sort_by_key(|(_, event)| event.unix_ms);
     let planned = events.iter().filter(|(_, event)| {
         let is_change = event.name == "switchover" || event.name == "failover";
-        event.kind == Kind::Action && is_change && event.has_succeeded()
+        is_change && event.has_succeeded()
     });
     let end = |event: &Event| event.unix_ms.saturating_add(PRIMARY_SEEN_MS_MAX);
     let planned: Vec<_> = planned
@@ -41,10 +43,7 @@ pub fn tell(mut events: Vec<NodeEvent>, names: &BTreeMap<u32, String>) -> Vec<Mo
         settings: BTreeMap::new(),
     };
     let moment = |(node, event): NodeEvent| {
-        let (mood, text) = match event.kind {
-            Kind::Change => teller.change(node, &event)?,
-            Kind::Action => teller.action(node, &event)?,
-        };
+        let (mood, text) = teller.tell(node, &event)?;
         Some(Moment { unix_ms: event.unix_ms, time: iso8601(event.unix_ms), mood, text })
     };
     events.into_iter().filter_map(moment).collect()
@@ -53,25 +52,28 @@ pub fn tell(mut events: Vec<NodeEvent>, names: &BTreeMap<u32, String>) -> Vec<Mo
 /// Corrects the time of outages that a ramd has seen after the failover.
 fn put_outage_before_failover(events: &mut [NodeEvent], planned: &[RangeInclusive<u64>]) {
     let failover = |(_, event): &NodeEvent| {
-        let (from, _) = event.detail.split_once(" -> ").filter(|_| event.name == "primary")?;
-        let from: u32 = from.strip_prefix("node ")?.parse().ok()?;
+        let Occurrence::Primary { from: Some(from), .. } = event.value else { return None };
         let is_planned = planned.iter().any(|times| times.contains(&event.unix_ms));
         (!is_planned).then_some((from, event.unix_ms))
     };
     let failovers: Vec<(u32, u64)> = events.iter().filter_map(failover).collect();
     for (from, at) in failovers {
         let mut next = events.iter_mut().filter(|(node, event)| {
-            *node == from && event.name == "postgres" && event.unix_ms >= at
+            *node == from
+                && matches!(event.value, Occurrence::Postgres { .. })
+                && event.unix_ms >= at
         });
         // If the outage was seen before, the server starts next.
         if let Some((_, event)) = next.next()
-            && event.detail.starts_with("running -> ")
+            && let Occurrence::Postgres { from: ServerState::Running, .. } = event.value
             && event.unix_ms < at + SEEN_LATE_MS_MAX
         {
             event.unix_ms = at;
         }
     }
-    events.sort_by_key(|(_, event)| (event.unix_ms, event.name == "primary"));
+    events.sort_by_key(|(_, event)| {
+        (event.unix_ms, matches!(event.value, Occurrence::Primary { .. }))
+    });
 }
 
 struct Teller<'a> {
@@ -93,60 +95,58 @@ impl Teller<'_> {
         self.names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"))
     }
 
-    fn change(&mut self, node: u32, event: &Event) -> Option<(Mood, String)> {
+    fn tell(&mut self, node: u32, event: &Event) -> Option<(Mood, String)> {
         let name = self.name(node);
-        let (from, to) = event.detail.split_once(" -> ").unwrap_or(("", &event.detail));
-        match event.name.as_str() {
+        match event.value {
+            Occurrence::Done { ref result, loses_nothing } => {
+                done(&name, event, result, loses_nothing)
+            }
+            Occurrence::Failed => {
+                let count = Some(event.count).filter(|count| *count > 1);
+                let times = count.map_or(String::new(), |count| format!(" {count} times"));
+                Some((
+                    Mood::Bad,
+                    format!("{name}: {} failed{times}: {}", event.name, event.outcome),
+                ))
+            }
             // Every node records a new primary. The first one counts.
-            "primary" => {
-                let to = to.strip_prefix("node ")?.parse().ok()?;
+            Occurrence::Primary { to, .. } => {
                 let from = self.primary.replace(to).filter(|from| *from != to)?;
                 Some(self.new_primary(from, to, event.unix_ms))
             }
-            "failover" => {
-                let paused = event.detail == "paused";
-                let is_new = self.paused.replace(paused) != Some(paused);
-                let done = if paused { "paused" } else { "resumed" };
-                is_new.then(|| (Mood::Neutral, format!("automatic failover was {done}")))
+            Occurrence::Failover { paused } if self.paused.replace(paused) != Some(paused) => {
+                Some((Mood::Neutral, format!("automatic failover was {}", event.detail)))
             }
-            "silent" | "answers" => {
-                let other = to.strip_prefix("node ")?.parse().ok()?;
-                let name = self.name(other);
-                match event.name == "silent" {
-                    true => self
-                        .silent
-                        .insert(other)
-                        .then(|| (Mood::Bad, format!("{name} does not answer"))),
-                    false => self
-                        .silent
-                        .remove(&other)
-                        .then(|| (Mood::Good, format!("{name} answers again"))),
-                }
+            Occurrence::Silent { node } if self.silent.insert(node) => {
+                Some((Mood::Bad, format!("{} does not answer", self.name(node))))
             }
-            "site" => {
-                Some((Mood::Neutral, format!("{} found that {}", self.name(node), event.detail)))
+            Occurrence::Answers { node } if self.silent.remove(&node) => {
+                Some((Mood::Good, format!("{} answers again", self.name(node))))
+            }
+            Occurrence::Site { ref text } => {
+                Some((Mood::Neutral, format!("{name} found that {text}")))
             }
             // All nodes record each change, so it is shown once. The same text from the same node
             // is a new change.
-            "settings" => {
-                let (since, nodes) = self.settings.entry(event.detail.clone()).or_default();
+            Occurrence::Settings { ref text } => {
+                let (since, nodes) = self.settings.entry(text.clone()).or_default();
                 let is_new = !nodes.insert(node) || event.unix_ms > *since + SETTINGS_SEEN_MS_MAX;
                 if is_new {
                     (*since, *nodes) = (event.unix_ms, [node].into());
                 }
-                is_new.then(|| (Mood::Neutral, event.detail.clone()))
+                is_new.then(|| (Mood::Neutral, text.clone()))
             }
-            "writes" => Some((Mood::Bad, event.detail.clone())),
-            "postgres" if to.starts_with("running") => {
+            Occurrence::Writes { ref text } => Some((Mood::Bad, text.clone())),
+            Occurrence::Postgres { to: ServerState::Running, .. } => {
                 let since = self.down.remove(&node)?;
                 let seconds = event.unix_ms.saturating_sub(since) as f64 / 1000.0;
                 Some((Mood::Good, format!("{name} runs again, after {seconds:.1} s")))
             }
-            "postgres" if from == "running" => {
+            Occurrence::Postgres { from: ServerState::Running, to, .. } => {
                 self.down.insert(node, event.unix_ms);
-                let how = match to.split(':').next() {
-                    Some("stopped") => "stopped",
-                    Some("hung") => "stopped responding",
+                let how = match to {
+                    ServerState::Stopped => "stopped",
+                    ServerState::Hung => "stopped responding",
                     _ => "accepts no connections",
                 };
                 Some((Mood::Bad, format!("{name} {how}")))
@@ -171,50 +171,37 @@ impl Teller<'_> {
         };
         (Mood::Good, format!("{new} replaced {old} as the primary{after}"))
     }
+}
 
-    fn action(&mut self, node: u32, event: &Event) -> Option<(Mood, String)> {
-        let name = self.name(node);
-        if !event.has_succeeded() {
-            let count = Some(event.count).filter(|count| *count > 1);
-            let times = count.map_or(String::new(), |count| format!(" {count} times"));
-            let text = format!("{name}: {} failed{times}: {}", event.name, event.outcome);
-            return Some((Mood::Bad, text));
+/// Tells a successful action of the node with this name.
+fn done(name: &str, event: &Event, result: &str, loses_nothing: bool) -> Option<(Mood, String)> {
+    let lost = if loses_nothing { "; no commit was lost" } else { "" };
+    Some(match event.name.as_str() {
+        "save_wal" => (Mood::Bad, format!("{name} had commits that no other server has: {result}")),
+        "rewind" => (Mood::Good, format!("{name} became a standby again by pg_rewind{lost}")),
+        "demote" => (Mood::Good, format!("{name} became a standby again without a rewind{lost}")),
+        "clone" => (Mood::Good, format!("{name} received a new copy of the primary{lost}")),
+        "start" | "stop" | "restart" | "reload" => {
+            (Mood::Neutral, format!("{name}: {} ({})", event.name, event.detail))
         }
-        let detail = event.outcome.strip_prefix("ok, ").unwrap_or_default();
-        match event.name.as_str() {
-            "save_wal" => {
-                Some((Mood::Bad, format!("{name} had commits that no other server has: {detail}")))
-            }
-            "demote" | "rewind" | "clone" => {
-                let what = match event.name.as_str() {
-                    "rewind" => "became a standby again by pg_rewind",
-                    "demote" => "became a standby again without a rewind",
-                    _ => "received a new copy of the primary",
-                };
-                let lost = if detail.ends_with(NO_LOSS) { "; no commit was lost" } else { "" };
-                Some((Mood::Good, format!("{name} {what}{lost}")))
-            }
-            "start" | "stop" | "restart" | "reload" => {
-                Some((Mood::Neutral, format!("{name}: {} ({})", event.name, event.detail)))
-            }
-            "add_node" | "remove_node" | "join" | "set_settings" | "promote_site"
-            | "demote_site" | "detach_site" => {
-                Some((Mood::Neutral, format!("{name}: {}", event.detail)))
-            }
-            // Others show as changes.
-            _ => None,
-        }
-    }
+        "add_node" | "remove_node" | "join" | "set_settings" | "promote_site" | "demote_site"
+        | "detach_site" => (Mood::Neutral, format!("{name}: {}", event.detail)),
+        // Others show as changes.
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::event::{Event, Kind, NO_LOSS};
+    use crate::model::event::{Event, Kind, NO_LOSS, Occurrence};
 
+    /// As ramd 1.2 has recorded it.
     fn event(unix_ms: u64, kind: Kind, name: &str, detail: &str, outcome: &str) -> Event {
         let (name, detail, outcome) = (name.into(), detail.into(), outcome.into());
-        Event { unix_ms, kind, name, detail, outcome, duration_ms: 50, count: 1 }
+        let value = Occurrence::Unknown;
+        Event { unix_ms, kind, name, detail, outcome, duration_ms: 50, count: 1, value }
+            .with_value()
     }
 
     fn told(events: &[(u32, Event)]) -> Vec<String> {
@@ -242,7 +229,7 @@ mod tests {
             "db1 runs again, after 1.5 s",
         ];
         assert_eq!(told(&events), expected);
-        events[5].1.outcome = "ok, from node 2".to_owned();
+        events[5].1 = action(2000, "rewind", "ok, from node 2");
         events.push((1, action(1900, "save_wal", "ok, 3 transactions in t; WAL saved in \"x\"")));
         let told = told(&events);
         assert!(told[2].starts_with("db1 had commits that no other server has: 3 transactions"));

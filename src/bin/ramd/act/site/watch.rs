@@ -14,6 +14,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::threads;
 use crate::model::cluster::SiteLink;
+use crate::model::event::Occurrence;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
@@ -81,7 +82,9 @@ pub fn check(daemon: &Daemon) -> Result<SiteView> {
         && server.has_data()
     {
         files::replace(&file, &format!("{generation}\n"))?;
-        daemon.history.change("site", &format!("site {} was promoted", other.name));
+        daemon
+            .history
+            .change(Occurrence::Site { text: format!("site {} was promoted", other.name) });
         let _ = control::reload(&server); // a server that is down reads the file at its start
     }
     Ok(other)

@@ -311,7 +311,7 @@ mod tests {
         for attempt in 1..=FAILURES_MAX {
             // Events of the same millisecond are not shown.
             sleep(Duration::from_millis(2));
-            history.finished("join", "", &format!("process {attempt} failed"), Duration::ZERO);
+            history.finished("join", "", Err(format!("process {attempt} failed")), Duration::ZERO);
             assert_eq!(progress.show().is_err(), attempt == FAILURES_MAX);
         }
     }
