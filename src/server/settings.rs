@@ -62,63 +62,69 @@ pub struct ServerSettings {
 /// worker, and the launcher of logical replication.
 const WORKERS_MIN: u32 = 3;
 
-/// Returns a sentence for each setting that should change on a server with so many other members.
-/// The advice follows the semicolon.
-pub fn warnings(settings: &ServerSettings, others: usize) -> Vec<String> {
+/// The problem and the advice for each setting that should change on a server with so many other
+/// members.
+pub fn warnings(settings: &ServerSettings, others: usize) -> Vec<[String; 2]> {
     let mut list = Vec::new();
     if !settings.hot_standby {
-        list.push(
+        list.push([
             "hot_standby is off: pgraft cannot change settings and slots of this server while it \
-             is a standby, so it cannot follow a new primary; turn it on"
+             is a standby, so it cannot follow a new primary"
                 .to_owned(),
-        );
+            "turn it on".to_owned(),
+        ]);
     }
     if !settings.hints_are_logged {
-        list.push(
+        list.push([
             "neither wal_log_hints nor data checksums are on: if this server becomes a deposed \
-             primary, pg_rewind cannot bring it back and it must be cloned; turn on wal_log_hints"
+             primary, pg_rewind cannot bring it back and it must be cloned"
                 .to_owned(),
-        );
+            "turn on wal_log_hints".to_owned(),
+        ]);
     }
     if !settings.full_page_writes {
-        list.push(
-            "full_page_writes is off: pg_rewind cannot take its data from this server; turn it on"
-                .to_owned(),
-        );
+        list.push([
+            "full_page_writes is off: pg_rewind cannot take its data from this server".to_owned(),
+            "turn it on".to_owned(),
+        ]);
     }
     if settings.wal_keep_mb == 0 {
-        list.push(
+        list.push([
             "wal_keep_size is 0: a deposed primary soon removes the WAL that pg_rewind needs, and \
-             must then be cloned; set it to the value of max_wal_size"
+             must then be cloned"
                 .to_owned(),
-        );
+            "set it to the value of max_wal_size".to_owned(),
+        ]);
     }
-    list.extend(shortages(settings, others).into_iter().map(|(_, sentence)| sentence));
+    list.extend(shortages(settings, others).into_iter().map(|(_, warning)| warning));
     let ServerSettings { workers_max, parallel_workers_max, .. } = *settings;
     let workers_min = parallel_workers_max + WORKERS_MIN;
     if workers_max < workers_min {
-        list.push(format!(
-            "max_worker_processes is {workers_max} and max_parallel_workers \
+        list.push([
+            format!(
+                "max_worker_processes is {workers_max} and max_parallel_workers \
              {parallel_workers_max}: parallel queries may leave no background worker for pgraft. \
              A standby then cannot follow a new primary and, with synchronous_mode on, does not \
-             count in a failover; set max_worker_processes to at least {workers_min}"
-        ));
+             count in a failover"
+            ),
+            format!("set max_worker_processes to at least {workers_min}"),
+        ]);
     }
     list
 }
 
-/// The limits that are too low for a primary with so many other members, each with a sentence.
-pub fn shortages(settings: &ServerSettings, others: usize) -> Vec<(&'static str, String)> {
+/// The limits that are too low for a primary with so many other members, each with its warning.
+pub fn shortages(settings: &ServerSettings, others: usize) -> Vec<(&'static str, [String; 2])> {
     let limits = [
         ("max_wal_senders", settings.wal_senders_max),
         ("max_replication_slots", settings.slots_max),
     ];
     let shortage = |(name, max)| {
-        let sentence = format!(
+        let problem = format!(
             "{name} is {max}: as the primary, this server must serve {others} members, so some of \
-             them could not follow it; set it to at least {others}"
+             them could not follow it"
         );
-        (name, sentence)
+        (name, [problem, format!("set it to at least {others}")])
     };
     limits.into_iter().filter(|(_, max)| (*max as usize) < others).map(shortage).collect()
 }
@@ -139,7 +145,7 @@ mod tests {
             workers_max: 8,
             parallel_workers_max: 5,
         };
-        assert_eq!(warnings(&good, 4), [""; 0]);
+        assert!(warnings(&good, 4).is_empty());
         let bad = [
             (ServerSettings { hot_standby: false, ..good }, "hot_standby"),
             (ServerSettings { hints_are_logged: false, ..good }, "wal_log_hints"),
@@ -152,8 +158,7 @@ mod tests {
         ];
         for (settings, named) in bad {
             let said = warnings(&settings, 4);
-            assert!(said.len() == 1 && said[0].contains(named), "{said:?}");
-            assert_eq!(said[0].matches("; ").count(), 1, "{said:?}");
+            assert!(said.len() == 1 && said[0][0].contains(named), "{said:?}");
         }
     }
 
@@ -176,6 +181,6 @@ mod tests {
             workers_max: value("max_worker_processes").parse().unwrap(),
             parallel_workers_max: 8,
         };
-        assert_eq!(warnings(&installed, 6), [""; 0]);
+        assert!(warnings(&installed, 6).is_empty());
     }
 }

@@ -9,6 +9,7 @@ use crate::api;
 use crate::base::error::{Error, Result};
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
+use crate::model::finding::Finding;
 use crate::model::settings::lines;
 use crate::observe::configuration::warnings;
 use crate::observe::page::PageReader;
@@ -52,8 +53,9 @@ pub fn run(settings: &Settings, prints: bool) -> Result<()> {
     for (key, value) in Config::contradictions(&settings.pgraft_config, &shared)? {
         eprintln!("warning: pgraft.conf has {key} = {value}, but the cluster's value counts");
     }
-    for warning in pgraft.warnings().into_iter().chain(warnings(settings, &pgraft, &server)?) {
-        eprintln!("warning: {warning}");
+    pgraft.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
+    for Finding { problem, advice, .. } in warnings(settings, &pgraft, &server)? {
+        eprintln!("warning: {problem}; {advice}");
     }
     Ok(())
 }

@@ -69,7 +69,8 @@ impl Check {
             Err(error) => _ = failures.insert(NO_CHECK.to_owned(), error.to_string()),
         }
         let shortages = shortages(&facts::settings(), self.others);
-        failures.extend(shortages.into_iter().map(|(name, text)| (name.to_owned(), text)));
+        failures
+            .extend(shortages.into_iter().map(|(name, text)| (name.to_owned(), text.join("; "))));
         Some(failures)
     }
 }

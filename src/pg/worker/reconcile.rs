@@ -47,6 +47,7 @@ impl Reconciliation {
         if !self.has_warned && !desired.slots.is_empty() {
             self.has_warned = true;
             for warning in warnings(&facts::settings(), desired.slots.len()) {
+                let warning = warning.join("; ");
                 log::warn!("{warning}");
             }
         }

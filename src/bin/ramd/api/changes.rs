@@ -10,7 +10,6 @@ use pgraft::http::{Request, Response};
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
-use serde_json::json;
 
 use super::operations::{Outcome, Running};
 use super::{Api, doctor, envelope, settings};
@@ -19,8 +18,8 @@ use crate::act::site;
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::{Error, SqlError};
 use crate::base::threads;
-use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
-use crate::model::change::{Change, Command};
+use crate::model::answer::{ApiError, DryRun, OUTCOME_UNKNOWN, OneOperation};
+use crate::model::change::{Change, Command, NodeName};
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
@@ -46,13 +45,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
 const MISSED_AFTER_MS: u64 = 60_000;
 
-/// Answers an authorized request for a change.
-pub fn answer(api: &Arc<Api>, request: &Request, change: Change) -> Response {
-    try_answer(api, request, change, true).unwrap_or_else(|error| error.response())
-}
-
-/// `waits` is the default of the parameter `wait`.
-pub fn try_answer(
+/// Answers an authorized request for a change. `waits` is the default of the parameter `wait`.
+pub fn answer(
     api: &Arc<Api>,
     request: &Request,
     change: Change,
@@ -86,24 +80,26 @@ pub fn try_answer(
             }
             (None, _) => {}
         }
-        let mut data = json!({ "dry_run": true, "would": plan.text, "candidate": plan.candidate });
-        if plan.executor == Executor::Reconciler(Command::Restart) {
+        let is_restart = plan.executor == Executor::Reconciler(Command::Restart);
+        if is_restart {
             check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(|error| {
                 ApiError::new(409, "refused", error.to_string()).hint(&error.hint())
             })?;
-            data["limits"] = doctor::limits(api);
         }
-        return Ok(envelope::success(200, &format!("this would {}", plan.text), data));
+        let limits = is_restart.then(|| doctor::limits(api)).flatten();
+        let (would, candidate) = (plan.text.clone(), plan.candidate);
+        let data = DryRun { dry_run, would, plan: None, candidate, limits };
+        return Ok(envelope::answer(200, &format!("this would {}", plan.text), data));
     }
     let client = request.from.map_or("unknown".to_owned(), |from| from.ip().to_string());
     let requester = format!("POST {} from {client}", request.path);
     let operation = api.operations.start(change.name(), requester.clone())?;
     let id = operation.id();
-    let data = || json!({ "operation": api.operations.get(id) });
+    let data = || OneOperation { operation: api.operations.get(id) };
     if wait {
         let outcome = execute(api, &change, &plan, &requester, &operation);
         operation.finish(&outcome);
-        return outcome.map(|message| envelope::success(200, &message, data()));
+        return outcome.map(|message| envelope::answer(200, &message, data()));
     }
     let (background, text) = (api.clone(), plan.text.clone());
     threads::spawn("ramd operation", move || {
@@ -112,7 +108,7 @@ pub fn try_answer(
     })
     .map_err(Error::system("start a thread"))?;
     let location = format!("/api/v1/operations/{id}");
-    Ok(envelope::success(202, &text, data()).with("Location", &location))
+    Ok(envelope::answer(202, &text, data()).with("Location", &location))
 }
 
 /// Waits until the local server accepts connections and has found the leader, if it is starting:
@@ -141,9 +137,7 @@ pub fn flag(request: &Request, name: &str, default: bool) -> Result<bool, ApiErr
         None => Ok(default),
         Some("true" | "1" | "") => Ok(true),
         Some("false" | "0") => Ok(false),
-        Some(_) => {
-            Err(ApiError::new(400, "bad_request", format!("\"{name}\" must be true or false")))
-        }
+        Some(_) => Err(ApiError::malformed(format!("\"{name}\" must be true or false"))),
     }
 }
 
@@ -206,8 +200,8 @@ pub fn run_schedule(api: &Arc<Api>) {
 /// A switchover that was missed is dropped, because it would surprise its users later.
 fn run_planned(api: &Api, planned: &Scheduled) {
     let change = Change::Switchover {
-        leader: planned.leader.map(|id| id.to_string()),
-        candidate: planned.candidate.clone(),
+        leader: planned.leader.map(|id| NodeName(id.to_string())),
+        candidate: planned.candidate.clone().map(NodeName),
         at_unix_ms: None,
     };
     let requester = format!("planned for {}", iso8601(planned.unix_ms));

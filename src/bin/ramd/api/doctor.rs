@@ -2,7 +2,7 @@
 //! servers, replication slots, disk space, certificates. pgraftctl compares the clocks and versions
 //! of the nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,13 +13,13 @@ use pgraft::config::Config;
 use pgraft::repair::policy::ServerState;
 use pgraft::size;
 use pgraft::tls::Identity;
-use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::{Api, settings};
 use crate::base::clock::unix_ms;
+use crate::model::answer::Examination;
+use crate::model::finding::Finding;
 use crate::model::reporter::Disk;
-use crate::model::settings::Setting;
+use crate::model::settings::{Limits, Setting};
 use crate::model::state::KnownMember;
 use crate::observe::configuration;
 use crate::observe::server::Server;
@@ -65,18 +65,18 @@ const SQL: &str = "\
 const VERSIONS: &str = "SELECT split_part(current_setting('server_version'), ' ', 1), \
     pgraft_version()";
 
-/// A problem, and how to solve it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
-    pub problem: String,
-    pub advice: String,
+pub fn examine(api: &Api) -> Examination {
+    Examination {
+        findings: findings(api),
+        versions: versions(api),
+        limits: limits(api),
+        rules: rules(api),
+        pgraft: api.daemon.pgraft_in_force().values(),
+        unix_ms: unix_ms(),
+    }
 }
 
-fn finding(problem: impl Into<String>, advice: impl Into<String>) -> Finding {
-    Finding { problem: problem.into(), advice: advice.into() }
-}
-
-pub fn examine(api: &Api) -> Vec<Finding> {
+fn findings(api: &Api) -> Vec<Finding> {
     let status = Status::now(api);
     let daemon = &api.daemon;
     let server = Server::new(daemon);
@@ -89,37 +89,34 @@ pub fn examine(api: &Api) -> Vec<Finding> {
     match status.page() {
         Ok(page) => {
             let problems = page.problems.of_node.iter().chain(&page.problems.of_server);
-            found.extend(problems.map(|problem| finding(problem, LOGS)));
+            found.extend(problems.map(|problem| Finding::new(problem, LOGS)));
         }
         Err(_) if status.server_state() == ServerState::Stopped => {}
-        Err(reason) => found.push(finding(reason.to_string(), LOGS)),
+        Err(reason) => found.push(Finding::new(reason.to_string(), LOGS)),
     }
     let own = settings::read(api).unwrap_or_default();
     if !own.pending_restart.is_empty() {
         let problem =
             format!("changed settings need a restart: {}", own.pending_restart.join(", "));
-        found.push(finding(problem, "Run pgraftctl restart --pending."));
+        found.push(Finding::new(problem, "Run pgraftctl restart --pending."));
     }
     let conflicts = own.cluster.iter().filter(|setting| setting.value.is_some());
-    found.extend(
-        conflicts.filter_map(Setting::difference).map(|(what, to_do)| finding(what, to_do)),
-    );
+    found.extend(conflicts.filter_map(Setting::difference));
     let pgraft = daemon.pgraft_in_force();
-    found.extend(pgraft.lag_warning().map(|warning| finding(warning, "Add a unit, as in 16MB.")));
+    found.extend(
+        pgraft.lag_warning().map(|warning| Finding::new(warning, "Add a unit, as in 16MB.")),
+    );
     if let Err(error) = Config::load(&daemon.settings.pgraft_config) {
-        found.push(finding(error.to_string(), error.hint()));
+        found.push(Finding::new(error.to_string(), error.hint()));
     }
     match configuration::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
-        Ok(warnings) => found.extend(warnings.into_iter().map(|text| {
-            let (problem, advice) = text.split_once("; ").unwrap_or((&text, ""));
-            finding(problem, advice)
-        })),
-        Err(error) => found.push(finding(error.to_string(), error.hint())),
+        Ok(warnings) => found.extend(warnings),
+        Err(error) => found.push(Finding::new(error.to_string(), error.hint())),
     }
     if let Ok(target) = Target::local(daemon) {
         match query(&target, SQL, TIMEOUT) {
             Ok(rows) => found.extend(rows.into_iter().filter_map(from_row)),
-            Err(error) => found.push(finding(
+            Err(error) => found.push(Finding::new(
                 format!("ramd cannot examine the server: {error}"),
                 "Grant pg_monitor and SELECT on pg_hba_file_rules to its role.",
             )),
@@ -131,36 +128,37 @@ pub fn examine(api: &Api) -> Vec<Finding> {
     found
 }
 
-/// The versions of the programs that run on this node; null if unknown.
-pub fn versions(api: &Api) -> Value {
+fn versions(api: &Api) -> BTreeMap<String, Option<String>> {
     let rows =
         Target::local(&api.daemon).ok().and_then(|target| query(&target, VERSIONS, TIMEOUT).ok());
     let mut row = rows.into_iter().flatten().flatten();
     let mut next = || row.next().flatten();
-    json!({ "PostgreSQL": next(), "pgraft": next(), "ramd": env!("CARGO_PKG_VERSION") })
+    let own = Some(env!("CARGO_PKG_VERSION").to_owned());
+    [("PostgreSQL".into(), next()), ("pgraft".into(), next()), ("ramd".into(), own)].into()
 }
 
-/// The rules in `pg_hba.conf` and `pg_ident.conf`, without comments and spacing; null if unknown.
 /// Options may have passwords, so they are only a digest.
-pub fn rules(api: &Api) -> Value {
+fn rules(api: &Api) -> BTreeMap<String, Option<Vec<String>>> {
     const HBA: &str = "SELECT concat_ws(' ', type, array_to_string(database, ','), \
         array_to_string(user_name, ','), address, netmask, auth_method, \
         '(options ' || left(encode(sha256(textsend(options::text)), 'hex'), 4) || ')') \
         FROM pg_hba_file_rules WHERE error IS NULL ORDER BY rule_number";
     const IDENT: &str = "SELECT concat_ws(' ', map_name, sys_name, pg_username) \
         FROM pg_ident_file_mappings WHERE error IS NULL ORDER BY 1";
-    let read = |sql| Some(query(&Target::local(&api.daemon).ok()?, sql, TIMEOUT).ok()?.concat());
-    json!({ "pg_hba": read(HBA), "pg_ident": read(IDENT) })
+    let read = |sql| {
+        let rows = query(&Target::local(&api.daemon).ok()?, sql, TIMEOUT).ok()?;
+        Some(rows.into_iter().flatten().flatten().collect())
+    };
+    [("pg_hba".into(), read(HBA)), ("pg_ident".into(), read(IDENT))].into()
 }
 
-/// The settings that must not be lower on a standby than on its primary; null if unknown.
-pub fn limits(api: &Api) -> Value {
-    json!(configuration::limits(&api.daemon.settings, &Server::new(&api.daemon)).ok())
+pub fn limits(api: &Api) -> Option<Limits> {
+    configuration::limits(&api.daemon.settings, &Server::new(&api.daemon)).ok()
 }
 
 fn from_row(row: Row) -> Option<Finding> {
     let mut columns = row.into_iter().flatten();
-    Some(finding(columns.next()?, columns.next()?))
+    Some(Finding::new(columns.next()?, columns.next()?))
 }
 
 /// After a failover, this server must be able to connect to any other one, for replication and
@@ -177,7 +175,10 @@ fn connections(api: &Api, status: &Status) -> Vec<Finding> {
             .and_then(|_| query(&target.for_replication(), "IDENTIFY_SYSTEM", TIMEOUT))
             .err()?;
         let problem = format!("this node cannot connect to the server of {}: {error}", member.name);
-        Some(finding(problem, "Start that server, or allow the connection in its pg_hba.conf."))
+        Some(Finding::new(
+            problem,
+            "Start that server, or allow the connection in its pg_hba.conf.",
+        ))
     };
     others.filter_map(check).collect()
 }
@@ -197,7 +198,7 @@ fn full_file_systems(data: &Path, raft: &Path) -> Vec<Finding> {
         let free = size::format(disk.free_bytes);
         let problem = format!("the file system of {name} has only {free} left");
         let advice = "Enlarge it, or remove files that do not belong to PostgreSQL or pgraft.";
-        is_full.then(|| finding(problem, advice))
+        is_full.then(|| Finding::new(problem, advice))
     };
     directories.into_iter().filter_map(&mut check).collect()
 }
@@ -217,14 +218,14 @@ fn certificates(api: &Api) -> Vec<Finding> {
 fn certificate(of: &str, (cert, key): (&Path, &Path), reload: &str) -> Option<Finding> {
     let expires = match Identity::load(cert, key) {
         Ok(identity) => identity.not_after()?,
-        Err(error) => return Some(finding(error.to_string(), error.hint())),
+        Err(error) => return Some(Finding::new(error.to_string(), error.hint())),
     };
     let problem = match expires.checked_sub(unix_ms() / 1000).map(|left| left / DAY_SECONDS) {
         Some(EXPIRY_DAYS..) => return None,
         Some(days) => format!("the certificate of {of} expires in {days} days"),
         None => format!("the certificate of {of} has expired"),
     };
-    Some(finding(problem, format!("Replace the files, and run {reload}.")))
+    Some(Finding::new(problem, format!("Replace the files, and run {reload}.")))
 }
 
 #[cfg(test)]

@@ -1,36 +1,21 @@
 //! The format of answers below `/api/v1`: status, code, message, data, timestamp.
 
 use pgraft::http::Response;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::Error;
-use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
+use crate::model::answer::{ApiError, Envelope, OUTCOME_UNKNOWN, Refusal};
 use crate::model::former;
 
-pub fn json(status: u16, body: &Value) -> Response {
-    let mut body = body.clone();
-    former::add_names(&mut body);
-    Response::new(status, "application/json", body.to_string() + "\n")
+pub fn json(status: u16, body: impl Serialize) -> Response {
+    Response::new(status, "application/json", former::with_names(body).to_string() + "\n")
 }
 
-pub fn success(status: u16, message: &str, data: Value) -> Response {
-    envelope("success", status, message, data)
-}
-
-pub fn error(status: u16, message: &str, data: Value) -> Response {
-    envelope("error", status, message, data)
-}
-
-fn envelope(status: &str, code: u16, message: &str, data: Value) -> Response {
-    let body = json!({
-        "status": status,
-        "code": code,
-        "message": message,
-        "data": data,
-        "timestamp": iso8601(unix_ms()),
-    });
-    json(code, &body)
+pub fn answer(code: u16, message: &str, data: impl Serialize) -> Response {
+    let status = if code < 400 { "success" } else { "error" }.to_owned();
+    let (message, timestamp) = (message.to_owned(), iso8601(unix_ms()));
+    json(code, Envelope { status, code, message, data, timestamp })
 }
 
 impl From<Error> for ApiError {
@@ -49,7 +34,7 @@ impl From<Error> for ApiError {
 
 impl ApiError {
     pub fn response(&self) -> Response {
-        let hint = (!self.hint.is_empty()).then_some(self.hint.as_str());
-        error(self.status, &self.message, json!({ "reason": self.reason, "hint": hint }))
+        let hint = Some(self.hint.clone()).filter(|hint| !hint.is_empty());
+        answer(self.status, &self.message, Refusal { reason: self.reason.to_owned(), hint })
     }
 }

@@ -2,21 +2,16 @@
 //! checks and metrics come from memory. For the state of the cluster, ramd asks the ramds of the
 //! other nodes. Changes, pgraft's log and the doctor need the server.
 //!
-//! - `status` — what is known when a request is answered
-//! - `checks`, `node` — the health checks for load balancers, and their body
-//! - `peers`, `cluster`, `verdict`, `timeline` — the state and the history of the cluster
-//! - `member`, `reporter`, `site`, `findings` — parts of that state
-//! - `roles`, `settings` — what the log says about members and settings
-//! - `v1`, `envelope`, `body` — `/api/v1`
-//! - `auth`, `attempts`, `hosts` — the token, the limit for wrong ones, and allowed host names
-//! - `plan`, `changes`, `operations` — what a change would do, its execution, and its progress
-//! - `doctor` — looks for what would make a failover fail
-//! - `traffic`, `metrics` — `/metrics`
-//! - `patroni` — what only clients of Patroni use
+//! - `v1`, `envelope`: `/api/v1`
+//! - `changes`, `operations`: the execution of a change, and its progress
+//! - `doctor`, `settings`: what a node finds out about itself on request
+//! - `peers`: asks the other ramds
+//! - `auth`, `attempts`, `hosts`: the token, the limit for wrong ones, and allowed host names
+//! - `traffic`, `metrics`: `/metrics`
+//! - `node`, `patroni`: the adapter for clients of Patroni
 
 mod attempts;
 mod auth;
-mod body;
 mod changes;
 mod doctor;
 mod envelope;
@@ -24,9 +19,9 @@ mod hosts;
 mod metrics;
 mod node;
 mod operations;
-mod patroni;
+pub mod patroni;
 mod peers;
-pub mod settings;
+mod settings;
 mod traffic;
 mod v1;
 
@@ -41,17 +36,17 @@ use pgraft::sys::now_boottime_ns;
 use pgraft::tls::ServerFiles;
 use ring::rand::{SecureRandom, SystemRandom};
 use rustls::ServerConfig;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
 
 use crate::act::commands::Commands;
-use crate::base::clock::{iso8601, unix_ms};
+use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::history::EVENTS_MAX;
 use crate::base::settings::Settings;
 use crate::base::threads;
+use crate::model::answer::{Envelope, Events};
 use crate::model::cluster::Cluster;
-use crate::model::event::{Event, Moment};
+use crate::model::event::Moment;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::sql::Client;
@@ -62,6 +57,7 @@ use auth::Token;
 use operations::Operations;
 use peers::Peers;
 use traffic::Traffic;
+use v1::COUNT_DEFAULT;
 
 /// The web page, one file. `NONCE` stands for a random text that only its own script and style
 /// have.
@@ -72,8 +68,6 @@ const UI_POLICY: &str = "default-src 'none'; style-src 'nonce-NONCE'; script-src
                          img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
                          frame-ancestors 'none'";
 const OPENAPI: &str = include_str!("../../../../docs/openapi.yaml");
-/// How many events `/api/v1/history` returns by default.
-const EVENTS_DEFAULT: usize = 100;
 
 struct Api {
     daemon: Daemon,
@@ -91,14 +85,14 @@ impl Api {
     /// What this node and the others know, with the URL of each node that answers.
     fn views(&self) -> (Cluster, Vec<(String, Cluster)>) {
         let own = Cluster::seen_by(&Status::now(self));
-        let others = self.ask_all(&own, "/api/v1/view").into_iter();
-        let view = |(url, json)| Some((url, serde_json::from_value(json).ok()?));
-        (own, others.filter_map(view).collect())
+        let others = self.ask_all(&own, "/api/v1/view");
+        (own, others)
     }
 
-    fn ask_all(&self, own: &Cluster, path: &str) -> Vec<(String, Value)> {
+    fn ask_all<T: DeserializeOwned>(&self, own: &Cluster, path: &str) -> Vec<(String, T)> {
         let hosts = own.members.iter().filter_map(|member| member.host.as_deref());
-        self.peers.ask(hosts, path)
+        let typed = |(url, json)| Some((url, serde_json::from_value(json).ok()?));
+        self.peers.ask(hosts, path).into_iter().filter_map(typed).collect()
     }
 
     /// The state of the cluster, merged from the reports of all nodes.
@@ -110,19 +104,15 @@ impl Api {
     /// The events of all nodes in plain words.
     fn timeline(&self) -> Vec<Moment> {
         let (own, others) = self.views();
-        let path = format!("/api/v1/history?limit={EVENTS_DEFAULT}");
+        let path = format!("/api/v1/history?limit={COUNT_DEFAULT}");
         let own_id = own.reported_by.node_id;
-        let own_events = self.daemon.history.latest(EVENTS_DEFAULT).into_iter();
+        let own_events = self.daemon.history.latest(COUNT_DEFAULT).into_iter();
         let mut events: Vec<NodeEvent> = own_events.map(|event| (own_id, event)).collect();
-        for (url, json) in self.ask_all(&own, &path) {
+        for (url, answer) in self.ask_all::<Envelope<Events>>(&own, &path) {
             let node = others.iter().find(|(other, _)| *other == url);
             let node = node.map(|(_, view)| view.reported_by.node_id).filter(|id| *id != own_id);
-            let theirs: Vec<Event> =
-                serde_json::from_value(json["data"]["events"].clone()).unwrap_or_default();
-            events.extend(
-                node.into_iter()
-                    .flat_map(|id| theirs.iter().map(move |e| (id, e.clone().with_value()))),
-            );
+            let theirs = answer.data.events.into_iter().map(|timed| timed.event.with_value());
+            events.extend(theirs.filter_map(|event| Some((node?, event))));
         }
         let cluster = own.merge(others);
         let names = cluster
@@ -247,11 +237,11 @@ fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
     let (path, get): (&'static str, Get) = match path {
         // Monitoring of Patroni asks for it.
         "/patroni" => {
-            ("/patroni", |api, _| envelope::json(200, &node::json(&Status::now(api), None)))
+            ("/patroni", |api, _| envelope::json(200, node::json(&Status::now(api), None)))
         }
-        "/cluster" => ("/cluster", |api, _| envelope::json(200, &patroni::cluster(&api.cluster()))),
+        "/cluster" => ("/cluster", |api, _| envelope::json(200, patroni::cluster(&api.cluster()))),
         "/history" => ("/history", timelines),
-        "/config" => ("/config", |api, _| envelope::json(200, &patroni::config(api))),
+        "/config" => ("/config", |api, _| envelope::json(200, patroni::config(api))),
         "/metrics" => ("/metrics", metrics),
         "/openapi.yaml" => {
             ("/openapi.yaml", |_, _| Response::new(200, "application/yaml", OPENAPI))
@@ -293,34 +283,21 @@ fn check(api: &Api, request: &Request) -> Response {
     let query = Query::new(request, settings.and_then(|settings| settings.failover_max_lag));
     let status = Status::now(api);
     match check.run(&status, &query) {
-        Ok(()) => envelope::json(200, &node::json(&status, None)),
-        Err(reason) => envelope::json(503, &node::json(&status, Some(&reason))),
+        Ok(()) => envelope::json(200, node::json(&status, None)),
+        Err(reason) => envelope::json(503, node::json(&status, Some(&reason))),
     }
 }
 
 fn timelines(api: &Api, _: &Request) -> Response {
     let timeline = Status::now(api).server().map_or(0, |server| server.timeline);
     let wal = api.daemon.settings.data.join("pg_wal");
-    envelope::json(200, &patroni::history(&wal, timeline))
+    envelope::json(200, patroni::history(&wal, timeline))
 }
 
 fn metrics(api: &Api, _: &Request) -> Response {
     let traffic = api.traffic.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let text = metrics::text(&Status::now(api), api.monitor.failovers(), &traffic);
     Response::new(200, CONTENT_TYPE, text)
-}
-
-/// The latest events, oldest first. Fails if the limit is invalid.
-fn events(api: &Api, request: &Request) -> std::result::Result<Value, String> {
-    let limit = request.param("limit").map_or(Some(EVENTS_DEFAULT), |text| text.parse().ok());
-    let limit = limit.filter(|limit| (1..=EVENTS_MAX).contains(limit));
-    let limit = limit.ok_or_else(|| format!("limit must be a number from 1 to {EVENTS_MAX}"))?;
-    let with_time = |event: &Event| {
-        let mut value = json!(event);
-        value["time"] = json!(iso8601(event.unix_ms));
-        value
-    };
-    Ok(api.daemon.history.latest(limit).iter().map(with_time).collect())
 }
 
 impl Status {

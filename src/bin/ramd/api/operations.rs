@@ -29,7 +29,7 @@ impl Operations {
         let id = all.back().map_or(1, |last| last.id + 1);
         all.push_back(Operation {
             id,
-            name,
+            name: name.to_owned(),
             requester,
             started_unix_ms: unix_ms(),
             state: State::Running,

@@ -6,16 +6,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use jiff::Timestamp;
 use pgraft::http::{Request, Response};
 use pgraft::lsn::Lsn;
 use pgraft::metrics::Metric;
 use pgraft::timeline_history::file_name;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Api, body, changes};
+use super::{Api, changes};
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
-use crate::model::change::{Change, Command};
+use crate::model::change::{Change, Command, NodeName, Whole, parse_body};
 use crate::model::cluster::{Cluster, Writes};
 use crate::model::member::State;
 use crate::report::checks::{Check, Query, route};
@@ -26,28 +28,64 @@ pub const VERSION: &str = "4.0.0";
 /// The paths of its changes.
 pub const CHANGES: [&str; 5] = ["/switchover", "/failover", "/restart", "/reinitialize", "/reload"];
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Switchover {
+    leader: Option<NodeName>,
+    #[serde(alias = "member")]
+    candidate: Option<NodeName>,
+    scheduled_at: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Restart {
+    restart_pending: bool,
+}
+
+/// Its options change nothing: `ramd.conf` says how to copy.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Reinitialize {
+    force: bool,
+    from_leader: bool,
+}
+
+fn future_time(text: String) -> Result<Whole, ApiError> {
+    let time = text.parse::<Timestamp>().ok().filter(|time| *time > Timestamp::now());
+    time.map(|time| Whole(time.as_millisecond().unsigned_abs()))
+        .ok_or_else(|| ApiError::malformed("\"scheduled_at\" must be a future time with its zone"))
+}
+
 /// Answers a POST to one of the [`CHANGES`].
-pub fn change(api: &Arc<Api>, request: &Request) -> Result<Response, ApiError> {
+pub(super) fn change(api: &Arc<Api>, request: &Request) -> Result<Response, ApiError> {
     let own = |command| Change::Server { command, node: api.daemon.pgraft.node_id.to_string() };
     let change = match route(&request.path) {
-        "/switchover" => body::patroni_switchover(&request.body)?,
-        "/failover" => body::patroni_failover(&request.body)?,
+        path @ ("/switchover" | "/failover") => match parse_body(&request.body)? {
+            Switchover { leader: None, candidate, scheduled_at: None } if path == "/failover" => {
+                Change::Failover { candidate }
+            }
+            Switchover { leader, candidate, scheduled_at } => {
+                let at_unix_ms = scheduled_at.map(future_time).transpose()?;
+                Change::Switchover { leader, candidate, at_unix_ms }
+            }
+        },
         "/reinitialize" => {
-            body::patroni_reinitialize(&request.body).map(|()| own(Command::Reinit))?
+            parse_body::<Reinitialize>(&request.body).map(|_| own(Command::Reinit))?
         }
-        "/reload" => body::nothing(&request.body).map(|()| Change::Reload)?,
+        "/reload" => Change::parse("reload", &request.body)?,
         _ => {
             let is_pending = Status::now(api).server().is_ok_and(|server| server.pending_restart);
-            if body::patroni_restart(&request.body)? && !is_pending {
+            if parse_body::<Restart>(&request.body)?.restart_pending && !is_pending {
                 return Err(ApiError::new(503, "refused", "no restart is pending"));
             }
             own(Command::Restart)
         }
     };
     let is_later =
-        matches!(change, Change::Switchover { at_unix_ms: Some(_), .. } | Change::Reload);
+        matches!(change, Change::Switchover { at_unix_ms: Some(_), .. } | Change::Reload {});
     let waits = change != own(Command::Reinit);
-    let response = changes::try_answer(api, request, change, waits)?;
+    let response = changes::answer(api, request, change, waits)?;
     let is_accepted = is_later && !changes::flag(request, "dry_run", false)?;
     Ok(Response { status: if is_accepted { 202 } else { 200 }, ..response })
 }
@@ -88,7 +126,7 @@ pub fn cluster(cluster: &Cluster) -> Value {
 }
 
 /// The settings for failovers, with Patroni's names.
-pub fn config(api: &Api) -> Value {
+pub(super) fn config(api: &Api) -> Value {
     let pgraft = api.daemon.pgraft_in_force();
     json!({
         "synchronous_mode": if pgraft.synchronous { "quorum" } else { "off" },

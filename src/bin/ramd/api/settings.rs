@@ -13,7 +13,7 @@ use crate::act::settings::ledger;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
 use crate::model::answer::ApiError;
-use crate::model::settings::{NodeSettings, Setting};
+use crate::model::settings::{Limit, NodeSettings, Setting};
 use crate::observe::settings::{ask, in_log};
 use crate::observe::sql::{Target, first_value, query};
 use crate::report::plan::settings_statement;
@@ -58,14 +58,13 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
     };
     if of_server.pending_restart.iter().any(|name| STANDBY_LIMITS.contains(&name.as_str())) {
         // A standby starts with the value of its primary if its own is lower.
-        let limits = super::doctor::limits(api);
+        let limits = super::doctor::limits(api).unwrap_or_default();
         let is_standby = api.daemon.settings.data.join("standby.signal").exists();
         let stays = |name: &String| {
-            let [configured, primary] =
-                ["configured", "primary"].map(|of| limits[name][of].as_u64());
-            configured < primary
-                && of_server.overridden.contains(name)
-                && of_server.postgresql.get(name).and_then(|now| now.parse().ok()) == primary
+            let now = of_server.postgresql.get(name).and_then(|now| now.parse().ok());
+            let is_raised =
+                |limit: &Limit| limit.configured < limit.primary && now == Some(limit.primary);
+            of_server.overridden.contains(name) && limits.get(name).is_some_and(is_raised)
         };
         let (kept, pending): (Vec<String>, _) =
             of_server.pending_restart.iter().cloned().partition(|name| is_standby && stays(name));

@@ -6,27 +6,29 @@ use std::time::Duration;
 use pgraft::http::{Method, Request, Response};
 use serde_json::{Value, json};
 
-use super::{Api, body, changes, doctor, envelope, events, node, settings};
-use crate::base::clock::unix_ms;
-use crate::base::error::Error;
-use crate::model::answer::ApiError;
-use crate::model::change::{Change, Command};
+use super::{Api, changes, doctor, envelope, node, settings};
+use crate::base::clock::iso8601;
+use crate::model::answer::{ApiError, Events, Log, LogLine, Moments, OneOperation, TimedEvent};
+use crate::model::change::{Change, Command, Empty, ROUTES, parse_body};
 use crate::model::cluster::Cluster;
+use crate::model::event::Event;
 use crate::model::member::Role;
 use crate::observe::sql::{Row, Target};
 use crate::report::status::{Reason, Status};
 
-const LINES_DEFAULT: u32 = 100;
-const LINES_MAX: u32 = 1000;
+/// The number of events or lines in an answer.
+pub const COUNT_DEFAULT: usize = 100;
+const COUNT_MAX: usize = 1000;
 const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
 
+#[derive(Clone, Copy)]
 enum Endpoint<'a> {
     Read(fn(&Api, &Request) -> Response),
     ReadOne(fn(&Api, &str) -> Response, &'a str),
     /// Needs the token.
     ReadSecret(fn(&Api, &Request) -> Response),
-    /// Needs the token. The function parses the body.
-    Change(fn(&[u8]) -> Result<Change, ApiError>),
+    /// The name of a change. Needs the token.
+    Change(&'static str),
     /// A command for the server of a node. Needs the token.
     ServerCommand(Command, &'a str),
 }
@@ -54,17 +56,17 @@ pub fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
     {
         return (path, refusal);
     }
-    let change = |change: Result<Change, ApiError>| match change {
-        Ok(change) => changes::answer(api, request, change),
-        Err(error) => error.response(),
+    let change = |change: Result<Change, ApiError>| {
+        let response = change.and_then(|change| changes::answer(api, request, change, true));
+        response.unwrap_or_else(|error| error.response())
     };
     let response = match endpoint {
         Endpoint::Read(read) | Endpoint::ReadSecret(read) => read(api, request),
         Endpoint::ReadOne(read, id) => read(api, id),
-        Endpoint::Change(parse) => change(parse(&request.body)),
+        Endpoint::Change(name) => change(Change::parse(name, &request.body)),
         Endpoint::ServerCommand(command, node) => {
             let node = node.to_owned();
-            change(body::nothing(&request.body).map(|()| Change::Server { command, node }))
+            change(parse_body(&request.body).map(|Empty {}| Change::Server { command, node }))
         }
     };
     (path, response)
@@ -76,58 +78,38 @@ pub fn needs_token(request: &Request) -> bool {
 }
 
 fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
-    use Endpoint::{Change as Post, Read, ReadOne, ReadSecret, ServerCommand};
-    let rest = path.strip_prefix("/api/v1/")?;
-    Some(match rest {
-        "health" => ("/api/v1/health", Read(health)),
-        "cluster/health" => ("/api/v1/cluster/health", Read(cluster_health)),
-        "cluster/status" => ("/api/v1/cluster/status", Read(cluster_status)),
-        "nodes" => ("/api/v1/nodes", Read(nodes)),
-        "config" => ("/api/v1/config", Read(config)),
-        "history" => ("/api/v1/history", Read(history)),
-        "operations" => ("/api/v1/operations", Read(operations)),
-        "logs" => ("/api/v1/logs", ReadSecret(logs)),
-        "settings" => ("/api/v1/settings", ReadSecret(read_settings)),
-        "cluster/settings" => ("/api/v1/cluster/settings", Post(body::settings)),
-        "view" => ("/api/v1/view", Read(view)),
-        "doctor" => ("/api/v1/doctor", ReadSecret(examine)),
-        "cluster/history" => ("/api/v1/cluster/history", Read(timeline)),
-        "cluster/switchover" => ("/api/v1/cluster/switchover", Post(body::switchover)),
-        "cluster/failover" => ("/api/v1/cluster/failover", Post(body::failover)),
-        "cluster/pause" => ("/api/v1/cluster/pause", Post(body::pause)),
-        "cluster/resume" => {
-            ("/api/v1/cluster/resume", Post(|text| body::nothing(text).map(|()| Change::Resume)))
+    use Endpoint::{Read, ReadOne, ReadSecret, ServerCommand};
+    let reads = [
+        ("/api/v1/health", Read(health)),
+        ("/api/v1/cluster/health", Read(cluster_health)),
+        ("/api/v1/cluster/status", Read(cluster_status)),
+        ("/api/v1/cluster/history", Read(timeline)),
+        ("/api/v1/nodes", Read(nodes)),
+        ("/api/v1/config", Read(config)),
+        ("/api/v1/history", Read(history)),
+        ("/api/v1/operations", Read(operations)),
+        ("/api/v1/view", Read(view)),
+        ("/api/v1/logs", ReadSecret(logs)),
+        ("/api/v1/settings", ReadSecret(read_settings)),
+        ("/api/v1/doctor", ReadSecret(examine)),
+    ];
+    let changes = ROUTES.map(|(name, path)| (path, Endpoint::Change(name)));
+    Some(match path.strip_prefix("/api/v1/")?.split('/').collect::<Vec<_>>()[..] {
+        [_, "", ..] => return None,
+        ["nodes", id] => ("/api/v1/nodes/{id}", ReadOne(one_node, id)),
+        ["nodes", id, "start"] => ("/api/v1/nodes/{id}/start", ServerCommand(Command::Start, id)),
+        ["nodes", id, "stop"] => ("/api/v1/nodes/{id}/stop", ServerCommand(Command::Stop, id)),
+        ["nodes", id, "restart"] => {
+            ("/api/v1/nodes/{id}/restart", ServerCommand(Command::Restart, id))
         }
-        "cluster/cancel" => {
-            ("/api/v1/cluster/cancel", Post(|text| body::nothing(text).map(|()| Change::Cancel)))
+        ["nodes", id, "reload"] => {
+            ("/api/v1/nodes/{id}/reload", ServerCommand(Command::Reload, id))
         }
-        "site/promote" => ("/api/v1/site/promote", Post(body::promote)),
-        "site/demote" => ("/api/v1/site/demote", Post(body::demote)),
-        "site/detach" => ("/api/v1/site/detach", Post(body::detach)),
-        "cluster/add" => ("/api/v1/cluster/add", Post(body::add)),
-        "cluster/roles" => ("/api/v1/cluster/roles", Post(body::roles)),
-        "cluster/remove" => ("/api/v1/cluster/remove", Post(body::remove)),
-        "config/reload" => {
-            ("/api/v1/config/reload", Post(|text| body::nothing(text).map(|()| Change::Reload)))
+        ["nodes", id, "reinit"] => {
+            ("/api/v1/nodes/{id}/reinit", ServerCommand(Command::Reinit, id))
         }
-        _ => match rest.split('/').collect::<Vec<_>>()[..] {
-            ["nodes", id] if !id.is_empty() => ("/api/v1/nodes/{id}", ReadOne(one_node, id)),
-            ["nodes", id, command] if !id.is_empty() => {
-                let (path, command) = match command {
-                    "start" => ("/api/v1/nodes/{id}/start", Command::Start),
-                    "stop" => ("/api/v1/nodes/{id}/stop", Command::Stop),
-                    "restart" => ("/api/v1/nodes/{id}/restart", Command::Restart),
-                    "reload" => ("/api/v1/nodes/{id}/reload", Command::Reload),
-                    "reinit" => ("/api/v1/nodes/{id}/reinit", Command::Reinit),
-                    _ => return None,
-                };
-                (path, ServerCommand(command, id))
-            }
-            ["operations", id] if !id.is_empty() => {
-                ("/api/v1/operations/{id}", ReadOne(operation, id))
-            }
-            _ => return None,
-        },
+        ["operations", id] => ("/api/v1/operations/{id}", ReadOne(operation, id)),
+        _ => reads.into_iter().chain(changes).find(|(known, _)| *known == path)?,
     })
 }
 
@@ -156,8 +138,8 @@ fn health(api: &Api, _: &Request) -> Response {
 
 fn health_response(problems: &[String], healthy: &str, data: Value) -> Response {
     match problems.is_empty() {
-        true => envelope::success(200, healthy, data),
-        false => envelope::error(503, &problems.join("; "), data),
+        true => envelope::answer(200, healthy, data),
+        false => envelope::answer(503, &problems.join("; "), data),
     }
 }
 
@@ -177,22 +159,22 @@ fn cluster_health(api: &Api, _: &Request) -> Response {
 }
 
 fn cluster_status(api: &Api, _: &Request) -> Response {
-    envelope::success(200, "the state of the cluster", json!(api.cluster()))
+    envelope::answer(200, "the state of the cluster", api.cluster())
 }
 
 /// What this node knows by itself. The ramds of other nodes ask for it.
 fn view(api: &Api, _: &Request) -> Response {
-    envelope::json(200, &json!(Cluster::seen_by(&Status::now(api))))
+    envelope::json(200, Cluster::seen_by(&Status::now(api)))
 }
 
 fn nodes(api: &Api, _: &Request) -> Response {
-    envelope::success(200, "all members", json!({ "nodes": api.cluster().members }))
+    envelope::answer(200, "all members", json!({ "nodes": api.cluster().members }))
 }
 
 fn one_node(api: &Api, id: &str) -> Response {
     let cluster = api.cluster();
     match cluster.members.iter().find(|member| id.parse() == Ok(member.id) || member.name == id) {
-        Some(member) => envelope::success(200, "one member", json!(member)),
+        Some(member) => envelope::answer(200, "one member", member),
         None if cluster.term.is_none() => {
             ApiError::new(503, "unknown", "no node that answers knows the members").response()
         }
@@ -206,47 +188,53 @@ fn one_node(api: &Api, id: &str) -> Response {
 }
 
 fn timeline(api: &Api, _: &Request) -> Response {
-    let data = json!({ "history": api.timeline() });
-    envelope::success(200, "the history of the cluster, oldest first", data)
+    let data = Moments { history: api.timeline() };
+    envelope::answer(200, "the history of the cluster, oldest first", data)
 }
 
 fn examine(api: &Api, _: &Request) -> Response {
-    let (findings, versions) = (doctor::examine(api), doctor::versions(api));
-    let data = json!({
-        "findings": findings,
-        "versions": versions,
-        "limits": doctor::limits(api),
-        "rules": doctor::rules(api),
-        "pgraft": api.daemon.pgraft_in_force().values(),
-        "unix_ms": unix_ms(),
-    });
-    envelope::success(200, "what would make a failover fail", data)
+    envelope::answer(200, "what would make a failover fail", doctor::examine(api))
 }
 
 fn history(api: &Api, request: &Request) -> Response {
-    match events(api, request) {
-        Ok(events) => envelope::success(200, "events, oldest first", json!({ "events": events })),
-        Err(message) => ApiError::new(400, "bad_request", message).response(),
-    }
+    let timed = |event: Event| TimedEvent { time: iso8601(event.unix_ms), event };
+    with_count(request, "limit", |limit| {
+        let events = api.daemon.history.latest(limit).into_iter().map(timed).collect();
+        Ok(envelope::answer(200, "events, oldest first", Events { events }))
+    })
+}
+
+/// Answers with as many items as the parameter with this name says.
+fn with_count(
+    request: &Request,
+    name: &str,
+    answer: impl Fn(usize) -> Result<Response, ApiError>,
+) -> Response {
+    let count = request.param(name).map_or(Some(COUNT_DEFAULT), |text| text.parse().ok());
+    let invalid = || ApiError::malformed(format!("{name} must be a number from 1 to {COUNT_MAX}"));
+    let count = count.filter(|count| (1..=COUNT_MAX).contains(count)).ok_or_else(invalid);
+    count.and_then(answer).unwrap_or_else(|error| error.response())
 }
 
 fn operations(api: &Api, _: &Request) -> Response {
     let data = json!({ "operations": api.operations.list() });
-    envelope::success(200, "operations, oldest first", data)
+    envelope::answer(200, "operations, oldest first", data)
 }
 
 fn operation(api: &Api, id: &str) -> Response {
     match id.parse().ok().and_then(|id| api.operations.get(id)) {
-        Some(operation) => {
-            envelope::success(200, operation.name, json!({ "operation": operation }))
-        }
+        Some(operation) => envelope::answer(
+            200,
+            &operation.name.clone(),
+            OneOperation { operation: Some(operation) },
+        ),
         None => ApiError::new(404, "not_found", "this operation is unknown").response(),
     }
 }
 
 fn read_settings(api: &Api, _: &Request) -> Response {
     match settings::read(api) {
-        Ok(settings) => envelope::success(200, "the settings of this node", json!(settings)),
+        Ok(settings) => envelope::answer(200, "the settings of this node", settings),
         Err(error) => error.response(),
     }
 }
@@ -264,38 +252,26 @@ fn config(api: &Api, _: &Request) -> Response {
             "synchronous_mode": if pgraft.synchronous { "quorum" } else { "off" },
         },
     });
-    envelope::success(200, "the current settings", data)
+    envelope::answer(200, "the current settings", data)
 }
 
 /// pgraft's log, which is in the shared memory of the server.
 fn logs(api: &Api, request: &Request) -> Response {
-    let lines = match request.param("lines").map(str::parse) {
-        None => LINES_DEFAULT,
-        Some(Ok(lines)) if (1..=LINES_MAX).contains(&lines) => lines,
-        Some(_) => {
-            let message = format!("lines must be a number from 1 to {LINES_MAX}");
-            return ApiError::new(400, "bad_request", message).response();
-        }
-    };
-    let Ok(target) = Target::local(&api.daemon) else {
-        return ApiError::from(Error::ServerDown).response();
-    };
-    let sql = format!(
-        "SELECT (extract(epoch FROM logged_at) * 1000)::bigint, level, message \
-         FROM pgraft_get_logs({lines})"
-    );
-    let rows = match api.logs.query(&target, &sql, LOGS_TIMEOUT) {
-        Ok(rows) => rows,
-        Err(error) => return ApiError::new(503, "no_server", error.to_string()).response(),
-    };
     let line = |row: &Row| {
         let text = |n: usize| row.get(n).cloned().flatten().unwrap_or_default();
-        json!({
-            "unix_ms": text(0).parse::<u64>().unwrap_or(0),
-            "level": text(1),
-            "message": text(2),
-        })
+        LogLine { unix_ms: text(0).parse().unwrap_or(0), level: text(1), message: text(2) }
     };
-    let lines: Vec<Value> = rows.iter().map(line).collect();
-    envelope::success(200, "log lines, oldest first", json!({ "lines": lines }))
+    with_count(request, "lines", |lines| {
+        let sql = format!(
+            "SELECT (extract(epoch FROM logged_at) * 1000)::bigint, level, message \
+             FROM pgraft_get_logs({lines})"
+        );
+        let rows = api.logs.query(&Target::local(&api.daemon)?, &sql, LOGS_TIMEOUT);
+        let rows = rows.map_err(|error| ApiError::new(503, "no_server", error.to_string()))?;
+        Ok(envelope::answer(
+            200,
+            "log lines, oldest first",
+            Log { lines: rows.iter().map(line).collect() },
+        ))
+    })
 }

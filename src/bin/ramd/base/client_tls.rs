@@ -62,15 +62,15 @@ fn changed(error: impl std::fmt::Display) -> String {
     format!("could not read a certificate or key: {error}")
 }
 
-/// The reason if one side has rejected the certificate of the other. Then the server has not
-/// received the request, because it reads none before the handshake is complete.
-pub fn refusal(error: &ureq::Error) -> Option<String> {
+/// The reason and a hint if one side has rejected the certificate of the other. Then the server has
+/// not received the request, because it reads none before the handshake is complete.
+pub fn refusal(error: &ureq::Error) -> Option<(String, &'static str)> {
     let error = match error {
         ureq::Error::Rustls(error) => error,
         ureq::Error::Io(error) => error.get_ref()?.downcast_ref()?,
         _ => return None,
     };
-    Some(format!("{error}\nhint: {}", hint(error)?))
+    Some((error.to_string(), hint(error)?))
 }
 
 /// For errors of the handshake only.

@@ -4,10 +4,14 @@ use std::io::{IsTerminal, stderr, stdin};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::client::{Answer, Client};
 use super::{Connection, Exit, Failure, Mode, pretty, print};
+use crate::model::answer::{DryRun, OneOperation};
+use crate::model::change::Change;
+use crate::model::former;
+use crate::model::operation::State;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For the election of a leader, for a former primary that becomes a standby, and for a restarted
@@ -18,67 +22,42 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval of lines about the progress in a file.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A change, by its path below `/api/v1`.
-pub struct Request {
-    path: String,
-    body: Value,
-    interrupts: bool,
+/// Requests a change from any node that can execute it.
+pub fn run(connection: &Connection, change: Change, mode: Mode) -> Result<Exit, Failure> {
+    run_on(&Client::new(connection)?.with_members()?, change, connection.json, mode)
 }
 
-impl Request {
-    pub fn new(path: &str, body: Value) -> Request {
-        Request { path: path.to_owned(), body, interrupts: false }
+/// Waits for the end of a change. Prints its progress to standard error, and the outcome to
+/// standard output.
+pub fn run_on(client: &Client, change: Change, as_json: bool, mode: Mode) -> Result<Exit, Failure> {
+    if mode.dry_run {
+        let answer = dry_run(client, &change)?;
+        print(&if as_json { pretty(&answer.body) } else { answer.message() + "\n" });
+        return Ok(Exit::Success);
     }
+    if change.interrupts() && !mode.yes {
+        confirm(&dry_run(client, &change)?.data::<DryRun>()?.would)?;
+    }
+    let answer = send(client, &change, "wait=false")?.expect(202)?;
+    let id = answer.data::<OneOperation>()?.operation.map_or(0, |operation| operation.id);
+    follow(&client.only(&answer.url), as_json, id)
+}
 
-    /// The change interrupts clients or removes data, so the user has to confirm it.
-    pub fn interrupts(self) -> Request {
-        Request { interrupts: true, ..self }
-    }
+pub fn dry_run(client: &Client, change: &Change) -> Result<Answer, Failure> {
+    send(client, change, "dry_run=true")?.expect(200)
+}
 
-    /// Requests the change from any node that can execute it.
-    pub fn run(&self, connection: &Connection, mode: Mode) -> Result<Exit, Failure> {
-        self.run_on(&Client::new(connection)?.with_members()?, connection.json, mode)
-    }
-
-    /// Waits for the end of the change. Prints its progress to standard error, and the outcome to
-    /// standard output.
-    pub fn run_on(&self, client: &Client, as_json: bool, mode: Mode) -> Result<Exit, Failure> {
-        if mode.dry_run {
-            let answer = self.dry_run(client)?;
-            print_answer(as_json, &answer);
-            return Ok(Exit::Success);
-        }
-        if self.interrupts && !mode.yes {
-            self.confirm(client)?;
-        }
-        let answer = self.send(client, "wait=false")?.expect(202)?;
-        follow(&client.only(&answer.url), as_json, &answer)
-    }
-
-    pub fn dry_run(&self, client: &Client) -> Result<Answer, Failure> {
-        self.send(client, "dry_run=true")?.expect(200)
-    }
-
-    fn send(&self, client: &Client, option: &str) -> Result<Answer, Failure> {
-        let path = format!("/api/v1/{}?{option}", self.path);
-        let primary = || client.cluster().ok().map(|cluster| json!(cluster.primary_id));
-        repeat_while_refused(|| client.post(&path, &self.body), primary)
-    }
-
-    fn confirm(&self, client: &Client) -> Result<(), Failure> {
-        let answer = self.dry_run(client)?;
-        confirm(answer.body["data"]["would"].as_str().unwrap_or_default())
-    }
+fn send(client: &Client, change: &Change, query: &str) -> Result<Answer, Failure> {
+    let (_, path, body) = change.request();
+    let primary = || client.cluster().ok().map(|cluster| cluster.primary_id);
+    repeat_while_refused(|| client.post(&format!("{path}?{query}"), &body), primary)
 }
 
 /// Asks whether to do `what`, such as "stop the server".
 pub fn confirm(what: &str) -> Result<(), Failure> {
     if !stdin().is_terminal() {
-        let message = format!(
-            "this would {what}\nhint: Add --yes, because there is no terminal to ask for \
-             confirmation."
-        );
-        return Err(Failure::new(Exit::Usage, message));
+        let hint = "Add --yes, because there is no terminal to ask for confirmation.";
+        return Err(Failure::new(Exit::Usage, format!("this would {what}")).hint(hint));
     }
     eprint!("This will {what}. Continue? [y/N] ");
     let mut line = String::new();
@@ -92,9 +71,9 @@ pub fn confirm(what: &str) -> Result<(), Failure> {
 
 /// Right after a failover or a switchover, a request may be refused for a moment. It is repeated as
 /// long as the primary is the same.
-fn repeat_while_refused(
+fn repeat_while_refused<T: PartialEq>(
     mut send: impl FnMut() -> Result<Answer, Failure>,
-    mut primary: impl FnMut() -> Option<Value>,
+    mut primary: impl FnMut() -> T,
 ) -> Result<Answer, Failure> {
     let (started, before) = (Instant::now(), primary());
     loop {
@@ -107,44 +86,51 @@ fn repeat_while_refused(
     }
 }
 
-fn print_answer(as_json: bool, answer: &Answer) {
-    print(&if as_json { pretty(&answer.body) } else { answer.message() + "\n" });
-}
-
-fn follow(client: &Client, as_json: bool, started: &Answer) -> Result<Exit, Failure> {
-    let id = started.body["data"]["operation"]["id"].as_u64().unwrap_or(0);
-    let mut deadline = Instant::now() + TIMEOUT;
-    let mut printed = 0;
+fn follow(client: &Client, as_json: bool, id: u64) -> Result<Exit, Failure> {
+    let (mut deadline, mut printed) = (Instant::now() + TIMEOUT, 0);
     let mut progress = ProgressLine::default();
-    let mut last_error = String::new();
-    while Instant::now() < deadline {
-        let operation = match client.get(&format!("/api/v1/operations/{id}")) {
-            Ok(answer) if answer.status == 200 => answer.body["data"]["operation"].clone(),
-            // A restarted ramd does not know the operation.
-            Ok(answer) => return Err(Failure::new(Exit::NoAnswer, answer.message())),
-            Err(failure) => {
-                last_error = failure.message;
+    loop {
+        let answer = match client.get(&format!("/api/v1/operations/{id}")) {
+            Ok(answer) => answer,
+            Err(failure) if Instant::now() >= deadline => {
+                return Err(Failure::new(
+                    Exit::NoAnswer,
+                    format!("the outcome is unknown: {failure}"),
+                ));
+            }
+            Err(_) => {
                 sleep(POLL_INTERVAL);
                 continue;
             }
         };
-        let steps = operation["steps"].as_array().map(Vec::as_slice).unwrap_or_default();
-        if steps.len() > printed {
+        // A restarted ramd does not know the operation.
+        let operation = answer.data::<OneOperation>()?.operation;
+        let operation = operation.ok_or_else(|| Failure::new(Exit::NoAnswer, answer.message()))?;
+        for step in operation.steps.iter().skip(printed).filter(|_| !as_json) {
             progress.show("");
+            eprintln!("{:>8.3} s  {}", step.after_ms as f64 / 1000.0, step.text);
         }
-        for step in steps.iter().skip(printed).filter(|_| !as_json) {
-            let seconds = step["after_ms"].as_f64().unwrap_or(0.0) / 1000.0;
-            eprintln!("{seconds:>8.3} s  {}", step["text"].as_str().unwrap_or_default());
+        progress.show(if as_json { "" } else { &operation.progress });
+        let exit = match operation.state {
+            State::Done => Exit::Success,
+            State::Refused => Exit::Refused,
+            State::Unknown => Exit::NoAnswer,
+            State::Running => {
+                (deadline, printed) = (Instant::now() + TIMEOUT, operation.steps.len());
+                sleep(POLL_INTERVAL);
+                continue;
+            }
+        };
+        if !as_json && exit != Exit::Success {
+            return Err(Failure::new(exit, operation.message).hint(operation.hint));
         }
-        printed = steps.len();
-        progress.show(operation["progress"].as_str().filter(|_| !as_json).unwrap_or_default());
-        if operation["state"] != "running" {
-            return finish(as_json, &operation);
-        }
-        deadline = Instant::now() + TIMEOUT;
-        sleep(POLL_INTERVAL);
+        print(&if as_json {
+            pretty(former::with_names(operation))
+        } else {
+            operation.message + "\n"
+        });
+        return Ok(exit);
     }
-    Err(Failure::new(Exit::NoAnswer, format!("the outcome is unknown: {last_error}")))
 }
 
 /// Shows how far a long step is.
@@ -175,25 +161,6 @@ impl Drop for ProgressLine {
     fn drop(&mut self) {
         self.show("");
     }
-}
-
-fn finish(as_json: bool, operation: &Value) -> Result<Exit, Failure> {
-    let exit = match operation["state"].as_str() {
-        Some("done") => Exit::Success,
-        Some("refused") => Exit::Refused,
-        _ => Exit::NoAnswer,
-    };
-    if as_json {
-        print(&pretty(operation));
-        return Ok(exit);
-    }
-    let body = json!({ "message": operation["message"], "data": { "hint": operation["hint"] } });
-    let message = Answer { url: String::new(), status: 0, body }.message();
-    if exit == Exit::Success {
-        print(&(message + "\n"));
-        return Ok(exit);
-    }
-    Err(Failure::new(exit, message))
 }
 
 #[cfg(test)]

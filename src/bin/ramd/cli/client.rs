@@ -5,7 +5,8 @@ use std::fs;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use ureq::Agent;
 use ureq::http::Response;
@@ -14,6 +15,7 @@ use ureq::tls::TlsConfig;
 use super::{Connection, Exit, Failure, context};
 use crate::base::client_tls::{self, TlsFiles};
 use crate::base::threads;
+use crate::model::answer::{Envelope, Refusal};
 use crate::model::cluster::Cluster;
 
 /// ramd's answers are shorter.
@@ -37,6 +39,7 @@ pub struct Answer {
     /// The URL of the node.
     pub url: String,
     pub status: u16,
+    /// `--json` prints it as it is.
     pub body: Value,
 }
 
@@ -78,28 +81,24 @@ impl Client {
         Ok(Client { urls, token: token(connection)?, agent })
     }
 
-    /// The state of the cluster.
-    pub fn cluster(&self) -> Result<Cluster, Failure> {
-        typed(&self.cluster_json()?)
-    }
-
-    /// The same as JSON, from the node that knows most. An isolated node may not know that
+    /// The state of the cluster, from the node that knows most. An isolated node may not know that
     /// the others have a new primary.
-    pub fn cluster_json(&self) -> Result<Value, Failure> {
+    pub fn cluster(&self) -> Result<Cluster, Failure> {
         let (sender, receiver) = channel();
         for (at, url) in self.urls.iter().enumerate() {
             let (node, sender) = (self.only(url), sender.clone());
             // The receiver may be gone.
-            let ask = move || drop(sender.send((at, node.get("/cluster"))));
+            let ask =
+                move || drop(sender.send((at, node.read::<Cluster>("/api/v1/cluster/status"))));
             threads::spawn("pgraftctl", ask).map_err(|error| {
                 Failure::new(Exit::NoAnswer, format!("could not start a thread: {error}"))
             })?;
         }
         drop(sender);
-        let mut answers: Vec<(usize, Result<Answer, Failure>)> = Vec::new();
+        let mut answers: Vec<(usize, Result<Cluster, Failure>)> = Vec::new();
         let mut timeout = Duration::MAX;
         while let Ok((at, answer)) = receiver.recv_timeout(timeout) {
-            if answer.as_ref().is_ok_and(|answer| answer.body["has_quorum"] == true) {
+            if answer.as_ref().is_ok_and(|cluster| cluster.has_quorum) {
                 timeout = OTHERS_TIMEOUT;
             }
             answers.push((at, answer));
@@ -107,21 +106,11 @@ impl Client {
         answers.sort_by_key(|(at, _)| *at);
         let answers = answers.into_iter().map(|(_, answer)| answer);
         let (answers, errors): (Vec<_>, Vec<_>) = answers.partition(Result::is_ok);
-        let known = answers.into_iter().flatten().filter(|answer| answer.status == 200);
-        let rank = |answer: &Answer| {
-            let cluster = &answer.body;
-            (cluster["has_quorum"] == true, cluster["term"].as_u64())
-        };
         // The last of several maxima counts, and the first URL is preferred.
-        let best = known.rev().max_by_key(rank);
-        best.map(|answer| answer.body).ok_or_else(|| {
-            let errors = errors.into_iter().filter_map(Result::err).map(|failure| failure.message);
-            let errors: Vec<String> = errors.collect();
-            let message = match errors.is_empty() {
-                true => "no ramd answers with the state of a cluster".to_owned(),
-                false => errors.join("\n"),
-            };
-            Failure::new(Exit::NoAnswer, message)
+        let known = answers.into_iter().flatten().rev();
+        known.max_by_key(|cluster| (cluster.has_quorum, cluster.term)).ok_or_else(|| {
+            let errors = errors.into_iter().filter_map(Result::err).map(|error| error.to_string());
+            Failure::new(Exit::NoAnswer, Vec::from_iter(errors).join("\n"))
         })
     }
 
@@ -139,6 +128,11 @@ impl Client {
     /// A client for only one of the nodes.
     pub fn only(&self, url: &str) -> Client {
         Client { urls: vec![url.to_owned()], ..self.clone() }
+    }
+
+    /// The data of a successful answer.
+    pub fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        self.get(path)?.expect(200)?.data()
     }
 
     pub fn get(&self, path: &str) -> Result<Answer, Failure> {
@@ -169,7 +163,7 @@ impl Client {
         is_change: bool,
         send: impl Fn(&str) -> Result<Response<ureq::Body>, ureq::Error>,
     ) -> Result<Answer, Failure> {
-        let mut errors = Vec::new();
+        let (mut errors, mut hint) = (Vec::new(), "");
         let mut unavailable = None;
         for url in &self.urls {
             match send(&format!("{url}{path}")).map(|response| read(url, response)) {
@@ -179,7 +173,8 @@ impl Client {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) if is_change => return Err(unknown_outcome(url, &error)),
                 Ok(Err(error)) => errors.push(format!("{url}: {error}")),
-                Err(ref error) if let Some(reason) = client_tls::refusal(error) => {
+                Err(ref error) if let Some((reason, help)) = client_tls::refusal(error) => {
+                    hint = help;
                     errors.push(format!("{url}: {reason}"));
                 }
                 Err(error) if is_change && !was_not_sent(&error) => {
@@ -190,14 +185,8 @@ impl Client {
         }
         let no_answer =
             || Failure::new(Exit::NoAnswer, format!("no ramd answers: {}", errors.join("; ")));
-        unavailable.ok_or_else(no_answer)
+        unavailable.ok_or_else(|| no_answer().hint(hint))
     }
-}
-
-/// Reads a part of an answer.
-pub fn typed<T: DeserializeOwned>(json: &Value) -> Result<T, Failure> {
-    T::deserialize(json)
-        .map_err(|error| Failure::new(Exit::NoAnswer, format!("unexpected answer: {error}")))
 }
 
 /// The node may have started the change, and another node would repeat it.
@@ -222,21 +211,32 @@ fn was_not_sent(error: &ureq::Error) -> bool {
 impl Answer {
     /// Converts an answer with another status to a failure.
     pub fn expect(self, status: u16) -> Result<Answer, Failure> {
-        match self.status {
-            given if given == status => Ok(self),
-            504 => Err(Failure::new(Exit::NoAnswer, self.message())),
-            _ => Err(Failure::new(Exit::Refused, self.message())),
-        }
+        let hint = match self.status {
+            given if given == status => return Ok(self),
+            401 => TOKEN_HINT.to_owned(),
+            _ => self.refusal().hint.unwrap_or_default(),
+        };
+        let exit = if self.status == 504 { Exit::NoAnswer } else { Exit::Refused };
+        Err(Failure::new(exit, self.message()).hint(hint))
     }
 
-    fn reason(&self) -> &str {
-        self.body["data"]["reason"].as_str().unwrap_or_default()
+    pub fn data<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        T::deserialize(&self.body["data"])
+            .map_err(|error| Failure::new(Exit::NoAnswer, format!("unexpected answer: {error}")))
+    }
+
+    pub fn message(&self) -> String {
+        Envelope::<IgnoredAny>::deserialize(&self.body).unwrap_or_default().message
+    }
+
+    fn refusal(&self) -> Refusal {
+        self.data().unwrap_or_default()
     }
 
     /// Whether another node may be able to execute the request.
     fn is_unavailable(&self) -> bool {
         matches!(
-            (self.status, self.reason()),
+            (self.status, self.refusal().reason.as_str()),
             (503, "unknown" | "no_server" | "busy") | (_, "no_quorum" | "not_a_member")
         )
     }
@@ -245,20 +245,7 @@ impl Answer {
     /// primary does not run as a standby.
     pub fn is_temporary_refusal(&self) -> bool {
         let temporary = ["no_quorum", "no_primary", "no_candidate", "not_a_standby"];
-        temporary.contains(&self.reason())
-    }
-
-    /// The message with the hint.
-    pub fn message(&self) -> String {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let message = text(&self.body["message"]);
-        if self.status == 401 {
-            return format!("{message}\nhint: {TOKEN_HINT}");
-        }
-        match text(&self.body["data"]["hint"]).as_str() {
-            "" => message,
-            hint => format!("{message}\nhint: {hint}"),
-        }
+        temporary.contains(&self.refusal().reason.as_str())
     }
 }
 
@@ -303,14 +290,15 @@ pub mod tests {
         (listener, url)
     }
 
-    /// The URL of a server that gives these answers, one after the other.
+    /// The URL of a server that answers with these data, one after the other.
     pub fn answers(bodies: Vec<Value>) -> String {
         let (listener, url) = listen();
         std::thread::spawn(move || {
             for body in bodies {
                 let (mut stream, _) = listener.accept().unwrap();
                 let _ = stream.read(&mut [0; 1024]).unwrap();
-                let (head, body) = ("HTTP/1.1 200 OK\r\nConnection: close", body.to_string());
+                let (head, body) =
+                    ("HTTP/1.1 200 OK\r\nConnection: close", json!({ "data": body }).to_string());
                 write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
             }
         });

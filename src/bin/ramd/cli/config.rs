@@ -1,5 +1,6 @@
 //! `pgraftctl config`: the settings of the cluster (docs/operations/settings.md).
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -12,12 +13,12 @@ use pgraft::cluster::{SettingChanges, SettingValues};
 use pgraft::postgresql_conf;
 use serde_json::json;
 
-use super::change::Request;
-use super::client::{Client, typed};
+use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, find};
 use super::show::text;
 use super::{Connection, Exit, Failure, Mode, pretty, print, restart};
 use crate::base::clock::unix_ms;
+use crate::model::change::{Change, NodeName};
 use crate::model::member::{Member, State};
 use crate::model::settings::{NodeSettings, Progress, lines};
 
@@ -108,7 +109,7 @@ pub fn restart_pending(connection: &Connection, mode: Mode) -> Result<Exit, Fail
 }
 
 fn read(client: &Client) -> Result<NodeSettings, Failure> {
-    typed(&client.get("/api/v1/settings")?.expect(200)?.body["data"])
+    client.read("/api/v1/settings")
 }
 
 fn read_all(client: &Client) -> Result<Answers, Failure> {
@@ -163,12 +164,12 @@ fn remarks(answers: &Answers, counts: impl Fn(&str) -> bool) -> String {
     for (member, settings) in answers {
         let mut say = |remark: &str| out += &(text(&format!("! {}: {remark}", member.name)) + "\n");
         match settings {
-            Err(failure) => say(&failure.message),
+            Err(failure) => say(&failure.to_string()),
             Ok(node) => {
                 let selected = node.cluster.iter().filter(|setting| counts(&setting.name));
                 selected
                     .filter_map(|setting| setting.difference())
-                    .for_each(|(what, _)| say(&what));
+                    .for_each(|found| say(&found.problem));
                 node.notes.iter().for_each(|sentence| say(sentence));
                 if node.lacks_server {
                     say(NO_LOGIN);
@@ -196,8 +197,8 @@ fn show(Scope { node, connection }: &Scope) -> Result<Exit, Failure> {
     let answers = read_all(&client)?;
     let settings = latest(&answers).cloned().map_or_else(|| read(&client), Ok)?;
     if connection.json {
-        let nodes = answers.iter().map(|(member, node)| (&member.name, json!(node.as_ref().ok())));
-        print(&pretty(&nodes.collect()));
+        let nodes = answers.iter().map(|(member, node)| (&member.name, node.as_ref().ok()));
+        print(&pretty(BTreeMap::from_iter(nodes)));
         return Ok(Exit::Success);
     }
     print(&format!("# all nodes\n{}", file(&values(&settings, None))));
@@ -216,8 +217,9 @@ fn change(
     changes: &SettingChanges,
     mode: Mode,
 ) -> Result<Exit, Failure> {
-    let body = json!({ "node": node, "settings": changes });
-    let exit = Request::new("cluster/settings", body).run(connection, mode)?;
+    let change =
+        Change::SetSettings { node: node.clone().map(NodeName), settings: changes.clone() };
+    let exit = super::change::run(connection, change, mode)?;
     if !mode.dry_run && !connection.json {
         let is_changed = |name: &str| changes.keys().any(|key| key.eq_ignore_ascii_case(name));
         print(&remarks(&applied(&Client::new(connection)?)?, is_changed));

@@ -20,7 +20,8 @@ pub fn complete(connection: &Connection) -> Result<Connection, Failure> {
     let mut connection = connection.clone();
     let file = file();
     let context = file.as_deref().map(load).transpose().map_err(|error| {
-        Failure::new(Exit::Usage, format!("{error}\nhint: The keys are {}.", KEYS.join(", ")))
+        Failure::new(Exit::Usage, error.to_string())
+            .hint(format!("The keys are {}.", KEYS.join(", ")))
     })?;
     let context = context.unwrap_or_default();
     if connection.url.is_empty() {

@@ -5,25 +5,23 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::client::Client;
 use super::servers::{client_of, find};
+use super::show::text;
 use super::{Connection, Exit, Failure, pretty, print};
 use crate::base::clock::iso8601;
+use crate::model::answer::{Events, Log, LogLine, Moments, TimedEvent};
+use crate::model::event::{Event, Kind, Moment};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn history(connection: &Connection, lines: usize) -> Result<Exit, Failure> {
-    let answer = Client::new(connection)?.get("/api/v1/cluster/history")?.expect(200)?;
-    let history = answer.body["data"]["history"].as_array().cloned().unwrap_or_default();
+    let Moments { history } = Client::new(connection)?.read("/api/v1/cluster/history")?;
     let latest = &history[history.len().saturating_sub(lines)..];
-    let text = |value: &Value| value.as_str().unwrap_or_default().replace(char::is_control, " ");
-    let line = |moment: &Value| format!("{}  {}\n", text(&moment["time"]), text(&moment["text"]));
-    print(&match connection.json {
-        true => pretty(&json!(latest)),
-        false => latest.iter().map(line).collect(),
-    });
+    let line = |moment: &Moment| text(&format!("{}  {}", moment.time, moment.text)) + "\n";
+    print(&if connection.json { pretty(latest) } else { latest.iter().map(line).collect() });
     Ok(Exit::Success)
 }
 
@@ -49,7 +47,7 @@ pub fn run(
                 printed = all.into_iter().collect();
             }
             Err(failure) if is_first || !follow => return Err(failure),
-            Err(failure) => eprintln!("pgraftctl: {}", failure.message),
+            Err(failure) => eprintln!("pgraftctl: {failure}"),
         }
         if !follow {
             return Ok(Exit::Success);
@@ -68,12 +66,6 @@ struct Line {
 }
 
 impl Line {
-    fn new(value: &Value, source: &'static str, text: &str) -> Line {
-        // Control characters could change the terminal.
-        let text = text.replace(char::is_control, " ");
-        Line { unix_ms: value["unix_ms"].as_u64().unwrap_or(0), source, text }
-    }
-
     fn format(&self, as_json: bool) -> String {
         let (time, source, text) = (iso8601(self.unix_ms), self.source, &self.text);
         match as_json {
@@ -84,30 +76,26 @@ impl Line {
 }
 
 fn read(client: &Client, lines: u64, is_first: bool) -> Result<Vec<Line>, Failure> {
-    let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_owned();
-    let event = |event: &Value| {
-        let (name, detail) = (text(event, "name"), text(event, "detail"));
-        let line = match text(event, "outcome").as_str() {
-            "" => format!("{name}: {detail}"),
-            outcome => {
-                let count = event["count"].as_u64().filter(|count| *count > 1);
-                let count = count.map_or(String::new(), |count| format!(", {count} times"));
-                format!("{name} ({detail}): {outcome} ({} ms{count})", event["duration_ms"])
-            }
+    let of_event = |TimedEvent { event, .. }| {
+        let Event { unix_ms, name, detail, outcome, duration_ms, count, .. } = event;
+        let times = if count > 1 { format!(", {count} times") } else { String::new() };
+        let line = match event.kind {
+            Kind::Change => format!("{name}: {detail}"),
+            Kind::Action => format!("{name} ({detail}): {outcome} ({duration_ms} ms{times})"),
         };
-        Line::new(event, "ramd", &line)
+        Line { unix_ms, source: "ramd", text: text(&line) }
     };
-    let log_line = |line: &Value| {
-        Line::new(line, "pgraft", &format!("{}: {}", text(line, "level"), text(line, "message")))
+    let of_log = |LogLine { unix_ms, level, message }| Line {
+        unix_ms,
+        source: "pgraft",
+        text: text(&format!("{level}: {message}")),
     };
     let history = client.get(&format!("/api/v1/history?limit={lines}"))?.expect(200)?;
-    let events = history.body["data"]["events"].as_array().into_iter().flatten();
-    let mut all: Vec<Line> = events.map(event).collect();
-    let log = client.only(&history.url).get(&format!("/api/v1/logs?lines={lines}"))?;
-    match log.status {
-        200 => all.extend(log.body["data"]["lines"].as_array().into_iter().flatten().map(log_line)),
-        _ if is_first => eprintln!("pgraftctl: could not read pgraft's log: {}", log.message()),
-        _ => {}
+    let mut all: Vec<Line> = history.data::<Events>()?.events.into_iter().map(of_event).collect();
+    match client.only(&history.url).get(&format!("/api/v1/logs?lines={lines}"))?.expect(200) {
+        Ok(log) => all.extend(log.data::<Log>()?.lines.into_iter().map(of_log)),
+        Err(failure) if is_first => eprintln!("pgraftctl: could not read pgraft's log: {failure}"),
+        Err(_) => {}
     }
     all.sort();
     Ok(all.split_off(all.len().saturating_sub(lines as usize)))

@@ -36,11 +36,15 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
+use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::api::patroni;
+use crate::model::change::Command::{Reinit, Reload, Restart, Start, Stop};
+use crate::model::change::{Change, NodeName, Whole};
 use crate::model::cluster::Cluster;
-use change::Request;
-use client::{Client, typed};
+use crate::model::former;
+use client::Client;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -55,22 +59,27 @@ enum Exit {
     Unhealthy = 4,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}{}{hint}", if .hint.is_empty() { "" } else { "\nhint: " })]
 struct Failure {
     exit: Exit,
     message: String,
+    hint: String,
 }
 
 impl Failure {
     fn new(exit: Exit, message: impl Into<String>) -> Failure {
-        Failure { exit, message: message.into() }
+        Failure { exit, message: message.into(), hint: String::new() }
+    }
+
+    fn hint(self, hint: impl ToString) -> Failure {
+        Failure { hint: hint.to_string(), ..self }
     }
 
     /// Adds a line before the hint.
     fn and(mut self, line: &str) -> Failure {
         if !line.is_empty() {
-            let end = self.message.find("\nhint: ").unwrap_or(self.message.len());
-            self.message.insert_str(end, &format!("\n{line}"));
+            self.message += &format!("\n{line}");
         }
         self
     }
@@ -360,7 +369,7 @@ impl Connection {
 
 pub fn run(command: &Command) -> ExitCode {
     let exit = execute(command).unwrap_or_else(|failure| {
-        eprintln!("pgraftctl: {}", failure.message);
+        eprintln!("pgraftctl: {failure}");
         failure.exit
     });
     ExitCode::from(exit as u8)
@@ -381,51 +390,46 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
             if let Some(at) = at.filter(|_| !connection.json) {
                 eprintln!("The switchover is for {}.", times::local(at));
             }
-            let body = json!({ "candidate": to, "leader": leader, "at_unix_ms": at });
-            Request::new("cluster/switchover", body).interrupts().run(connection, *mode)
+            let (leader, candidate, at_unix_ms) = (named(leader), named(to), at.map(Whole));
+            change::run(connection, Change::Switchover { leader, candidate, at_unix_ms }, *mode)
         }
         Command::Failover { connection, to, mode } => {
-            let body = json!({ "candidate": to });
-            Request::new("cluster/failover", body).interrupts().run(connection, *mode)
+            change::run(connection, Change::Failover { candidate: named(to) }, *mode)
         }
         Command::Pause { connection, duration, mode } => {
-            let body = json!({ "duration_ms": duration.map(|time| time.as_millis() as u64) });
-            Request::new("cluster/pause", body).run(connection, *mode)
+            let duration_ms = duration.map(|time| Whole(time.as_millis() as u64));
+            change::run(connection, Change::Pause { duration_ms }, *mode)
         }
-        Command::Resume { connection, mode } => {
-            Request::new("cluster/resume", json!({})).run(connection, *mode)
-        }
+        Command::Resume { connection, mode } => change::run(connection, Change::Resume {}, *mode),
         Command::Start { connection, target, mode } => {
-            servers::run(connection, "start", target, *mode)
+            servers::run(connection, Start, target, *mode)
         }
-        Command::Stop { connection, target, mode } => {
-            servers::run(connection, "stop", target, *mode)
-        }
+        Command::Stop { connection, target, mode } => servers::run(connection, Stop, target, *mode),
         Command::Site { command } => site::run(command),
         Command::Config { command } => config::run(command),
         Command::Restart { connection, pending: true, mode, .. } => {
             config::restart_pending(connection, *mode)
         }
         Command::Restart { connection, target, mode, .. } => {
-            servers::run(connection, "restart", target, *mode)
+            servers::run(connection, Restart, target, *mode)
         }
         Command::Reload { connection, target, mode } => {
-            servers::run(connection, "reload", target, *mode)
+            servers::run(connection, Reload, target, *mode)
         }
-        Command::Reinit { connection, node, mode } => {
-            servers::one(connection, "reinit", node, *mode)
-        }
-        Command::Join { connection, id, address, mode } => {
-            let body = json!({ "id": id, "address": address });
-            Request::new("cluster/add", body).run(connection, *mode)
-        }
+        Command::Reinit { connection, node, mode } => servers::one(connection, Reinit, node, *mode),
+        Command::Join { connection, id, address, mode } => change::run(
+            connection,
+            Change::AddNode { id: Whole((*id).into()), address: address.clone() },
+            *mode,
+        ),
         Command::Node { connection, node, roles, mode } => {
             roles::run(connection, node, roles, *mode)
         }
-        Command::Remove { connection, node, force, mode } => {
-            let body = json!({ "node": node, "force": force });
-            Request::new("cluster/remove", body).interrupts().run(connection, *mode)
-        }
+        Command::Remove { connection, node, force, mode } => change::run(
+            connection,
+            Change::RemoveNode { node: NodeName(node.clone()), force: *force },
+            *mode,
+        ),
         Command::History { connection, lines } => logs::history(connection, *lines),
         Command::Logs { connection, node, lines, follow } => {
             logs::run(connection, node.as_deref(), *lines, *follow)
@@ -439,6 +443,10 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
     }
 }
 
+fn named(node: &Option<String>) -> Option<NodeName> {
+    node.clone().map(NodeName)
+}
+
 fn status(connection: &Connection) -> Result<Exit, Failure> {
     let (text, exit) = status_text(&Client::new(connection)?, connection.json)?;
     print(&text);
@@ -446,20 +454,24 @@ fn status(connection: &Connection) -> Result<Exit, Failure> {
 }
 
 fn members(connection: &Connection) -> Result<Exit, Failure> {
-    let cluster = Client::new(connection)?.cluster_json()?;
+    let cluster = Client::new(connection)?.cluster()?;
     print(&if connection.json {
-        pretty(&cluster["members"])
+        pretty(&as_patroni(&cluster)["members"])
     } else {
-        show::members(&typed(&cluster)?)
+        show::members(&cluster)
     });
     Ok(Exit::Success)
 }
 
+/// Scripts read the output of `--json` as they read `/cluster`.
+fn as_patroni(cluster: &Cluster) -> Value {
+    former::with_names(patroni::cluster(cluster))
+}
+
 fn status_text(client: &Client, as_json: bool) -> Result<(String, Exit), Failure> {
-    let json = client.cluster_json()?;
-    let cluster: Cluster = typed(&json)?;
+    let cluster = client.cluster()?;
     let exit = if cluster.problems.is_empty() { Exit::Success } else { Exit::Unhealthy };
-    Ok((if as_json { pretty(&json) } else { show::status(&cluster) }, exit))
+    Ok((if as_json { pretty(as_patroni(&cluster)) } else { show::status(&cluster) }, exit))
 }
 
 fn watch(connection: &Connection, interval: Duration) -> Result<Exit, Failure> {
@@ -470,7 +482,7 @@ fn watch(connection: &Connection, interval: Duration) -> Result<Exit, Failure> {
     loop {
         let text = match status_text(&client, connection.json) {
             Ok((text, _)) => text,
-            Err(failure) => failure.message + "\n",
+            Err(failure) => format!("{failure}\n"),
         };
         // Overwriting the lines flickers less than clearing the screen.
         let lines: String = text.lines().map(|line| format!("{line}\x1b[K\n")).collect();
@@ -482,8 +494,8 @@ fn watch(connection: &Connection, interval: Duration) -> Result<Exit, Failure> {
     }
 }
 
-fn pretty(value: &Value) -> String {
-    format!("{value:#}\n")
+fn pretty(value: impl Serialize) -> String {
+    format!("{:#}\n", json!(value))
 }
 
 /// Returns false if the reader of the output has ended, such as `head`.

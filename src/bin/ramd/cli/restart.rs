@@ -4,12 +4,11 @@ use std::cmp::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-
-use super::change::Request;
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
-use super::{Connection, Exit, Failure, Mode};
+use super::{Connection, Exit, Failure, Mode, change};
+use crate::model::answer::DryRun;
+use crate::model::change::{Change, Command, NodeName, Whole};
 use crate::model::member::{Member, State};
 
 /// How long a restarted server may need until it does its work again.
@@ -29,8 +28,8 @@ pub fn all(connection: &Connection, only: Option<&[u32]>, mode: Mode) -> Result<
     let cluster = restart.client.cluster()?;
     if cluster.pause {
         // ramd would not make the old primary a standby.
-        let message = "automatic failover is paused\nhint: First run `pgraftctl resume`.";
-        return Err(Failure::new(Exit::Refused, message));
+        return Err(Failure::new(Exit::Refused, "automatic failover is paused")
+            .hint("First run `pgraftctl resume`."));
     }
     let (primary, standbys): (Vec<&Member>, Vec<&Member>) =
         cluster.members.iter().partition(|member| Some(member.id) == cluster.primary_id);
@@ -67,19 +66,21 @@ impl Restart {
     /// Has the node check its files. Returns how its limits compare with those of the running
     /// primary.
     fn check(&self, member: &Member) -> Result<Vec<Ordering>, Failure> {
-        let request = Request::new(&format!("nodes/{}/restart", member.id), json!({}));
-        let answer = request.dry_run(&client_of(&self.client, member)?).map_err(|failure| {
-            let message = format!("cannot restart {}: {}", member.name, failure.message);
-            Failure::new(failure.exit, message)
-        })?;
-        let limits = answer.body["data"]["limits"].as_object().into_iter().flatten();
-        let compare = |limit: &Value| limit["configured"].as_u64().cmp(&limit["primary"].as_u64());
-        Ok(limits.map(|(_, limit)| compare(limit)).collect())
+        let restart = Change::Server { command: Command::Restart, node: member.id.to_string() };
+        let answer =
+            change::dry_run(&client_of(&self.client, member)?, &restart).map_err(|failure| {
+                Failure {
+                    message: format!("cannot restart {}: {}", member.name, failure.message),
+                    ..failure
+                }
+            })?;
+        let limits = answer.data::<DryRun>()?.limits.unwrap_or_default();
+        Ok(limits.values().map(|limit| limit.configured.cmp(&limit.primary)).collect())
     }
 
     fn server(&self, member: &Member) -> Result<(), Failure> {
         eprintln!("{}:", member.name);
-        expect(control(&self.client, member, "restart", self.as_json, self.mode)?)
+        expect(control(&self.client, member, Command::Restart, self.as_json, self.mode)?)
     }
 
     fn standby(&self, member: &Member) -> Result<(), Failure> {
@@ -92,27 +93,26 @@ impl Restart {
         if self.mode.dry_run {
             return self.server(primary);
         }
-        let body = json!({ "leader": primary.id });
-        self.change(&Request::new("cluster/switchover", body).interrupts())?;
+        let leader = Some(NodeName(primary.id.to_string()));
+        self.change(Change::Switchover { leader, candidate: None, at_unix_ms: None })?;
         self.wait_until(primary, takes_part)
     }
 
     fn primary_in_place(&self, primary: &Member, standbys: &[&Member]) -> Result<(), Failure> {
         eprintln!("{} remains the primary, because it has to lower settings first.", primary.name);
         // The pause ends by itself if this command is interrupted.
-        let body = json!({ "duration_ms": TIMEOUT.as_millis() as u64 });
-        self.change(&Request::new("cluster/pause", body))?;
+        self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
         let writes = |now: &Member| now.accepts_writes == Some(true) && now.location.is_some();
         let restarted = self.server(primary).and_then(|()| self.wait_until(primary, writes));
-        restarted.and(self.change(&Request::new("cluster/resume", json!({}))))?;
+        restarted.and(self.change(Change::Resume {}))?;
         // A standby learns the new values from the WAL.
         let end = self.state_of(primary)?.location;
         let has_replayed = |now: &Member| takes_part(now) && (now.location >= end || now.held_back);
         standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
     }
 
-    fn change(&self, request: &Request) -> Result<(), Failure> {
-        expect(request.run_on(&self.client.with_members()?, self.as_json, self.mode)?)
+    fn change(&self, change: Change) -> Result<(), Failure> {
+        expect(change::run_on(&self.client.with_members()?, change, self.as_json, self.mode)?)
     }
 
     fn state_of(&self, member: &Member) -> Result<Member, Failure> {
@@ -124,11 +124,11 @@ impl Restart {
         while !self.mode.dry_run && !holds(&self.state_of(member)?) {
             if Instant::now() >= deadline {
                 let message = format!(
-                    "{} does not take part in the cluster again; the other nodes were not changed\n\
-                     hint: `pgraftctl status` shows the reason.",
+                    "{} does not take part in the cluster again; the other nodes were not changed",
                     member.name
                 );
-                return Err(Failure::new(Exit::NoAnswer, message));
+                return Err(Failure::new(Exit::NoAnswer, message)
+                    .hint("`pgraftctl status` shows the reason."));
             }
             sleep(POLL_INTERVAL);
         }

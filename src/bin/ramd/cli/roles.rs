@@ -5,16 +5,15 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use jiff::SignedDuration;
-use serde_json::json;
 
-use super::change::Request;
 use super::client::Client;
 use super::servers::find;
 use super::show::text;
 use super::times::parse_duration;
-use super::{Connection, Exit, Failure, Mode, pretty, print};
+use super::{Connection, Exit, Failure, Mode, change, pretty, print};
+use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
-use crate::model::member::Member;
+use crate::model::member::{Member, RoleValues};
 
 #[derive(Args, Debug, Default, PartialEq)]
 pub struct Options {
@@ -56,22 +55,21 @@ pub fn run(
         let member = find(&cluster, node)?;
         let usual = || format!("{}: default roles\n", member.name);
         print(&if connection.json {
-            pretty(&json!(member.roles))
+            pretty(&member.roles)
         } else {
             line(member).unwrap_or_else(usual)
         });
         return Ok(Exit::Success);
     }
-    let body = json!({
-        "node": node,
-        "failover_priority": new.failover_priority,
-        "synchronous": new.synchronous,
-        "load_balance": new.load_balance,
-        "zone": new.zone,
-        "apply_delay_ms": new.apply_delay.map(|delay| delay.as_millis() as u64),
-        "replicate_from": new.replicate_from,
-    });
-    Request::new("cluster/roles", body).run(connection, mode)
+    let roles = RoleValues {
+        failover_priority: new.failover_priority,
+        synchronous: new.synchronous,
+        load_balance: new.load_balance,
+        zone: new.zone.clone(),
+        apply_delay_ms: new.apply_delay.map(|delay| delay.as_millis() as u64),
+        replicate_from: new.replicate_from.clone(),
+    };
+    change::run(connection, Change::SetRoles { node: NodeName(node.to_owned()), roles }, mode)
 }
 
 /// The lines of `pgraftctl status` that say where commits are, and who has special roles.

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::change::Request;
 use super::client::Client;
-use super::{Connection, Exit, Failure, Mode, Target, restart};
+use super::{Connection, Exit, Failure, Mode, Target, change, restart};
+use crate::model::change::{Change, Command};
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, State};
 
@@ -17,20 +17,20 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub fn run(
     connection: &Connection,
-    command: &str,
+    command: Command,
     target: &Target,
     mode: Mode,
 ) -> Result<Exit, Failure> {
     match &target.node {
         Some(node) => one(connection, command, node, mode),
-        None if command == "restart" => restart::all(connection, None, mode),
+        None if command == Command::Restart => restart::all(connection, None, mode),
         None => all(connection, command, mode),
     }
 }
 
 pub fn one(
     connection: &Connection,
-    command: &str,
+    command: Command,
     node: &str,
     mode: Mode,
 ) -> Result<Exit, Failure> {
@@ -43,17 +43,14 @@ pub fn one(
 pub fn find<'a>(cluster: &'a Cluster, node: &str) -> Result<&'a Member, Failure> {
     let is_it = |member: &&Member| member.name == node || node.parse() == Ok(member.id);
     if let Some(Member { name, .. }) = cluster.witnesses.iter().find(is_it) {
-        let message = format!(
-            "{name} is a witness, which has neither a server nor a ramd\n\
-             hint: Use systemctl and journalctl on its machine."
-        );
-        return Err(Failure::new(Exit::Refused, message));
+        let message = format!("{name} is a witness, which has neither a server nor a ramd");
+        return Err(Failure::new(Exit::Refused, message)
+            .hint("Use systemctl and journalctl on its machine."));
     }
     cluster.members.iter().find(is_it).ok_or_else(|| {
         let names: Vec<&str> = cluster.members.iter().map(|m| m.name.as_str()).collect();
-        let message =
-            format!("there is no member \"{node}\"\nhint: Members: {}.", names.join(", "));
-        Failure::new(Exit::Refused, message)
+        Failure::new(Exit::Refused, format!("there is no member \"{node}\""))
+            .hint(format!("Members: {}.", names.join(", ")))
     })
 }
 
@@ -66,11 +63,8 @@ pub fn client_of(client: &Client, member: &Member) -> Result<Client, Failure> {
         url = client.cluster()?.member(member.id).and_then(|now| now.api_url.clone());
     }
     let url = url.as_deref().ok_or_else(|| {
-        let message = format!(
-            "the ramd of {} does not answer\nhint: Start it, or give its URL with --url.",
-            member.name
-        );
-        Failure::new(Exit::NoAnswer, message)
+        Failure::new(Exit::NoAnswer, format!("the ramd of {} does not answer", member.name))
+            .hint("Start it, or give its URL with --url.")
     })?;
     Ok(client.only(url))
 }
@@ -78,34 +72,31 @@ pub fn client_of(client: &Client, member: &Member) -> Result<Client, Failure> {
 pub fn control(
     client: &Client,
     member: &Member,
-    command: &str,
+    command: Command,
     as_json: bool,
     mode: Mode,
 ) -> Result<Exit, Failure> {
-    let client = client_of(client, member)?;
-    let request = Request::new(&format!("nodes/{}/{command}", member.id), json!({}));
-    let is_harmless = matches!(command, "start" | "reload");
-    let request = if is_harmless { request } else { request.interrupts() };
-    request.run_on(&client, as_json, mode)
+    let change = Change::Server { command, node: member.id.to_string() };
+    change::run_on(&client_of(client, member)?, change, as_json, mode)
 }
 
 /// The primary is started first, and stopped last.
-fn all(connection: &Connection, command: &str, mode: Mode) -> Result<Exit, Failure> {
+fn all(connection: &Connection, command: Command, mode: Mode) -> Result<Exit, Failure> {
     let client = Client::new(connection)?;
     let cluster = client.cluster()?;
     let is_primary = |member: &Member| Some(member.id) == cluster.primary_id;
     let mut failure = None;
     let mut order: Vec<&Member> = cluster.members.iter().collect();
-    order.sort_by_key(|member| is_primary(member) != (command == "start"));
+    order.sort_by_key(|member| is_primary(member) != (command == Command::Start));
     for member in order {
         let is_stopped = member.state == State::Stopped;
-        if matches!((command, is_stopped), ("start", false) | ("stop", true)) {
+        if matches!((command, is_stopped), (Command::Start, false) | (Command::Stop, true)) {
             continue;
         }
         eprintln!("{}:", member.name);
         let result = control(&client, member, command, connection.json, mode);
         if let Err(error) = result.and_then(expect) {
-            eprintln!("{}", error.message);
+            eprintln!("{error}");
             failure = Some(Failure::new(error.exit, "not all servers were changed"));
         }
     }
@@ -124,8 +115,12 @@ pub fn cancel(connection: &Connection, mode: Mode) -> Result<Exit, Failure> {
     let client = Client::new(connection)?;
     for member in &client.cluster()?.members {
         if member.api_url.is_some() {
-            let request = Request::new("cluster/cancel", json!({}));
-            expect(request.run_on(&client_of(&client, member)?, connection.json, mode)?)?;
+            expect(change::run_on(
+                &client_of(&client, member)?,
+                Change::Cancel {},
+                connection.json,
+                mode,
+            )?)?;
         }
     }
     Ok(Exit::Success)

@@ -5,6 +5,7 @@ use pgraft::size;
 
 use super::times::local;
 use crate::model::cluster::{Cluster, Writes};
+use crate::model::finding::Finding;
 use crate::model::member::{Member, Role};
 use crate::report::findings::WATCH;
 
@@ -54,8 +55,8 @@ fn next_step(cluster: &Cluster) -> Option<String> {
     let first = cluster.findings.iter().find(|finding| !finding.command.is_empty());
     match verdict.writes {
         _ if !verdict.command.is_empty() => Some(verdict.command.clone()),
-        _ if cluster.is_standby_site() => first.map(ToString::to_string),
-        Writes::Ok => first.map(ToString::to_string),
+        _ if cluster.is_standby_site() => first.map(Finding::line),
+        Writes::Ok => first.map(Finding::line),
         _ => Some(
             first.filter(|_| !cluster.has_quorum).map_or(WATCH, |first| &first.command).to_owned(),
         ),

@@ -3,12 +3,11 @@
 use clap::Subcommand;
 use pgraft::cluster::SiteRole;
 use pgraft::size;
-use serde_json::json;
 
-use super::change::Request;
 use super::client::Client;
 use super::show::text;
-use super::{Connection, Exit, Failure, Mode, pretty, print};
+use super::{Connection, Exit, Failure, Mode, change, pretty, print};
+use crate::model::change::Change;
 use crate::model::cluster::Cluster;
 
 /// ramd asks both sites before it answers.
@@ -57,20 +56,20 @@ pub enum Command {
 }
 
 pub fn run(command: &Command) -> Result<Exit, Failure> {
-    let (path, body, connection, mode) = match command {
+    let (change, connection, mode) = match command {
         Command::Status { connection } => return status(connection),
         Command::Promote { force, connection, mode } => {
-            ("site/promote", json!({ "force": force }), connection, mode)
+            (Change::PromoteSite { force: *force }, connection, mode)
         }
         Command::Demote { follow, archive_only, force, connection, mode } => {
-            let body = json!({ "follow": follow, "archive_only": archive_only, "force": force });
-            ("site/demote", body, connection, mode)
+            let (follow, archive_only, force) = (follow.clone(), *archive_only, *force);
+            (Change::DemoteSite { follow, archive_only, force }, connection, mode)
         }
-        Command::Detach { connection, mode } => ("site/detach", json!({}), connection, mode),
+        Command::Detach { connection, mode } => (Change::DetachSite {}, connection, mode),
     };
     let connection =
         Connection { timeout: connection.timeout.max(TIMEOUT_SECONDS), ..connection.clone() };
-    Request::new(path, body).interrupts().run(&connection, *mode)
+    change::run(&connection, change, *mode)
 }
 
 fn status(connection: &Connection) -> Result<Exit, Failure> {
@@ -81,7 +80,7 @@ fn status(connection: &Connection) -> Result<Exit, Failure> {
     let problem = cluster.site.as_ref().and_then(|site| site.problem());
     let mut out = summary(&cluster).unwrap_or("This cluster has no other site.\n".to_owned());
     out.extend(problem.iter().map(|(problem, _)| format!("! {}\n", text(problem))));
-    print(&if connection.json { pretty(&json!(cluster.site)) } else { out });
+    print(&if connection.json { pretty(&cluster.site) } else { out });
     Ok(if problem.is_none() { Exit::Success } else { Exit::Unhealthy })
 }
 

@@ -1,5 +1,100 @@
 //! The answers below `/api/v1`.
 
+use std::collections::BTreeMap;
+
+use pgraft::cluster::SettingValues;
+use serde::{Deserialize, Serialize};
+
+use super::event::{Event, Moment};
+use super::finding::Finding;
+use super::operation::Operation;
+use super::settings::Limits;
+
+/// What all answers have in common.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Envelope<T> {
+    /// `success` or `error`.
+    pub status: String,
+    pub code: u16,
+    pub message: String,
+    pub data: T,
+    pub timestamp: String,
+}
+
+/// The data of an [`ApiError`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Refusal {
+    pub reason: String,
+    pub hint: Option<String>,
+}
+
+/// What a change would do.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DryRun {
+    pub dry_run: bool,
+    pub would: String,
+    /// The parameter `plan` of a request that must do this or nothing. ramd 1.2 has none.
+    pub plan: Option<String>,
+    /// The next primary, if it is known.
+    pub candidate: Option<u32>,
+    /// For a restart.
+    pub limits: Option<Limits>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct OneOperation {
+    pub operation: Option<Operation>,
+}
+
+/// The history of one ramd, oldest first.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Events {
+    pub events: Vec<TimedEvent>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TimedEvent {
+    pub time: String,
+    #[serde(flatten)]
+    pub event: Event,
+}
+
+/// The history of the cluster, oldest first.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Moments {
+    pub history: Vec<Moment>,
+}
+
+/// pgraft's log, oldest first.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Log {
+    pub lines: Vec<LogLine>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LogLine {
+    pub unix_ms: u64,
+    pub level: String,
+    pub message: String,
+}
+
+/// What the doctor of a node has found, and what `pgraftctl` compares with the other nodes.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Examination {
+    pub findings: Vec<Finding>,
+    /// The versions of the programs that run, by their names.
+    pub versions: BTreeMap<String, Option<String>>,
+    pub limits: Option<Limits>,
+    /// The rules in `pg_hba.conf` and `pg_ident.conf`, without comments and spacing.
+    pub rules: BTreeMap<String, Option<Vec<String>>>,
+    pub pgraft: SettingValues,
+    pub unix_ms: u64,
+}
+
 /// The error of a request. Nothing was changed, unless the message says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError {
@@ -19,6 +114,10 @@ pub const OUTCOME_UNKNOWN: &str = "outcome_unknown";
 impl ApiError {
     pub fn new(status: u16, reason: &'static str, message: impl Into<String>) -> ApiError {
         ApiError { status, reason, message: message.into(), hint: String::new() }
+    }
+
+    pub fn malformed(message: impl Into<String>) -> ApiError {
+        ApiError::new(400, "bad_request", message)
     }
 
     pub fn hint(mut self, hint: &str) -> ApiError {

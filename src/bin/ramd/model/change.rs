@@ -1,81 +1,145 @@
-//! The changes that users request.
+//! The changes that users request, as they are in the bodies of requests.
 
-use std::time::Duration;
+use pgraft::cluster::SettingChanges;
+use serde::de::{DeserializeOwned, Error};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Number, Value, json};
 
-use pgraft::cluster::{Address, SettingChanges};
-use pgraft::repair::site::SiteChange;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer};
-use serde_json::Number;
-
+use super::answer::ApiError;
 use super::member::RoleValues;
 
-/// A requested change. Nodes are given by id or name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The name of each change, which is that of its variant, and its path.
+pub const ROUTES: [(&str, &str); 13] = [
+    ("switchover", "/api/v1/cluster/switchover"),
+    ("failover", "/api/v1/cluster/failover"),
+    ("pause", "/api/v1/cluster/pause"),
+    ("resume", "/api/v1/cluster/resume"),
+    ("cancel", "/api/v1/cluster/cancel"),
+    ("add_node", "/api/v1/cluster/add"),
+    ("remove_node", "/api/v1/cluster/remove"),
+    ("set_roles", "/api/v1/cluster/roles"),
+    ("set_settings", "/api/v1/cluster/settings"),
+    ("promote_site", "/api/v1/site/promote"),
+    ("demote_site", "/api/v1/site/demote"),
+    ("detach_site", "/api/v1/site/detach"),
+    ("reload", "/api/v1/config/reload"),
+];
+
+/// An earlier ramd refuses a field that it does not know, so `pgraftctl` must leave out a new one
+/// unless the user sets it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Change {
+    /// Valid only while `leader` is the primary. Without a time, it takes place now.
     Switchover {
-        /// The request is valid only if this node is the primary.
-        leader: Option<String>,
-        candidate: Option<String>,
-        /// When it shall take place; `None`: now.
-        at_unix_ms: Option<u64>,
+        leader: Option<NodeName>,
+        candidate: Option<NodeName>,
+        at_unix_ms: Option<Whole>,
     },
     Failover {
-        candidate: Option<String>,
+        candidate: Option<NodeName>,
     },
+    /// Without a duration, it lasts until a user resumes automatic failover.
     Pause {
-        /// How long it lasts; `None`: until a user resumes automatic failover.
-        duration: Option<Duration>,
+        duration_ms: Option<Whole>,
     },
-    Resume,
+    Resume {},
     /// Cancels a switchover that was planned for later.
-    Cancel,
+    Cancel {},
+    /// `address` is the `host:port` for Raft.
     AddNode {
-        id: u32,
-        raft_address: Address,
+        id: Whole,
+        address: String,
     },
     RemoveNode {
-        node: String,
+        node: NodeName,
         /// Also if this may lose data or the majority.
+        #[serde(default)]
         force: bool,
     },
     SetRoles {
-        node: String,
+        node: NodeName,
+        #[serde(flatten)]
         roles: RoleValues,
     },
     SetSettings {
         /// The node whose exceptions change; `None`: the values for all nodes.
-        node: Option<String>,
-        changes: SettingChanges,
+        node: Option<NodeName>,
+        #[serde(default)]
+        settings: SettingChanges,
     },
-    Site(SiteChange),
-    /// A command for the local server.
+    PromoteSite {
+        #[serde(default)]
+        force: bool,
+    },
+    DemoteSite {
+        follow: Option<String>,
+        #[serde(default)]
+        archive_only: bool,
+        #[serde(default)]
+        force: bool,
+    },
+    DetachSite {},
+    Reload {},
+    /// A command for the server of the node that gets the request. Both are in the path.
+    #[serde(skip)]
     Server {
         command: Command,
         node: String,
     },
-    Reload,
 }
 
 impl Change {
+    /// Reads the body of a request for the change with this name.
+    pub fn parse(name: &str, body: &[u8]) -> Result<Change, ApiError> {
+        serde_json::from_value(json!({ name: parse_body::<Value>(body)? })).map_err(invalid)
+    }
+
+    /// The name, the path and the body of its request.
+    pub fn request(&self) -> (&'static str, String, Value) {
+        if let Change::Server { command, node } = self {
+            return (command.name(), format!("/api/v1/nodes/{node}/{}", command.name()), json!({}));
+        }
+        let mut json = json!(self);
+        let route = ROUTES.into_iter().find(|(name, _)| json.get(name).is_some());
+        let (name, path) = route.expect("each change has a route");
+        (name, path.to_owned(), json[name].take())
+    }
+
     pub fn name(&self) -> &'static str {
+        self.request().0
+    }
+
+    /// Whether it interrupts clients or removes data, so that a user has to confirm it.
+    pub fn interrupts(&self) -> bool {
+        use Change::*;
         match self {
-            Change::Switchover { .. } => "switchover",
-            Change::Failover { .. } => "failover",
-            Change::Pause { .. } => "pause",
-            Change::Resume => "resume",
-            Change::Cancel => "cancel",
-            Change::AddNode { .. } => "add_node",
-            Change::RemoveNode { .. } => "remove_node",
-            Change::SetRoles { .. } => "set_roles",
-            Change::SetSettings { .. } => "set_settings",
-            Change::Site(SiteChange::Promote { .. }) => "promote_site",
-            Change::Site(SiteChange::Demote { .. }) => "demote_site",
-            Change::Site(SiteChange::Detach) => "detach_site",
-            Change::Server { command, .. } => command.name(),
-            Change::Reload => Command::Reload.name(),
+            Switchover { .. } | Failover { .. } | RemoveNode { .. } => true,
+            PromoteSite { .. } | DemoteSite { .. } | DetachSite {} => true,
+            Pause { .. } | Resume {} | Cancel {} | Reload {} => false,
+            AddNode { .. } | SetRoles { .. } | SetSettings { .. } => false,
+            Server { command, .. } => !matches!(command, Command::Start | Command::Reload),
         }
     }
+}
+
+/// The body of a request without fields.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Empty {}
+
+/// An empty body is an empty object.
+pub fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+    match body.trim_ascii() {
+        b"" => parse_body(b"{}"),
+        body @ [b'{', ..] => serde_json::from_slice(body).map_err(invalid),
+        // serde would accept an array.
+        _ => Err(ApiError::malformed("the body must be a JSON object")),
+    }
+}
+
+fn invalid(error: serde_json::Error) -> ApiError {
+    ApiError::malformed(format!("invalid body: {error}"))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +167,25 @@ impl Command {
     }
 }
 
+/// The id or name of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct NodeName(pub String);
+
+impl<'de> Deserialize<'de> for NodeName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<NodeName, D::Error> {
+        match Value::deserialize(deserializer)? {
+            Value::String(text) if !text.is_empty() && text.len() <= 253 => Ok(NodeName(text)),
+            Value::Number(id) => match whole(&id, u32::MAX.into()) {
+                Some(id @ 1..) => Ok(NodeName(id.to_string())),
+                _ => Err(D::Error::custom("a node id must be a positive whole number")),
+            },
+            _ => Err(D::Error::custom("a node must be given by its id or name")),
+        }
+    }
+}
+
 /// A number that is not negative.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Whole(pub u64);
 
 impl<'de> Deserialize<'de> for Whole {
@@ -123,7 +205,46 @@ pub fn optional_whole<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
 }
 
 /// JSON does not distinguish 2 and 2.0.
-pub fn whole(number: &Number, max: u64) -> Option<u64> {
+fn whole(number: &Number, max: u64) -> Option<u64> {
     let number = number.as_f64().filter(|number| number.fract() == 0.0)?;
     (0.0..=max as f64).contains(&number).then_some(number as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_request_is_read_as_it_was_sent() {
+        for (name, path) in ROUTES {
+            let body = match name {
+                "switchover" => r#"{"leader": "db1", "candidate": 2.0}"#,
+                "add_node" => r#"{"id": 4, "address": "db4:7400"}"#,
+                "remove_node" => r#"{"node": 2}"#,
+                "set_roles" => r#"{"node": 2, "zone": "a", "apply_delay_ms": 1.0}"#,
+                _ => " ",
+            };
+            let change = Change::parse(name, body.as_bytes()).unwrap();
+            let sent = change.request();
+            assert_eq!((sent.0, sent.1.as_str()), (name, path));
+            assert_eq!(Change::parse(name, sent.2.to_string().as_bytes()), Ok(change));
+        }
+    }
+
+    #[test]
+    fn invalid_bodies_are_refused() {
+        let leaders =
+            ["[]", "\"\"", "-1", "0", "1.5", "1e30"].map(|id| format!("{{\"leader\": {id}}}"));
+        let others = ["[]", "{", r#"{"x": 1}"#, "\u{7f}"].into_iter();
+        let switchovers =
+            others.chain(leaders.iter().map(String::as_str)).map(|body| ("switchover", body));
+        for (name, body) in switchovers.chain([
+            ("set_roles", r#"{"node": 2, "zones": "a"}"#),
+            ("add_node", r#"{"id": 4}"#),
+            ("remove_node", "{}"),
+            ("resume", r#"{"x": 1}"#),
+        ]) {
+            assert_eq!(Change::parse(name, body.as_bytes()).unwrap_err().status, 400, "{body}");
+        }
+    }
 }

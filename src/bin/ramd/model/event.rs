@@ -133,15 +133,16 @@ impl Event {
 /// The last words of the outcome of a repair, if no transaction was lost.
 pub const NO_LOSS: &str = ", which has all transactions of this server";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mood {
     Good,
     Bad,
+    #[serde(other)]
     Neutral,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment {
     pub unix_ms: u64,
     pub time: String,

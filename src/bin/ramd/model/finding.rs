@@ -1,20 +1,36 @@
 //! Something that is wrong, and what helps.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Finding {
+    /// The name of a node, or `cluster`, unless the answer or `problem` says that.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub node: String,
     pub problem: String,
-    /// Empty if the problem follows from another one.
+    /// What to do, as a sentence or a command. Empty if the problem follows from another one.
+    pub advice: String,
+    /// The same, if it is a command.
     pub command: String,
 }
 
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Finding {
+    pub fn new(problem: impl ToString, advice: impl ToString) -> Finding {
+        Finding { problem: problem.to_string(), advice: advice.to_string(), ..Finding::default() }
+    }
+
+    pub fn with_command(problem: impl ToString, command: &str) -> Finding {
+        Finding { command: command.to_owned(), ..Finding::new(problem, command) }
+    }
+
+    pub fn on(self, node: &str) -> Finding {
+        Finding { node: node.to_owned(), ..self }
+    }
+
+    /// The problem with its command.
+    pub fn line(&self) -> String {
         let colon = if self.command.is_empty() { "" } else { ": " };
-        write!(f, "{}{colon}{}", self.problem, self.command)
+        format!("{}{colon}{}", self.problem, self.command)
     }
 }

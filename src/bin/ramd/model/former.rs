@@ -1,6 +1,7 @@
 //! What earlier versions have written, or their clients read: the names that JSON fields had
 //! before pgraft 1.0, and events that are only sentences.
 
+use serde::Serialize;
 use serde_json::Value;
 
 use super::event::{Event, Kind, NO_LOSS, Occurrence};
@@ -19,8 +20,14 @@ const FIELDS: [(&str, &str); 8] = [
     ("started_unix_ms", "began_unix_ms"),
 ];
 
-/// Adds the former names beside the present ones.
-pub fn add_names(json: &mut Value) {
+/// The JSON of a value, with the former names beside the present ones.
+pub fn with_names(value: impl Serialize) -> Value {
+    let mut json = serde_json::json!(value);
+    add_names(&mut json);
+    json
+}
+
+fn add_names(json: &mut Value) {
     match json {
         Value::Array(items) => items.iter_mut().for_each(add_names),
         Value::Object(fields) => {

@@ -12,7 +12,6 @@ use super::change::optional_whole;
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// The primary that the log names, or the leader of a standby site.
-    #[serde(alias = "standby_leader")]
     Leader,
     /// A primary by its own account.
     Primary,
@@ -29,8 +28,6 @@ pub enum Role {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// The aliases are for clients of Patroni, see `patroni::cluster`.
-    #[serde(alias = "blocked", alias = "in archive recovery")]
     Running,
     Streaming,
     Rejecting,
@@ -48,6 +45,7 @@ impl fmt::Display for State {
     }
 }
 
+/// ramd 1.0 tells the others a lag of "unknown".
 fn number_or_unknown<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     Ok(Value::deserialize(from)?.as_u64())
 }

@@ -1,9 +1,13 @@
 //! The settings of the cluster, and those in force on a node.
 
+use std::collections::BTreeMap;
+
 use pgraft::cluster::SettingValues;
 use pgraft::cluster::settings::{SHARED_KEYS, is_auth_file};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use super::finding::Finding;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -48,9 +52,9 @@ pub enum Progress {
 
 impl Setting {
     /// How the node differs from the cluster, and what ends that.
-    pub fn difference(&self) -> Option<(String, String)> {
+    pub fn difference(&self) -> Option<Finding> {
         let name = &self.name;
-        Some(match (self.state?, &self.local_value) {
+        let (problem, advice) = match (self.state?, &self.local_value) {
             (Progress::Written, Some(local)) if SHARED_KEYS.contains(&name.as_str()) => (
                 format!("pgraft.conf has {name} = {local}, but the cluster's value counts"),
                 "Remove that line.".to_owned(),
@@ -66,7 +70,8 @@ impl Setting {
                 format!("Run ALTER SYSTEM RESET {name} on that server, and reload it."),
             ),
             _ => (format!("{name} is not written yet"), "See the log of the server.".to_owned()),
-        })
+        };
+        Some(Finding::new(problem, advice))
     }
 }
 
@@ -88,10 +93,13 @@ pub fn lines(heading: &str, values: &Value) -> String {
 }
 
 /// A setting that must not be lower on a standby than on its primary.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Limit {
     /// The value in the configuration files of this server.
     pub configured: u32,
     /// The value with which the primary runs.
     pub primary: u32,
 }
+
+/// All such settings by their names.
+pub type Limits = BTreeMap<String, Limit>;

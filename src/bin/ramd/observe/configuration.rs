@@ -1,7 +1,5 @@
 //! The settings in the server's configuration files, whether it runs or not.
 
-use std::collections::BTreeMap;
-
 use pgraft::config::Config;
 use pgraft::server::settings::{self, STANDBY_LIMITS, ServerSettings};
 
@@ -10,10 +8,11 @@ use super::server::Server;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
-use crate::model::settings::Limit;
+use crate::model::finding::Finding;
+use crate::model::settings::{Limit, Limits};
 
 /// The warnings that pgraft logs when the server starts.
-pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result<Vec<String>> {
+pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result<Vec<Finding>> {
     if !server.has_data() {
         return Ok(Vec::new());
     }
@@ -32,10 +31,11 @@ pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result
     };
     let mut warnings = Vec::new();
     if !loads_pgraft(settings, server)? {
-        warnings.push("shared_preload_libraries does not contain pgraft; add it".to_owned());
+        warnings.push(Finding::new("shared_preload_libraries does not contain pgraft", "add it"));
     }
     // `peer_addresses` lists all first members, including this node.
-    warnings.extend(settings::warnings(&found, pgraft.peer_addresses.len().saturating_sub(1)));
+    let unsuitable = settings::warnings(&found, pgraft.peer_addresses.len().saturating_sub(1));
+    warnings.extend(unsuitable.into_iter().map(|[problem, advice]| Finding::new(problem, advice)));
     Ok(warnings)
 }
 
@@ -44,10 +44,9 @@ pub fn loads_pgraft(settings: &Settings, server: &Server) -> Result<bool> {
     Ok(value(settings, server, "shared_preload_libraries")?.contains("pgraft"))
 }
 
-/// All such settings by their names.
-pub fn limits(settings: &Settings, server: &Server) -> Result<BTreeMap<&'static str, Limit>> {
-    let limit = |(name, primary)| {
-        Ok((name, Limit { configured: number(settings, server, name)?, primary }))
+pub fn limits(settings: &Settings, server: &Server) -> Result<Limits> {
+    let limit = |(name, primary): (&str, u32)| {
+        Ok((name.to_owned(), Limit { configured: number(settings, server, name)?, primary }))
     };
     STANDBY_LIMITS.into_iter().zip(control_data::read(server)?.limits).map(limit).collect()
 }

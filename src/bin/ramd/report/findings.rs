@@ -16,9 +16,8 @@ pub const WATCH: &str = "pgraftctl status --watch";
 /// `reporters` are the ramds that answer.
 pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut add = |problem: &str, command: &str| {
-        found.push(Finding { problem: problem.to_owned(), command: command.to_owned() });
-    };
+    let mut add =
+        |problem: &str, command: &str| found.push(Finding::with_command(problem, command));
     if !cluster.has_quorum {
         add("no majority of the nodes can reach each other", "");
     }

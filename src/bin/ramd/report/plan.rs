@@ -11,7 +11,7 @@ use pgraft::shmem::{MemberView, RaftRole};
 use super::status::Status;
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
-use crate::model::change::{Change, Command};
+use crate::model::change::{Change, Command, NodeName, Whole};
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::sql::literal;
@@ -51,8 +51,8 @@ impl Plan {
     }
 
     /// The same at a later time, if one is given.
-    fn at(self, unix_ms: Option<u64>, candidate: Option<String>) -> Plan {
-        let Some(unix_ms) = unix_ms else { return self };
+    fn at(self, unix_ms: Option<Whole>, candidate: Option<String>) -> Plan {
+        let Some(Whole(unix_ms)) = unix_ms else { return self };
         let name = "switchover".to_owned();
         let change = Scheduled { name, unix_ms, leader: self.replaces, candidate };
         Plan {
@@ -68,53 +68,59 @@ impl Change {
         let sql = |sql: &str| Executor::LocalServer(sql.to_owned());
         match self {
             Change::Switchover { leader, candidate, at_unix_ms } => {
-                let plan = switchover(status, leader.as_deref(), candidate.as_deref())?;
-                Ok(plan.at(*at_unix_ms, candidate.clone()))
+                let plan = switchover(status, given(leader), given(candidate))?;
+                Ok(plan.at(*at_unix_ms, given(candidate).map(str::to_owned)))
             }
-            Change::Failover { candidate } => failover(status, candidate.as_deref()),
-            Change::Pause { duration } => {
+            Change::Failover { candidate } => failover(status, given(candidate)),
+            Change::Pause { duration_ms } => {
                 usable_page(status)?;
                 let text = "pause automatic failover on all nodes";
-                let Some(duration) = duration else {
+                let Some(Whole(ms)) = *duration_ms else {
                     return Ok(Plan::new(text, sql("SELECT pgraft_pause()")));
                 };
-                let ms = duration.as_millis() as u64;
                 let end = iso8601(status.unix_ms.saturating_add(ms));
                 let pause = format!("SELECT pgraft_pause(now() + {ms} * interval '1 ms')");
                 Ok(Plan::new(format!("{text} until {end}"), sql(&pause)))
             }
-            Change::Resume => {
+            Change::Resume {} => {
                 check_recovered(usable_page(status)?)?;
                 let resume = sql("SELECT pgraft_resume()");
                 Ok(Plan::new("resume automatic failover on all nodes", resume))
             }
-            Change::Cancel => {
+            Change::Cancel {} => {
                 Ok(Plan::new("cancel the switchover planned on this node", Executor::Cancel))
             }
-            Change::AddNode { id, raft_address } => {
+            Change::AddNode { id: Whole(id), address } => {
+                let is_id = (1..=u32::MAX.into()).contains(id);
+                let raft_address =
+                    Address::parse(address).ok().filter(|_| is_id).ok_or_else(|| {
+                        ApiError::malformed(
+                            "\"id\" and \"address\", the host:port for Raft, are required",
+                        )
+                    })?;
                 usable_page(status)?;
                 let text = format!("add node {id} at {raft_address} to the cluster");
                 let add = format!("SELECT pgraft_add_node('{raft_address}', {id})");
                 Ok(Plan::new(text, sql(&add)))
             }
-            Change::RemoveNode { node, force } => {
+            Change::RemoveNode { node: NodeName(node), force } => {
                 let member = find_member(usable_page(status)?, node)?;
                 let text = format!("remove {} from the cluster; its data remains", name(member));
                 let remove = format!("SELECT pgraft_remove_node({}, {force})", member.id);
                 Ok(Plan::new(text, sql(&remove)))
             }
-            Change::SetRoles { node, roles } => {
+            Change::SetRoles { node: NodeName(node), roles } => {
                 let page = usable_page(status)?;
                 let member = find_member(page, node)?;
                 let text = format!("change the roles of {}", name(member));
                 Ok(Plan::new(text, sql(&roles.statement(page, member.id)?)))
             }
-            Change::SetSettings { node, changes } => {
+            Change::SetSettings { node, settings: changes } => {
                 let is_removal = changes.values().all(Option::is_none);
                 let any_page = status.page.as_ref().ok().or(status.stand_in.as_ref());
                 let page = any_page.filter(|page| is_removal && page.is_member());
                 let page = page.map_or_else(|| usable_page(status), Ok)?;
-                let member = node.as_ref().map(|node| find_member(page, node)).transpose()?;
+                let member = given(node).map(|node| find_member(page, node)).transpose()?;
                 let statement =
                     |dry_run| settings_statement(member.map(|member| member.id), changes, dry_run);
                 // Everyone can read the history, and a value may be a secret.
@@ -128,21 +134,33 @@ impl Change {
                 };
                 Ok(Plan { check, ..Plan::new(text, executor) })
             }
-            Change::Site(change) => {
-                let page = usable_page(status)?;
-                let leader_first = page.member(page.leader).into_iter().chain(&page.members);
-                let servers =
-                    leader_first.filter_map(|member| Address::parse(&member.pg_address).ok());
-                Ok(Plan::new("", Executor::Site(change.clone(), servers.collect())))
+            &Change::PromoteSite { force } => site(status, SiteChange::Promote { force }),
+            &Change::DemoteSite { ref follow, archive_only, force } => {
+                let follow = follow.as_deref().map(Address::parse).transpose().map_err(|_| {
+                    ApiError::malformed("\"follow\" must be the host:port of a PostgreSQL server")
+                })?;
+                site(status, SiteChange::Demote { follow, archive_only, force })
             }
+            Change::DetachSite {} => site(status, SiteChange::Detach),
             Change::Server { command, node } => server(status, *command, node),
-            Change::Reload => {
+            Change::Reload {} => {
                 check_running(status)?;
                 let executor = Executor::Reconciler(Command::Reload);
                 Ok(Plan::new("reload the configuration of the server", executor))
             }
         }
     }
+}
+
+fn given(node: &Option<NodeName>) -> Option<&str> {
+    node.as_ref().map(|NodeName(name)| name.as_str())
+}
+
+fn site(status: &Status, change: SiteChange) -> Result<Plan, ApiError> {
+    let page = usable_page(status)?;
+    let leader_first = page.member(page.leader).into_iter().chain(&page.members);
+    let servers = leader_first.filter_map(|member| Address::parse(&member.pg_address).ok());
+    Ok(Plan::new("", Executor::Site(change, servers.collect())))
 }
 
 /// The status page, if the local server can execute statements for the cluster.
@@ -438,14 +456,14 @@ pub fn settings_statement(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::change::{Change, Command};
+    use crate::model::change::{Change, Command, NodeName, Whole};
     use crate::observe::page::PageError;
     use crate::report::samples::*;
     use pgraft::repair::policy::ServerState;
     use pgraft::shmem::NodeState;
 
     fn switchover(leader: Option<&str>, candidate: Option<&str>) -> Change {
-        let owned = |text: Option<&str>| text.map(str::to_owned);
+        let owned = |text: Option<&str>| text.map(|text| NodeName(text.to_owned()));
         Change::Switchover { leader: owned(leader), candidate: owned(candidate), at_unix_ms: None }
     }
 
@@ -472,11 +490,11 @@ mod tests {
     #[test]
     fn failover_is_not_resumed_while_the_primary_is_in_recovery() {
         let mut status = primary();
-        assert!(Change::Resume.plan(&status).is_ok());
+        assert!(Change::Resume {}.plan(&status).is_ok());
         page_of(&mut status).view.members[0].pg_role = Some(PgRole::Standby);
-        assert_eq!(refused(&Change::Resume, &status), (409, "in_recovery"));
+        assert_eq!(refused(&Change::Resume {}, &status), (409, "in_recovery"));
         page_of(&mut status).view.members[0].reachable = Some(false);
-        assert!(Change::Resume.plan(&status).is_ok());
+        assert!(Change::Resume {}.plan(&status).is_ok());
     }
 
     #[test]
@@ -507,7 +525,10 @@ mod tests {
         assert_eq!(refused(&to_2, &with(|p| p.primary_id = 0)), (409, "no_primary"));
         assert_eq!(refused(&to_2, &with(|p| p.view.has_quorum = false)), (409, "no_quorum"));
         assert_eq!(
-            refused(&Change::Pause { duration: None }, &with(|p| set_state(p, NodeState::Joining))),
+            refused(
+                &Change::Pause { duration_ms: None },
+                &with(|p| set_state(p, NodeState::Joining))
+            ),
             (409, "not_a_member")
         );
         let status = with(|p| p.view.members.truncate(1));
@@ -536,7 +557,8 @@ mod tests {
         assert!(matches!(change.plan(&status).unwrap().executor, Executor::LeaderServer(_)));
         page_of(&mut status).view.paused = true;
         assert_eq!(change.plan(&status).unwrap().replaces, Some(1));
-        let to_3 = Change::Failover { candidate: Some("3".into()) }.plan(&status).unwrap();
+        let to_3 =
+            Change::Failover { candidate: Some(NodeName("3".into())) }.plan(&status).unwrap();
         assert_eq!(
             to_3.executor,
             Executor::LocalServer("SELECT pgraft_transfer_leadership(3)".into())
@@ -563,7 +585,7 @@ mod tests {
         let mut status = standby();
         page_of(&mut status).view.members[0].reachable = Some(false);
         let text = |status: &Status| {
-            Change::Failover { candidate: Some("3".into()) }.plan(status).unwrap().text
+            Change::Failover { candidate: Some(NodeName("3".into())) }.plan(status).unwrap().text
         };
         assert!(text(&status).ends_with("the loss is unknown"));
         change_snapshot(&mut status, |snapshot| snapshot.primary_wal = (1, 0x500_0064));
@@ -572,8 +594,11 @@ mod tests {
 
     #[test]
     fn a_switchover_can_be_planned_for_later() {
-        let change =
-            Change::Switchover { leader: None, candidate: Some("3".into()), at_unix_ms: Some(0) };
+        let change = Change::Switchover {
+            leader: None,
+            candidate: Some(NodeName("3".into())),
+            at_unix_ms: Some(Whole(0)),
+        };
         let plan = change.plan(&primary()).unwrap();
         assert!(plan.text.ends_with("without data loss at 1970-01-01T00:00:00.000Z"));
         let Executor::Schedule(planned) = plan.executor else { panic!("{:?}", plan.executor) };

@@ -30,11 +30,7 @@ impl RoleValues {
     /// The statement that gives these roles to a member.
     pub fn statement(&self, page: &Page, node: u32) -> Result<String, ApiError> {
         if !self.zone.as_deref().is_none_or(is_zone) {
-            return Err(ApiError::new(
-                400,
-                "bad_request",
-                "\"zone\" is too long, or has control characters",
-            ));
+            return Err(ApiError::malformed("\"zone\" is too long, or has control characters"));
         }
         let source = match self.replicate_from.as_deref() {
             Some(name) if Source::parse(name).is_none() => {

@@ -90,9 +90,7 @@ fn join_string(text: &str) -> Result<JoinString, String> {
 }
 
 fn refused(message: impl Display, hint: impl Display) -> Failure {
-    let hint = hint.to_string();
-    let hint = if hint.is_empty() { hint } else { format!("\nhint: {hint}") };
-    Failure::new(Exit::Refused, format!("{message}{hint}"))
+    Failure::new(Exit::Refused, message.to_string()).hint(hint)
 }
 
 fn sql_failure(action: &str, error: QueryError) -> Failure {

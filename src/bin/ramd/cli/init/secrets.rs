@@ -156,6 +156,6 @@ mod tests {
         assert_eq!([secret, token, password], ["the current secret", "0123456789/abcde+", "short"]);
         write("token", "\u{feff}0123456789/abcde+\n");
         let failure = Secrets::read(&settings, &config).err().unwrap();
-        assert!(failure.message.contains("byte order mark"), "{}", failure.message);
+        assert!(failure.hint.contains("byte order mark"), "{failure}");
     }
 }

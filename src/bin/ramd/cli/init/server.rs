@@ -265,7 +265,7 @@ mod tests {
             let found = method(local, system, || contents.clone());
             assert_eq!(found.as_ref().ok(), expected.as_ref(), "{local:?} {system:?}");
             // Each refusal says what to do.
-            assert!(found.err().is_none_or(|failure| failure.message.contains("\nhint: ")));
+            assert!(found.err().is_none_or(|failure| !failure.hint.is_empty()));
         }
     }
 }

@@ -198,7 +198,7 @@ impl Progress {
                     return Ok(value);
                 }
                 Ok(None) => answers += 1,
-                Err(failure) if failure.message.contains("password") => {
+                Err(failure) if failure.to_string().contains("password") => {
                     return Err(failure.and(&format!(
                         "Set PGPASSWORD to the password of the superuser, which a copy has from \
                          the primary, and run `{}` again.",
@@ -233,10 +233,8 @@ impl Progress {
     }
 
     fn show_copy(&mut self) {
-        let answer = self.client.as_ref().and_then(|client| client.get("/cluster").ok());
-        let cluster = answer.map(|answer| answer.body).unwrap_or_default();
-        let progress = &cluster["reported_by"]["activity"]["progress"];
-        self.copy.show(progress.as_str().unwrap_or_default());
+        let view = self.client.as_ref().and_then(|client| client.cluster().ok());
+        self.copy.show(&view.unwrap_or_default().reported_by.activity.progress);
     }
 
     /// Fails if ramd or one of its actions does so again and again.

@@ -51,7 +51,7 @@ pub struct Options {
 impl Setup {
     pub fn run(&self) -> Result<(), String> {
         let Setup::Init(options) = self;
-        init(options).map_err(|failure| failure.message)
+        init(options).map_err(|failure| failure.to_string())
     }
 }
 

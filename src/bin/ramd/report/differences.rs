@@ -1,0 +1,126 @@
+//! Compares what the doctors of the nodes report.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use pgraft::cluster::settings::{AUTH_FILES, SHARED_KEYS};
+use pgraft::server::settings::STANDBY_LIMITS;
+
+use crate::model::answer::Examination;
+use crate::model::finding::Finding;
+
+/// Larger differences between clocks make logs and histories hard to read.
+const CLOCK_MS_MAX: i64 = 1000;
+
+/// What a node reports about itself.
+pub struct Report {
+    pub node: String,
+    /// By the clock of the client.
+    pub asked_unix_ms: u64,
+    pub answered_unix_ms: u64,
+    pub own: Examination,
+}
+
+pub fn of(reports: &[Report]) -> Vec<Finding> {
+    let version = |name: &str| {
+        let versions = values(reports, |own| own.versions.get(name)?.clone())?;
+        let problem = format!("the nodes run different versions of {name}: {versions}");
+        let advice = "Install the same packages on all nodes, and run pgraftctl restart --all.";
+        Some(Finding::new(problem, advice))
+    };
+    let limit = |name: &str| {
+        let values = values(reports, |own| Some(own.limits.as_ref()?.get(name)?.configured))?;
+        let problem = format!("{name} differs, and a standby needs that of its primary: {values}");
+        let advice = "Set the same value on all nodes, and run pgraftctl restart --all.";
+        Some(Finding::new(problem, advice))
+    };
+    let key = |name: &str| {
+        let problem =
+            format!("{name} differs: {}", values(reports, |own| own.pgraft.get(name).cloned())?);
+        Some(Finding::new(problem, format!("Run pgraftctl config set {name}=VALUE.")))
+    };
+    let found = (["PostgreSQL", "pgraft", "ramd"].map(version).into_iter())
+        .chain(STANDBY_LIMITS.map(limit))
+        .chain(SHARED_KEYS.map(key))
+        .chain(AUTH_FILES.map(|(name, _)| rule(reports, name)));
+    clocks(reports).chain(found.flatten().map(|finding| finding.on("cluster"))).collect()
+}
+
+/// A clock was read between the request and its answer.
+fn clocks(reports: &[Report]) -> impl Iterator<Item = Finding> {
+    let ahead_of = |report: &Report, unix_ms: u64| report.own.unix_ms.wrapping_sub(unix_ms) as i64;
+    let last = reports.iter().map(|report| ahead_of(report, report.asked_unix_ms)).min();
+    reports.iter().filter_map(move |report| {
+        let ahead = ahead_of(report, report.answered_unix_ms).saturating_sub(last?);
+        let problem = format!("its clock is at least {ahead} ms ahead of another node's");
+        let finding = Finding::new(problem, "Run an NTP client on every node.").on(&report.node);
+        (ahead > CLOCK_MS_MAX).then_some(finding)
+    })
+}
+
+/// The first rule in which the files differ. A client that it concerns may fail after a failover.
+fn rule(reports: &[Report], name: &str) -> Option<Finding> {
+    let most = reports
+        .iter()
+        .filter_map(|report| report.own.rules.get(name)?.as_ref())
+        .map(Vec::len)
+        .max();
+    let quoted = |rule: &String| format!("\"{}\"", rule.replace(char::is_control, " "));
+    let (number, rules) = (0..most?).find_map(|at| {
+        let rule = |own: &Examination| {
+            Some(own.rules.get(name)?.as_ref()?.get(at).map_or("none".into(), quoted))
+        };
+        Some((at + 1, values(reports, rule)?))
+    })?;
+    let advice =
+        format!("Make the files equal, or run pgraftctl config set {name}=\"$(cat {name}.conf)\".");
+    Some(Finding::new(format!("{name}.conf differs in rule {number}: {rules}"), advice))
+}
+
+/// Each known value with the nodes that have it, unless all have the same.
+fn values<T: Ord + Display>(
+    reports: &[Report],
+    value: impl Fn(&Examination) -> Option<T>,
+) -> Option<String> {
+    let mut nodes = BTreeMap::<T, Vec<&str>>::new();
+    for report in reports {
+        if let Some(value) = value(&report.own) {
+            nodes.entry(value).or_default().push(&report.node);
+        }
+    }
+    let values = nodes.iter().map(|(value, on)| format!("{value} on {}", on.join(", ")));
+    (nodes.len() > 1).then(|| values.collect::<Vec<_>>().join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::answer::Examination;
+
+    /// Each node has a clock and a version of pgraft.
+    fn problems(nodes: &[(u64, Option<&str>)]) -> Vec<String> {
+        let report = |(id, &(unix_ms, version)): (u32, &(u64, Option<&str>))| {
+            let versions = [("pgraft".to_owned(), version.map(str::to_owned))].into();
+            let own = Examination { unix_ms, versions, ..Examination::default() };
+            Report { node: format!("db{id}"), asked_unix_ms: 10_000, answered_unix_ms: 10_500, own }
+        };
+        let found = of(&Vec::from_iter((1..).zip(nodes).map(report)));
+        found.iter().map(|found| format!("{}: {}", found.node, found.problem)).collect()
+    }
+
+    #[test]
+    fn only_clocks_that_certainly_differ_are_found() {
+        assert!(problems(&[(10_000, None), (11_500, None)]).is_empty());
+        let expected = "db2: its clock is at least 1001 ms ahead of another node's";
+        assert_eq!(problems(&[(10_000, None), (11_501, None)]), [expected]);
+    }
+
+    #[test]
+    fn different_versions_are_found_unless_one_is_unknown() {
+        let (old, new) = ((0, Some("1.0.0")), (0, Some("1.1.0")));
+        let expected = "cluster: the nodes run different versions of pgraft: 1.0.0 on db1; \
+                        1.1.0 on db2, db3";
+        assert_eq!(problems(&[old, new, new]), [expected]);
+        assert!(problems(&[(0, None), new, new]).is_empty());
+    }
+}
