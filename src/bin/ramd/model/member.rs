@@ -88,6 +88,8 @@ pub struct Member {
     pub roles: RoleValues,
     /// Whether the server is behind on purpose: delayed, or following only the WAL archive.
     pub held_back: bool,
+    /// Whether pgraft finds that its server would be a poor primary.
+    pub is_impaired: bool,
     /// Whether it is one of the standbys in the rule for commits.
     pub confirms_commits: Option<bool>,
     /// Whether its ramd votes for it while its server is down.

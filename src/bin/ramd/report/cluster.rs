@@ -2,8 +2,7 @@
 //! know about their own nodes (`peers`) and merges the answers. Names such as `scope` and `replica`
 //! are those of Patroni's API, so that its clients work with ramd (docs/ramd-api.md).
 
-use pgraft::cluster::ranking::{self, Contender, Occasion};
-use pgraft::cluster::{Roles, Version};
+use pgraft::cluster::Version;
 use pgraft::shmem::{NodeState, RaftRole};
 
 use super::findings;
@@ -126,23 +125,6 @@ impl Cluster {
             self.term.unwrap_or(0),
             is_leader,
         )
-    }
-
-    /// The standby that a failover should promote.
-    pub fn best_standby(&self) -> Option<&Member> {
-        let standbys = self.members.iter().filter(|member| member.is_standby() && member.is_up());
-        let able: Vec<&Member> =
-            standbys.filter(|m| m.roles.failover_priority != Some(0)).collect();
-        let is_last_resort = able.iter().all(|member| member.held_back);
-        let contenders =
-            able.iter().filter(|m| is_last_resort || !m.held_back).map(|m| Contender {
-                node: m.id,
-                priority: m.roles.failover_priority.unwrap_or(Roles::DEFAULT.priority),
-                lsn: m.wal_end.unwrap_or(0),
-                ready_slots: m.failover_slots,
-                ..Contender::default()
-            });
-        self.member(ranking::best(Occasion::Failover, contenders)?)
     }
 
     /// Why no server can commit while that of this node is down, if that is so.

@@ -5,6 +5,7 @@ use pgraft::primary::goal::NO_STANDBY;
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::NodeState;
 
+use super::successor::obstacle;
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::{Member, Role, State};
@@ -55,11 +56,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     for member in cluster.members.iter().chain(&cluster.witnesses) {
         if let Some(problem) = problem(member, has_primary) {
             add(&problem, &command(member));
-        } else if member.failover_slots < slots
-            && member.is_standby()
-            && !member.held_back
-            && member.roles.failover_priority != Some(0)
-        {
+        } else if member.failover_slots < slots && obstacle(member).is_none() {
             let Member { name, failover_slots, .. } = member;
             add(
                 &format!("{name} has only {failover_slots} of {slots} failover slots ready"),

@@ -26,6 +26,7 @@ impl Member {
                 .map(|standing| RoleValues::of(&standing.roles, page))
                 .unwrap_or_default(),
             held_back: standing.is_some_and(|standing| standing.is_held_back()),
+            is_impaired: standing.is_some_and(|standing| standing.impairment.is_some()),
             confirms_commits: standing.map(|standing| standing.is_synchronous),
             name: name_of(member.id, &member.name),
             role: role(status, page, member),
@@ -100,6 +101,7 @@ impl Member {
             role => role,
         };
         let pgraft = &own.pgraft;
+        self.is_impaired |= pgraft.impairment.is_some();
         if !pgraft.known {
             self.reason = format!("does not take part: {}", pgraft.reason);
         } else if pgraft.state != Some(NodeState::Member) {

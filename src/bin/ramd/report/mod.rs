@@ -13,5 +13,6 @@ pub mod roles;
 pub mod samples;
 pub mod site;
 pub mod status;
+pub mod successor;
 pub mod timeline;
 pub mod verdict;

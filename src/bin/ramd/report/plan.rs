@@ -1,7 +1,7 @@
 //! What a requested change would do now, or why it is refused. Planning changes nothing. pgraft may
 //! still refuse the change when it is executed.
 
-use pgraft::cluster::ranking::{self, Contender, Occasion};
+use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_setting;
 use pgraft::cluster::{Address, NoPrimary, PgRole, SettingChanges};
 use pgraft::repair::policy::ServerState;
@@ -9,9 +9,12 @@ use pgraft::repair::site::SiteChange;
 use pgraft::shmem::{MemberView, RaftRole};
 
 use super::status::Status;
+use super::successor::{ON_REQUEST, Obstacle, best, obstacle};
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName, Whole};
+use crate::model::cluster::Cluster;
+use crate::model::member::Member;
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::sql::literal;
@@ -223,8 +226,8 @@ fn switchover(
         return Err(ApiError::new(412, "not_the_primary", message));
     }
     let candidate = match candidate {
-        Some(candidate) => find_candidate(page, candidate)?,
-        None => best_candidate(page, Occasion::Switchover).ok_or_else(|| {
+        Some(candidate) => find_candidate(status, page, candidate)?,
+        None => best_candidate(status, page, Occasion::Switchover).ok_or_else(|| {
             ApiError::new(409, "no_candidate", "no standby can become the primary")
         })?,
     };
@@ -259,7 +262,7 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
     let primary = find_primary(page)?;
     let is_lost = is_lost(page, primary);
     if let Some(candidate) = candidate {
-        let candidate = find_candidate(page, candidate)?;
+        let candidate = find_candidate(status, page, candidate)?;
         let plan = transfer(page, primary, candidate);
         if !is_lost {
             return Ok(plan);
@@ -268,7 +271,7 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
         let text = format!("replace {} by {}; {loss}", name(primary), name(candidate));
         return Ok(Plan { text, ..plan });
     }
-    let how = match best_candidate(page, Occasion::Failover).filter(|_| is_lost) {
+    let how = match best_candidate(status, page, Occasion::Failover).filter(|_| is_lost) {
         Some(best) => format!("; {}", expected_loss(status, page, primary, best)),
         None if is_lost => String::new(),
         None => " without data loss".to_owned(),
@@ -368,54 +371,33 @@ pub fn find_member<'a>(page: &'a Page, node: &str) -> Result<&'a MemberView, Api
 }
 
 /// Finds a member that can become the primary.
-fn find_candidate<'a>(page: &'a Page, candidate: &str) -> Result<&'a MemberView, ApiError> {
-    let member = find_member(page, candidate)?;
-    let refuse = |reason, problem: &str| {
-        let message = format!("{} {problem}", name(member));
-        Err(ApiError::new(412, reason, message))
-    };
+fn find_candidate<'a>(
+    status: &Status,
+    page: &'a Page,
+    node: &str,
+) -> Result<&'a MemberView, ApiError> {
+    let member = find_member(page, node)?;
     // Only the Raft leader knows for certain which servers respond.
-    let is_leader = page.role == Some(RaftRole::Leader);
-    match member {
-        _ if member.id == page.primary_id => refuse("already_primary", "is already the primary"),
-        _ if page.standing(member.id).is_some_and(|standing| standing.roles.priority == 0) => {
-            refuse("refused", "has failover priority 0")
-        }
-        _ if page.is_witness(member.id) => refuse("not_a_standby", "is a witness"),
-        MemberView { voter: false, .. } => refuse("not_a_voter", "has no vote yet"),
-        MemberView { pg_role: Some(PgRole::Primary), .. } => {
-            refuse("not_a_standby", "is a former primary")
-        }
-        MemberView { reachable: Some(false), .. } if is_leader => {
-            refuse("not_a_standby", "does not respond")
-        }
-        MemberView { pg_role: None, .. } if is_leader => {
-            refuse("not_a_standby", "has no running PostgreSQL server")
-        }
-        _ => Ok(member),
-    }
+    let tolerated =
+        if page.role == Some(RaftRole::Leader) { ON_REQUEST } else { Some(Obstacle::Silent) };
+    let found = obstacle(&Member::new(status, page, member));
+    let Some(found) = found.filter(|_| found > tolerated) else { return Ok(member) };
+    let reason = match found {
+        Obstacle::IsPrimary => "already_primary",
+        Obstacle::NoPriority => "refused",
+        Obstacle::NoVote => "not_a_voter",
+        _ => "not_a_standby",
+    };
+    Err(ApiError::new(412, reason, format!("{} {found}", name(member))))
 }
 
-/// The best healthy standby that may be promoted without a request, by the last reports.
-fn best_candidate(page: &Page, occasion: Occasion) -> Option<&MemberView> {
-    let candidates = page.members.iter().filter(|member| {
-        member.pg_role == Some(PgRole::Standby)
-            && member.reachable != Some(false)
-            && find_candidate(page, &member.id.to_string()).is_ok()
-    });
-    let contenders = candidates.filter_map(|member| {
-        let standing = page.standing(member.id).cloned().unwrap_or_default();
-        let (node, priority, lsn) = (member.id, standing.roles.priority, member.wal_lsn);
-        let is_able = !standing.is_held_back() && standing.impairment.is_none();
-        is_able.then_some(Contender {
-            node,
-            priority,
-            lsn,
-            ready_slots: page.ready_slots(node),
-            ..Contender::default()
-        })
-    });
-    page.member(ranking::best(occasion, contenders)?)
+/// The standby that may be promoted without a request, by the last reports.
+fn best_candidate<'a>(
+    status: &Status,
+    page: &'a Page,
+    occasion: Occasion,
+) -> Option<&'a MemberView> {
+    page.member(best(&Cluster::seen_by(status), occasion, None)?.id)
 }
 
 fn name(member: &MemberView) -> String {

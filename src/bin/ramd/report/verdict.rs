@@ -1,9 +1,11 @@
 //! The answer to the first question in an incident: can clients write, and if not, what helps?
 
+use pgraft::cluster::ranking::Occasion;
 use pgraft::server::reconciler::not_vouched;
 use pgraft::shmem::NodeState;
 
 use super::findings;
+use super::successor::{ON_REQUEST, best};
 use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::member::{Member, State};
 use crate::model::reporter::{Help, Pgraft};
@@ -126,7 +128,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         };
         return (true, why, String::new());
     }
-    let failover = cluster.best_standby().map(|standby| standby.name.as_str());
+    let failover = best(cluster, Occasion::Failover, ON_REQUEST).map(|standby| &standby.name);
     let failover = failover.map_or(String::new(), |to| format!("pgraftctl failover --to {to}"));
     let why = match reason {
         _ if cluster.pause => {

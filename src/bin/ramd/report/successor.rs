@@ -1,0 +1,96 @@
+//! Which standby may become the primary. Plans and advice ask here; pgraft decides in the end.
+
+use pgraft::cluster::Roles;
+use pgraft::cluster::ranking::{self, Contender, Occasion};
+
+use crate::model::cluster::Cluster;
+use crate::model::member::{Member, Role};
+
+/// Why a member is not promoted automatically, from the least serious reason on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Obstacle {
+    #[error("is impaired")]
+    Impaired,
+    #[error("is behind on purpose")]
+    HeldBack,
+    #[error("has no running PostgreSQL server")]
+    NoServer,
+    #[error("does not respond")]
+    Silent,
+    #[error("is a former primary")]
+    FormerPrimary,
+    #[error("has no vote yet")]
+    NoVote,
+    #[error("is a witness")]
+    Witness,
+    #[error("has failover priority 0")]
+    NoPriority,
+    #[error("is already the primary")]
+    IsPrimary,
+}
+
+/// A user may name a member with an obstacle up to this one.
+pub const ON_REQUEST: Option<Obstacle> = Some(Obstacle::HeldBack);
+
+/// The most serious obstacle.
+pub fn obstacle(member: &Member) -> Option<Obstacle> {
+    Some(match member.role {
+        Role::Leader => Obstacle::IsPrimary,
+        _ if member.roles.failover_priority == Some(0) => Obstacle::NoPriority,
+        Role::Witness => Obstacle::Witness,
+        _ if member.voter == Some(false) => Obstacle::NoVote,
+        Role::Primary | Role::Deposed => Obstacle::FormerPrimary,
+        _ if member.reachable == Some(false) => Obstacle::Silent,
+        _ if !member.is_standby() || !member.is_up() => Obstacle::NoServer,
+        _ if member.held_back => Obstacle::HeldBack,
+        _ if member.is_impaired => Obstacle::Impaired,
+        _ => return None,
+    })
+}
+
+/// The best of the members with the least obstacle, unless that is more than `tolerated`.
+pub fn best(cluster: &Cluster, occasion: Occasion, tolerated: Option<Obstacle>) -> Option<&Member> {
+    let least = cluster.members.iter().map(obstacle).min().filter(|least| *least <= tolerated)?;
+    let able = cluster.members.iter().filter(|member| obstacle(member) == least);
+    // A member of an earlier version may not tell its timeline.
+    let knows_timelines = able.clone().all(|member| member.timeline.is_some());
+    let contenders = able.map(|member| Contender {
+        node: member.id,
+        priority: member.roles.failover_priority.unwrap_or(Roles::DEFAULT.priority),
+        epoch: member.timeline.filter(|_| knows_timelines).map_or(0, u64::from),
+        lsn: member.wal_end.unwrap_or(0),
+        ready_slots: member.failover_slots,
+        ..Contender::default()
+    });
+    cluster.member(ranking::best(occasion, contenders)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::samples::primary;
+
+    #[test]
+    fn the_most_wal_counts_only_among_healthy_standbys_on_the_latest_timeline() {
+        // A change of nodes 2 and 3, of which 2 has more WAL; the choices of a plan and of advice.
+        let table: [(fn(&mut [Member]), _); 7] = [
+            (|_| {}, [Some(2), Some(2)]),
+            (|m| m[0].is_impaired = true, [Some(3), Some(3)]),
+            (|m| (m[0].timeline, m[1].timeline) = (Some(2), Some(3)), [Some(3), Some(3)]),
+            (|m| (m[0].timeline, m[1].timeline) = (None, Some(3)), [Some(2), Some(2)]),
+            (|m| m[0].voter = Some(false), [Some(3), Some(3)]),
+            (|m| (m[0].held_back, m[1].is_impaired) = (true, true), [None, Some(3)]),
+            (
+                |m| (m[0].roles.failover_priority, m[1].reachable) = (Some(0), Some(false)),
+                [None; 2],
+            ),
+        ];
+        for (row, (change, expected)) in table.into_iter().enumerate() {
+            let mut cluster = Cluster::seen_by(&primary());
+            cluster.members[1].wal_end = Some(u64::MAX);
+            change(&mut cluster.members[1..]);
+            let best = |tolerated| Some(best(&cluster, Occasion::Failover, tolerated)?.id);
+            assert_eq!([None, ON_REQUEST].map(best), expected, "row {row}");
+        }
+    }
+}
