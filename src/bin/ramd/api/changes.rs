@@ -69,6 +69,7 @@ pub fn answer(
     {
         plan.text += &format!("; WARNING: the server of node {id} stops: {cost}");
     }
+    plan.check_confirmed(request.param("plan"))?;
     if dry_run {
         match (&plan.check, &plan.executor) {
             (Some(sql), Executor::Removal(..)) => {
@@ -88,7 +89,7 @@ pub fn answer(
         }
         let limits = is_restart.then(|| doctor::limits(api)).flatten();
         let (would, candidate) = (plan.text.clone(), plan.candidate);
-        let data = DryRun { dry_run, would, plan: None, candidate, limits };
+        let data = DryRun { dry_run, would, plan: Some(plan.id()), candidate, limits };
         return Ok(envelope::answer(200, &format!("this would {}", plan.text), data));
     }
     let client = request.from.map_or("unknown".to_owned(), |from| from.ip().to_string());

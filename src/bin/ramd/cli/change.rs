@@ -9,7 +9,7 @@ use serde_json::json;
 use super::client::{Answer, Client};
 use super::{Connection, Exit, Failure, Mode, pretty, print};
 use crate::model::answer::{DryRun, OneOperation};
-use crate::model::change::Change;
+use crate::model::change::{Change, NodeName};
 use crate::model::former;
 use crate::model::operation::State;
 
@@ -29,16 +29,28 @@ pub fn run(connection: &Connection, change: Change, mode: Mode) -> Result<Exit, 
 
 /// Waits for the end of a change. Prints its progress to standard error, and the outcome to
 /// standard output.
-pub fn run_on(client: &Client, change: Change, as_json: bool, mode: Mode) -> Result<Exit, Failure> {
+pub fn run_on(
+    client: &Client,
+    mut change: Change,
+    as_json: bool,
+    mode: Mode,
+) -> Result<Exit, Failure> {
     if mode.dry_run {
         let answer = dry_run(client, &change)?;
         print(&if as_json { pretty(&answer.body) } else { answer.message() + "\n" });
         return Ok(Exit::Success);
     }
+    let mut query = "wait=false".to_owned();
     if change.interrupts() && !mode.yes {
-        confirm(&dry_run(client, &change)?.data::<DryRun>()?.would)?;
+        let DryRun { would, plan, candidate: shown, .. } = dry_run(client, &change)?.data()?;
+        confirm(&would)?;
+        query.extend(plan.map(|id| format!("&plan={id}")));
+        // Another standby may be ahead by now.
+        if let Change::Switchover { candidate: candidate @ None, .. } = &mut change {
+            *candidate = shown.map(|id| NodeName(id.to_string()));
+        }
     }
-    let answer = send(client, &change, "wait=false")?.expect(202)?;
+    let answer = send(client, &change, &query)?.expect(202)?;
     let id = answer.data::<OneOperation>()?.operation.map_or(0, |operation| operation.id);
     follow(&client.only(&answer.url), as_json, id)
 }

@@ -53,6 +53,21 @@ impl Plan {
         Plan { text: text.into(), executor, candidate: None, replaces: None, check: None }
     }
 
+    /// Identifies what a user has read and confirmed.
+    pub fn id(&self) -> String {
+        format!("{:08x}", crc32c::crc32c(self.text.as_bytes()))
+    }
+
+    /// Fails if the user has confirmed another plan.
+    pub fn check_confirmed(&self, id: Option<&str>) -> Result<(), ApiError> {
+        if id.is_none_or(|id| id == self.id()) {
+            return Ok(());
+        }
+        let message = format!("the situation has changed: now this would {}", self.text);
+        Err(ApiError::new(412, "plan_changed", message)
+            .hint("Nothing was changed. To do that, repeat the command."))
+    }
+
     /// The same at a later time, if one is given.
     fn at(self, unix_ms: Option<Whole>, candidate: Option<String>) -> Plan {
         let Some(Whole(unix_ms)) = unix_ms else { return self };
@@ -585,5 +600,25 @@ mod tests {
         assert!(plan.text.ends_with("without data loss at 1970-01-01T00:00:00.000Z"));
         let Executor::Schedule(planned) = plan.executor else { panic!("{:?}", plan.executor) };
         assert_eq!(planned.leader, Some(1), "another primary at that time is not replaced");
+    }
+
+    #[test]
+    fn a_confirmed_plan_is_refused_once_it_would_do_something_else() {
+        let stop = Change::Server { command: Command::Stop, node: "2".into() };
+        let table: [(Change, fn(&mut Page)); 3] = [
+            (switchover(None, None), |page| page.view.members[2].wal_lsn += 1),
+            (Change::Failover { candidate: None }, |page| page.view.members[0].pg_role = None),
+            (stop, |page| page.primary_id = 2),
+        ];
+        for (change, meanwhile) in table {
+            let mut status = standby();
+            let confirmed = change.plan(&status).unwrap().id();
+            let check =
+                |status: &Status| change.plan(status).unwrap().check_confirmed(Some(&confirmed));
+            page_of(&mut status).view.members.iter_mut().for_each(|member| member.wal_lsn += 8);
+            assert_eq!(check(&status), Ok(()), "{change:?}");
+            meanwhile(page_of(&mut status));
+            assert_eq!(check(&status).unwrap_err().reason, "plan_changed", "{change:?}");
+        }
     }
 }
