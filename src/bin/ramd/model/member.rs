@@ -100,8 +100,10 @@ pub struct Member {
     pub wal_end: Option<u64>,
     /// The number of its logical failover slots; on a standby, of those that are ready.
     pub failover_slots: u32,
-    /// How its ramd repairs it, such as `being rewound (40 %)`.
+    /// How its ramd repairs it, such as `being rewound (40 %)` or `being started`.
     pub repair: Option<String>,
+    /// Whether its ramd wants to start it, but has failed to do so or has to wait.
+    pub start_is_retried: bool,
 }
 
 impl Member {

@@ -23,6 +23,8 @@ pub struct Reporter {
     pub disk: Option<Disk>,
     pub activity: Activity,
     pub keeps_vote: bool,
+    /// Whether it starts its server by itself when that is down.
+    pub starts_server: bool,
     /// What is wrong with its files.
     pub mistakes: Vec<String>,
 }

@@ -291,4 +291,25 @@ mod tests {
         assert_eq!(cluster.problems[..2], expected);
         assert_eq!(cluster.healthy_members(), 1);
     }
+
+    #[test]
+    fn a_start_is_advised_only_if_ramd_does_not_start_the_server_itself() {
+        use crate::report::findings::WATCH;
+        for (starts_server, doing, last_error, problem, command) in [
+            (false, "watch", "", "node2 is stopped", "pgraftctl start node2"),
+            (false, "start", "", "node2 is being started", WATCH),
+            (true, "watch", "", "node2 is being started", WATCH),
+            (true, "demote", "", "node2 is being started", WATCH),
+            (true, "rewind", "", "node2 is being rewound", WATCH),
+            (true, "start", "no space left", "node2 is stopped", "pgraftctl logs node2"),
+            (true, "wait", "", "node2 is stopped", "pgraftctl logs node2"),
+        ] {
+            let mut view = stopped(standby());
+            let own = &mut view.reported_by;
+            own.starts_server = starts_server;
+            (own.activity.name, own.activity.last_error) = (doing.into(), last_error.into());
+            let found = Cluster::seen_by(&primary()).merge(vec![from(view)]).findings.remove(0);
+            assert_eq!((&*found.problem, &*found.command), (problem, command), "{doing}");
+        }
+    }
 }

@@ -120,7 +120,7 @@ pub fn command(member: &Member) -> String {
             format!("systemctl status 'pgraft-witness@*'  # on {name}")
         }
         _ if member.repair.is_some() => WATCH.to_owned(),
-        State::Stopped => format!("pgraftctl start {name}"),
+        State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
         _ => format!("pgraftctl logs {name}"),
     }

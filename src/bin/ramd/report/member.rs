@@ -7,7 +7,7 @@ use pgraft::shmem::{MemberView, NodeState};
 
 use super::status::Status;
 use crate::model::member::{Member, Role, RoleValues, State};
-use crate::model::reporter::Reporter;
+use crate::model::reporter::{Activity, Reporter};
 use crate::model::state::KnownMember;
 use crate::observe::page::Page;
 use crate::observe::snapshot::Standby;
@@ -69,7 +69,16 @@ impl Member {
     pub fn update(&mut self, own: &Reporter, primary_id: Option<u32>, synchronous: bool) {
         let postgres = &own.postgres;
         self.keeps_vote = own.keeps_vote;
-        self.repair = own.activity.repair();
+        let Activity { name: doing, last_error, .. } = &own.activity;
+        let is_starting = ["start", "restart"].contains(&doing.as_str());
+        let starts = match postgres.state {
+            ServerState::Stopped => is_starting || own.starts_server,
+            ServerState::Rejecting | ServerState::Unknown => is_starting && own.outdated.is_none(),
+            ServerState::Hung | ServerState::Running => false,
+        };
+        self.start_is_retried = starts && (doing == "wait" || !last_error.is_empty());
+        let start = (starts && !self.start_is_retried).then(|| "being started".to_owned());
+        self.repair = own.activity.repair().or(start);
         // A ramd that cannot read the status page does not know what its server accepts.
         let is_certain = own.pgraft.known || postgres.state == ServerState::Stopped;
         let is_certain = is_certain && own.outdated.is_none();

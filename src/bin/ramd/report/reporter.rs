@@ -21,6 +21,7 @@ impl Reporter {
             disk: snapshot.disk,
             activity: status.activity.clone(),
             keeps_vote: status.keeps_vote,
+            starts_server: snapshot.orders.keep_down().is_none(),
             mistakes: snapshot.mistakes.clone(),
         }
     }

@@ -70,11 +70,11 @@ fn awaited_standby<'a>(cluster: &'a Cluster, pgraft: &Pgraft) -> Option<&'a Memb
 fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     let (reason, help) =
         pgraft.no_primary.as_ref().map_or(("", Help::None), |(why, help)| (why, *help));
-    let is_stopped = |member: &&Member| member.state == State::Stopped && member.repair.is_none();
-    let start = || {
-        let stopped = cluster.members.iter().find(is_stopped);
-        stopped.map_or(String::new(), |member| format!("pgraftctl start {}", member.name))
-    };
+    let is_stopped = |member: &&Member| member.state == State::Stopped;
+    // One that waits for a user comes before those that ramd takes care of.
+    let stopped = cluster.members.iter().filter(is_stopped);
+    let stopped = stopped.min_by_key(|member| (member.repair.is_some(), member.start_is_retried));
+    let start = || stopped.map_or(String::new(), findings::command);
     let down: Vec<String> = cluster
         .members
         .iter()
@@ -139,12 +139,10 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     };
     let awaited = pgraft.awaited_id.and_then(|id| cluster.member(id)).filter(is_stopped);
     let command = match (cluster.pause, primary.state, help) {
-        _ if let Some(awaited) = awaited => format!("pgraftctl start {}", awaited.name),
-        (true, State::Stopped, _) | (_, State::Stopped, Help::Start) => {
-            format!("pgraftctl start {name}")
-        }
+        _ if let Some(awaited) = awaited => findings::command(awaited),
+        (true, State::Stopped, _) | (_, State::Stopped, Help::Start) => findings::command(primary),
         // A stopped standby may have the commits that a failover would lose.
-        (false, _, Help::Start) if !start().is_empty() => start(),
+        (false, _, Help::Start) if stopped.is_some() => start(),
         // It recovers, perhaps from a backup that an administrator restores.
         (true, State::Rejecting, _) | (false, _, Help::None) => String::new(),
         _ => failover,
