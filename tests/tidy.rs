@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 
 use sources::{Source, has_word, sources};
 
+const MODEL: &str = "src/bin/ramd/model/";
+const REPORT: &str = "src/bin/ramd/report/";
+
 /// Fails with a list of all places that break the rule.
 fn assert_none(rule: &str, places: Vec<String>) {
     assert!(places.is_empty(), "{rule}:\n  {}", places.join("\n  "));
@@ -32,7 +35,7 @@ fn only_pg_uses_pgrx() {
 }
 
 #[test]
-fn raft_cluster_and_failover_are_pure() {
+fn decisions_and_reports_are_pure() {
     const IMPURE: [&str; 13] = [
         "std::thread",
         "std::fs",
@@ -48,9 +51,14 @@ fn raft_cluster_and_failover_are_pure() {
         "crossbeam_channel",
         "libc",
     ];
-    const PURE: [&str; 4] = ["src/raft/", "src/cluster/", "src/primary/", "src/server/"];
+    const PURE: [&str; 7] =
+        ["src/raft/", "src/cluster/", "src/primary/", "src/server/", "src/repair/", MODEL, REPORT];
     // Tests may read transcripts from files.
     let mut found = product_places(&IMPURE, |source| source.is_below(&PURE));
+    // Reports use the facts that `observe/` returns, and not its means of finding them out.
+    let means =
+        ["Daemon", "Monitor", "Program", "Target", "PageReader", "clock::unix_ms", "pgraft::sys"];
+    found.extend(product_places(&means, |source| source.is_below(&[REPORT])));
     // Raft counts ticks. The other parts may contain durations, but no clocks.
     found.extend(places(&["std::time"], |source| source.is_below(&["src/raft/"])));
     assert_none("a pure module uses I/O, threads, clocks or chance", found);
@@ -59,8 +67,8 @@ fn raft_cluster_and_failover_are_pure() {
 #[test]
 fn layers_use_only_lower_layers() {
     /// The layers that no lower layer may use.
-    const TOP: [&str; 6] = ["primary", "server", "node", "shmem", "config", "pg"];
-    const RULES: [(&str, &[&str]); 10] = [
+    const TOP: [&str; 7] = ["primary", "server", "repair", "node", "shmem", "config", "pg"];
+    const RULES: [(&str, &[&str]); 11] = [
         ("src/raft/", &["cluster", "wire", "storage", "net"]),
         ("src/cluster/", &["wire", "storage", "net"]),
         ("src/wire/", &["storage", "net"]),
@@ -71,6 +79,7 @@ fn layers_use_only_lower_layers() {
         ("src/http/", &["storage"]),
         ("src/primary/", &["wire", "storage", "net"]),
         ("src/server/", &["wire", "storage", "net"]),
+        ("src/repair/", &["wire", "storage", "net"]),
     ];
     let mut found = Vec::new();
     for (folder, higher) in RULES {
@@ -81,6 +90,31 @@ fn layers_use_only_lower_layers() {
         found.extend(product_places(&names, |source| source.is_below(&[folder])));
     }
     assert_none("a layer uses a higher one", found);
+}
+
+/// The files beside `main.rs` come last, so no circle of imports crosses a folder.
+#[test]
+fn the_folders_of_ramd_use_only_earlier_ones() {
+    const ORDER: [&str; 7] = ["model", "base", "observe", "report", "act", "api", "cli"];
+    let all = sources("src/bin/ramd");
+    let module = |source: &Source| source.path.split(['/', '.']).nth(3).unwrap().to_owned();
+    let rank = |name: &str| ORDER.iter().position(|folder| *folder == name).unwrap_or(ORDER.len());
+    let modules: BTreeSet<String> = all.iter().map(module).collect();
+    let mut found = Vec::new();
+    for source in &all {
+        let own = rank(&module(source));
+        assert!(
+            own < ORDER.len() || source.path.matches('/').count() == 3,
+            "{}: no place in the order",
+            source.path
+        );
+        let later = modules.iter().filter(|name| rank(name) > own);
+        let later: Vec<String> = later.map(|name| format!("crate::{name}")).collect();
+        found.extend(
+            source.places(&source.code(), &Vec::from_iter(later.iter().map(String::as_str))),
+        );
+    }
+    assert_none("a folder of ramd uses a later one", found);
 }
 
 #[test]

@@ -102,7 +102,8 @@ impl Source {
 
     /// Replaces `super` by the path of that module.
     fn absolute(&self, path: &str) -> String {
-        let file = self.path.trim_end_matches(".rs").trim_end_matches("/mod");
+        let file = self.path.replace("/bin/ramd", "");
+        let file = file.trim_end_matches(".rs").trim_end_matches("/mod");
         let mut module: Vec<&str> = ["crate"].into_iter().chain(file.split('/').skip(1)).collect();
         let rest = path.trim_start_matches("super::");
         match (path.len() - rest.len()) / "super::".len() {

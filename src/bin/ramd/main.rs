@@ -3,32 +3,7 @@
 //! starts the server and makes it a standby of the primary. `pgraftctl` and `pgraft-witness` are
 //! the same program under other names.
 //!
-//! | folder | contents |
-//! |---|---|
-//! | `observe/` | finds out the state of the server, and publishes snapshots |
-//! | `act/` | changes the server |
-//! | `api/` | the HTTP API and the web page (`ui/`) |
-//! | `cli/` | the command line |
-//!
-//! Each folder uses only those above it, and `cli/` only `observe/` and the types of `api/`. All
-//! use the files beside this one, except `start.rs`, `validate.rs` and `witness.rs`.
-//!
-//! | thread | does |
-//! |---|---|
-//! | main | handles signals |
-//! | `ramd probe` | queries the server regularly |
-//! | `ramd monitor` | reads the status page, processes and disk, and publishes snapshots |
-//! | `ramd reconciler` | the only one that changes the server |
-//! | `ramd stand-in` | starts and stops the threads of consensus while the server is down |
-//! | `ramd site` | watches the other site |
-//! | `ramd query` | one query to a server that may never respond |
-//! | `ramd reader` | reads the output of a program |
-//! | `ramd progress` | finds out how much is copied |
-//! | `ramd operation` | a change that a client of the API does not wait for |
-//! | `pgraft http` | one accepts connections, the others serve one connection each |
-
-// For the long objects in `json!`.
-#![recursion_limit = "256"]
+//! ARCHITECTURE.md has the folders, the threads, and the way of a command and of a repair.
 
 mod act;
 mod api;

@@ -1,17 +1,13 @@
-//! Changes the local server: starts and stops it, and makes it a standby of the primary. Only the
-//! reconciler's thread does so.
+//! Changes the server, and the roles of the sites. [`pgraft::repair`] chooses the steps.
 //!
-//! - `policy` decides what to do, `reconciler` does it, one action at a time
-//! - `commands` are requests of users
-//! - `control` starts and stops the server, with `start_options` and the files of `debian`
-//! - `own_files` and `tablespaces` keep the configuration and the layout of disks in a repair
-//! - `replaced` keeps a server from confirming commits while a copy is made for it
-//! - `rejoin` makes it a standby by `pg_rewind` or a `copy`, `join` makes a new member
-//! - `progress` shows how much is copied
-//! - `site` moves the writes between two sites, and monitors the other site
-//! - `hooks` runs the user's programs when the role changes
-//! - `stand_in` votes while the server cannot
-//! - `interrupted` continues after ramd was killed in a repair
+//! - `reconciler` does one action at a time; `commands` are those that users request
+//! - `control` starts and stops the server, with `settings`, `start_options` and `debian`
+//! - `rejoin` executes a repair, with `copy`, `swap`, `standby`, `replaced` and `progress`
+//! - `own_files`, `tablespaces` and `saved_wal` keep what a repair would destroy
+//! - `interrupted` puts the files in order after ramd was killed in a repair
+//! - `join` makes a new member
+//! - `site` moves the writes between two sites, and watches the other site
+//! - `hooks` runs the user's programs, and `stand_in` votes while the server cannot
 
 pub mod commands;
 pub mod control;
