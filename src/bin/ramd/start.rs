@@ -97,7 +97,8 @@ pub fn run(options: &Options) -> Result<()> {
     }
     log::info!("ramd exits; PostgreSQL keeps running");
     daemon.exit();
-    reconciler.join(EXIT_TIMEOUT);
+    // The next ramd continues an action that has not ended.
+    let _ = reconciler.recv_timeout(EXIT_TIMEOUT);
     Ok(())
 }
 

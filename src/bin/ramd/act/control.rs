@@ -1,9 +1,9 @@
 //! Starts and stops the server. A fast shutdown that takes too long becomes an immediate one, and
 //! that one a kill, so that ramd can also stop a server that hangs.
 
+use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
-use std::{fs, io};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -14,6 +14,7 @@ use pgraft::sys::{is_stopped, pid_in_use};
 use super::{debian, settings, site, start_options};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
+use crate::base::files;
 use crate::base::program::Program;
 use crate::observe::configuration::loads_pgraft;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
@@ -224,12 +225,7 @@ fn remove_stale_lock_files(daemon: &Daemon) -> Result<()> {
         parse_pid_file(&text).and_then(|postmaster| postmaster.socket_lock(&daemon.settings.data));
     for path in [Some(pid_file), socket_lock.filter(has_pid)].into_iter().flatten() {
         log::warn!("removing stale lock file \"{}\"", path.display());
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(Error::file("remove", &path)(error));
-            }
-            _ => {}
-        }
+        files::remove(&path)?;
     }
     Ok(())
 }

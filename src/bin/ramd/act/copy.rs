@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use pgraft::cluster::Address;
 use pgraft::repair::{CopyMethod, Primary, check_backup};
 
-use super::files::{remove_tree, rename};
 use super::own_files::copy_own;
 use super::progress::{watch_copy, watch_restore};
 use super::standby::{self, RESTORE_COMMAND};
@@ -15,6 +14,7 @@ use super::swap::copy_dir;
 use super::tablespaces::{Layout, mapping};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
+use crate::base::files::{remove_tree, rename};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
 use crate::observe::server::Server;

@@ -25,7 +25,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     }
     let (daemon, monitor) = (daemon.clone(), monitor.clone());
     let run = move || run(&daemon, &monitor);
-    threads::spawn("ramd hooks", run).map_err(Error::system("start a thread"))
+    threads::spawn("ramd hooks", run)
 }
 
 fn run(daemon: &Daemon, monitor: &Monitor) {

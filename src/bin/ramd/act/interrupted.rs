@@ -35,12 +35,10 @@ pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::files::rename;
     use super::super::own_files::save_own;
     use super::*;
+    use crate::base::files::rename;
     use crate::base::settings::beside;
-    use crate::base::state_file::StateFile;
-    use pgraft::repair::Stage;
     use std::fs;
     use std::path::{Path, PathBuf};
 
@@ -54,12 +52,7 @@ mod tests {
 
     impl Node {
         fn new() -> Node {
-            let dir = tempfile::tempdir().unwrap();
-            let settings = Settings::for_tests(&format!(
-                "postgresql_data_directory = {0}/data\nramd_state_directory = {0}/state",
-                dir.path().display()
-            ));
-            fs::create_dir(&settings.state).unwrap();
+            let (settings, dir) = Settings::temporary();
             create_data_directory(&settings.data, "original");
             Node { _dir: dir, settings }
         }

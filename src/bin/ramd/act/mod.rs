@@ -13,7 +13,6 @@ pub mod commands;
 pub mod control;
 mod copy;
 mod debian;
-mod files;
 pub mod hooks;
 pub mod interrupted;
 pub mod join;

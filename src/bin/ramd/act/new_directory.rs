@@ -3,12 +3,12 @@
 //! not come from the primary.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::{fs, io};
 
-use crate::base::error::{Error, Result};
+use crate::base::error::Result;
+use crate::base::files;
 
 /// A file with the settings of this machine, in JSON.
 const SETTINGS: &str = "pgraft.own_settings";
@@ -25,25 +25,15 @@ pub fn prepare(data: &Path, settings: &OwnSettings, wal: Option<&Path>) -> io::R
 }
 
 pub fn own_settings(data: &Path) -> Result<OwnSettings> {
-    let path = data.join(SETTINGS);
-    match fs::read(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(OwnSettings::new()),
-        read => read
-            .and_then(|json| Ok(serde_json::from_slice(&json)?))
-            .map_err(Error::file("read", &path)),
-    }
+    files::read_json(&data.join(SETTINGS))
 }
 
 /// Whether the directory is missing, or has nothing but the entries of [`prepare`].
 pub fn is_unused(data: &Path) -> Result<bool> {
-    let entries = match fs::read_dir(data) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
-        entries => entries.and_then(Iterator::collect::<io::Result<Vec<_>>>),
-    };
     let is_prepared = |entry: &fs::DirEntry| {
         entry.file_name() == SETTINGS || (entry.file_name() == WAL && entry.path().is_symlink())
     };
-    Ok(entries.map_err(Error::file("read", data))?.iter().all(is_prepared))
+    Ok(files::entries(data)?.iter().all(is_prepared))
 }
 
 /// Removes the directory if it is unused. Otherwise it stays, which the caller notices.
@@ -78,5 +68,6 @@ mod tests {
         // WAL without a link is data.
         fs::create_dir_all(data.join(WAL)).unwrap();
         assert!(!is_unused(&data).unwrap());
+        assert!(is_unused(Path::new("/dev/null")).is_err(), "what cannot be read is not unused");
     }
 }

@@ -10,8 +10,8 @@ use std::path::{Component, Path, PathBuf};
 
 use pgraft::sys::effective_uid;
 
-use super::files::{remove_tree, rename, sync_dir};
 use crate::base::error::{Error, Result};
+use crate::base::files::{remove_tree, rename, sync_dir};
 
 /// Larger files are not configuration.
 const OWN_BYTES_MAX: u64 = 1 << 20;

@@ -62,7 +62,7 @@ fn watch(daemon: &Daemon, measure: impl Fn() -> Option<String> + Send + 'static)
         daemon.set_progress(String::new());
     });
     if let Err(error) = spawned {
-        log::warn!("could not start a thread: {error}");
+        log::warn!("{error}");
     }
     running
 }

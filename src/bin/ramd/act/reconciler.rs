@@ -2,7 +2,7 @@
 //! leads towards what the Raft log decided, and starts again: the next snapshot shows whether the
 //! action has succeeded. [`pgraft::repair`] chooses the action.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
@@ -33,28 +33,14 @@ use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
 use crate::observe::wal::{history_of, segment_start};
 
-/// The running thread.
-pub struct Handle {
-    ended: Receiver<()>,
-}
-
-impl Handle {
-    /// Waits for the end of the thread after [`Daemon::exit`].
-    pub fn join(self, timeout: Duration) {
-        // Nothing is ever sent: the sender is dropped when the thread ends.
-        let _ = self.ended.recv_timeout(timeout);
-    }
-}
-
-pub fn start(daemon: &Daemon, monitor: &Monitor, commands: Receiver<Request>) -> Result<Handle> {
-    let (running, ended) = channel::<()>();
+/// The receiver gets a message when the thread ends after [`Daemon::exit`].
+pub fn start(
+    daemon: &Daemon,
+    monitor: &Monitor,
+    commands: Receiver<Request>,
+) -> Result<Receiver<()>> {
     let mut reconciler = Reconciler::new(daemon, monitor);
-    let body = move || {
-        reconciler.run(&commands);
-        drop(running);
-    };
-    threads::spawn("ramd reconciler", body).map_err(Error::system("start a thread"))?;
-    Ok(Handle { ended })
+    threads::ask("ramd reconciler", move || reconciler.run(&commands))
 }
 
 struct Reconciler {
@@ -495,7 +481,6 @@ mod tests {
     use crate::base::state_file::StateFile;
     use crate::observe::snapshot::{ServerInfo, ServerStatus};
     use pgraft::config::Config;
-    use pgraft::repair::policy::{ServerState, Situation};
     use pgraft::shmem::{ConsensusStatus, NodeState, View};
     use std::fs;
     use std::sync::Arc;
@@ -504,12 +489,8 @@ mod tests {
 
     /// A reconciler for a server that does not exist.
     fn reconciler() -> (Reconciler, tempfile::TempDir) {
-        let dir = tempfile::tempdir().unwrap();
+        let (settings, dir) = Settings::temporary();
         let path = dir.path().display();
-        let settings = Settings::for_tests(&format!(
-            "postgresql_data_directory = {path}/data\nramd_state_directory = {path}/state"
-        ));
-        fs::create_dir(&settings.state).unwrap();
         let conf = dir.path().join("pgraft.conf");
         let text = format!("raft_node_id = 1\nraft_cluster_id = c\nraft_data_dir = {path}/raft\n");
         fs::write(&conf, text).unwrap();

@@ -1,7 +1,5 @@
 //! Executes the steps of a repair, and answers its questions. [`pgraft::repair`] chooses them.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -11,7 +9,6 @@ use pgraft::repair::{
 };
 
 use super::copy::Copier;
-use super::files::remove_tree;
 use super::own_files::{copy_own, resolve_links, save_own};
 use super::replaced::Replaced;
 use super::saved_wal::{self, Saved};
@@ -23,6 +20,7 @@ use super::tablespaces::remove_incomplete;
 use super::{control, standby};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result};
+use crate::base::files::{is_mount_point, remove_tree};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
 use crate::observe::checkpoint::missing_record;
@@ -110,7 +108,10 @@ impl<'a> Rejoin<'a> {
                 let control = control_data::read(server);
                 return facts.records.add(control.map(|own| missing_record(daemon, server, &own)));
             }
-            Question::CanRename => return facts.outcomes.add(check_not_mount_point(data)),
+            Question::CanRename => {
+                let refusal = is_mount_point(data).then(|| Error::MountPoint(data.to_owned()));
+                return facts.outcomes.add(refusal.map_or(Ok(()), Err));
+            }
             Question::IsStillPrimary => return facts.outcomes.add(self.check_still_primary()),
             Question::HasData => Ok(server.has_data()),
             Question::IsRunning => Ok(server.postmaster().is_some()),
@@ -269,13 +270,4 @@ pub fn replace_by_copy(daemon: &Daemon, server: &Server) -> Result<()> {
         log::warn!("{error}");
     }
     Ok(())
-}
-
-/// A mount point cannot be renamed.
-fn check_not_mount_point(data: &Path) -> Result<()> {
-    let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
-    match (device(data), data.parent().and_then(device)) {
-        (Some(own), Some(parent)) if own != parent => Err(Error::MountPoint(data.to_owned())),
-        _ => Ok(()),
-    }
 }

@@ -14,10 +14,10 @@ use pgraft::repair::Primary;
 use pgraft::timeline_history;
 use serde::Serialize;
 
-use super::files::{remove_tree, rename, replace};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
+use crate::base::files::{remove_tree, rename, replace};
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
 use crate::observe::wal::{first_lsn, is_segment_name, segment_of, segment_start};
@@ -268,7 +268,6 @@ fn names_in(
 mod tests {
     use super::*;
     use pgraft::cluster::Address;
-    use pgraft::repair::Primary;
 
     const MB: u64 = 1 << 20;
 

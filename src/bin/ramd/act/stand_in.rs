@@ -11,7 +11,7 @@ use pgraft::shmem::StatusPage;
 use pgraft::storage::{Identity, Vacancy};
 
 use crate::base::daemon::Daemon;
-use crate::base::error::{Error, Result};
+use crate::base::error::Result;
 use crate::base::threads;
 use crate::observe::monitor::Monitor;
 
@@ -26,7 +26,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     }
     let stand_in =
         StandIn { daemon: daemon.clone(), page: monitor.stand_in_page(), security: None };
-    threads::spawn("ramd stand-in", || stand_in.run()).map_err(Error::system("start a thread"))
+    threads::spawn("ramd stand-in", || stand_in.run())
 }
 
 struct StandIn {

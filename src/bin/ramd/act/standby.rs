@@ -13,9 +13,9 @@ use pgraft::repair::Primary;
 use pgraft::server::auto_conf::{self, FILE as AUTO_CONF};
 use pgraft::server::standby_name;
 
-use super::files::{replace, sync_dir};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
+use crate::base::files::{remove, replace, sync_dir};
 use crate::base::settings::Settings;
 use crate::observe::server::Server;
 use crate::observe::{configuration, primary};
@@ -63,10 +63,7 @@ pub fn configure(
     }
     replace(&path, &text)?;
     replace(&dir.join("standby.signal"), "")?;
-    let recovery = dir.join("recovery.signal");
-    if recovery.exists() {
-        fs::remove_file(&recovery).map_err(Error::file("remove", &recovery))?;
-    }
+    remove(&dir.join("recovery.signal"))?;
     sync_dir(dir)
 }
 

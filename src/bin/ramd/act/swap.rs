@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use pgraft::repair::Stage;
 
-use super::files::{remove_tree, rename};
 use super::tablespaces::remove_data_directory;
 use crate::base::clock::unix_ms;
 use crate::base::error::{Error, Result};
+use crate::base::files::{remove_tree, rename};
 use crate::base::settings::{Settings, beside};
 use crate::base::state_file::StateFile;
 
@@ -107,11 +107,7 @@ mod tests {
 
     #[test]
     fn only_copies_that_never_worked_are_not_kept() {
-        let dir = tempfile::tempdir().unwrap();
-        let settings = Settings::for_tests(&format!(
-            "postgresql_data_directory = {}/data",
-            dir.path().display()
-        ));
+        let (settings, dir) = Settings::temporary();
         let mark = |dir: &Path| fs::read_to_string(dir.join("mark")).unwrap();
         let create = |dir: &Path, text: &str| {
             fs::create_dir(dir).unwrap();

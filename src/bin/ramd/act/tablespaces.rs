@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use pgraft::repair::Primary;
 
-use super::files::remove_tree;
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
+use crate::base::files::remove_tree;
 use crate::base::settings::beside;
 use crate::base::state_file::StateFile;
 use crate::observe::primary;

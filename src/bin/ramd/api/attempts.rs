@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use pgraft::net::source_of;
+
+use crate::base::threads;
 
 /// The number of consecutive wrong tokens without a delay, because people mistype.
 const FREE: u32 = 3;
@@ -37,7 +39,7 @@ struct Attempt {
 impl Attempts {
     /// How long the next token from this address waits until it is compared.
     pub fn delay(&self, from: IpAddr, now: Instant) -> Duration {
-        let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let attempts = threads::lock(&self.0);
         let recent = |attempt: &&Attempt| now.duration_since(attempt.last) < FORGET_AFTER;
         match attempts.get(&source_of(from)).filter(recent).map(|attempt| attempt.wrong) {
             Some(wrong) if wrong > FREE => {
@@ -50,7 +52,7 @@ impl Attempts {
 
     /// Records a wrong token. Returns the number of wrong tokens to log now, if any.
     pub fn wrong(&self, from: IpAddr, now: Instant) -> Option<u32> {
-        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = threads::lock(&self.0);
         attempts.retain(|_, attempt| now.duration_since(attempt.last) < FORGET_AFTER);
         let source = source_of(from);
         if attempts.len() >= ADDRESSES_MAX && !attempts.contains_key(&source) {
@@ -73,7 +75,7 @@ impl Attempts {
 
     /// Records the right token. The time of the last log line is kept.
     pub fn right(&self, from: IpAddr) {
-        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = threads::lock(&self.0);
         if let Some(attempt) = attempts.get_mut(&source_of(from)) {
             attempt.wrong = 0;
         }

@@ -94,10 +94,15 @@ fn read(path: &Path) -> Result<String> {
     }
     let text = fs::read_to_string(path).map_err(Error::file("read", path))?;
     let token = text.trim_end_matches(['\n', '\r']);
-    if token.len() < TOKEN_BYTES_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if !is_token(token) {
         return Err(invalid("the token must be one line of at least 16 visible ASCII characters"));
     }
     Ok(token.to_owned())
+}
+
+pub fn is_token(text: &str) -> bool {
+    (TOKEN_BYTES_MIN..=TOKEN_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 /// Compares in a time that depends only on the length of `given`.

@@ -2,7 +2,7 @@
 //! Meanwhile it records the progress that the status page shows.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::{Address, PgRole};
@@ -16,7 +16,7 @@ use super::{Api, doctor, envelope, settings};
 use crate::act::control::check_restart;
 use crate::act::site;
 use crate::base::clock::{iso8601, unix_ms};
-use crate::base::error::{Error, SqlError};
+use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::answer::{ApiError, DryRun, OUTCOME_UNKNOWN, OneOperation};
 use crate::model::change::{Change, Command, NodeName};
@@ -106,8 +106,7 @@ pub fn answer(
     threads::spawn("ramd operation", move || {
         let outcome = execute(&background, &change, &plan, &requester, &operation);
         operation.finish(&outcome);
-    })
-    .map_err(Error::system("start a thread"))?;
+    })?;
     let location = format!("/api/v1/operations/{id}");
     Ok(envelope::answer(202, &text, data()).with("Location", &location))
 }
@@ -258,13 +257,8 @@ fn call_leader(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcom
 }
 
 fn call_pgraft(api: &Api, plan: &Plan, sql: &str, target: Target, operation: &Running) -> Outcome {
-    let (sender, receiver) = channel();
     let sql = sql.to_owned();
-    threads::spawn("ramd query", move || {
-        // The receiver is gone if ramd exits.
-        let _ = sender.send(query(&target, &sql, SQL_TIMEOUT));
-    })
-    .map_err(Error::system("start a thread"))?;
+    let receiver = threads::ask("ramd query", move || query(&target, &sql, SQL_TIMEOUT))?;
     let mut progress = Progress { api, operation, page: api.monitor.read_page().ok() };
     let rows = progress.wait_for_result(&receiver).map_err(|error| api_error(&error))?;
     if first_value(rows).as_deref() != Some("t") {
@@ -400,7 +394,6 @@ fn describe(before: &Page, now: &Page, own: u32) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::answer::OUTCOME_UNKNOWN;
 
     #[test]
     fn interrupted_statements_have_an_unknown_outcome() {

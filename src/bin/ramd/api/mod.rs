@@ -11,7 +11,7 @@
 //! - `node`, `patroni`: the adapter for clients of Patroni
 
 mod attempts;
-mod auth;
+pub mod auth;
 mod changes;
 mod doctor;
 mod envelope;
@@ -27,7 +27,7 @@ mod v1;
 
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use pgraft::http::{Limits, Method, Request, Response, Server, Service};
@@ -167,10 +167,10 @@ pub fn start(
         peers: Peers::new(&daemon.settings),
     });
     let planned = api.clone();
-    threads::spawn("ramd schedule", move || changes::run_schedule(&planned))
-        .map_err(Error::system("start a thread"))?;
-    let spawn =
-        Arc::new(|name: String, body: Box<dyn FnOnce() + Send>| threads::spawn(&name, body));
+    threads::spawn("ramd schedule", move || changes::run_schedule(&planned))?;
+    let spawn = Arc::new(|name: String, body: Box<dyn FnOnce() + Send>| {
+        threads::spawn(&name, body).map_err(std::io::Error::other)
+    });
     let scheme = if listener.tls.is_some() { "https" } else { "http" };
     let limits = Limits::default();
     let server = Server::start(listener.socket, listener.tls, limits, spawn, ApiService(api));
@@ -201,7 +201,7 @@ impl Service for ApiService {
             log::error!("the answer to {} {} panicked", request.method.name(), request.path);
             ("other", Response::text(500, "internal error; see ramd's log"))
         });
-        let mut traffic = self.0.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut traffic = threads::lock(&self.0.traffic);
         traffic.count(path, response.status, started.elapsed());
         response
     }
@@ -295,7 +295,7 @@ fn timelines(api: &Api, _: &Request) -> Response {
 }
 
 fn metrics(api: &Api, _: &Request) -> Response {
-    let traffic = api.traffic.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let traffic = threads::lock(&api.traffic).clone();
     let text = metrics::text(&Status::now(api), api.monitor.failovers(), &traffic);
     Response::new(200, CONTENT_TYPE, text)
 }

@@ -1,9 +1,10 @@
 //! Changes that were requested through the API, with their progress. One is executed at a time.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::base::clock::unix_ms;
+use crate::base::threads;
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
 use crate::model::operation::{Operation, State, Step};
 
@@ -55,7 +56,7 @@ impl Operations {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Operation>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        threads::lock(&self.0)
     }
 }
 
@@ -121,7 +122,6 @@ impl Drop for Running {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::answer::ApiError;
 
     #[test]
     fn one_operation_runs_at_a_time_and_the_latest_are_kept() {

@@ -113,7 +113,7 @@ impl Peers {
             if let Err(error) = &result {
                 log::debug!("{url}: {error}");
                 // The certificates may have been renewed.
-                *peers.0.agent.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                *threads::lock(&peers.0.agent) = None;
             }
             let mut requests = peers.requests();
             let request = requests.entry(url).or_default();
@@ -132,7 +132,7 @@ impl Peers {
     }
 
     fn agent(&self) -> Result<Agent, String> {
-        let mut agent = self.0.agent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut agent = threads::lock(&self.0.agent);
         if let Some(agent) = &*agent {
             return Ok(agent.clone());
         }
@@ -164,7 +164,7 @@ impl Peers {
     }
 
     fn requests(&self) -> MutexGuard<'_, BTreeMap<String, Request>> {
-        self.0.requests.lock().unwrap_or_else(PoisonError::into_inner)
+        threads::lock(&self.0.requests)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use pgraft::config::Config;
 
@@ -14,6 +14,7 @@ use super::lock::lock_data_directory;
 use super::pgraft_conf::PgraftConf;
 use super::settings::Settings;
 use super::state_file::StateFile;
+use super::threads;
 use crate::model::cluster::SiteLink;
 use crate::model::reporter::Activity;
 
@@ -68,7 +69,7 @@ impl Daemon {
     pub fn lock_data_directory(&self) -> Result<()> {
         if self.settings.data.exists() {
             let lock = lock_data_directory(&self.settings.data)?;
-            *self.data_lock.lock().unwrap_or_else(PoisonError::into_inner) = Some(lock);
+            *threads::lock(&self.data_lock) = Some(lock);
         }
         Ok(())
     }
@@ -87,7 +88,7 @@ impl Daemon {
     }
 
     pub fn site_link(&self) -> MutexGuard<'_, SiteLink> {
-        self.site_link.lock().unwrap_or_else(PoisonError::into_inner)
+        threads::lock(&self.site_link)
     }
 
     pub fn set_progress(&self, progress: String) {
@@ -101,7 +102,7 @@ impl Daemon {
     }
 
     fn lock_activity(&self) -> MutexGuard<'_, Activity> {
-        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
+        threads::lock(&self.activity)
     }
 
     /// Asks all threads to end.

@@ -3,16 +3,17 @@
 
 use std::collections::VecDeque;
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use pgraft::storage::replace_file;
 
 use super::clock::unix_ms;
 use super::error::{Error, Result};
+use super::{files, threads};
 use crate::model::event::{Event, Kind, NO_LOSS, Occurrence};
 use crate::model::former;
 
@@ -45,11 +46,7 @@ impl History {
     /// Reads the file, without lines that are damaged, for example by a full disk.
     pub fn open(state_dir: &Path) -> Result<History> {
         let path = state_dir.join("history.jsonl");
-        let text = match fs::read(&path) {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(Error::file("read", &path)(error)),
-        };
+        let text = String::from_utf8_lossy(&files::read(&path)?.unwrap_or_default()).into_owned();
         let lines = text.lines().count();
         let mut events: VecDeque<Event> = text.lines().filter_map(read_line).collect();
         events.drain(..events.len().saturating_sub(EVENTS_MAX));
@@ -148,7 +145,7 @@ impl History {
     }
 
     fn lock(&self) -> MutexGuard<'_, EventLog> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        threads::lock(&self.log)
     }
 }
 
@@ -170,7 +167,6 @@ fn line(event: &Event) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::event::Occurrence;
 
     #[test]
     fn the_history_of_released_versions_is_read() {

@@ -4,6 +4,7 @@ pub mod client_tls;
 pub mod clock;
 pub mod daemon;
 pub mod error;
+pub mod files;
 pub mod history;
 pub mod key;
 pub mod lock;

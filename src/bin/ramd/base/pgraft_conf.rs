@@ -4,9 +4,11 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use pgraft::config::Config;
+
+use super::threads;
 
 /// Identifies a version of a file: device, inode, length, and modification time.
 type Version = (u64, u64, u64, i64, i64);
@@ -31,7 +33,7 @@ impl PgraftConf {
     /// is logged once and ignored. The latter happens while `pg_rewind` replaces the data
     /// directory.
     pub fn latest(&self) -> Arc<Config> {
-        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = threads::lock(&self.0);
         // Before the file is read, so that a later change is noticed the next time.
         let version = version(&latest.config.path);
         if version.is_some() && version != latest.version {

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStderr, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::Receiver;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -131,11 +131,9 @@ impl Program {
             Ok(child) => child,
             Err(error) => return Err(Error::ProgramNotStarted { program: self.path, error }),
         };
-        let stdout = child.stdout.take().map(|pipe| read_in_thread(pipe, read));
-        let stderr = child
-            .stderr
-            .take()
-            .map(|pipe| read_in_thread(Progress(pipe, daemon.clone()), last_part));
+        let stdout = read_in_thread(child.stdout.take(), read);
+        let stderr = child.stderr.take().map(|pipe| Progress(pipe, daemon.clone()));
+        let stderr = read_in_thread(stderr, last_part);
         let (status, timed_out) = loop {
             let timed_out = started.elapsed() >= timeout;
             if timed_out || daemon.is_exiting() {
@@ -207,18 +205,11 @@ impl Read for Progress {
 
 /// Reads a pipe in a thread, because a program blocks when its pipe is full.
 fn read_in_thread<P: Read + Send + 'static, T: Send + 'static>(
-    pipe: P,
+    pipe: Option<P>,
     read: fn(P) -> T,
-) -> Receiver<T> {
-    let (sender, receiver) = channel();
-    let body = move || {
-        // The receiver is gone if ramd exits.
-        let _ = sender.send(read(pipe));
-    };
-    if let Err(error) = threads::spawn("ramd reader", body) {
-        log::warn!("could not start a thread: {error}");
-    }
-    receiver
+) -> Option<Receiver<T>> {
+    let pipe = pipe?;
+    threads::ask("ramd reader", move || read(pipe)).inspect_err(|error| log::warn!("{error}")).ok()
 }
 
 /// The end of the output.

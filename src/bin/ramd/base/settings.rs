@@ -255,7 +255,6 @@ pub fn beside(data: &Path, suffix: &str) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
     use std::fs;
 
     const SAMPLE: &str = include_str!("../../../../conf/ramd.conf");
@@ -270,6 +269,16 @@ mod tests {
     impl Settings {
         pub fn for_tests(text: &str) -> Settings {
             load(text).unwrap()
+        }
+
+        /// Those of a node with the directories `data` and `state`, of which only the second exists.
+        pub fn temporary() -> (Settings, tempfile::TempDir) {
+            let dir = tempfile::tempdir().unwrap();
+            let (data, state) = (dir.path().join("data"), dir.path().join("state"));
+            fs::create_dir(&state).unwrap();
+            let text =
+                format!("postgresql_data_directory = {data:?}\nramd_state_directory = {state:?}");
+            (Settings::for_tests(&text), dir)
         }
     }
 

@@ -2,12 +2,13 @@
 //! on a change.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::{fs, io};
 
 use pgraft::storage::replace_file;
 
 use super::error::{Error, Result};
+use super::{files, threads};
 use crate::model::state::State;
 
 /// The file and its content, for any thread.
@@ -27,13 +28,7 @@ impl StateFile {
         if !path.exists() && former.exists() {
             fs::rename(&former, &path).map_err(Error::file("rename", &former))?;
         }
-        let state = match fs::read_to_string(&path) {
-            Ok(text) => serde_json::from_str(&text).map_err(io::Error::other),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(State::default()),
-            Err(error) => Err(error),
-        };
-        let state = Mutex::new(state.map_err(Error::file("read", &path))?);
-        Ok(StateFile { path, state })
+        Ok(StateFile { state: Mutex::new(files::read_json(&path)?), path })
     }
 
     pub fn get(&self) -> State {
@@ -55,7 +50,7 @@ impl StateFile {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        threads::lock(&self.state)
     }
 }
 
@@ -63,8 +58,6 @@ impl StateFile {
 mod tests {
     use super::*;
     use pgraft::repair::Stage;
-    use std::fs;
-    use std::path::Path;
 
     #[test]
     fn the_state_survives_a_restart_and_an_unreadable_file_is_an_error() {

@@ -1,17 +1,34 @@
 //! The only place where ramd starts threads. A panic in a thread ends the process, because a daemon
 //! with a missing thread looks alive and does nothing. systemd starts it again.
 
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::Builder;
+
+use super::error::{Error, Result};
 
 /// No thread recurses.
 const STACK_BYTES: usize = 512 << 10;
 /// The exit status of the process after a panic.
 const EXIT_PANIC: i32 = 101;
 
+/// Starts a thread that sends its result, unless the receiver is gone.
+pub fn ask<T: Send + 'static>(
+    name: &str,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> Result<Receiver<T>> {
+    let (sender, receiver) = channel();
+    spawn(name, move || drop(sender.send(body()))).map(|()| receiver)
+}
+
+/// A mutex is never poisoned for long, because a panic ends the process.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Starts a thread. `ps -L` shows the first 15 characters of its name.
-pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<()> {
     let label = name.to_owned();
     let guarded = move || {
         if catch_unwind(AssertUnwindSafe(body)).is_err() {
@@ -19,5 +36,6 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()>
             std::process::exit(EXIT_PANIC);
         }
     };
-    Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(guarded).map(drop)
+    let spawned = Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(guarded);
+    spawned.map(drop).map_err(Error::system("start a thread"))
 }

@@ -90,9 +90,7 @@ impl Client {
             // The receiver may be gone.
             let ask =
                 move || drop(sender.send((at, node.read::<Cluster>("/api/v1/cluster/status"))));
-            threads::spawn("pgraftctl", ask).map_err(|error| {
-                Failure::new(Exit::NoAnswer, format!("could not start a thread: {error}"))
-            })?;
+            threads::spawn("pgraftctl", ask)?;
         }
         drop(sender);
         let mut answers: Vec<(usize, Result<Cluster, Failure>)> = Vec::new();

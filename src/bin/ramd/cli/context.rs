@@ -93,7 +93,6 @@ fn parse(keys: &Keys) -> Result<Context, Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::state_file::StateFile;
     use crate::model::state::KnownMember;
 
     #[test]

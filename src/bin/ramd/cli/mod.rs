@@ -40,6 +40,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::api::patroni;
+use crate::base::error::Error;
 use crate::model::change::Command::{Reinit, Reload, Restart, Start, Stop};
 use crate::model::change::{Change, NodeName, Whole};
 use crate::model::cluster::Cluster;
@@ -82,6 +83,12 @@ impl Failure {
             self.message += &format!("\n{line}");
         }
         self
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure::new(Exit::Refused, error.to_string())
     }
 }
 

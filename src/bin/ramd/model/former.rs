@@ -98,7 +98,6 @@ fn value_of(event: &Event) -> Option<Occurrence> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::event::{Event, Kind, Occurrence};
     use serde_json::json;
 
     /// ramds read the events of each other from the API.

@@ -4,7 +4,6 @@
 pub mod checkpoint;
 pub mod configuration;
 pub mod control_data;
-pub mod directory;
 pub mod monitor;
 pub mod page;
 pub mod primary;

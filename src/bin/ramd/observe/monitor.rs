@@ -60,7 +60,7 @@ impl Monitor {
     pub fn start(&self, daemon: &Daemon) -> Result<()> {
         let latest = LatestProbe::default();
         let (prober, probes) = (daemon.clone(), latest.clone());
-        let spawned = threads::spawn("ramd probe", move || probe_regularly(&prober, &probes));
+        threads::spawn("ramd probe", move || probe_regularly(&prober, &probes))?;
         let (server, has_joined) = (Server::new(daemon), !daemon.state.get().members.is_empty());
         let outage = match has_joined && server.postmaster().is_none() {
             true => Outage::since_last_wal(&daemon.settings.data),
@@ -79,9 +79,7 @@ impl Monitor {
             seen: Seen::default(),
             state_error: String::new(),
         };
-        let observe = move || observer.run(&latest);
-        let spawned = spawned.and_then(|()| threads::spawn("ramd monitor", observe));
-        spawned.map_err(Error::system("start a thread"))
+        threads::spawn("ramd monitor", move || observer.run(&latest))
     }
 
     pub fn latest(&self) -> Arc<Snapshot> {
@@ -94,7 +92,7 @@ impl Monitor {
 
     /// Reads the status page now, for answers that must not be based on the latest snapshot.
     pub fn read_page(&self) -> std::result::Result<Page, PageError> {
-        self.0.page.lock().unwrap_or_else(PoisonError::into_inner).read()
+        threads::lock(&self.0.page).read()
     }
 
     /// The page on which ramd's stand-in publishes.
@@ -147,7 +145,7 @@ fn probe_regularly(daemon: &Daemon, latest: &LatestProbe) {
                 interval.min(INTERVAL_OF_CHANGES)
             }
         };
-        *latest.lock().unwrap_or_else(PoisonError::into_inner) = result;
+        *threads::lock(&latest) = result;
         sleep_until_next(started, interval);
     }
 }
@@ -175,7 +173,7 @@ impl Observer {
             let started = Instant::now();
             let (page, now_ns) = (self.monitor.read_page(), now_boottime_ns());
             let postmaster = self.server.postmaster();
-            let probe = latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let probe = threads::lock(&latest).clone();
             self.publish(page, server_status(postmaster.as_ref(), probe), now_ns);
             let interval = self.monitor.latest().interval();
             sleep_until_next(started, interval.min(self.daemon.settings.monitor_interval));

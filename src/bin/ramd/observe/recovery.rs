@@ -84,7 +84,6 @@ pub fn has_next_segment(data: &Path, Lsn(start): Lsn, segment_bytes: u64) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgraft::lsn::Lsn;
 
     #[test]
     fn the_title_of_the_startup_process_names_the_segment() {

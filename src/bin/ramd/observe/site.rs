@@ -47,8 +47,7 @@ pub fn ask(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
     for address in others {
         let (daemon, address, sender) = (daemon.clone(), address.clone(), sender.clone());
         // The receiver is gone once the leader has answered.
-        threads::spawn("ramd query", move || drop(sender.send(ask_one(&daemon, &address))))
-            .map_err(Error::system("start a thread"))?;
+        threads::spawn("ramd query", move || drop(sender.send(ask_one(&daemon, &address))))?;
     }
     drop(sender);
     for view in answers.into_iter().flatten() {

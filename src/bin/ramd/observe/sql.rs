@@ -6,7 +6,6 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use pgraft::cluster::Address;
@@ -167,18 +166,15 @@ impl Client {
         if self.busy.swap(true, Ordering::SeqCst) {
             return Err(SqlError::Timeout);
         }
-        let (sender, receiver) = channel();
         let (target, sql, busy) = (target.clone(), sql.to_owned(), self.busy.clone());
-        let spawned = threads::spawn("ramd query", move || {
+        let answer = threads::ask("ramd query", move || {
             let result = run(&target, &sql, timeout);
             busy.store(false, Ordering::SeqCst);
-            let _ = sender.send(result); // the receiver is gone after the timeout
+            result
         });
-        if let Err(error) = spawned {
-            self.busy.store(false, Ordering::SeqCst);
-            return Err(SqlError::Local(format!("could not start a thread: {error}")));
-        }
-        receiver.recv_timeout(timeout).unwrap_or(Err(SqlError::Timeout))
+        let answer = answer.inspect_err(|_| self.busy.store(false, Ordering::SeqCst));
+        let answer = answer.map_err(|error| SqlError::Local(error.to_string()))?;
+        answer.recv_timeout(timeout).unwrap_or(Err(SqlError::Timeout))
     }
 }
 

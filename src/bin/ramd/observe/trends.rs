@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use pgraft::cluster::Impairment;
+use pgraft::repair::policy::ServerState;
 use pgraft::sys::now_boottime_ns;
 
 use super::page::Page;
 use super::snapshot::{ServerInfo, Snapshot};
-use pgraft::repair::policy::ServerState;
 
 /// A server that has worked for this time starts again without earlier failures.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
@@ -117,7 +117,6 @@ impl Trends {
 mod tests {
     use super::*;
     use crate::observe::snapshot::ServerStatus;
-    use pgraft::repair::policy::ServerState;
     use pgraft::server::DIVERGED;
     use pgraft::shmem::View;
 

@@ -228,7 +228,6 @@ pub fn has_tag(status: &Status, tag: &str, value: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::member::Role;
     use crate::observe::page::{Page, PageError};
     use crate::report::samples::*;
     use pgraft::cluster::Roles;

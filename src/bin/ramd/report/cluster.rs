@@ -162,8 +162,7 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::cluster::Cluster;
-    use crate::model::member::{Role, State};
+    use crate::model::member::State;
     use crate::model::state::KnownMember;
     use crate::observe::page::PageError;
     use crate::report::samples::*;

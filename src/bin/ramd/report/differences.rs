@@ -95,7 +95,6 @@ fn values<T: Ord + Display>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::answer::Examination;
 
     /// Each node has a clock and a version of pgraft.
     fn problems(nodes: &[(u64, Option<&str>)]) -> Vec<String> {

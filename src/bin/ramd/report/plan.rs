@@ -453,10 +453,8 @@ pub fn settings_statement(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::change::{Change, Command, NodeName, Whole};
     use crate::observe::page::PageError;
     use crate::report::samples::*;
-    use pgraft::repair::policy::ServerState;
     use pgraft::shmem::NodeState;
 
     fn switchover(leader: Option<&str>, candidate: Option<&str>) -> Change {

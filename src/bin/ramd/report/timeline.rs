@@ -194,7 +194,7 @@ fn done(name: &str, event: &Event, result: &str, loses_nothing: bool) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::event::{Event, Kind, NO_LOSS, Occurrence};
+    use crate::model::event::{Kind, NO_LOSS};
 
     /// As ramd 1.2 has recorded it.
     fn event(unix_ms: u64, kind: Kind, name: &str, detail: &str, outcome: &str) -> Event {

@@ -153,9 +153,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::cluster::{Cluster, Verdict, Writes};
-    use crate::model::member::{Member, Role, State};
-    use crate::model::reporter::{Help, Pgraft};
+    use crate::model::member::Role;
 
     /// Three nodes; node 1 is the primary and leads.
     fn cluster(states: [State; 3]) -> Cluster {

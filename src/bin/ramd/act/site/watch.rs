@@ -9,10 +9,10 @@ use pgraft::cluster::{Address, Site, SiteRole};
 use pgraft::lsn::Lsn;
 use pgraft::repair::site::SiteView;
 
-use crate::act::{control, files, site};
+use crate::act::{control, site};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::threads;
+use crate::base::{files, threads};
 use crate::model::cluster::SiteLink;
 use crate::model::event::Occurrence;
 use crate::observe::monitor::Monitor;
@@ -63,7 +63,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
             std::thread::sleep(daemon.settings.monitor_interval);
         }
     };
-    threads::spawn("ramd site", run).map_err(Error::system("start a thread"))
+    threads::spawn("ramd site", run)
 }
 
 /// Asks the other site, and tells pgraft if that was promoted later than this one. A file does so,

@@ -12,6 +12,7 @@ use nix::unistd::{
 };
 
 use super::refused;
+use crate::base::error::Error;
 use crate::cli::Failure;
 
 pub fn is_root() -> bool {
@@ -81,8 +82,7 @@ pub fn create_directories(directories: &[PathBuf], owner: &User) -> Result<(), F
             fs::set_permissions(directory, Permissions::from_mode(0o700))?;
             give(directory, owner)
         });
-        let name = directory.display();
-        created.map_err(|error| refused(format!("could not create \"{name}\": {error}"), ""))?;
+        created.map_err(Error::file("create", directory))?;
     }
     Ok(())
 }

@@ -1,9 +1,7 @@
 //! Finds the reasons for which `pgraftctl init` would fail, before it changes anything. A dry run
 //! makes the same checks.
 
-use std::fs;
 use std::net::{IpAddr, TcpListener, ToSocketAddrs};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use pgraft::sys::libpq::Connection;
@@ -12,9 +10,9 @@ use super::cluster::Cluster;
 use super::server::{Facts, Method, Server};
 use super::systemd::FormerUnit;
 use super::{access, files, refused, sql_failure};
+use crate::base::files::{entries, is_mount_point};
 use crate::base::settings::beside;
 use crate::cli::Failure;
-use crate::observe::directory::is_empty;
 
 /// The default ports, which `pgraftctl init` does not change.
 const RAFT_PORT: u16 = 7400;
@@ -66,11 +64,6 @@ pub fn server(
     Ok(())
 }
 
-fn is_mount_point(data: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    device(data) != data.parent().and_then(device)
-}
-
 /// Checks that pgraft and ramd, which run as the user of the server, can use their directories.
 pub fn directories(server: &Server, method: Method, cluster: &Cluster) -> Result<(), Failure> {
     let owner = &server.owner;
@@ -86,7 +79,7 @@ pub fn directories(server: &Server, method: Method, cluster: &Cluster) -> Result
 
 /// Fails if a node has used this `raft_data_dir`.
 pub fn no_raft_state(directory: &Path) -> Result<(), Failure> {
-    match is_empty(directory).map_err(|error| refused(error, ""))? {
+    match entries(directory)?.is_empty() {
         true => Ok(()),
         false => Err(refused(
             format!("\"{}\" has the state of another node", directory.display()),

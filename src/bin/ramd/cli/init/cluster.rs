@@ -13,6 +13,7 @@ use super::join_string::JoinString;
 use super::server::{json, open, with};
 use super::{refused, sql_failure};
 use crate::act::tablespaces::chosen_by_user;
+use crate::base::error::UNDEFINED_FUNCTION;
 use crate::cli::Failure;
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -58,7 +59,6 @@ const SQL: &str = "\
     ) cluster";
 /// The number of the new node, or its address, belongs to another one (duplicate_object).
 const TAKEN: &str = "42710";
-const UNDEFINED_FUNCTION: &str = "42883";
 const INVALID_PASSWORD: &str = "28P01";
 const ATTEMPTS_MAX: u32 = 20;
 

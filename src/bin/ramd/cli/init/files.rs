@@ -14,6 +14,8 @@ use super::cluster::{Cluster, Member};
 use super::secrets::Secrets;
 use super::server::{Facts, Method, Server};
 use super::{refused, sandbox, systemd};
+use crate::base::error::Error;
+use crate::base::files::read;
 use crate::cli::Failure;
 
 /// This file is written last. Its existence means that the server is configured.
@@ -273,19 +275,6 @@ fn debian_log(config_file: &Path) -> Option<PathBuf> {
     log.exists().then_some(log)
 }
 
-/// The content of a file. `None`: it does not exist.
-fn read(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
-    match fs::read(path) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failed("read", path, &error)),
-    }
-}
-
-fn failed(action: &str, path: &Path, error: &dyn std::fmt::Display) -> Failure {
-    refused(format!("could not {action} \"{}\": {error}", path.display()), "")
-}
-
 impl Change {
     fn file(path: impl Into<PathBuf>, after: String, mode: u32) -> Change {
         Change { path: path.into(), before: None, after: after.into(), mode, part: Part::All }
@@ -328,7 +317,7 @@ impl Change {
     }
 
     pub fn apply(&self) -> Result<(), Failure> {
-        self.write(&self.after).map_err(|error| failed("write", &self.path, &error))
+        Ok(self.write(&self.after).map_err(Error::file("write", &self.path))?)
     }
 
     /// Writes a text to the file, as the owner of its directory.

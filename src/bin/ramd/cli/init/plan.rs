@@ -17,6 +17,7 @@ use super::systemd::{self, FormerUnit};
 use super::{Options, access, checks, contents, host, refused, sandbox, service, sql_failure};
 use crate::act::new_directory::{self, OwnSettings};
 use crate::base::clock::unix_ms;
+use crate::base::error::Error;
 use crate::base::settings::beside;
 use crate::cli::Failure;
 
@@ -234,9 +235,8 @@ impl Plan {
         let owner = &self.server.owner;
         access::create_directories(std::slice::from_ref(&data), owner)?;
         let prepare = || new_directory::prepare(&data, &self.own_settings(), wal.as_deref());
-        access::as_user(owner.uid, owner.gid, prepare).map_err(|error| {
-            refused(format!("could not write to \"{}\": {error}", data.display()), "")
-        })
+        Ok(access::as_user(owner.uid, owner.gid, prepare)
+            .map_err(Error::file("write to", &data))?)
     }
 
     fn undo(&self, changes: &[Change], unit: &FormerUnit, mut failure: Failure) -> Failure {

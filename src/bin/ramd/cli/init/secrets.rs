@@ -9,11 +9,10 @@ use pgraft::sys::random_bytes;
 
 use super::files::{PASSFILE, ROLE, SECRET, TOKEN};
 use super::refused;
+use crate::api::auth::is_token;
+use crate::base::error::Error;
 use crate::base::settings::Settings;
 use crate::cli::Failure;
-
-/// The lengths of a token that ramd accepts, without the end of its line.
-const TOKEN_BYTES: std::ops::RangeInclusive<usize> = 16..=1024;
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secrets {
@@ -66,13 +65,11 @@ pub fn read_password(settings: &Settings, config: &Config) -> Result<String, Fai
 }
 
 fn read(path: &Path, what: &str, parse: fn(&str) -> Option<String>) -> Result<String, Failure> {
-    let name = path.display();
-    let text = fs::read_to_string(path);
-    let text = text.map_err(|error| refused(format!("could not read \"{name}\": {error}"), ""))?;
+    let text = fs::read_to_string(path).map_err(Error::file("read", path))?;
     parse(&text).ok_or_else(|| {
         let has_mark = text.starts_with('\u{feff}');
         let hint = if has_mark { "Remove the byte order mark at its beginning." } else { "" };
-        refused(format!("file \"{name}\" contains no valid {what}"), hint)
+        refused(format!("file {path:?} contains no valid {what}"), hint)
     })
 }
 
@@ -80,10 +77,6 @@ fn read(path: &Path, what: &str, parse: fn(&str) -> Option<String>) -> Result<St
 fn current_secret(text: &str) -> Option<String> {
     let line = text.lines().map(str::trim).find(|line| !line.is_empty())?;
     Secret::new(line).map(|secret| secret.reveal().to_owned())
-}
-
-fn is_token(text: &str) -> bool {
-    TOKEN_BYTES.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 /// The password of the role in the text of a password file. A line for all hosts is preferred,

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use super::{access, refused};
 use crate::cli::Failure;
 use crate::observe::server::{Postmaster, parse_pid_file};
-use crate::observe::sql::FIND_PGRAFT;
+use crate::observe::sql::{FIND_PGRAFT, first_value};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most objects that a message names.
@@ -170,7 +170,7 @@ impl Facts {
 
 /// Executes a query that returns one JSON value.
 pub fn json<T: DeserializeOwned>(server: &mut Connection, sql: &str) -> Result<T, QueryError> {
-    let value = server.query(sql)?.into_iter().flatten().next().flatten().unwrap_or_default();
+    let value = first_value(server.query(sql)?).unwrap_or_default();
     let failed = |error: serde_json::Error| QueryError {
         message: format!("unexpected answer: {error}"),
         ..QueryError::default()

@@ -22,7 +22,7 @@ use crate::cli::change::ProgressLine;
 use crate::cli::client::Client;
 use crate::cli::{Connection, Exit, Failure, print};
 use crate::model::event::Kind;
-use crate::observe::sql::literal;
+use crate::observe::sql::{first_value, literal};
 
 /// Creates the role of ramd and the standbys, and the extension.
 const ROLE: &str = include_str!("../../../../../conf/role.sql");
@@ -158,8 +158,7 @@ impl FormerSlot {
 /// Executes SQL on the server in this data directory.
 fn query(data: &Path, sql: &str) -> Result<Option<String>, Failure> {
     let rows = Server::find(Some(data))?.connect().and_then(|mut local| local.query(sql));
-    let rows = rows.map_err(|error| sql_failure("PostgreSQL reports", error))?;
-    Ok(rows.into_iter().flatten().next().flatten())
+    rows.map(first_value).map_err(|error| sql_failure("PostgreSQL reports", error))
 }
 
 /// Shows what ramd does while the command waits.
@@ -297,12 +296,8 @@ mod tests {
 
     #[test]
     fn the_command_gives_up_although_each_failure_has_another_message() {
-        let dir = tempfile::tempdir().unwrap();
-        let state = dir.path().to_owned();
-        let settings = Settings::for_tests(&format!(
-            "postgresql_data_directory = /data\nramd_state_directory = {}\n",
-            state.display()
-        ));
+        let (settings, _dir) = Settings::temporary();
+        let state = settings.state.clone();
         let (_lock, history) = (LockFile::lock(&state).unwrap(), History::open(&state).unwrap());
         let ramd = Ramd::Background { state, log: settings.daemon_log() };
         let mut progress = Progress::new(&settings, ramd);

@@ -33,8 +33,8 @@ pub fn check_unit(server: &Server) -> Result<(), Failure> {
                 conf/ramd-shutdown.service to /etc/systemd/system.";
     check_installed(RAMD, hint)?;
     let property = |name: &str| {
-        let value = run(Command::new("systemctl").args(["show", "--value", "-p", name, RAMD]))?;
-        Ok(value.trim().to_owned())
+        run(Command::new("systemctl").args(["show", "--value", "-p", name, RAMD]))
+            .map(|value| value.trim().to_owned())
     };
     let (state, user) = (property("LoadState")?, property("User")?);
     let (start, writable) = (property("ExecStart")?, property("ReadWritePaths")?);

@@ -78,7 +78,7 @@ fn init(options: &Options) -> Result<(), Failure> {
     }
     let address = config.advertise_address.as_ref().map_or(String::new(), Address::to_string);
     // Whether the witness votes. `None`: it is not a member.
-    let mut votes = || Ok(Cluster::read(&mut member)?.member_at(&address).map(|own| own.voter));
+    let mut votes = || Cluster::read(&mut member).map(|all| Some(all.member_at(&address)?.voter));
     if !is_new && votes()?.is_none() {
         return Err(refused(
             format!("the witness in \"{}\" was removed from the cluster", path.display()),

@@ -1,0 +1,67 @@
+//! Reads files that may be missing, and changes files durably.
+
+use std::fs::{self, DirEntry, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use pgraft::storage::replace_file;
+use serde::de::DeserializeOwned;
+
+use super::error::{Error, Result};
+
+/// The result of an action on a file. `None`: the file does not exist.
+pub fn if_exists<T>(action: &'static str, path: &Path, result: io::Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(Error::file(action, path)),
+    }
+}
+
+pub fn read(path: &Path) -> Result<Option<Vec<u8>>> {
+    if_exists("read", path, fs::read(path))
+}
+
+/// The default value is that of a missing file.
+pub fn read_json<T: DeserializeOwned + Default>(path: &Path) -> Result<T> {
+    let parsed = read(path)?.map_or(Ok(T::default()), |json| serde_json::from_slice(&json));
+    parsed.map_err(|error| Error::file("read", path)(error.into()))
+}
+
+/// The entries of a directory; none if it does not exist.
+pub fn entries(dir: &Path) -> Result<Vec<DirEntry>> {
+    let all = fs::read_dir(dir).and_then(Iterator::collect);
+    Ok(if_exists("read", dir, all)?.unwrap_or_default())
+}
+
+/// A mount point cannot be renamed.
+pub fn is_mount_point(dir: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
+    device(dir).zip(dir.parent().and_then(device)).is_some_and(|(own, parent)| own != parent)
+}
+
+/// Makes changes of a directory durable.
+pub fn sync_dir(dir: &Path) -> Result<()> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::file("sync", dir))
+}
+
+/// Renames a file or directory durably.
+pub fn rename(from: &Path, to: &Path) -> Result<()> {
+    fs::rename(from, to).map_err(Error::file("rename", from))?;
+    sync_dir(to.parent().unwrap_or(Path::new("/")))
+}
+
+/// Replaces a file durably and atomically.
+pub fn replace(path: &Path, text: &str) -> Result<()> {
+    Ok(replace_file(path, text, 0o600)?)
+}
+
+/// Removes a directory with its contents, if it exists.
+pub fn remove_tree(dir: &Path) -> Result<()> {
+    if_exists("remove", dir, fs::remove_dir_all(dir)).map(drop)
+}
+
+/// Removes a file, if it exists.
+pub fn remove(path: &Path) -> Result<()> {
+    if_exists("remove", path, fs::remove_file(path)).map(drop)
+}
