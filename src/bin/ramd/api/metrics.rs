@@ -1,139 +1,119 @@
 //! ramd's metrics for Prometheus. The worker exports those of pgraft on its own port.
 
 use pgraft::metrics::{Metric, exposition};
+use pgraft::repair::policy::ServerState;
 
 use super::patroni;
 use super::traffic::{BOUNDS, Traffic};
 use crate::model::cluster::{Cluster, SiteState};
+use crate::observe::page::Page;
 use crate::report::member::{lag_bytes, last_contact_ms};
 use crate::report::status::Status;
-use pgraft::repair::policy::ServerState;
 
 /// `failovers` is the number of changes of the primary since ramd started.
 pub fn text(status: &Status, failovers: u64, traffic: &Traffic) -> String {
-    let mut metrics = Vec::new();
-    node(&mut metrics, status);
-    cluster(&mut metrics, status, failovers);
-    server(&mut metrics, status);
-    metrics.extend(SiteState::of(status).iter().flat_map(SiteState::metrics));
+    let mut metrics = node(status, failovers);
+    metrics.extend(status.page.iter().flat_map(|page| cluster(status, page)));
+    metrics.extend(server(status));
+    metrics.extend(SiteState::of(status).iter().flat_map(site));
     http(&mut metrics, traffic);
     metrics.extend(patroni::metrics(status));
     exposition(&metrics)
 }
 
-fn node(metrics: &mut Vec<Metric>, status: &Status) {
-    let snapshot = &status.snapshot;
-    let is_fresh = status.check_fresh().is_ok();
-    metrics.push(Metric::flag("ramd_up", is_fresh, "Whether ramd observes its server"));
+/// A gauge that exists only while its value is known.
+fn known(name: &'static str, value: Option<f64>, help: &'static str) -> Option<Metric> {
+    value.map(|value| Metric::gauge(name, value, help))
+}
+
+fn node(status: &Status, failovers: u64) -> Vec<Metric> {
+    let (snapshot, flag, counter) = (&status.snapshot, Metric::flag, Metric::counter);
     let info = Metric::gauge("ramd_info", 1.0, "Cluster, node, and version as labels. Always 1");
     let info = info.with("cluster", &snapshot.cluster_id).with("node", &snapshot.node_name);
     let info = info.with("node_id", &snapshot.node_id.to_string());
-    metrics.push(info.with("version", env!("CARGO_PKG_VERSION")));
-}
-
-fn cluster(metrics: &mut Vec<Metric>, status: &Status, failovers: u64) {
-    let paused = status.snapshot.orders.paused;
-    metrics.extend([
-        Metric::counter(
+    vec![
+        flag("ramd_up", status.check_fresh().is_ok(), "Whether ramd observes its server"),
+        info.with("version", env!("CARGO_PKG_VERSION")),
+        counter(
             "ramd_failover_count_total",
             failovers,
             "Changes of the primary since ramd started",
         ),
-        Metric::flag(
-            "ramd_pgraft_known",
-            status.page.is_ok(),
-            "Whether the status of pgraft is known",
-        ),
-        Metric::flag("ramd_cluster_paused", paused, "Whether automatic failover is paused"),
-    ]);
-    let Ok(page) = &status.page else { return };
-    metrics.extend([
-        Metric::gauge(
-            "ramd_cluster_nodes_total",
-            page.members.len() as f64,
-            "Members of the cluster",
-        ),
-        Metric::gauge(
-            "ramd_cluster_healthy_nodes",
-            Cluster::seen_by(status).merge(Vec::new()).healthy_members() as f64,
-            "Members that respond and have the expected role",
-        ),
-        Metric::gauge(
-            "ramd_cluster_primary_node",
-            f64::from(page.primary_id),
-            "Node id of the primary in the Raft log, or 0",
-        ),
-        Metric::flag(
-            "ramd_cluster_has_quorum",
-            page.has_quorum,
-            "Whether this node can reach a majority",
-        ),
-    ]);
-    for member in &page.members {
-        let id = member.id.to_string();
-        let lag = lag_bytes(status, member.id).map(|bytes| {
-            let help = "WAL of the primary that the standby has not replayed";
-            Metric::gauge("ramd_replication_lag_bytes", bytes as f64, help)
-        });
-        let contact = last_contact_ms(status, member).map(|ms| {
-            let help = "Time since this node last heard from the member";
-            Metric::gauge("ramd_last_contact_seconds", ms as f64 / 1000.0, help)
-        });
-        let label = |metric: Metric| metric.with("node_id", &id).with("node", &member.name);
-        metrics.extend(lag.into_iter().chain(contact).map(label));
-    }
+        flag("ramd_pgraft_known", status.page.is_ok(), "Whether the status of pgraft is known"),
+        flag("ramd_cluster_paused", snapshot.orders.paused, "Whether automatic failover is paused"),
+    ]
 }
 
-fn server(metrics: &mut Vec<Metric>, status: &Status) {
-    let server = &status.snapshot.server;
-    let is_hung = server.state == ServerState::Hung;
-    let is_writable = status.check_writable().is_ok();
-    metrics.extend([
-        Metric::flag("ramd_postgres_up", status.server().is_ok(), "Whether the server responds"),
-        Metric::flag("ramd_postgres_hung", is_hung, "Whether the server runs and does not respond"),
-        Metric::flag(
-            "ramd_postgres_takes_writes",
-            is_writable,
-            "Whether the server accepts writes",
+fn cluster(status: &Status, page: &Page) -> Vec<Metric> {
+    let healthy = Cluster::seen_by(status).merge(Vec::new()).healthy_members() as f64;
+    let (primary, gauge, flag) = (page.primary_id.into(), Metric::gauge, Metric::flag);
+    let mut metrics = vec![
+        gauge("ramd_cluster_nodes_total", page.members.len() as f64, "Members of the cluster"),
+        gauge(
+            "ramd_cluster_healthy_nodes",
+            healthy,
+            "Members that respond and have the expected role",
         ),
-        Metric::gauge(
+        gauge("ramd_cluster_primary_node", primary, "Node id of the primary in the Raft log, or 0"),
+        flag("ramd_cluster_has_quorum", page.has_quorum, "Whether this node can reach a majority"),
+    ];
+    for member in &page.members {
+        let lag = lag_bytes(status, member.id).map(|bytes| bytes as f64);
+        let help = "WAL of the primary that the standby has not replayed";
+        let lag = known("ramd_replication_lag_bytes", lag, help);
+        let contact = last_contact_ms(status, member).map(|ms| ms as f64 / 1000.0);
+        let help = "Time since this node last heard from the member";
+        let both = lag.into_iter().chain(known("ramd_last_contact_seconds", contact, help));
+        let id = member.id.to_string();
+        metrics.extend(both.map(|metric| metric.with("node_id", &id).with("node", &member.name)));
+    }
+    metrics
+}
+
+fn server(status: &Status) -> impl Iterator<Item = Metric> {
+    let (own, disk, server) = (&status.snapshot.server, status.snapshot.disk, status.server().ok());
+    let (hangs, writes) = (own.state == ServerState::Hung, status.check_writable().is_ok());
+    let standby = server.filter(|server| server.in_recovery);
+    let streams = standby.map(|standby| u8::from(standby.streaming).into());
+    let lag = standby.and_then(|standby| standby.lag_seconds);
+    let (timeline, lsn) = server.map(|own| (own.timeline.into(), own.lsn as f64)).unzip();
+    let (free, size) = disk.map(|disk| (disk.free_bytes as f64, disk.total_bytes as f64)).unzip();
+    let always = [
+        Metric::flag("ramd_postgres_up", server.is_some(), "Whether the server responds"),
+        Metric::flag("ramd_postgres_hung", hangs, "Whether the server runs and does not respond"),
+        Metric::flag("ramd_postgres_takes_writes", writes, "Whether the server accepts writes"),
+    ];
+    let others = [
+        known(
             "ramd_probe_seconds",
-            server.probe_us as f64 / 1e6,
+            Some(own.probe_us as f64 / 1e6),
             "Duration of the latest probe",
         ),
-    ]);
-    if let Ok(server) = status.server() {
-        metrics.extend([
-            Metric::gauge(
-                "ramd_postgres_timeline",
-                f64::from(server.timeline),
-                "Timeline of the server",
-            ),
-            Metric::gauge(
-                "ramd_postgres_wal_bytes",
-                server.lsn as f64,
-                "WAL position of the server",
-            ),
-        ]);
-        if server.in_recovery {
-            let help = "Whether this standby streams from the primary";
-            metrics.push(Metric::flag("ramd_replication_streaming", server.streaming, help));
-            let help = "Age of the data on this standby";
-            let lag = server.lag_seconds;
-            metrics.extend(lag.map(|lag| Metric::gauge("ramd_replication_lag_seconds", lag, help)));
-        }
-    }
-    if let Some(disk) = status.snapshot.disk {
-        let (free, total) = (disk.free_bytes as f64, disk.total_bytes as f64);
-        metrics.extend([
-            Metric::gauge("ramd_disk_free_bytes", free, "Free space for the data directory"),
-            Metric::gauge(
-                "ramd_disk_size_bytes",
-                total,
-                "Size of the file system of the data directory",
-            ),
-        ]);
-    }
+        known("ramd_postgres_timeline", timeline, "Timeline of the server"),
+        known("ramd_postgres_wal_bytes", lsn, "WAL position of the server"),
+        known(
+            "ramd_replication_streaming",
+            streams,
+            "Whether this standby streams from the primary",
+        ),
+        known("ramd_replication_lag_seconds", lag, "Age of the data on this standby"),
+        known("ramd_disk_free_bytes", free, "Free space for the data directory"),
+        known("ramd_disk_size_bytes", size, "Size of the file system of the data directory"),
+    ];
+    always.into_iter().chain(others.into_iter().flatten())
+}
+
+fn site(site: &SiteState) -> impl Iterator<Item = Metric> + use<> {
+    let (has_problem, flag) = (site.problem().is_some(), Metric::flag);
+    let always = [
+        flag("ramd_site_standby", site.follows(), "Whether this is the standby site"),
+        flag("ramd_site_problem", has_problem, "Whether the sites lack contact, or have one role"),
+    ];
+    let help = "Known WAL of the primary site that the standby site lacks";
+    let bytes = known("ramd_site_lag_bytes", site.link.lag_bytes.map(|lag| lag as f64), help);
+    let help = "Time since the standby site was last known to have all WAL";
+    let seconds = known("ramd_site_lag_seconds", site.link.lag_seconds, help);
+    always.into_iter().chain(bytes).chain(seconds)
 }
 
 fn http(metrics: &mut Vec<Metric>, traffic: &Traffic) {

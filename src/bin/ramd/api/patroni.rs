@@ -161,74 +161,39 @@ pub fn metrics(status: &Status) -> Vec<Metric> {
     let standby = server.filter(|server| server.in_recovery);
     let primary = server.filter(|server| !server.in_recovery);
     let leader = status.page.as_ref().ok().and_then(|page| page.member(page.leader));
-    let heard_us = leader.and_then(|leader| leader.last_contact_unix_us).unwrap_or(0);
-    let replayed = standby.and_then(|standby| standby.lag_seconds);
-    let replayed_at = replayed.map_or(0.0, |age| status.unix_ms as f64 / 1000.0 - age);
+    let heard = leader.and_then(|leader| leader.last_contact_unix_us).unwrap_or(0) as f64 / 1e6;
+    let age = standby.and_then(|standby| standby.lag_seconds);
+    let replayed_at = age.map_or(0.0, |age| status.unix_ms as f64 / 1000.0 - age);
     let started = server.map_or(0.0, |server| server.started_unix_ms as f64 / 1000.0);
-    let position = |lsn: Option<u64>| lsn.unwrap_or(0) as f64;
-    let version = server.map_or(0.0, |server| f64::from(server.version));
-    let timeline = server.map_or(0.0, |server| f64::from(server.timeline));
+    let (received, replayed) = standby.map_or((0, 0), |own| (own.received_lsn, own.lsn));
+    let written = primary.map_or(0, |primary| primary.lsn);
+    let [received, replayed, written] = [received, replayed, written].map(|lsn| lsn as f64);
+    let (version, timeline) = server.map_or((0, 0), |own| (own.version, own.timeline));
+    let (is_paused, streams) = standby.map_or((false, false), |s| (s.replay_paused, s.streaming));
+    let (writes, is_replica) =
+        (status.check_writable().is_ok(), standby.is_some() && !status.leads_site());
+    let is_pending = server.is_some_and(|server| server.pending_restart);
     let is_synchronous = Check::Sync.run(status, &Query::default()).is_ok();
     let (number, flag) = (Metric::gauge, Metric::flag);
     let metrics = [
         flag("patroni_postgres_running", server.is_some(), "Whether the server responds"),
         number("patroni_postmaster_start_time", started, "Start of the server, or 0"),
-        flag(
-            "patroni_primary",
-            status.check_writable().is_ok(),
-            "Whether the server accepts writes",
-        ),
+        flag("patroni_primary", writes, "Whether the server accepts writes"),
         flag("patroni_standby_leader", status.leads_site(), "Whether it leads a standby site"),
-        flag(
-            "patroni_replica",
-            standby.is_some() && !status.leads_site(),
-            "Whether the server is a standby that does not lead a site",
-        ),
+        flag("patroni_replica", is_replica, "Whether it is a standby that does not lead a site"),
         flag("patroni_sync_standby", is_synchronous, "Whether commits may wait for this standby"),
         flag("patroni_quorum_standby", is_synchronous, "The same"),
-        number(
-            "patroni_xlog_location",
-            position(primary.map(|server| server.lsn)),
-            "WAL position of a primary, or 0",
-        ),
-        number(
-            "patroni_xlog_received_location",
-            position(standby.map(|server| server.received_lsn)),
-            "End of the WAL that a standby has received, or 0",
-        ),
-        number(
-            "patroni_xlog_replayed_location",
-            position(standby.map(|server| server.lsn)),
-            "End of the WAL that a standby has replayed, or 0",
-        ),
-        number(
-            "patroni_xlog_replayed_timestamp",
-            replayed_at,
-            "Time up to which a standby has replayed, or 0",
-        ),
-        flag(
-            "patroni_xlog_paused",
-            standby.is_some_and(|server| server.replay_paused),
-            "Whether replay is paused",
-        ),
-        flag(
-            "patroni_postgres_streaming",
-            standby.is_some_and(|server| server.streaming),
-            "Whether this standby streams from the primary",
-        ),
-        number("patroni_postgres_server_version", version, "server_version_num, or 0"),
-        number("patroni_postgres_timeline", timeline, "Timeline of the server, or 0"),
+        number("patroni_xlog_location", written, "WAL position of a primary, or 0"),
+        number("patroni_xlog_received_location", received, "End of a standby's received WAL, or 0"),
+        number("patroni_xlog_replayed_location", replayed, "End of a standby's replayed WAL, or 0"),
+        number("patroni_xlog_replayed_timestamp", replayed_at, "Time of the replayed WAL, or 0"),
+        flag("patroni_xlog_paused", is_paused, "Whether replay is paused"),
+        flag("patroni_postgres_streaming", streams, "Whether the standby streams from the primary"),
+        number("patroni_postgres_server_version", version.into(), "server_version_num, or 0"),
+        number("patroni_postgres_timeline", timeline.into(), "Timeline of the server, or 0"),
         flag("patroni_cluster_unlocked", leader.is_none(), "Whether there is no Raft leader"),
-        number(
-            "patroni_dcs_last_seen",
-            heard_us as f64 / 1e6,
-            "Last contact with the Raft leader, or 0",
-        ),
-        flag(
-            "patroni_pending_restart",
-            server.is_some_and(|server| server.pending_restart),
-            "Whether a changed setting needs a restart",
-        ),
+        number("patroni_dcs_last_seen", heard, "Last contact with the Raft leader, or 0"),
+        flag("patroni_pending_restart", is_pending, "Whether a changed setting needs a restart"),
         flag("patroni_is_paused", snapshot.orders.paused, "Whether automatic failover is paused"),
     ];
     let label = |metric: Metric| {

@@ -223,11 +223,7 @@ fn operations(api: &Api, _: &Request) -> Response {
 
 fn operation(api: &Api, id: &str) -> Response {
     match id.parse().ok().and_then(|id| api.operations.get(id)) {
-        Some(operation) => envelope::answer(
-            200,
-            &operation.name.clone(),
-            OneOperation { operation: Some(operation) },
-        ),
+        Some(it) => envelope::answer(200, &it.name.clone(), OneOperation { operation: Some(it) }),
         None => ApiError::new(404, "not_found", "this operation is unknown").response(),
     }
 }
@@ -268,10 +264,7 @@ fn logs(api: &Api, request: &Request) -> Response {
         );
         let rows = api.logs.query(&Target::local(&api.daemon)?, &sql, LOGS_TIMEOUT);
         let rows = rows.map_err(|error| ApiError::new(503, "no_server", error.to_string()))?;
-        Ok(envelope::answer(
-            200,
-            "log lines, oldest first",
-            Log { lines: rows.iter().map(line).collect() },
-        ))
+        let lines = rows.iter().map(line).collect();
+        Ok(envelope::answer(200, "log lines, oldest first", Log { lines }))
     })
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::client::{Answer, Client};
-use super::{Connection, Exit, Failure, Mode, pretty, print};
+use super::{Exit, Failure, How, pretty, print};
 use crate::model::answer::{DryRun, OneOperation};
 use crate::model::change::{Change, NodeName};
 use crate::model::former;
@@ -22,37 +22,35 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval of lines about the progress in a file.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Requests a change from any node that can execute it.
-pub fn run(connection: &Connection, change: Change, mode: Mode) -> Result<Exit, Failure> {
-    run_on(&Client::new(connection)?.with_members()?, change, connection.json, mode)
-}
+impl How {
+    /// Requests a change from any node that can execute it.
+    pub(super) fn request(&self, change: Change) -> Result<Exit, Failure> {
+        self.request_at(&Client::new(&self.connection)?.with_members()?, change)
+    }
 
-/// Waits for the end of a change. Prints its progress to standard error, and the outcome to
-/// standard output.
-pub fn run_on(
-    client: &Client,
-    mut change: Change,
-    as_json: bool,
-    mode: Mode,
-) -> Result<Exit, Failure> {
-    if mode.dry_run {
-        let answer = dry_run(client, &change)?;
-        print(&if as_json { pretty(&answer.body) } else { answer.message() + "\n" });
-        return Ok(Exit::Success);
-    }
-    let mut query = "wait=false".to_owned();
-    if change.interrupts() && !mode.yes {
-        let DryRun { would, plan, candidate: shown, .. } = dry_run(client, &change)?.data()?;
-        confirm(&would)?;
-        query.extend(plan.map(|id| format!("&plan={id}")));
-        // Another standby may be ahead by now.
-        if let Change::Switchover { candidate: candidate @ None, .. } = &mut change {
-            *candidate = shown.map(|id| NodeName(id.to_string()));
+    /// Waits for the end of a change. Prints its progress to standard error, and the outcome to
+    /// standard output.
+    pub(super) fn request_at(&self, client: &Client, mut change: Change) -> Result<Exit, Failure> {
+        let as_json = self.connection.json;
+        if self.mode.dry_run {
+            let answer = dry_run(client, &change)?;
+            print(&if as_json { pretty(&answer.body) } else { answer.message() + "\n" });
+            return Ok(Exit::Success);
         }
+        let mut query = "wait=false".to_owned();
+        if change.interrupts() && !self.mode.yes {
+            let DryRun { would, plan, candidate: shown, .. } = dry_run(client, &change)?.data()?;
+            confirm(&would)?;
+            query.extend(plan.map(|id| format!("&plan={id}")));
+            // Another standby may be ahead by now.
+            if let Change::Switchover { candidate: candidate @ None, .. } = &mut change {
+                *candidate = shown.map(|id| NodeName(id.to_string()));
+            }
+        }
+        let answer = send(client, &change, &query)?.expect(202)?;
+        let id = answer.data::<OneOperation>()?.operation.map_or(0, |operation| operation.id);
+        follow(&client.only(&answer.url), as_json, id)
     }
-    let answer = send(client, &change, &query)?.expect(202)?;
-    let id = answer.data::<OneOperation>()?.operation.map_or(0, |operation| operation.id);
-    follow(&client.only(&answer.url), as_json, id)
 }
 
 pub fn dry_run(client: &Client, change: &Change) -> Result<Answer, Failure> {
@@ -105,10 +103,8 @@ fn follow(client: &Client, as_json: bool, id: u64) -> Result<Exit, Failure> {
         let answer = match client.get(&format!("/api/v1/operations/{id}")) {
             Ok(answer) => answer,
             Err(failure) if Instant::now() >= deadline => {
-                return Err(Failure::new(
-                    Exit::NoAnswer,
-                    format!("the outcome is unknown: {failure}"),
-                ));
+                let message = format!("the outcome is unknown: {failure}");
+                return Err(Failure::new(Exit::NoAnswer, message));
             }
             Err(_) => {
                 sleep(POLL_INTERVAL);
@@ -183,18 +179,12 @@ mod tests {
         Ok(Answer { url: String::new(), status, body: json!({ "data": { "reason": reason } }) })
     }
 
-    #[test]
-    fn a_request_is_repeated_while_the_next_leader_is_elected() {
-        let mut answers =
-            vec![answer(202, ""), answer(503, "no_quorum"), answer(409, "no_primary")];
-        let last = repeat_while_refused(|| answers.pop().expect("an answer"), || Some(json!(1)));
-        assert_eq!((last.ok().map(|answer| answer.status), answers.len()), (Some(202), 0));
-    }
-
     /// `restart --all` moves the primary right after it has restarted the standbys.
     #[test]
-    fn a_switchover_is_repeated_until_the_leader_reaches_a_restarted_standby() {
-        let mut answers = vec![answer(202, ""), answer(409, "no_candidate")];
+    fn a_request_is_repeated_until_there_is_a_leader_that_reaches_the_standbys() {
+        let refusals = ["", "no_candidate", "no_quorum", "no_primary"];
+        let mut answers =
+            Vec::from(refusals.map(|why| answer(if why.is_empty() { 202 } else { 409 }, why)));
         let last = repeat_while_refused(|| answers.pop().expect("an answer"), || Some(json!(1)));
         assert_eq!((last.ok().map(|answer| answer.status), answers.len()), (Some(202), 0));
     }

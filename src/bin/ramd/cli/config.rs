@@ -16,7 +16,7 @@ use serde_json::json;
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, find};
 use super::show::text;
-use super::{Connection, Exit, Failure, Mode, pretty, print, restart};
+use super::{Connection, Exit, Failure, How, pretty, print, restart};
 use crate::base::clock::unix_ms;
 use crate::model::change::{Change, NodeName};
 use crate::model::member::{Member, State};
@@ -30,8 +30,11 @@ const NO_LOGIN: &str = "ramd cannot log in, so the values in force are unknown";
 pub enum Command {
     /// Show the settings and where nodes differ. With --node: all that are in force there
     Show {
+        /// The id or name of one node, instead of all.
+        #[arg(long)]
+        node: Option<String>,
         #[command(flatten)]
-        scope: Scope,
+        connection: Connection,
     },
     /// Change settings of PostgreSQL or pgraft
     Set {
@@ -39,8 +42,6 @@ pub enum Command {
         settings: Vec<(String, String)>,
         #[command(flatten)]
         scope: Scope,
-        #[command(flatten)]
-        mode: Mode,
     },
     /// Remove settings, so that the files of each node count again
     Unset {
@@ -48,16 +49,9 @@ pub enum Command {
         names: Vec<String>,
         #[command(flatten)]
         scope: Scope,
-        #[command(flatten)]
-        mode: Mode,
     },
     /// Change settings in $VISUAL or $EDITOR
-    Edit {
-        #[command(flatten)]
-        scope: Scope,
-        #[command(flatten)]
-        mode: Mode,
-    },
+    Edit(Scope),
 }
 
 #[derive(Args, Debug)]
@@ -66,29 +60,29 @@ pub struct Scope {
     #[arg(long)]
     node: Option<String>,
     #[command(flatten)]
-    connection: Connection,
+    how: How,
 }
 
 type Answers = Vec<(Member, Result<NodeSettings, Failure>)>;
 
 pub fn run(command: &Command) -> Result<Exit, Failure> {
     match command {
-        Command::Show { scope } => show(scope),
-        Command::Set { settings, scope, mode } => {
+        Command::Show { node, connection } => show(node.as_deref(), connection),
+        Command::Set { settings, scope } => {
             let changes = settings.iter().cloned().map(|(name, value)| (name, Some(value)));
-            change(scope, &changes.collect(), *mode)
+            change(scope, &changes.collect())
         }
-        Command::Unset { names, scope, mode } => {
-            change(scope, &names.iter().map(|name| (name.clone(), None)).collect(), *mode)
+        Command::Unset { names, scope } => {
+            change(scope, &names.iter().map(|name| (name.clone(), None)).collect())
         }
-        Command::Edit { scope, mode } => edit(scope, *mode),
+        Command::Edit(scope) => edit(scope),
     }
 }
 
 /// `pgraftctl restart --pending`.
-pub fn restart_pending(connection: &Connection, mode: Mode) -> Result<Exit, Failure> {
+pub fn restart_pending(how: &How) -> Result<Exit, Failure> {
     let mut pending = Vec::new();
-    for (member, settings) in applied(&Client::new(connection)?)? {
+    for (member, settings) in applied(&Client::new(&how.connection)?)? {
         // A server that is down gets the settings when it starts.
         if !member.is_up() && member.state != State::Rejecting {
             continue;
@@ -105,7 +99,7 @@ pub fn restart_pending(connection: &Connection, mode: Mode) -> Result<Exit, Fail
         eprintln!("No restart is pending.");
         return Ok(Exit::Success);
     }
-    restart::all(connection, Some(&pending), mode)
+    restart::all(how, Some(&pending))
 }
 
 fn read(client: &Client) -> Result<NodeSettings, Failure> {
@@ -186,7 +180,7 @@ fn remarks(answers: &Answers, counts: impl Fn(&str) -> bool) -> String {
     out
 }
 
-fn show(Scope { node, connection }: &Scope) -> Result<Exit, Failure> {
+fn show(node: Option<&str>, connection: &Connection) -> Result<Exit, Failure> {
     let client = Client::new(connection)?;
     if let Some(node) = node {
         let own = json!(read(&client_of(&client, find(&client.cluster()?, node)?)?)?);
@@ -212,24 +206,19 @@ fn show(Scope { node, connection }: &Scope) -> Result<Exit, Failure> {
     Ok(Exit::Success)
 }
 
-fn change(
-    Scope { node, connection }: &Scope,
-    changes: &SettingChanges,
-    mode: Mode,
-) -> Result<Exit, Failure> {
-    let change =
-        Change::SetSettings { node: node.clone().map(NodeName), settings: changes.clone() };
-    let exit = super::change::run(connection, change, mode)?;
-    if !mode.dry_run && !connection.json {
+fn change(Scope { node, how }: &Scope, changes: &SettingChanges) -> Result<Exit, Failure> {
+    let (node, settings) = (node.clone().map(NodeName), changes.clone());
+    let exit = how.request(Change::SetSettings { node, settings })?;
+    if !how.mode.dry_run && !how.connection.json {
         let is_changed = |name: &str| changes.keys().any(|key| key.eq_ignore_ascii_case(name));
-        print(&remarks(&applied(&Client::new(connection)?)?, is_changed));
+        print(&remarks(&applied(&Client::new(&how.connection)?)?, is_changed));
     }
     Ok(exit)
 }
 
 /// Requests only what the user has changed, so that other changes in the meantime stay.
-fn edit(scope: &Scope, mode: Mode) -> Result<Exit, Failure> {
-    let client = Client::new(&scope.connection)?.with_members()?;
+fn edit(scope: &Scope) -> Result<Exit, Failure> {
+    let client = Client::new(&scope.how.connection)?.with_members()?;
     let cluster = client.cluster()?;
     let node = scope.node.as_ref().map(|node| find(&cluster, node)).transpose()?;
     let old = values(&read(&client)?, node.map(|member| member.id));
@@ -243,11 +232,8 @@ fn edit(scope: &Scope, mode: Mode) -> Result<Exit, Failure> {
     let names = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
     let changes: SettingChanges =
         names.map(|name| (name.clone(), new.get(name).cloned())).collect();
-    let exit = if changes.is_empty() {
-        Exit::Success
-    } else {
-        change(scope, &changes, mode).map_err(kept)?
-    };
+    let exit =
+        if changes.is_empty() { Exit::Success } else { change(scope, &changes).map_err(kept)? };
     if exit == Exit::Success {
         let _ = fs::remove_file(&path); // the editor may have done that
     }

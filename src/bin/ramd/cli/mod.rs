@@ -133,14 +133,9 @@ pub enum Command {
     },
     /// Show only the nodes. A former command, which scripts may use
     #[command(hide = true)]
-    Members {
-        #[command(flatten)]
-        connection: Connection,
-    },
+    Members(Connection),
     /// Move the primary to another node without data loss
     Switchover {
-        #[command(flatten)]
-        connection: Connection,
         /// The id or name of the next primary. Default: the standby with the highest priority,
         /// unless it is far behind.
         #[arg(short, long, short_alias = 'c', visible_alias = "candidate", value_name = "NODE")]
@@ -155,127 +150,81 @@ pub enum Command {
         #[arg(long, conflicts_with_all = ["to", "leader", "at"])]
         cancel: bool,
         #[command(flatten)]
-        mode: Mode,
+        how: How,
     },
     /// Replace the primary, even if it is lost and this loses data
     Failover {
-        #[command(flatten)]
-        connection: Connection,
         /// The id or name of the next primary. Default: the standby with the most WAL if the
         /// primary is lost, and otherwise as in a switchover.
         #[arg(short, long, short_alias = 'c', visible_alias = "candidate", value_name = "NODE")]
         to: Option<String>,
         #[command(flatten)]
-        mode: Mode,
+        how: How,
     },
     /// Pause automatic failover on all nodes
     Pause {
-        #[command(flatten)]
-        connection: Connection,
         /// Resume it after this time, such as 90m or 1h.
         #[arg(long = "for", value_name = "DURATION", value_parser = times::parse_duration)]
         duration: Option<Duration>,
         #[command(flatten)]
-        mode: Mode,
+        how: How,
     },
     /// Resume automatic failover on all nodes
-    Resume {
-        #[command(flatten)]
-        connection: Connection,
-        #[command(flatten)]
-        mode: Mode,
-    },
+    Resume(How),
     /// Start PostgreSQL
-    Start {
-        #[command(flatten)]
-        connection: Connection,
-        #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        mode: Mode,
-    },
+    Start(Servers),
     /// Stop PostgreSQL. It stays down until a user starts it
-    Stop {
-        #[command(flatten)]
-        connection: Connection,
-        #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        mode: Mode,
-    },
+    Stop(Servers),
     /// Restart PostgreSQL. With --all: the standbys, then a switchover, then the old primary
     Restart {
         #[command(flatten)]
-        connection: Connection,
-        #[command(flatten)]
-        target: Target,
+        servers: Servers,
         /// Like --all, but only the servers whose changed settings need it.
         #[arg(long, group = "Target")]
         pending: bool,
-        #[command(flatten)]
-        mode: Mode,
     },
     /// Reload the configuration of PostgreSQL
-    Reload {
-        #[command(flatten)]
-        connection: Connection,
-        #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        mode: Mode,
-    },
+    Reload(Servers),
     /// Replace the data of a standby by a new copy of the primary
     Reinit {
-        #[command(flatten)]
-        connection: Connection,
         /// The id or name of the node.
         node: String,
         #[command(flatten)]
-        mode: Mode,
+        how: How,
     },
     /// Add a node whose server is a standby with pgraft. `ramd --join` also makes the standby
     Join {
-        #[command(flatten)]
-        connection: Connection,
         /// raft_node_id of the new node.
         id: u32,
         /// The host:port at which the other nodes reach it for Raft.
         address: String,
         #[command(flatten)]
-        mode: Mode,
+        how: How,
     },
     /// Show or change the roles of a node
     Node {
-        #[command(flatten)]
-        connection: Connection,
         /// The id or name of the node.
         node: String,
         #[command(flatten)]
         roles: roles::Options,
         #[command(flatten)]
-        mode: Mode,
+        how: How,
     },
     /// Show or change the settings of the cluster
-    Config {
-        #[command(subcommand)]
-        command: config::Command,
-    },
+    #[command(subcommand)]
+    Config(config::Command),
     /// Show or change which of two sites accepts writes
-    Site {
-        #[command(subcommand)]
-        command: site::Command,
-    },
+    #[command(subcommand)]
+    Site(site::Command),
     /// Remove a node from the cluster. Its data remains
     Remove {
-        #[command(flatten)]
-        connection: Connection,
         /// The id or name of the node.
         node: String,
         /// Also if the node is the primary, or the cluster loses its majority.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        mode: Mode,
+        how: How,
     },
     /// Show what happened in the cluster
     History {
@@ -300,15 +249,29 @@ pub enum Command {
         follow: bool,
     },
     /// Look on every node for what would make a failover fail
-    Doctor {
-        #[command(flatten)]
-        connection: Connection,
-    },
+    Doctor(Connection),
     /// Print completions for a shell
     Completions { shell: Shell },
     /// Write the man pages to a directory
     #[command(hide = true)]
     Man { directory: PathBuf },
+}
+
+/// The options of all commands that request a change.
+#[derive(Args, Clone, Debug)]
+pub struct How {
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    mode: Mode,
+}
+
+#[derive(Args, Debug)]
+pub struct Servers {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    how: How,
 }
 
 #[derive(Args, Clone, Copy, Debug)]
@@ -389,59 +352,41 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Status { connection, interval, .. } => {
             watch(connection, Duration::from_secs(*interval))
         }
-        Command::Members { connection } => members(connection),
-        Command::Switchover { connection, cancel: true, mode, .. } => {
-            servers::cancel(connection, *mode)
-        }
-        Command::Switchover { connection, to, leader, at, mode, .. } => {
-            if let Some(at) = at.filter(|_| !connection.json) {
+        Command::Members(connection) => members(connection),
+        Command::Switchover { cancel: true, how, .. } => servers::cancel(how),
+        Command::Switchover { to, leader, at, how, .. } => {
+            if let Some(at) = at.filter(|_| !how.connection.json) {
                 eprintln!("The switchover is for {}.", times::local(at));
             }
             let (leader, candidate, at_unix_ms) = (named(leader), named(to), at.map(Whole));
-            change::run(connection, Change::Switchover { leader, candidate, at_unix_ms }, *mode)
+            how.request(Change::Switchover { leader, candidate, at_unix_ms })
         }
-        Command::Failover { connection, to, mode } => {
-            change::run(connection, Change::Failover { candidate: named(to) }, *mode)
-        }
-        Command::Pause { connection, duration, mode } => {
+        Command::Failover { to, how } => how.request(Change::Failover { candidate: named(to) }),
+        Command::Pause { duration, how } => {
             let duration_ms = duration.map(|time| Whole(time.as_millis() as u64));
-            change::run(connection, Change::Pause { duration_ms }, *mode)
+            how.request(Change::Pause { duration_ms })
         }
-        Command::Resume { connection, mode } => change::run(connection, Change::Resume {}, *mode),
-        Command::Start { connection, target, mode } => {
-            servers::run(connection, Start, target, *mode)
+        Command::Resume(how) => how.request(Change::Resume {}),
+        Command::Start(servers) => servers.run(Start),
+        Command::Stop(servers) => servers.run(Stop),
+        Command::Site(command) => site::run(command),
+        Command::Config(command) => config::run(command),
+        Command::Restart { servers, pending: true } => config::restart_pending(&servers.how),
+        Command::Restart { servers, .. } => servers.run(Restart),
+        Command::Reload(servers) => servers.run(Reload),
+        Command::Reinit { node, how } => servers::one(how, Reinit, node),
+        Command::Join { id, address, how } => {
+            how.request(Change::AddNode { id: Whole((*id).into()), address: address.clone() })
         }
-        Command::Stop { connection, target, mode } => servers::run(connection, Stop, target, *mode),
-        Command::Site { command } => site::run(command),
-        Command::Config { command } => config::run(command),
-        Command::Restart { connection, pending: true, mode, .. } => {
-            config::restart_pending(connection, *mode)
+        Command::Node { node, roles, how } => roles::run(how, node, roles),
+        Command::Remove { node, force, how } => {
+            how.request(Change::RemoveNode { node: NodeName(node.clone()), force: *force })
         }
-        Command::Restart { connection, target, mode, .. } => {
-            servers::run(connection, Restart, target, *mode)
-        }
-        Command::Reload { connection, target, mode } => {
-            servers::run(connection, Reload, target, *mode)
-        }
-        Command::Reinit { connection, node, mode } => servers::one(connection, Reinit, node, *mode),
-        Command::Join { connection, id, address, mode } => change::run(
-            connection,
-            Change::AddNode { id: Whole((*id).into()), address: address.clone() },
-            *mode,
-        ),
-        Command::Node { connection, node, roles, mode } => {
-            roles::run(connection, node, roles, *mode)
-        }
-        Command::Remove { connection, node, force, mode } => change::run(
-            connection,
-            Change::RemoveNode { node: NodeName(node.clone()), force: *force },
-            *mode,
-        ),
         Command::History { connection, lines } => logs::history(connection, *lines),
         Command::Logs { connection, node, lines, follow } => {
             logs::run(connection, node.as_deref(), *lines, *follow)
         }
-        Command::Doctor { connection } => doctor::run(connection),
+        Command::Doctor(connection) => doctor::run(connection),
         Command::Completions { shell } => {
             print(&generate::completions(*shell));
             Ok(Exit::Success)

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
-use super::{Connection, Exit, Failure, Mode, change};
+use super::{Exit, Failure, How, change};
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, Command, NodeName, Whole};
 use crate::model::member::{Member, State};
@@ -14,17 +14,16 @@ use crate::model::member::{Member, State};
 /// How long a restarted server may need until it does its work again.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-struct Restart {
+struct Restart<'a> {
     client: Client,
-    as_json: bool,
-    mode: Mode,
+    how: &'a How,
 }
 
 /// The standbys come first, and then a switchover. But a standby cannot run with a lower
 /// `max_connections` or the like than its primary, so the primary has to lower these first.
 /// `only` names the nodes that need a restart.
-pub fn all(connection: &Connection, only: Option<&[u32]>, mode: Mode) -> Result<Exit, Failure> {
-    let restart = Restart { client: Client::new(connection)?, as_json: connection.json, mode };
+pub fn all(how: &How, only: Option<&[u32]>) -> Result<Exit, Failure> {
+    let restart = Restart { client: Client::new(&how.connection)?, how };
     let cluster = restart.client.cluster()?;
     if cluster.pause {
         // ramd would not make the old primary a standby.
@@ -62,25 +61,23 @@ pub fn all(connection: &Connection, only: Option<&[u32]>, mode: Mode) -> Result<
     Ok(Exit::Success)
 }
 
-impl Restart {
+impl Restart<'_> {
     /// Has the node check its files. Returns how its limits compare with those of the running
     /// primary.
     fn check(&self, member: &Member) -> Result<Vec<Ordering>, Failure> {
         let restart = Change::Server { command: Command::Restart, node: member.id.to_string() };
-        let answer =
-            change::dry_run(&client_of(&self.client, member)?, &restart).map_err(|failure| {
-                Failure {
-                    message: format!("cannot restart {}: {}", member.name, failure.message),
-                    ..failure
-                }
-            })?;
+        let named = |failure: Failure| {
+            let message = format!("cannot restart {}: {}", member.name, failure.message);
+            Failure { message, ..failure }
+        };
+        let answer = change::dry_run(&client_of(&self.client, member)?, &restart).map_err(named)?;
         let limits = answer.data::<DryRun>()?.limits.unwrap_or_default();
         Ok(limits.values().map(|limit| limit.configured.cmp(&limit.primary)).collect())
     }
 
     fn server(&self, member: &Member) -> Result<(), Failure> {
         eprintln!("{}:", member.name);
-        expect(control(&self.client, member, Command::Restart, self.as_json, self.mode)?)
+        expect(control(self.how, &self.client, member, Command::Restart)?)
     }
 
     fn standby(&self, member: &Member) -> Result<(), Failure> {
@@ -90,7 +87,7 @@ impl Restart {
 
     /// After the switchover, ramd restarts the former primary as a standby.
     fn primary_by_switchover(&self, primary: &Member) -> Result<(), Failure> {
-        if self.mode.dry_run {
+        if self.how.mode.dry_run {
             return self.server(primary);
         }
         let leader = Some(NodeName(primary.id.to_string()));
@@ -112,7 +109,7 @@ impl Restart {
     }
 
     fn change(&self, change: Change) -> Result<(), Failure> {
-        expect(change::run_on(&self.client.with_members()?, change, self.as_json, self.mode)?)
+        expect(self.how.request(change)?)
     }
 
     fn state_of(&self, member: &Member) -> Result<Member, Failure> {
@@ -121,7 +118,7 @@ impl Restart {
 
     fn wait_until(&self, member: &Member, holds: impl Fn(&Member) -> bool) -> Result<(), Failure> {
         let deadline = Instant::now() + TIMEOUT;
-        while !self.mode.dry_run && !holds(&self.state_of(member)?) {
+        while !self.how.mode.dry_run && !holds(&self.state_of(member)?) {
             if Instant::now() >= deadline {
                 let message = format!(
                     "{} does not take part in the cluster again; the other nodes were not changed",

@@ -10,7 +10,7 @@ use super::client::Client;
 use super::servers::find;
 use super::show::text;
 use super::times::parse_duration;
-use super::{Connection, Exit, Failure, Mode, change, pretty, print};
+use super::{Exit, Failure, How, pretty, print};
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, RoleValues};
@@ -44,21 +44,12 @@ fn delay(text: &str) -> Result<Duration, String> {
     if is_zero { Ok(Duration::ZERO) } else { parse_duration(text) }
 }
 
-pub fn run(
-    connection: &Connection,
-    node: &str,
-    new: &Options,
-    mode: Mode,
-) -> Result<Exit, Failure> {
+pub fn run(how: &How, node: &str, new: &Options) -> Result<Exit, Failure> {
     if *new == Options::default() {
-        let cluster = Client::new(connection)?.cluster()?;
+        let cluster = Client::new(&how.connection)?.cluster()?;
         let member = find(&cluster, node)?;
-        let usual = || format!("{}: default roles\n", member.name);
-        print(&if connection.json {
-            pretty(&member.roles)
-        } else {
-            line(member).unwrap_or_else(usual)
-        });
+        let text = line(member).unwrap_or(format!("{}: default roles\n", member.name));
+        print(&if how.connection.json { pretty(&member.roles) } else { text });
         return Ok(Exit::Success);
     }
     let roles = RoleValues {
@@ -69,7 +60,7 @@ pub fn run(
         apply_delay_ms: new.apply_delay.map(|delay| delay.as_millis() as u64),
         replicate_from: new.replicate_from.clone(),
     };
-    change::run(connection, Change::SetRoles { node: NodeName(node.to_owned()), roles }, mode)
+    how.request(Change::SetRoles { node: NodeName(node.to_owned()), roles })
 }
 
 /// The lines of `pgraftctl status` that say where commits are, and who has special roles.

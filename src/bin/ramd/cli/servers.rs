@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::client::Client;
-use super::{Connection, Exit, Failure, Mode, Target, change, restart};
+use super::{Exit, Failure, How, Servers, restart};
 use crate::model::change::{Change, Command};
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, State};
@@ -15,29 +15,19 @@ use crate::model::member::{Member, State};
 const URL_TIMEOUT: Duration = Duration::from_secs(2);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-pub fn run(
-    connection: &Connection,
-    command: Command,
-    target: &Target,
-    mode: Mode,
-) -> Result<Exit, Failure> {
-    match &target.node {
-        Some(node) => one(connection, command, node, mode),
-        None if command == Command::Restart => restart::all(connection, None, mode),
-        None => all(connection, command, mode),
+impl Servers {
+    pub(super) fn run(&self, command: Command) -> Result<Exit, Failure> {
+        match &self.target.node {
+            Some(node) => one(&self.how, command, node),
+            None if command == Command::Restart => restart::all(&self.how, None),
+            None => all(&self.how, command),
+        }
     }
 }
 
-pub fn one(
-    connection: &Connection,
-    command: Command,
-    node: &str,
-    mode: Mode,
-) -> Result<Exit, Failure> {
-    let client = Client::new(connection)?;
-    let cluster = client.cluster()?;
-    let member = find(&cluster, node)?;
-    control(&client, member, command, connection.json, mode)
+pub fn one(how: &How, command: Command, node: &str) -> Result<Exit, Failure> {
+    let client = Client::new(&how.connection)?;
+    control(how, &client, find(&client.cluster()?, node)?, command)
 }
 
 pub fn find<'a>(cluster: &'a Cluster, node: &str) -> Result<&'a Member, Failure> {
@@ -70,19 +60,20 @@ pub fn client_of(client: &Client, member: &Member) -> Result<Client, Failure> {
 }
 
 pub fn control(
+    how: &How,
     client: &Client,
     member: &Member,
     command: Command,
-    as_json: bool,
-    mode: Mode,
 ) -> Result<Exit, Failure> {
-    let change = Change::Server { command, node: member.id.to_string() };
-    change::run_on(&client_of(client, member)?, change, as_json, mode)
+    how.request_at(
+        &client_of(client, member)?,
+        Change::Server { command, node: member.id.to_string() },
+    )
 }
 
 /// The primary is started first, and stopped last.
-fn all(connection: &Connection, command: Command, mode: Mode) -> Result<Exit, Failure> {
-    let client = Client::new(connection)?;
+fn all(how: &How, command: Command) -> Result<Exit, Failure> {
+    let client = Client::new(&how.connection)?;
     let cluster = client.cluster()?;
     let is_primary = |member: &Member| Some(member.id) == cluster.primary_id;
     let mut failure = None;
@@ -94,8 +85,7 @@ fn all(connection: &Connection, command: Command, mode: Mode) -> Result<Exit, Fa
             continue;
         }
         eprintln!("{}:", member.name);
-        let result = control(&client, member, command, connection.json, mode);
-        if let Err(error) = result.and_then(expect) {
+        if let Err(error) = control(how, &client, member, command).and_then(expect) {
             eprintln!("{error}");
             failure = Some(Failure::new(error.exit, "not all servers were changed"));
         }
@@ -111,17 +101,10 @@ pub fn expect(exit: Exit) -> Result<(), Failure> {
 }
 
 /// Cancels a planned switchover, whichever node remembers it.
-pub fn cancel(connection: &Connection, mode: Mode) -> Result<Exit, Failure> {
-    let client = Client::new(connection)?;
-    for member in &client.cluster()?.members {
-        if member.api_url.is_some() {
-            expect(change::run_on(
-                &client_of(&client, member)?,
-                Change::Cancel {},
-                connection.json,
-                mode,
-            )?)?;
-        }
+pub fn cancel(how: &How) -> Result<Exit, Failure> {
+    let client = Client::new(&how.connection)?;
+    for url in client.cluster()?.members.into_iter().filter_map(|member| member.api_url) {
+        expect(how.request_at(&client.only(&url), Change::Cancel {})?)?;
     }
     Ok(Exit::Success)
 }

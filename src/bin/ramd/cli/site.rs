@@ -6,7 +6,7 @@ use pgraft::size;
 
 use super::client::Client;
 use super::show::text;
-use super::{Connection, Exit, Failure, Mode, change, pretty, print};
+use super::{Connection, Exit, Failure, How, pretty, print};
 use crate::model::change::Change;
 use crate::model::cluster::Cluster;
 
@@ -16,19 +16,14 @@ const TIMEOUT_SECONDS: u64 = 30;
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Show the roles of both sites, and the lag between them
-    Status {
-        #[command(flatten)]
-        connection: Connection,
-    },
+    Status(Connection),
     /// Move the writes from the other site to this one
     Promote {
         /// Also if the other site does not answer. What only that one has is lost.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        connection: Connection,
-        #[command(flatten)]
-        mode: Mode,
+        how: How,
     },
     /// Make this cluster follow the other site
     Demote {
@@ -42,34 +37,23 @@ pub enum Command {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        connection: Connection,
-        #[command(flatten)]
-        mode: Mode,
+        how: How,
     },
     /// Forget the other site, and keep no more WAL for it
-    Detach {
-        #[command(flatten)]
-        connection: Connection,
-        #[command(flatten)]
-        mode: Mode,
-    },
+    Detach(How),
 }
 
 pub fn run(command: &Command) -> Result<Exit, Failure> {
-    let (change, connection, mode) = match command {
-        Command::Status { connection } => return status(connection),
-        Command::Promote { force, connection, mode } => {
-            (Change::PromoteSite { force: *force }, connection, mode)
+    let (change, mut how) = match command {
+        Command::Status(connection) => return status(connection),
+        Command::Promote { force, how } => (Change::PromoteSite { force: *force }, how.clone()),
+        &Command::Demote { ref follow, archive_only, force, ref how } => {
+            (Change::DemoteSite { follow: follow.clone(), archive_only, force }, how.clone())
         }
-        Command::Demote { follow, archive_only, force, connection, mode } => {
-            let (follow, archive_only, force) = (follow.clone(), *archive_only, *force);
-            (Change::DemoteSite { follow, archive_only, force }, connection, mode)
-        }
-        Command::Detach { connection, mode } => (Change::DetachSite {}, connection, mode),
+        Command::Detach(how) => (Change::DetachSite {}, how.clone()),
     };
-    let connection =
-        Connection { timeout: connection.timeout.max(TIMEOUT_SECONDS), ..connection.clone() };
-    change::run(&connection, change, *mode)
+    how.connection.timeout = how.connection.timeout.max(TIMEOUT_SECONDS);
+    how.request(change)
 }
 
 fn status(connection: &Connection) -> Result<Exit, Failure> {

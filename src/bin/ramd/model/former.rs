@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn events_and_the_reporter_keep_their_former() {
+    fn events_and_the_reporter_keep_their_former_names() {
         let mut body = json!({
             "reported_by": { "name": "db1", "outdated": null },
             "events": [{ "name": "stop", "detail": "requested", "duration_ms": 3, "count": 1 }],

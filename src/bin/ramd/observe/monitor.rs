@@ -145,7 +145,7 @@ fn probe_regularly(daemon: &Daemon, latest: &LatestProbe) {
                 interval.min(INTERVAL_OF_CHANGES)
             }
         };
-        *threads::lock(&latest) = result;
+        *threads::lock(latest) = result;
         sleep_until_next(started, interval);
     }
 }
@@ -173,7 +173,7 @@ impl Observer {
             let started = Instant::now();
             let (page, now_ns) = (self.monitor.read_page(), now_boottime_ns());
             let postmaster = self.server.postmaster();
-            let probe = threads::lock(&latest).clone();
+            let probe = threads::lock(latest).clone();
             self.publish(page, server_status(postmaster.as_ref(), probe), now_ns);
             let interval = self.monitor.latest().interval();
             sleep_until_next(started, interval.min(self.daemon.settings.monitor_interval));

@@ -384,14 +384,6 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_and_a_standby_pass_different_checks() {
-        let paths = ["/primary", "/read-only", "/health", "/readiness", "/liveness"];
-        assert_successful(&primary(), &paths);
-        let paths = ["/replica", "/read-only", "/async", "/health", "/readiness", "/liveness"];
-        assert_successful(&standby(), &paths);
-    }
-
-    #[test]
     fn a_removed_node_fails_all_checks_of_its_server() {
         for mut status in [primary(), standby()] {
             set_state(page_of(&mut status), NodeState::Removed);

@@ -1,10 +1,9 @@
-//! The two sites in the state of the cluster, and in the metrics.
+//! The two sites in the state of the cluster.
 
 use pgraft::cluster::SiteRole;
-use pgraft::metrics::Metric;
 
 use super::status::Status;
-use crate::model::cluster::{SiteLink, SiteState};
+use crate::model::cluster::SiteState;
 
 impl SiteState {
     /// `None` for a cluster without another site.
@@ -39,27 +38,5 @@ impl SiteState {
             }
             _ => None,
         }
-    }
-
-    pub fn metrics(&self) -> impl Iterator<Item = Metric> + use<> {
-        let SiteLink { lag_bytes, lag_seconds, .. } = &self.link;
-        let bytes = "Known WAL of the primary site that the standby site lacks";
-        let seconds = "Time since the standby site was last known to have all WAL";
-        [
-            Some(Metric::flag(
-                "ramd_site_standby",
-                self.follows(),
-                "Whether this is the standby site",
-            )),
-            Some(Metric::flag(
-                "ramd_site_problem",
-                self.problem().is_some(),
-                "Whether the sites lack contact, or have one role",
-            )),
-            lag_bytes.map(|lag| Metric::gauge("ramd_site_lag_bytes", lag as f64, bytes)),
-            lag_seconds.map(|lag| Metric::gauge("ramd_site_lag_seconds", lag, seconds)),
-        ]
-        .into_iter()
-        .flatten()
     }
 }
