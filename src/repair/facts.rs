@@ -60,8 +60,8 @@ impl Facts {
         Ok(self.records.to(Step::Ask(Question::MissingRecord))?.ok().flatten())
     }
 
-    /// Fails if the data directory belongs to another database cluster. Another cluster may have the
-    /// same name, and its server a member's former address.
+    /// Fails if the data directory belongs to another database cluster. Another cluster may have
+    /// the same name, and its server a member's former address.
     pub(super) fn check_system(&mut self) -> Next<()> {
         let Primary { id, address, system_identifier: theirs, .. } = self.primary.clone()?;
         if !self.ask(Question::HasData)?? {

@@ -74,7 +74,8 @@ fn describe(step: &Step) -> String {
         Step::Checkpoint(server) => format!("Checkpoint {}", server.host()),
         Step::Inherit(server) => format!("Inherit {}", server.host()),
         Step::Report(text) => format!("Report {text}"),
-        Step::Set(server, Site { role, generation, other, streams, .. }, primary) => {
+        Step::Set(server, site, primary) => {
+            let Site { role, generation, other, streams, .. } = &**site;
             let mut text =
                 format!("Set {}: {}, generation {generation}", server.host(), role.name());
             text += &format!(", other site {other:?}{}", if *streams { "" } else { ", no stream" });
@@ -130,7 +131,7 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
                     Step::Set(server, site, _) if word.is_ok() => {
                         let of_site =
                             world.iter_mut().filter(|view| view.servers.contains(&server));
-                        of_site.for_each(|view| view.site = site.clone());
+                        of_site.for_each(|view| view.site = *site.clone());
                         facts.outcomes.add(word.map(drop));
                     }
                     _ => facts.outcomes.add(word.map(drop)),

@@ -108,7 +108,8 @@ impl Sites {
             }
         };
         let promoted = Site { generation: generation + 1, ..claim.with_role(SiteRole::Primary) };
-        self.facts.run(Step::Set(best.address, promoted, Some((best.node, timeline + 1))))?;
+        let primary = Some((best.node, timeline + 1));
+        self.facts.run(Step::Set(best.address, promoted.into(), primary))?;
         Ok(format!("{} is the primary site; {outcome}", self.own.name))
     }
 }

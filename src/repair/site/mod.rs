@@ -129,7 +129,7 @@ pub enum Step {
     /// Run `CHECKPOINT`.
     Checkpoint(Address),
     /// Write to the log of the site that has this server, perhaps with a primary and its timeline.
-    Set(Address, Site, Option<(u32, u32)>),
+    Set(Address, Box<Site>, Option<(u32, u32)>),
     /// Copy the settings of this server's site, unless this site has some.
     Inherit(Address),
     /// Tell the user.
@@ -214,7 +214,7 @@ impl Facts {
     }
 
     fn set(&mut self, on: &SiteView, site: Site) -> Next<()> {
-        self.run(Step::Set(on.address.clone(), site, None))
+        self.run(Step::Set(on.address.clone(), site.into(), None))
     }
 }
 

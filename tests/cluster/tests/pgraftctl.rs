@@ -1,8 +1,8 @@
 //! What an administrator does rarely by `pgraftctl`. The tests `operator` and `ramd_api` use its
 //! other commands.
 
-use std::io::Write;
-use std::process::{Command, Stdio};
+use std::io::{Read, Write};
+use std::process::{Child, Command, Stdio};
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{SOON, equal, expect, members, ready};
@@ -11,18 +11,45 @@ use pgraft_cluster::{Cluster, Failure, Node, Options, Ramd, Result, wait_for, wi
 /// Runs `pgraftctl` on a terminal, where a user types `answer`. Returns its exit status and what
 /// the terminal receives.
 fn on_terminal(node: &Node, arguments: &str, answer: &str) -> Result<(i32, String)> {
+    let mut script = start_on_terminal(node, arguments)?;
     let doing = || Failure::while_doing("run script");
+    script.stdin.take().map_or(Ok(()), |mut stdin| writeln!(stdin, "{answer}")).map_err(doing())?;
+    finish(script, String::new())
+}
+
+/// The same with a user who does something else between the question and the yes.
+fn confirmed_late(
+    node: &Node,
+    arguments: &str,
+    meanwhile: impl FnOnce() -> Result<String>,
+) -> Result<(i32, String)> {
+    let mut script = start_on_terminal(node, arguments)?;
+    let doing = || Failure::while_doing("run script");
+    let (mut question, mut byte) = (String::new(), [0]);
+    while let Some(stdout) = script.stdout.as_mut().filter(|_| !question.ends_with("[y/N]")) {
+        stdout.read_exact(&mut byte).map_err(doing())?;
+        question.push(byte[0].into());
+    }
+    meanwhile()?;
+    script.stdin.take().map_or(Ok(()), |mut stdin| writeln!(stdin, "y")).map_err(doing())?;
+    finish(script, question)
+}
+
+fn start_on_terminal(node: &Node, arguments: &str) -> Result<Child> {
     let line = format!("{} {arguments}", node.install.program("pgraftctl").display());
     let mut script = Command::new("script");
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
     script.env("PGRAFT_URL", node.api_url()).env("PGRAFT_TOKEN_FILE", node.token_file());
-    let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(doing())?;
-    if let Some(mut stdin) = script.stdin.take() {
-        writeln!(stdin, "{answer}").map_err(doing())?;
-    }
-    let output = script.wait_with_output().map_err(doing())?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    Ok((output.status.code().unwrap_or(-1), text))
+    script
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .map_err(Failure::while_doing("run script"))
+}
+
+fn finish(script: Child, before: String) -> Result<(i32, String)> {
+    let output = script.wait_with_output().map_err(Failure::while_doing("run script"))?;
+    Ok((output.status.code().unwrap_or(-1), before + &String::from_utf8_lossy(&output.stdout)))
 }
 
 /// Expects this exit status and these parts of the output, in their order.
@@ -48,6 +75,22 @@ fn a_terminal_asks_for_confirmation(cluster: &Cluster) -> Result<()> {
     outcome(on_terminal(node, "stop node2", "y")?, 0, &[question, "stop"])?;
     equal(running(cluster), vec![1, 3], "running servers")?;
     node.change(&["start", "node2"]).map(drop)
+}
+
+fn the_confirmed_plan_is_executed_or_nothing(cluster: &Cluster) -> Result<()> {
+    let node = cluster.node(1);
+    let priority = |name, value| node.change(&["node", name, "--failover-priority", value]);
+    node.await_healthy_cluster()?;
+    priority("node2", "2")?;
+    let moved = confirmed_late(node, "switchover", || priority("node3", "3"))?;
+    outcome(moved, 0, &["to node 2 (node2)", "[y/N]"])?;
+    expect(cluster.node(2).is_open_primary(), || "node 2 is not the primary".to_owned())?;
+    priority("node2", "1").and(priority("node3", "1"))?;
+    node.await_healthy_cluster()?;
+    let back = || node.change(&["switchover", "--to", "node1", "--yes"]);
+    let stopped = confirmed_late(node, "stop node1", back)?;
+    outcome(stopped, 1, &["node 1. Continue?", "has changed", "a standby takes over"])?;
+    node.await_healthy_cluster()
 }
 
 /// The primary is the last one to stop, and the first one to start.
@@ -147,6 +190,7 @@ fn rare_commands_do_what_they_say() {
         let mut ramds = cluster.start_ramds("")?;
         cluster.node(1).await_healthy_cluster()?;
         a_terminal_asks_for_confirmation(cluster)?;
+        the_confirmed_plan_is_executed_or_nothing(cluster)?;
         all_servers_stop_and_start(cluster)?;
         planned_switchovers_take_place_on_time_or_never(cluster, &mut ramds)?;
         a_pause_ends_after_its_time(cluster)?;

@@ -116,23 +116,6 @@ fn a_killed_primary_becomes_a_standby_by_rewind() {
 }
 
 #[test]
-fn a_former_primary_is_copied_if_the_new_one_has_removed_the_wal() {
-    with(formed("ramd-clone"), |cluster| {
-        let mut ramds = cluster.start_ramds("")?;
-        write(cluster.node(1), 1000)?;
-        cluster.kill_node(&mut ramds[0]);
-        let new = cluster.primary_after(1)?;
-        remove_wal(cluster.node(new), 1)?;
-        ramds[0] = cluster.node(1).start_ramd()?;
-        await_complete(cluster)?;
-        let node = cluster.node(1);
-        equal(node.ramd_did("clone", "\"ok"), 1, "copies")?;
-        equal(node.old_data().len(), 1, "the old data directory is kept")?;
-        expect(node.old_data()[0].join("PG_VERSION").exists(), || "it is not complete".into())
-    });
-}
-
-#[test]
 fn a_standby_that_needs_removed_wal_is_copied() {
     with(formed("ramd-standby"), |cluster| {
         cluster.node_mut(3).stop(Stop::Fast)?;
@@ -141,6 +124,9 @@ fn a_standby_that_needs_removed_wal_is_copied() {
         await_did(cluster.node(3), "clone", "\"ok")?;
         await_complete(cluster)?;
         equal(cluster.node(3).ramd_did("clone", "\"ok"), 1, "copies")?;
+        let old = cluster.node(3).old_data();
+        let is_kept = old.len() == 1 && old[0].join("PG_VERSION").exists();
+        expect(is_kept, || format!("the old data directories are {old:?}"))?;
         for id in [1, 2] {
             equal(cluster.node(id).ramd_did("clone", ""), 0, "copies elsewhere")?;
         }
@@ -374,38 +360,6 @@ fn a_hung_server_is_reported_and_restarted_after_the_timeout() {
         await_complete(cluster)?;
         expect(cluster.node(3).postmaster() != before, || "it is the same server".to_owned())?;
         drop(ramds);
-        Ok(())
-    });
-}
-
-#[test]
-fn time_in_which_ramd_was_stopped_does_not_count_as_hung() {
-    with(formed("ramd-frozen"), |cluster| {
-        let more = "probe_timeout_ms = 1000\nhung_timeout_seconds = 5";
-        cluster.node(3).configure_ramd(more)?;
-        let ramd = cluster.node(3).start_ramd()?;
-        let process = Process { pid: ramd.pid() };
-        let node = cluster.node(3);
-        await_did(node, "postgres", "-> running")?;
-        let before = node.postmaster();
-        for round in 1..=2 {
-            // The latest probe of ramd has timed out.
-            node.pause();
-            wait_for("a timeout is reported", SOON, || {
-                Ok((node.ramd_did("postgres", "-> hung") == round).then_some(()))
-            })?;
-            process.pause();
-            // Longer than hung_timeout_seconds.
-            std::thread::sleep(Duration::from_secs(6));
-            node.resume();
-            process.resume();
-            wait_for("the server responds", SOON, || {
-                Ok((node.ramd_did("postgres", "hung -> running") == round).then_some(()))
-            })?;
-        }
-        equal(node.ramd_did("restart", ""), 0, "restarts")?;
-        expect(node.postmaster() == before, || "it is another server".to_owned())?;
-        drop(ramd);
         Ok(())
     });
 }

@@ -3,7 +3,7 @@
 //! action has succeeded. [`pgraft::repair`] chooses the action.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use pgraft::backoff::Backoff;
 use pgraft::cluster::WalPosition;
@@ -484,6 +484,7 @@ mod tests {
     use pgraft::shmem::{ConsensusStatus, NodeState, View};
     use std::fs;
     use std::sync::Arc;
+    use std::time::Duration;
 
     const SECOND: u64 = 1_000_000_000;
 

@@ -11,7 +11,6 @@ use std::time::Duration;
 use pgraft::cluster::Switch;
 use pgraft::lsn::Lsn;
 use pgraft::repair::Primary;
-use pgraft::timeline_history;
 use serde::Serialize;
 
 use crate::base::clock::{iso8601, unix_ms};
@@ -20,7 +19,7 @@ use crate::base::error::{Error, Result, SqlError};
 use crate::base::files::{remove_tree, rename, replace};
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::wal::{first_lsn, is_segment_name, segment_of, segment_start};
+use crate::observe::wal::{first_lsn, history_of, is_segment_name, segment_of, segment_start};
 use crate::observe::waldump::{Committed, Relation, committed};
 use crate::observe::{control_data, primary};
 
@@ -124,10 +123,7 @@ impl LostWal {
             return None;
         }
         // If the primary does not know the timeline, all of it is lost.
-        let begin = || {
-            let text = fs::read_to_string(wal.join(timeline_history::file_name(timeline))).ok()?;
-            Some(timeline_history::parse(&text)?.last()?.ends)
-        };
+        let begin = || Some(history_of(wal.parent()?, timeline).last()?.ends);
         let fork_lsn = history.iter().find(|switch| switch.timeline == timeline);
         let fork_lsn = fork_lsn.map(|switch| switch.ends).or_else(begin)?;
         let bytes = primary.segment_bytes;
@@ -274,7 +270,8 @@ mod tests {
     #[test]
     fn segments_from_the_fork_on_are_lost() {
         let dir = tempfile::tempdir().unwrap();
-        let wal = dir.path();
+        let wal = &dir.path().join("pg_wal");
+        fs::create_dir(wal).unwrap();
         let write = |timeline: u32, number: u64, begins: u64| {
             let mut page = [0_u8; 16];
             page[8..].copy_from_slice(&(begins * 16 * MB).to_ne_bytes());

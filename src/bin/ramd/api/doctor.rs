@@ -175,10 +175,8 @@ fn connections(api: &Api, status: &Status) -> Vec<Finding> {
             .and_then(|_| query(&target.for_replication(), "IDENTIFY_SYSTEM", TIMEOUT))
             .err()?;
         let problem = format!("this node cannot connect to the server of {}: {error}", member.name);
-        Some(Finding::new(
-            problem,
-            "Start that server, or allow the connection in its pg_hba.conf.",
-        ))
+        let advice = "Start that server, or allow the connection in its pg_hba.conf.";
+        Some(Finding::new(problem, advice))
     };
     others.filter_map(check).collect()
 }

@@ -115,13 +115,8 @@ impl Api {
             events.extend(theirs.filter_map(|event| Some((node?, event))));
         }
         let cluster = own.merge(others);
-        let names = cluster
-            .members
-            .into_iter()
-            .chain(cluster.witnesses)
-            .map(|member| (member.id, member.name))
-            .collect();
-        timeline::tell(events, &names)
+        let members = cluster.members.into_iter().chain(cluster.witnesses);
+        timeline::tell(events, &members.map(|member| (member.id, member.name)).collect())
     }
 }
 

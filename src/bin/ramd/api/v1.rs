@@ -78,6 +78,7 @@ pub fn needs_token(request: &Request) -> bool {
 }
 
 fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
+    use Command::{Reinit, Reload, Restart, Start, Stop};
     use Endpoint::{Read, ReadOne, ReadSecret, ServerCommand};
     let reads = [
         ("/api/v1/health", Read(health)),
@@ -97,17 +98,11 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
     Some(match path.strip_prefix("/api/v1/")?.split('/').collect::<Vec<_>>()[..] {
         [_, "", ..] => return None,
         ["nodes", id] => ("/api/v1/nodes/{id}", ReadOne(one_node, id)),
-        ["nodes", id, "start"] => ("/api/v1/nodes/{id}/start", ServerCommand(Command::Start, id)),
-        ["nodes", id, "stop"] => ("/api/v1/nodes/{id}/stop", ServerCommand(Command::Stop, id)),
-        ["nodes", id, "restart"] => {
-            ("/api/v1/nodes/{id}/restart", ServerCommand(Command::Restart, id))
-        }
-        ["nodes", id, "reload"] => {
-            ("/api/v1/nodes/{id}/reload", ServerCommand(Command::Reload, id))
-        }
-        ["nodes", id, "reinit"] => {
-            ("/api/v1/nodes/{id}/reinit", ServerCommand(Command::Reinit, id))
-        }
+        ["nodes", id, "start"] => ("/api/v1/nodes/{id}/start", ServerCommand(Start, id)),
+        ["nodes", id, "stop"] => ("/api/v1/nodes/{id}/stop", ServerCommand(Stop, id)),
+        ["nodes", id, "restart"] => ("/api/v1/nodes/{id}/restart", ServerCommand(Restart, id)),
+        ["nodes", id, "reload"] => ("/api/v1/nodes/{id}/reload", ServerCommand(Reload, id)),
+        ["nodes", id, "reinit"] => ("/api/v1/nodes/{id}/reinit", ServerCommand(Reinit, id)),
         ["operations", id] => ("/api/v1/operations/{id}", ReadOne(operation, id)),
         _ => reads.into_iter().chain(changes).find(|(known, _)| *known == path)?,
     })

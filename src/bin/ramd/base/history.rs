@@ -2,7 +2,7 @@
 //! one JSON object a line.
 
 use std::collections::VecDeque;
-use std::fs::{self, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -167,26 +167,26 @@ fn line(event: &Event) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn the_history_of_released_versions_is_read() {
         let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
         let nodes = |release| [1, 2, 3].map(|node| format!("{release}/node{node}"));
         let dirs = ["3fbd204", "d7f967c"].into_iter().flat_map(nodes);
-        for dir in dirs.chain(["ab96afc/ramd-state".to_owned()]) {
+        for dir in dirs.chain(["ab96afc/ramd-state", "1.3"].map(str::to_owned)) {
             let history = History::open(&samples.join(&dir)).unwrap();
             let text = fs::read_to_string(&history.path).unwrap();
             assert_eq!(history.latest(usize::MAX).len(), text.lines().count(), "{dir}");
             for event in history.latest(usize::MAX) {
-                let sentences = (event.name.as_str(), event.detail.clone());
                 match event.value {
                     Occurrence::Unknown => {
-                        assert!(["role", "leader"].contains(&sentences.0), "{event:?}")
+                        assert!(["role", "leader"].contains(&event.name.as_str()), "{event:?}")
                     }
                     Occurrence::Done { .. } | Occurrence::Failed => {
                         assert_eq!(event.kind, Kind::Action)
                     }
-                    _ => assert_eq!(event.value.describe(), sentences),
+                    _ => assert_eq!(event.value.describe().1, event.detail.replace('?', "unknown")),
                 }
             }
         }

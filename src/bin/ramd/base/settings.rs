@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 use super::key::Key;
 
 /// Declares `Settings`. Each key has a field, a name, and an expression that reads it and may use
-/// the fields before it. An expression after `=>` is its value in reports, if that is not the field.
+/// the fields before it. An expression after `=>` is its value in reports, if that is not the
+/// field.
 macro_rules! settings {
     (|$key:ident| $($(#[$doc:meta])* $field:ident: $type:ty = $name:literal, $read:expr
         $(=> $shown:expr)?;)*) => {
@@ -271,7 +272,8 @@ mod tests {
             load(text).unwrap()
         }
 
-        /// Those of a node with the directories `data` and `state`, of which only the second exists.
+        /// Those of a node with the directories `data` and `state`, of which only the second
+        /// exists.
         pub fn temporary() -> (Settings, tempfile::TempDir) {
             let dir = tempfile::tempdir().unwrap();
             let (data, state) = (dir.path().join("data"), dir.path().join("state"));

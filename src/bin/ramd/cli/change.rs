@@ -4,8 +4,6 @@ use std::io::{IsTerminal, stderr, stdin};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::json;
-
 use super::client::{Answer, Client};
 use super::{Exit, Failure, How, pretty, print};
 use crate::model::answer::{DryRun, OneOperation};
@@ -174,6 +172,7 @@ impl Drop for ProgressLine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn answer(status: u16, reason: &str) -> Result<Answer, Failure> {
         Ok(Answer { url: String::new(), status, body: json!({ "data": { "reason": reason } }) })

@@ -241,16 +241,10 @@ fn edit(scope: &Scope) -> Result<Exit, Failure> {
 }
 
 fn run_editor(path: &Path, text: &str) -> std::io::Result<String> {
-    fs::File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?
-        .write_all(text.as_bytes())?;
-    let status = std::process::Command::new("/bin/sh")
-        .args(["-c", "${VISUAL:-${EDITOR:-vi}} \"$0\""])
-        .arg(path)
-        .status()?;
+    let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(text.as_bytes())?;
+    let mut editor = std::process::Command::new("/bin/sh");
+    let status = editor.args(["-c", "${VISUAL:-${EDITOR:-vi}} \"$0\""]).arg(path).status()?;
     if status.success() {
         fs::read_to_string(path)
     } else {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use pgraft::cluster::Address;
-use pgraft::config::{ConfigError, Fault, Keys};
+use pgraft::config::{ConfigError, Keys};
 
 use super::{Connection, Exit, Failure};
 use crate::base::key::Key;
@@ -17,24 +17,16 @@ const DEFAULT_URL: &str = "http://127.0.0.1:8008";
 
 /// Adds what neither the options nor the environment say.
 pub fn complete(connection: &Connection) -> Result<Connection, Failure> {
-    let mut connection = connection.clone();
-    let file = file();
-    let context = file.as_deref().map(load).transpose().map_err(|error| {
-        Failure::new(Exit::Usage, error.to_string())
-            .hint(format!("The keys are {}.", KEYS.join(", ")))
-    })?;
-    let context = context.unwrap_or_default();
-    if connection.url.is_empty() {
-        connection.url = context.urls;
+    let (mut connection, mut ramd_conf) = (connection.clone(), None);
+    if let Some(file) = file() {
+        let hint = format!("The keys are {}.", KEYS.join(", "));
+        let invalid = |error: ConfigError| Failure::new(Exit::Usage, error.to_string()).hint(hint);
+        (connection, ramd_conf) = load(&file, &connection).map_err(invalid)?;
     }
     if connection.url.is_empty() {
-        let ramd_conf = context.ramd_conf.unwrap_or_else(|| RAMD_CONF.into());
+        let ramd_conf = ramd_conf.unwrap_or_else(|| RAMD_CONF.into());
         connection.url = known_urls(&ramd_conf).unwrap_or_else(|| vec![DEFAULT_URL.to_owned()]);
     }
-    connection.token_file = connection.token_file.or(context.token);
-    connection.ca_file = connection.ca_file.or(context.ca);
-    connection.cert_file = connection.cert_file.or(context.cert);
-    connection.key_file = connection.key_file.or(context.key);
     Ok(connection)
 }
 
@@ -52,16 +44,6 @@ fn known_urls(ramd_conf: &Path) -> Option<Vec<String>> {
     Some(urls)
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Context {
-    urls: Vec<String>,
-    token: Option<PathBuf>,
-    ca: Option<PathBuf>,
-    cert: Option<PathBuf>,
-    key: Option<PathBuf>,
-    ramd_conf: Option<PathBuf>,
-}
-
 fn file() -> Option<PathBuf> {
     if let Some(file) = std::env::var_os("PGRAFT_CONTEXT") {
         return Some(file.into());
@@ -72,21 +54,19 @@ fn file() -> Option<PathBuf> {
     own.into_iter().chain([PathBuf::from("/etc/pgraft/pgraftctl.conf")]).find(|file| file.exists())
 }
 
-fn load(path: &Path) -> Result<Context, ConfigError> {
-    Keys::load(path, &KEYS, &[], parse)
-}
-
-fn parse(keys: &Keys) -> Result<Context, Fault> {
-    let file = |name| Key { keys, name }.path();
-    let urls = keys.word("url", "URLs, separated by commas")?.unwrap_or_default();
-    let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
-    Ok(Context {
-        urls: urls.map(str::to_owned).collect(),
-        token: file("token_file")?,
-        ca: file("ca_file")?,
-        cert: file("cert_file")?,
-        key: file("key_file")?,
-        ramd_conf: file("ramd_config_file")?,
+/// The connection with the values of the file that it lacks, and `ramd_config_file`.
+fn load(path: &Path, given: &Connection) -> Result<(Connection, Option<PathBuf>), ConfigError> {
+    Keys::load(path, &KEYS, &[], |keys| {
+        let file = |name| Key { keys, name }.path();
+        let urls = keys.word("url", "URLs, separated by commas")?.unwrap_or_default();
+        let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned);
+        let mut own = given.clone();
+        own.url.extend(urls.filter(|_| given.url.is_empty()));
+        own.token_file = own.token_file.or(file("token_file")?);
+        own.ca_file = own.ca_file.or(file("ca_file")?);
+        own.cert_file = own.cert_file.or(file("cert_file")?);
+        own.key_file = own.key_file.or(file("key_file")?);
+        Ok((own, file("ramd_config_file")?))
     })
 }
 
@@ -100,11 +80,13 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "url = http://db1:8008, http://db2:8008\ntoken_file = /t\n")
             .unwrap();
-        let context = load(file.path()).unwrap();
-        assert_eq!(context.urls, ["http://db1:8008", "http://db2:8008"]);
-        assert_eq!(context.token, Some("/t".into()));
+        let load = |url: Option<&str>| load(file.path(), &Connection::to(url.map(str::to_owned)));
+        assert_eq!(load(Some("db3")).unwrap().0.url, ["db3"]);
+        let (context, _) = load(None).unwrap();
+        assert_eq!(context.url, ["http://db1:8008", "http://db2:8008"]);
+        assert_eq!(context.token_file, Some("/t".into()));
         std::fs::write(file.path(), "urls = x\n").unwrap();
-        assert!(load(file.path()).is_err());
+        assert!(load(None).is_err());
     }
 
     #[test]

@@ -4,8 +4,6 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::json;
-
 use super::client::Client;
 use super::{Exit, Failure, How, Servers, restart};
 use crate::model::change::{Change, Command};
@@ -113,6 +111,7 @@ pub fn cancel(how: &How) -> Result<Exit, Failure> {
 mod tests {
     use super::*;
     use crate::cli::client::tests::{answers, client};
+    use serde_json::json;
 
     #[test]
     fn a_ramd_that_has_just_started_is_found() {

@@ -103,19 +103,10 @@ mod tests {
     /// ramds read the events of each other from the API.
     #[test]
     fn an_event_with_both_names_is_read() {
-        let event = Event {
-            unix_ms: 1,
-            kind: Kind::Action,
-            name: "stop".to_owned(),
-            detail: "requested".to_owned(),
-            outcome: "ok".to_owned(),
-            duration_ms: 3,
-            count: 1,
-            value: Occurrence::Failed,
-        };
-        let mut body = json!(event);
-        add_names(&mut body);
-        assert_eq!(body["what"], "stop");
+        let sample = include_str!("../../../../tests/released/1.3/history.jsonl");
+        let event: Event = serde_json::from_str(sample.lines().next().unwrap()).unwrap();
+        let body = with_names(&event);
+        assert_eq!(body["what"], "postgres");
         assert_eq!(serde_json::from_value::<Event>(body).unwrap(), event);
     }
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ pub struct Monitor(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    latest: RwLock<Arc<Snapshot>>,
+    latest: Mutex<Arc<Snapshot>>,
     page: Mutex<PageReader>,
     stand_in_page: &'static StatusPage,
     failovers: AtomicU64,
@@ -49,7 +49,7 @@ struct Shared {
 impl Monitor {
     pub fn new(daemon: &Daemon) -> Monitor {
         Monitor(Arc::new(Shared {
-            latest: RwLock::default(),
+            latest: Mutex::default(),
             page: Mutex::new(PageReader::new(&daemon.settings, &daemon.pgraft)),
             stand_in_page: StatusPage::private(),
             failovers: AtomicU64::new(0),
@@ -83,11 +83,11 @@ impl Monitor {
     }
 
     pub fn latest(&self) -> Arc<Snapshot> {
-        self.0.latest.read().unwrap_or_else(PoisonError::into_inner).clone()
+        threads::lock(&self.0.latest).clone()
     }
 
     pub fn publish(&self, snapshot: Arc<Snapshot>) {
-        *self.0.latest.write().unwrap_or_else(PoisonError::into_inner) = snapshot;
+        *threads::lock(&self.0.latest) = snapshot;
     }
 
     /// Reads the status page now, for answers that must not be based on the latest snapshot.

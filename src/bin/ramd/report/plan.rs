@@ -3,7 +3,7 @@
 
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_setting;
-use pgraft::cluster::{Address, NoPrimary, PgRole, SettingChanges};
+use pgraft::cluster::{Address, NoPrimary, SettingChanges};
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::{MemberView, RaftRole};
@@ -73,11 +73,8 @@ impl Plan {
         let Some(Whole(unix_ms)) = unix_ms else { return self };
         let name = "switchover".to_owned();
         let change = Scheduled { name, unix_ms, leader: self.replaces, candidate };
-        Plan {
-            text: format!("{} at {}", self.text, iso8601(unix_ms)),
-            executor: Executor::Schedule(change),
-            ..self
-        }
+        let text = format!("{} at {}", self.text, iso8601(unix_ms));
+        Plan { text, executor: Executor::Schedule(change), ..self }
     }
 }
 
@@ -110,12 +107,9 @@ impl Change {
             }
             Change::AddNode { id: Whole(id), address } => {
                 let is_id = (1..=u32::MAX.into()).contains(id);
-                let raft_address =
-                    Address::parse(address).ok().filter(|_| is_id).ok_or_else(|| {
-                        ApiError::malformed(
-                            "\"id\" and \"address\", the host:port for Raft, are required",
-                        )
-                    })?;
+                let problem = "\"id\" and \"address\", the host:port for Raft, are required";
+                let raft_address = Address::parse(address).ok().filter(|_| is_id);
+                let raft_address = raft_address.ok_or_else(|| ApiError::malformed(problem))?;
                 usable_page(status)?;
                 let text = format!("add node {id} at {raft_address} to the cluster");
                 let add = format!("SELECT pgraft_add_node('{raft_address}', {id})");
@@ -260,16 +254,9 @@ fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
         true => "; WARNING: it lacks failover slots, which are lost unless it has them within 5 s",
         false => "",
     };
-    Plan {
-        text: format!("move the primary from {from} to {to} without data loss{warning}"),
-        executor: Executor::LocalServer(format!(
-            "SELECT pgraft_transfer_leadership({})",
-            candidate.id
-        )),
-        candidate: Some(candidate.id),
-        replaces: Some(primary.id),
-        check: None,
-    }
+    let text = format!("move the primary from {from} to {to} without data loss{warning}");
+    let sql = Executor::LocalServer(format!("SELECT pgraft_transfer_leadership({})", candidate.id));
+    Plan { candidate: Some(candidate.id), replaces: Some(primary.id), ..Plan::new(text, sql) }
 }
 
 fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> {
@@ -433,11 +420,8 @@ pub fn settings_statement(
         is_setting(&name.to_lowercase(), value.as_deref().unwrap_or_default())
     };
     if changes.is_empty() || !changes.iter().all(is_valid) {
-        return Err(ApiError::new(
-            412,
-            "refused",
-            "settings need plain names, and values of one line",
-        ));
+        let message = "settings need plain names, and values of one line";
+        return Err(ApiError::new(412, "refused", message));
     }
     let names: Vec<String> = changes.keys().map(|name| literal(Some(name))).collect();
     let values: Vec<String> = changes.values().map(|value| literal(value.as_deref())).collect();
@@ -455,7 +439,11 @@ mod tests {
     use super::*;
     use crate::observe::page::PageError;
     use crate::report::samples::*;
+    use pgraft::cluster::PgRole;
     use pgraft::shmem::NodeState;
+
+    type Situation = fn(&mut Page);
+    const TO_3: &str = "SELECT pgraft_transfer_leadership(3)";
 
     fn switchover(leader: Option<&str>, candidate: Option<&str>) -> Change {
         let owned = |text: Option<&str>| text.map(|text| NodeName(text.to_owned()));
@@ -471,10 +459,7 @@ mod tests {
     fn a_switchover_goes_to_the_given_or_the_most_advanced_standby() {
         for mut status in [primary(), standby()] {
             let plan = switchover(Some("node1"), Some("3")).plan(&status).unwrap();
-            assert_eq!(
-                plan.executor,
-                Executor::LocalServer("SELECT pgraft_transfer_leadership(3)".into())
-            );
+            assert_eq!(plan.executor, Executor::LocalServer(TO_3.into()));
             page_of(&mut status).view.members[2].wal_lsn += 1;
             assert_eq!(switchover(None, None).plan(&status).unwrap().candidate, Some(3));
             page_of(&mut status).view.members[2].reachable = Some(false);
@@ -498,36 +483,27 @@ mod tests {
         assert_eq!(refused(&switchover(Some("2"), None), &status), (412, "not_the_primary"));
         assert_eq!(refused(&switchover(None, Some("9")), &status), (412, "no_such_member"));
         assert_eq!(refused(&switchover(None, Some("node1")), &status), (412, "already_primary"));
-        let with = |change: fn(&mut Page)| {
-            let mut status = primary();
-            change(page_of(&mut status));
-            status
-        };
         let to_2 = switchover(None, Some("2"));
-        assert_eq!(
-            refused(&to_2, &with(|p| p.view.members[1].voter = false)),
-            (412, "not_a_voter")
-        );
-        let status = with(|p| p.view.members[1].reachable = Some(false));
-        assert_eq!(refused(&to_2, &status), (412, "not_a_standby"));
+        let (any, pause) = (switchover(None, None), Change::Pause { duration_ms: None });
+        let table: [(_, Situation, _); 7] = [
+            (&to_2, |p| p.view.members[1].voter = false, (412, "not_a_voter")),
+            (&to_2, |p| p.view.members[1].reachable = Some(false), (412, "not_a_standby")),
+            (&to_2, |p| p.view.members[1].pg_role = Some(PgRole::Primary), (412, "not_a_standby")),
+            (&to_2, |p| p.primary_id = 0, (409, "no_primary")),
+            (&to_2, |p| p.view.has_quorum = false, (409, "no_quorum")),
+            (&pause, |p| set_state(p, NodeState::Joining), (409, "not_a_member")),
+            (&any, |p| p.view.members.truncate(1), (409, "no_candidate")),
+        ];
+        for (change, situation, expected) in table {
+            let mut status = primary();
+            situation(page_of(&mut status));
+            assert_eq!(refused(change, &status), expected, "{change:?}");
+        }
         let mut follower = standby();
         page_of(&mut follower).view.members[2].reachable = Some(false);
         page_of(&mut follower).view.members[2].pg_role = None;
         assert!(switchover(None, Some("3")).plan(&follower).is_ok());
-        assert_eq!(switchover(None, None).plan(&follower).unwrap().candidate, Some(2));
-        let status = with(|p| p.view.members[1].pg_role = Some(PgRole::Primary));
-        assert_eq!(refused(&to_2, &status), (412, "not_a_standby"));
-        assert_eq!(refused(&to_2, &with(|p| p.primary_id = 0)), (409, "no_primary"));
-        assert_eq!(refused(&to_2, &with(|p| p.view.has_quorum = false)), (409, "no_quorum"));
-        assert_eq!(
-            refused(
-                &Change::Pause { duration_ms: None },
-                &with(|p| set_state(p, NodeState::Joining))
-            ),
-            (409, "not_a_member")
-        );
-        let status = with(|p| p.view.members.truncate(1));
-        assert_eq!(refused(&switchover(None, None), &status), (409, "no_candidate"));
+        assert_eq!(any.plan(&follower).unwrap().candidate, Some(2));
         let mut status = primary();
         status.page = Err(PageError::WorkerEnded);
         assert_eq!(refused(&to_2, &status), (503, "unknown"));
@@ -552,12 +528,8 @@ mod tests {
         assert!(matches!(change.plan(&status).unwrap().executor, Executor::LeaderServer(_)));
         page_of(&mut status).view.paused = true;
         assert_eq!(change.plan(&status).unwrap().replaces, Some(1));
-        let to_3 =
-            Change::Failover { candidate: Some(NodeName("3".into())) }.plan(&status).unwrap();
-        assert_eq!(
-            to_3.executor,
-            Executor::LocalServer("SELECT pgraft_transfer_leadership(3)".into())
-        );
+        let to_3 = Change::Failover { candidate: Some(NodeName("3".into())) };
+        assert_eq!(to_3.plan(&status).unwrap().executor, Executor::LocalServer(TO_3.into()));
     }
 
     #[test]
@@ -603,7 +575,7 @@ mod tests {
     #[test]
     fn a_confirmed_plan_is_refused_once_it_would_do_something_else() {
         let stop = Change::Server { command: Command::Stop, node: "2".into() };
-        let table: [(Change, fn(&mut Page)); 3] = [
+        let table: [(_, Situation); 3] = [
             (switchover(None, None), |page| page.view.members[2].wal_lsn += 1),
             (Change::Failover { candidate: None }, |page| page.view.members[0].pg_role = None),
             (stop, |page| page.primary_id = 2),

@@ -20,22 +20,17 @@ impl SiteState {
 
     /// What is wrong between the sites, and the next command.
     pub fn problem(&self) -> Option<(String, &'static str)> {
-        let writes = self.link.other_role.map(|role| role == SiteRole::Primary);
-        match (self.follows(), writes) {
-            _ if !self.link.error.is_empty() => Some((
+        let (status, follows) = ("pgraftctl site status", self.follows());
+        if !self.link.error.is_empty() {
+            let next = if follows { "pgraftctl site promote --dry-run" } else { status };
+            return Some((
                 format!("no contact with site {}: {}", self.other, self.link.error),
-                if self.follows() {
-                    "pgraftctl site promote --dry-run"
-                } else {
-                    "pgraftctl site status"
-                },
-            )),
-            (true, Some(false)) => {
-                Some(("no site accepts writes".to_owned(), "pgraftctl site promote"))
-            }
-            (false, Some(true)) => {
-                Some(("both sites are primary sites".to_owned(), "pgraftctl site status"))
-            }
+                next,
+            ));
+        }
+        match (follows, self.link.other_role? == SiteRole::Primary) {
+            (true, false) => Some(("no site accepts writes".to_owned(), "pgraftctl site promote")),
+            (false, true) => Some(("both sites are primary sites".to_owned(), status)),
             _ => None,
         }
     }

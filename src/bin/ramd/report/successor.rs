@@ -73,7 +73,8 @@ mod tests {
     #[test]
     fn the_most_wal_counts_only_among_healthy_standbys_on_the_latest_timeline() {
         // A change of nodes 2 and 3, of which 2 has more WAL; the choices of a plan and of advice.
-        let table: [(fn(&mut [Member]), _); 7] = [
+        type Situation = fn(&mut [Member]);
+        let table: [(Situation, _); 7] = [
             (|_| {}, [Some(2), Some(2)]),
             (|m| m[0].is_impaired = true, [Some(3), Some(3)]),
             (|m| (m[0].timeline, m[1].timeline) = (Some(2), Some(3)), [Some(3), Some(3)]),

@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(cluster.next_id("db4:7400").unwrap(), 4);
         assert_eq!(Cluster { unused_id: 7, ..cluster.clone() }.next_id("db2:7400").unwrap(), 7);
         assert_eq!(Cluster::default().next_id("db1:7400").unwrap(), 1);
-        let taken = cluster.next_id("db1:7400").unwrap_err().message;
+        let taken = cluster.next_id("db1:7400").unwrap_err().hint;
         assert!(taken.contains("pgraftctl remove 1"), "{taken}");
     }
 }
