@@ -39,11 +39,15 @@ impl How {
         if change.interrupts() && !self.mode.yes {
             let DryRun { would, plan, candidate: shown, .. } = dry_run(client, &change)?.data()?;
             confirm(&would)?;
-            query.extend(plan.map(|id| format!("&plan={id}")));
             // Another standby may be ahead by now.
             if let Change::Switchover { candidate: candidate @ None, .. } = &mut change {
                 *candidate = shown.map(|id| NodeName(id.to_string()));
             }
+            // ramd 1.2 does not compare the plans itself.
+            if plan.is_none() && dry_run(client, &change)?.data::<DryRun>()?.would != would {
+                return Err(Failure::new(Exit::Refused, "the situation has changed"));
+            }
+            query.extend(plan.map(|id| format!("&plan={id}")));
         }
         let answer = send(client, &change, &query)?.expect(202)?;
         let id = answer.data::<OneOperation>()?.operation.map_or(0, |operation| operation.id);

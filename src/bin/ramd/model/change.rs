@@ -1,7 +1,7 @@
 //! The changes that users request, as they are in the bodies of requests.
 
 use pgraft::cluster::SettingChanges;
-use serde::de::{DeserializeOwned, Error};
+use serde::de::{DeserializeOwned, Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Number, Value, json};
 
@@ -92,7 +92,11 @@ pub enum Change {
 impl Change {
     /// Reads the body of a request for the change with this name.
     pub fn parse(name: &str, body: &[u8]) -> Result<Change, ApiError> {
-        serde_json::from_value(json!({ name: parse_body::<Value>(body)? })).map_err(invalid)
+        // From the text, because a `Value` would hide a field that is given twice.
+        let body = parse_body::<IgnoredAny>(body).map(|_| body.trim_ascii())?;
+        let body = if body.is_empty() { b"{}" } else { body };
+        serde_json::from_slice(&[b"{\"", name.as_bytes(), b"\":", body, b"}"].concat())
+            .map_err(invalid)
     }
 
     /// The name, the path and the body of its request.
@@ -139,7 +143,9 @@ pub fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
 }
 
 fn invalid(error: serde_json::Error) -> ApiError {
-    ApiError::malformed(format!("invalid body: {error}"))
+    let text = error.to_string();
+    let position = text.rfind(" at line ").filter(|_| error.is_data());
+    ApiError::malformed(format!("invalid body: {}", &text[..position.unwrap_or(text.len())]))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -242,6 +248,7 @@ mod tests {
             ("set_roles", r#"{"node": 2, "zones": "a"}"#),
             ("add_node", r#"{"id": 4}"#),
             ("remove_node", "{}"),
+            ("remove_node", r#"{"node": 2, "node": 3}"#),
             ("resume", r#"{"x": 1}"#),
         ]) {
             assert_eq!(Change::parse(name, body.as_bytes()).unwrap_err().status, 400, "{body}");

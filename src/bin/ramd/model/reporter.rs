@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::by_name;
 use super::member::Role;
 
+/// The reason of the unknown state of a server that has just been started.
+pub const NOT_PROBED: &str = "not probed yet";
+
 /// What a ramd knows about its own node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

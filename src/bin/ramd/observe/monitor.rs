@@ -25,7 +25,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::base::threads;
 use crate::model::event::Occurrence;
-use crate::model::reporter::Disk;
+use crate::model::reporter::{Disk, NOT_PROBED};
 use crate::model::state::KnownMember;
 
 /// A node is silent for a moment whenever its server starts or stops.
@@ -324,7 +324,7 @@ fn server_status(postmaster: Option<&Postmaster>, probe: Option<(i32, Probe)>) -
     let status = ServerStatus { pid: Some(postmaster.pid), is_ready, ..ServerStatus::default() };
     // A probe of a previous postmaster says nothing about this one.
     let Some((_, probe)) = probe.filter(|(pid, _)| *pid == postmaster.pid) else {
-        return ServerStatus { reason: "not probed yet".to_owned(), ..status };
+        return ServerStatus { reason: NOT_PROBED.to_owned(), ..status };
     };
     let probe_us = probe.took.as_micros() as u64;
     let (state, reason, info) = match probe.result {

@@ -7,7 +7,7 @@ use pgraft::shmem::{MemberView, NodeState};
 
 use super::status::Status;
 use crate::model::member::{Member, Role, RoleValues, State};
-use crate::model::reporter::{Activity, Reporter};
+use crate::model::reporter::{Activity, NOT_PROBED, Reporter};
 use crate::model::state::KnownMember;
 use crate::observe::page::Page;
 use crate::observe::snapshot::Standby;
@@ -73,6 +73,7 @@ impl Member {
         let is_starting = ["start", "restart"].contains(&doing.as_str());
         let starts = match postgres.state {
             ServerState::Stopped => is_starting || own.starts_server,
+            ServerState::Unknown if postgres.reason == NOT_PROBED => own.outdated.is_none(),
             ServerState::Rejecting | ServerState::Unknown => is_starting && own.outdated.is_none(),
             ServerState::Hung | ServerState::Running => false,
         };

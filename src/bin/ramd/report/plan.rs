@@ -116,8 +116,13 @@ impl Change {
                 Ok(Plan::new(text, sql(&add)))
             }
             Change::RemoveNode { node: NodeName(node), force } => {
-                let member = find_member(usable_page(status)?, node)?;
-                let text = format!("remove {} from the cluster; its data remains", name(member));
+                let page = usable_page(status)?;
+                let member = find_member(page, node)?;
+                let mut text =
+                    format!("remove {} from the cluster; its data remains", name(member));
+                text.extend(
+                    (member.id == page.primary_id).then_some("; WARNING: it is the primary"),
+                );
                 let remove = format!("SELECT pgraft_remove_node({}, {force})", member.id);
                 Ok(Plan::new(text, sql(&remove)))
             }
@@ -419,8 +424,10 @@ pub fn settings_statement(
     let is_valid = |(name, value): (&String, &Option<String>)| {
         is_setting(&name.to_lowercase(), value.as_deref().unwrap_or_default())
     };
-    if changes.is_empty() || !changes.iter().all(is_valid) {
-        let message = "settings need plain names, and values of one line";
+    let invalid = changes.iter().find(|change| !is_valid(*change)).map(|(name, _)| shortened(name));
+    if changes.is_empty() || invalid.is_some() {
+        let name = invalid.map_or(String::new(), |name| format!(": {name:?}"));
+        let message = format!("settings need plain names, and values of one line{name}");
         return Err(ApiError::new(412, "refused", message));
     }
     let names: Vec<String> = changes.keys().map(|name| literal(Some(name))).collect();
@@ -575,10 +582,12 @@ mod tests {
     #[test]
     fn a_confirmed_plan_is_refused_once_it_would_do_something_else() {
         let stop = Change::Server { command: Command::Stop, node: "2".into() };
-        let table: [(_, Situation); 3] = [
+        let remove = Change::RemoveNode { node: NodeName("2".into()), force: true };
+        let table: [(_, Situation); 4] = [
             (switchover(None, None), |page| page.view.members[2].wal_lsn += 1),
             (Change::Failover { candidate: None }, |page| page.view.members[0].pg_role = None),
             (stop, |page| page.primary_id = 2),
+            (remove, |page| page.primary_id = 2),
         ];
         for (change, meanwhile) in table {
             let mut status = standby();

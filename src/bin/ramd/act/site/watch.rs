@@ -53,7 +53,8 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 (link.lag_bytes, link.lag_seconds) = lag.measure(page, other.as_ref());
                 let replay_age = snapshot.server.info.as_ref().and_then(|info| info.lag_seconds);
                 link.lag_seconds = link.lag_seconds.or(replay_age.filter(|_| page.site.follows()));
-                if let Some(other) = other.filter(|_| page.leader == page.node_id)
+                if let Some(other) = other
+                    .filter(|other| page.leader == page.node_id && page.site.other == other.name)
                     && let Err(error) = maintain(&daemon, page, &other)
                 {
                     log::debug!("{error}");
