@@ -10,6 +10,9 @@ pub const SITE_SLOT: &str = "pgraft_site";
 /// The file in a data directory in which ramd notes a later generation of the other site.
 pub const GENERATION_FILE: &str = "pgraft.generation";
 
+/// [`Site::end`] of a site that has written no WAL, or whose own WAL a user has given up.
+pub const NO_WAL: Switch = Switch { timeline: 0, ends: 0 };
+
 numbered! {
     /// Whether a cluster may accept writes.
     #[derive(Default)]

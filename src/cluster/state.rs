@@ -261,9 +261,11 @@ impl ClusterState {
             }
             // Before the cluster is formed, there is nothing to change.
             Some(_) if self.uuid.is_none() => Applied::Nothing,
-            // A standby site has no commits about which it could promise anything.
+            // A standby site has no commits about which it could promise anything, until it takes
+            // over those of the other site.
             Some(Command::SetSynchronous { .. } | Command::SetRule { .. })
-                if self.site.follows() =>
+                if self.site.follows()
+                    && (self.site.role != SiteRole::Promoting || self.version < Version::V1_3) =>
             {
                 Applied::Nothing
             }

@@ -3,6 +3,7 @@
 
 use super::controller::{Action, name};
 use super::observed::Observed;
+use crate::cluster::site::NO_WAL;
 use crate::cluster::{Command, PgRole, Site, SiteRole, Switch};
 use crate::raft::NodeId;
 
@@ -54,7 +55,7 @@ pub(super) fn lead(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
 /// Records where the WAL of this site ends. Only its last primary knows, once it is a standby.
 fn demote(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
     let end = match now.primary().map(|last| (last.node, now.report_of(last.node))) {
-        None => Some(Switch { timeline: 0, ends: 0 }),
+        None => Some(NO_WAL),
         Some((node, report)) if report.at_end_of_wal && node == now.node => {
             Some(Switch { timeline: report.timeline, ends: report.record_lsn })
         }

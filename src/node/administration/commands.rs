@@ -4,9 +4,10 @@
 
 use super::trial;
 use crate::cluster::settings::{SETTINGS_MAX, SHARED_KEYS, is_auth_file};
+use crate::cluster::site::NO_WAL;
 use crate::cluster::{
     Address, AdminRequest, Answer, Command, Done, Failure, FailureKind, Member, Members, Primary,
-    RoleChange, Roles, SettingChanges, Site, Source, Version,
+    RoleChange, Roles, Rule, SettingChanges, Site, SiteRole, Source, Version,
 };
 use crate::node::context::Context;
 use crate::node::effects::Effects;
@@ -223,7 +224,10 @@ impl<E: Effects> Operator<'_, E> {
         if !cx.leads_knowingly() || self.failover.is_proposing(cx) {
             return Step::Next(Stage::Waiting);
         }
-        let site = Site { end: cx.cluster.site.with_role(site.role).end, ..site.clone() };
+        // A timeline without a node gives up the WAL that a standby site has written itself.
+        let gives_up = node.is_none() && timeline != 0 && cx.cluster.site.role == SiteRole::Standby;
+        let end = if gives_up { Some(NO_WAL) } else { cx.cluster.site.with_role(site.role).end };
+        let site = Site { end, ..site.clone() };
         if site == cx.cluster.site {
             return succeeded();
         }
@@ -243,6 +247,19 @@ impl<E: Effects> Operator<'_, E> {
                 "",
                 "See pgraftctl site status.",
             ));
+        }
+        // Until its standbys have confirmed them, only the new primary is known to have the commits
+        // of the other site.
+        if node.is_some()
+            && cx.config.synchronous
+            && !cx.cluster.synchronous
+            && cx.cluster.version >= Version::V1_3
+        {
+            let rule = Command::SetRule { rule: Rule::default() };
+            return self
+                .failover
+                .propose(self.cx, &rule)
+                .map_or_else(retry_or_refuse, |_| Step::Next(Stage::Waiting));
         }
         let reports = cx.cluster.members.keys().filter_map(|node| cx.report_of(*node));
         let timeline =
