@@ -73,7 +73,12 @@ pub fn of_failed_start(facts: &Facts, progress: &Progress) -> Next<Option<String
         return Ok(Some(format!("its copy by {method} does not work")));
     }
     let (mut facts, primary) = (facts.clone(), facts.primary.clone()?);
-    let own = facts.control()??.position();
+    let own = match facts.control()? {
+        Err(_) if facts.ask(Question::LacksControl)?? => {
+            return Ok(Some("its control file is damaged".to_owned()));
+        }
+        control => control?.position(),
+    };
     if let Some(lsn) = facts.missing_record()? {
         return Ok(Some(format!("its WAL lacks the record at {lsn}, where recovery begins")));
     }

@@ -61,16 +61,20 @@ impl Facts {
     }
 
     /// Fails if the data directory belongs to another database cluster. Another cluster may have
-    /// the same name, and its server a member's former address.
-    pub(super) fn check_system(&mut self) -> Next<()> {
+    /// the same name, and its server a member's former address. Returns whether the control file
+    /// is damaged, so that only a copy helps, which keeps the old directory.
+    pub(super) fn check_system(&mut self) -> Next<bool> {
         let Primary { id, address, system_identifier: theirs, .. } = self.primary.clone()?;
         if !self.ask(Question::HasData)?? {
-            return Ok(());
+            return Ok(false);
         }
-        let ours = self.control()??.system_identifier;
+        let ours = match self.control()? {
+            Err(_) if self.ask(Question::LacksControl)?? => return Ok(true),
+            control => control?.system_identifier,
+        };
         let difference = format!("system identifier {theirs}, but this server has {ours}");
         match ours == theirs {
-            true => Ok(()),
+            true => Ok(false),
             false => {
                 refuse(format!("node {id} at {address} has {difference}; nothing was changed"), "")
             }

@@ -3,7 +3,7 @@
 
 use super::{Control, CopyMethod, Facts, Method, Next, Primary, Progress, Question};
 use super::{Shutdown, Stage, Step, caught, has_diverged, refuse};
-use crate::cluster::WalPosition;
+use crate::cluster::{Switch, WalPosition};
 use crate::lsn::Lsn;
 
 /// So often `pg_rewind` is tried for an unknown reason before the whole primary is copied.
@@ -34,6 +34,10 @@ pub struct Request {
     pub from_standby: bool,
     /// No server could commit while this one is down.
     pub is_needed_for_majority: bool,
+    /// No other server of this standby site could be promoted while this one is repaired.
+    pub is_last_of_site: bool,
+    /// The latest point at which the WAL that this standby site has written itself may end.
+    pub site_end: Option<Switch>,
     /// The data directory does not exist.
     pub lacks_directory: bool,
     /// The last start has failed because of the data.
@@ -91,13 +95,20 @@ impl Repair<'_> {
         if !is_half_swapped && let Err(fault) = &self.facts.primary {
             return Ok(Outcome::Wait(fault.message.clone()));
         }
+        let is_from_other_site = self.facts.primary.as_ref().is_ok_and(|it| it.site.is_some());
+        if is_from_other_site && request.is_last_of_site && stage == Stage::None {
+            return Ok(Outcome::Wait("no other server of this site could be promoted".to_owned()));
+        }
         if stage == Stage::Replacing && request.goal != Goal::Reinit {
             return self.by(Method::Copy, |this| this.facts.run(Step::Swap).map(|()| false));
         }
-        if let Err(fault) = caught(self.facts.check_system())? {
-            self.facts.run(Step::Refuse(fault.message.clone()))?;
-            return Err(fault.into());
-        }
+        let is_damaged = match caught(self.check())? {
+            Ok(is_damaged) => is_damaged,
+            Err(fault) => {
+                self.facts.run(Step::Refuse(fault.message.clone()))?;
+                return Err(fault.into());
+            }
+        };
         if request.goal == Goal::Reinit {
             return self.reinitialize();
         }
@@ -105,6 +116,7 @@ impl Repair<'_> {
         let was_repaired = request.last_method == Some(Method::Rewind)
             || !self.progress.unproven_methods.is_empty();
         let may_rewind = request.goal == Goal::Standby
+            && !is_damaged
             && !(request.cannot_start && was_repaired)
             && !self.shares_timeline()?;
         if may_rewind && stage == Stage::None && self.ends_at_fork()? {
@@ -117,7 +129,7 @@ impl Repair<'_> {
         if stage == Stage::Configuring {
             return self.by(Method::Rewind, |this| this.configure().map(|()| false));
         }
-        if may_rewind || stage == Stage::Rewinding {
+        if may_rewind || (stage == Stage::Rewinding && !is_damaged) {
             let mut lacks_wal = false;
             match caught(self.by(Method::Rewind, |this| this.rewind(&mut lacks_wal)))? {
                 Err(_) if self.copies_instead(lacks_wal)? => {}
@@ -131,6 +143,43 @@ impl Repair<'_> {
             );
         }
         self.by(Method::Copy, Repair::copy)
+    }
+
+    /// Fails if the data must stay. Returns whether the control file is damaged.
+    fn check(&mut self) -> Next<bool> {
+        let is_damaged = self.facts.check_system()?;
+        // Whoever has promoted the other site has given up what this one had then, and no more.
+        if let Some(other) = self.facts.primary.clone()?.site
+            && self.progress.stage == Stage::None
+            && !is_damaged
+            && self.has_wal_of_site()?
+        {
+            let what = match self.facts.ask(Question::HasLaterCommits)? {
+                Ok(false) => return Ok(false),
+                Ok(true) => "has".to_owned(),
+                Err(fault) => format!("may have ({})", fault.message),
+            };
+            return refuse(
+                format!(
+                    "this site {what} commits from after the promotion of site {other}: undo them \
+                     with `pgraftctl site demote --force`, or those of site {other} with \
+                     `pgraftctl site promote --force`"
+                ),
+                "",
+            );
+        }
+        Ok(is_damaged)
+    }
+
+    /// Whether the server may have WAL that its own site has written, and that the primary lacks.
+    fn has_wal_of_site(&mut self) -> Next<bool> {
+        let Some(Switch { timeline, ends: lsn }) = self.request.site_end else { return Ok(false) };
+        let own = self.facts.control()??.position();
+        Ok(own.timeline <= timeline
+            && has_diverged(
+                &WalPosition { timeline, lsn, ..own },
+                &self.facts.primary_timeline()??,
+            ))
     }
 
     /// `steps` return whether it is certain that the primary has all transactions of this server.
@@ -153,8 +202,10 @@ impl Repair<'_> {
         Ok(self.facts.ask(Question::IsExiting)??)
     }
 
-    /// The server must be stopped and unchanged. The repair continues if this fails.
+    /// The server must be stopped and unchanged. The repair continues without the lost
+    /// transactions, but not with a gap in the archive.
     fn save_wal(&mut self) -> Next<bool> {
+        self.facts.run(Step::KeepUnarchived)?;
         Ok(self.facts.truths.to(Step::SaveWal)? == Ok(true))
     }
 

@@ -27,6 +27,8 @@ pub enum Step {
     Stop(Shutdown),
     /// Turn `restore_command` on if pgraft has turned it off.
     EnableRestore,
+    /// Keep the WAL that the server has not archived yet, for ramd to archive.
+    KeepUnarchived,
     /// Save the WAL of transactions that only this server has. Truth: there are none.
     SaveWal,
     /// Save the node's own files outside the data directory.
@@ -80,6 +82,10 @@ pub enum Question {
     IsStillPrimary,
     /// Whether the data directory is initialized.
     HasData,
+    /// Whether the control file is cut short, as after a power cut.
+    LacksControl,
+    /// Whether the server has committed something after the primary had left its timeline.
+    HasLaterCommits,
     /// Whether a postmaster runs.
     IsRunning,
     /// Whether ramd is about to exit.

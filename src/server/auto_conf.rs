@@ -25,17 +25,6 @@ pub fn get(text: &str, name: &str) -> Option<String> {
     values(text).remove(name)
 }
 
-/// Returns the text with a changed setting.
-pub fn set(text: &str, name: &str, value: &str) -> String {
-    remove(text, |key| key == name) + &line(name, value)
-}
-
-/// Returns the text without certain settings.
-pub fn remove(text: &str, is_removed: impl Fn(&str) -> bool) -> String {
-    let stays = |line: &&str| split(line).is_none_or(|(name, _)| !is_removed(&name));
-    text.lines().filter(stays).flat_map(|line| [line, "\n"]).collect()
-}
-
 /// Returns the contents after the changes. All other lines keep their bytes, in any encoding.
 pub fn changed(contents: &[u8], changes: &SettingChanges) -> Vec<u8> {
     let stays = |line: &&[u8]| {
@@ -62,13 +51,12 @@ mod tests {
         assert_eq!(get(text, "primary_conninfo").as_deref(), Some("it's"));
         assert_eq!(get(text, "b"), None);
         for value in ["host=a passfile='/x y'", "", "back\\slash", "'"] {
-            let new = set(text, "primary_conninfo", value);
+            let change = [("primary_conninfo".to_owned(), Some(value.to_owned()))].into();
+            let new = String::from_utf8(changed(text.as_bytes(), &change)).unwrap();
             assert_eq!(get(&new, "primary_conninfo").as_deref(), Some(value));
             assert_eq!(new.matches("primary_conninfo").count(), 1);
             assert!(new.starts_with("# Do not edit\na = 'x'\n") && new.ends_with("'\n"));
         }
-        assert_eq!(set("", "a", "b"), "a = 'b'\n");
-        assert_eq!(remove("# a\nab = 'x'\nb = 'y'", |key| key.starts_with('a')), "# a\nb = 'y'\n");
     }
 
     #[test]

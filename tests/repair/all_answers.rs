@@ -36,7 +36,10 @@ impl Path {
         let is_stopped = self.has(|step| matches!(step, Step::Stop(_)));
         let holds = match step {
             Step::Stop(_) => !self.is_foreign && !request.is_needed_for_majority,
-            Step::SaveWal | Step::KeepOwnFiles => is_stopped && self.stage == Stage::None,
+            Step::KeepUnarchived => is_stopped && self.stage == Stage::None,
+            Step::SaveWal | Step::KeepOwnFiles => {
+                self.done.contains(&Step::KeepUnarchived) && self.stage == Stage::None
+            }
             Step::Rewind { .. } => is_stopped && self.stage == Stage::Rewinding,
             Step::DiscardOwnFiles => self.stage == Stage::None,
             Step::Copy { .. } => {

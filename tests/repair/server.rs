@@ -132,6 +132,10 @@ fn repairs_take_the_steps_in_their_script() {
             may_copy: !case.has("no_auto_clone"),
             from_standby: case.has("from_standby"),
             is_needed_for_majority: case.has("needed_for_majority"),
+            is_last_of_site: case.has("last_of_site"),
+            site_end: case
+                .value("site_end")
+                .map(|end| Switch { timeline: 1, ends: Lsn::parse(&end).unwrap().0 }),
             lacks_directory: case.has("no_directory"),
             cannot_start: case.has("cannot_start"),
             last_method: case.value("after").map(|method| match method.as_str() {

@@ -1,6 +1,7 @@
 //! The script of changes between two sites. Unless a case says otherwise, this site is `west`, a
 //! standby site with two servers, and has all WAL of the primary site `east`.
 
+use pgraft::cluster::site::NO_WAL;
 use pgraft::cluster::{Address, Roles, Site, SiteRole, Switch};
 use pgraft::lsn::Lsn;
 use pgraft::numbered::Numbered;
@@ -47,12 +48,16 @@ fn world(case: &mut Case) -> Vec<SiteView> {
     if case.has("behind") {
         west.lsn = Lsn(0x80);
     }
+    let end = Switch { timeline: 1, ends: 0x10 };
+    west.site.end = (west.site.follows() && !case.has("no_own_end")).then_some(end);
     west.roles.priority = u32::from(!case.has("no_candidate"));
     second.roles.delay_ms = u32::from(case.has("second_delayed"));
     let east = east.map(|role| {
         let paired_with = case.value("east_paired_with").unwrap_or(other("west").to_owned());
         let mut east = leader("east", role, &paired_with);
         east.system_identifier += i64::from(case.has("foreign"));
+        east.is_named = !case.has("no_primary");
+        east.timeline += u32::from(case.has("other_timeline"));
         let has_end = role == SiteRole::Standby && !case.has("no_end");
         east.site.end = has_end.then_some(Switch { timeline: 1, ends: 0x100 });
         east
@@ -75,10 +80,11 @@ fn describe(step: &Step) -> String {
         Step::Inherit(server) => format!("Inherit {}", server.host()),
         Step::Report(text) => format!("Report {text}"),
         Step::Set(server, site, primary) => {
-            let Site { role, generation, other, streams, .. } = &**site;
+            let Site { role, generation, other, streams, end, .. } = &**site;
             let mut text =
                 format!("Set {}: {}, generation {generation}", server.host(), role.name());
             text += &format!(", other site {other:?}{}", if *streams { "" } else { ", no stream" });
+            text.extend((*end == Some(NO_WAL)).then_some(", its WAL given up"));
             text.extend(
                 primary.map(|(node, timeline)| format!(", node {node} on timeline {timeline}")),
             );

@@ -13,7 +13,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::act::commands::Commands;
-use crate::act::{control, hooks, interrupted, join, reconciler, site, stand_in};
+use crate::act::{control, hooks, interrupted, join, reconciler, site, stand_in, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::history::History;
@@ -83,6 +83,7 @@ pub fn run(options: &Options) -> Result<()> {
     monitor.start(&daemon)?;
     stand_in::start(&daemon, &monitor)?;
     hooks::start(&daemon, &monitor)?;
+    unarchived::start(&daemon)?;
     site::watch::start(&daemon, &monitor)?;
     let (commands, receiver) = Commands::new();
     let reconciler = reconciler::start(&daemon, &monitor, receiver)?;

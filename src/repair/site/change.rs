@@ -1,6 +1,7 @@
 //! The steps of a change of the sites that has passed its checks.
 
 use super::{Next, REPEAT, SiteChange, SiteView, Sites, Step, Until};
+use crate::cluster::site::NO_WAL;
 use crate::cluster::{Site, SiteRole};
 use crate::repair::{caught, refuse};
 
@@ -12,8 +13,8 @@ impl Sites {
         let site = self.own.site.with_role(self.own.site.role);
         match *change {
             SiteChange::Promote { force } => self.promote(force),
-            SiteChange::Demote { ref follow, archive_only, .. } => {
-                self.demote(!archive_only && (follow.is_some() || site.streams))
+            SiteChange::Demote { ref follow, archive_only, force } => {
+                self.demote(!archive_only && (follow.is_some() || site.streams), force)
             }
             SiteChange::Detach => {
                 let alone =
@@ -23,7 +24,7 @@ impl Sites {
         }
     }
 
-    fn demote(&mut self, streams: bool) -> Next<String> {
+    fn demote(&mut self, streams: bool, force: bool) -> Next<String> {
         let Sites { facts, own, other, .. } = self;
         let mut site = Site { streams, ..own.site.clone() };
         if let Ok(other) = other {
@@ -45,7 +46,10 @@ impl Sites {
             SiteRole::Standby | SiteRole::Promoting => SiteRole::Standby,
         };
         facts.set(own, site.with_role(role))?;
-        facts.wait(&own.servers, Until::Demoted)?;
+        let now = facts.wait(&own.servers, Until::Demoted)?;
+        if force && other.as_ref().is_ok_and(|other| !other.site.follows()) {
+            facts.set(&now, Site { end: Some(NO_WAL), ..now.site.with_role(SiteRole::Standby) })?;
+        }
         if let Some(other) = other.as_ref().ok().filter(|_| own.site.other.is_empty()) {
             facts.run(Step::Inherit(other.address.clone()))?;
         }
@@ -69,33 +73,43 @@ impl Sites {
 
     /// Demotes the other site, once this one is near it.
     fn stop_writes(&mut self, other: &SiteView) -> Next<SiteView> {
+        let is_lossless = self.obstacle().is_none();
         let Sites { facts, own, .. } = self;
         if !other.site.follows() {
-            // This shortens the shutdown checkpoint, during which no site accepts writes.
-            facts.run(Step::Checkpoint(other.address.clone()))?;
-            facts.wait(&own.servers, Until::Near(other.timeline, other.lsn))?;
+            if is_lossless {
+                // This shortens the shutdown checkpoint, during which no site accepts writes.
+                facts.run(Step::Checkpoint(other.address.clone()))?;
+                facts.wait(&own.servers, Until::Near(other.timeline, other.lsn))?;
+            }
             facts.set(other, other.site.with_role(SiteRole::Demoting))?;
             facts.run(Step::Report(format!("site {} no longer accepts writes", other.name)))?;
         }
-        facts.wait(&other.servers, Until::Demoted)
+        // Without a primary, nothing there can commit, and the demotion takes long.
+        facts.wait(&other.servers, if other.is_named { Until::Demoted } else { Until::Leader })
     }
 
     /// Each site records its claim before it reads the other, so two promotions never both succeed.
     fn complete(&mut self, claim: &Site, is_reached: bool, force: bool) -> Next<String> {
+        // If the link has returned, this site may still get all WAL.
+        let is_hopeless = is_reached && self.obstacle().is_some();
         let Sites { facts, own, .. } = self;
         let (mut generation, mut timeline, mut complete) = (claim.generation, own.timeline, None);
         // The link may have returned meanwhile.
         if is_reached || facts.ask(&claim.servers)?.is_ok_and(|other| other.leads) {
             let other = facts.wait(&claim.servers, Until::Leader)?;
-            if other.site.role != SiteRole::Standby {
+            let has_no_primary = other.site.role == SiteRole::Demoting && !other.is_named;
+            if other.site.role != SiteRole::Standby && !(has_no_primary && is_hopeless) {
                 return refuse(format!("site {} is not a standby site now", other.name), REPEAT);
             }
             generation = generation.max(other.site.generation);
             timeline = timeline.max(other.timeline);
-            complete = match caught(facts.wait(&own.servers, Until::Complete(other.site.end)))? {
-                Err(_) if force => None,
-                leader => Some(leader?),
-            };
+            if !is_hopeless {
+                complete = match caught(facts.wait(&own.servers, Until::Complete(other.site.end)))?
+                {
+                    Err(_) if force => None,
+                    leader => Some(leader?),
+                };
+            }
         }
         let (best, outcome) = match complete {
             Some(leader) => (leader, "nothing is lost".to_owned()),

@@ -85,6 +85,11 @@ impl SiteView {
         (!self.site.follows() && theirs > generation).then_some(theirs)
     }
 
+    /// Whether the other site has a primary on whose timeline this one is not.
+    fn cannot_reach(&self, other: &SiteView) -> bool {
+        Until::Named.holds(other) && !other.site.follows() && self.timeline != other.timeline
+    }
+
     /// Whether this standby site has all that both have written. Its own WAL counts until it has
     /// followed another timeline.
     fn has_all(&self, end_of_other: Option<Switch>) -> bool {
@@ -141,6 +146,8 @@ pub enum Step {
 pub enum Until {
     /// The site has a leader.
     Leader,
+    /// Its leader is the named server.
+    Named,
     /// It is not being demoted, and its named server answers.
     Demoted,
     /// It has received WAL up to here, or does not stream.
@@ -155,6 +162,7 @@ impl Until {
         now.leads
             && match self {
                 Until::Leader => true,
+                Until::Named => now.is_named,
                 Until::Demoted => now.is_named && now.site.role != SiteRole::Demoting,
                 Until::Near(timeline, lsn) => {
                     now.timeline == timeline && (now.lsn >= lsn || !now.site.streams)
@@ -199,7 +207,7 @@ impl Facts {
         let view = self.views.to(Step::Await(servers.to_vec(), until))??;
         let what = match until {
             _ if until.holds(&view) => return Ok(view),
-            Until::Leader => "the site has a leader",
+            Until::Leader | Until::Named => "the site has a leader",
             Until::Demoted => {
                 &format!("ramd has restarted the primary of site {} as a standby", view.name)
             }
@@ -220,7 +228,8 @@ impl Facts {
 
 impl Sites {
     fn read(change: &SiteChange, mut facts: Facts) -> Next<Sites> {
-        let (own, mut is_stranger) = (facts.wait(&facts.servers.clone(), Until::Leader)?, false);
+        let (mut own, mut is_stranger) =
+            (facts.wait(&facts.servers.clone(), Until::Leader)?, false);
         let mut other = if let SiteChange::Demote { follow: Some(server), .. } = change {
             // Whoever has the token of the API may name any host.
             let is_known =
@@ -239,8 +248,16 @@ impl Sites {
             })
         };
         // A site that answers during an election is not lost.
-        if let Some(view) = other.as_ref().ok().filter(|view| !view.leads) {
-            other = super::caught(facts.wait(&view.servers, Until::Leader))?.or(other);
+        if let Some(view) = other.as_ref().ok().filter(|view| !Until::Named.holds(view)) {
+            other = facts.views.to(Step::Await(view.servers.clone(), Until::Named))?.or(other);
+        }
+        // This site may be about to follow a new primary there.
+        if let (SiteChange::Promote { .. }, Ok(other)) = (change, &other)
+            && own.site.follows()
+            && own.cannot_reach(other)
+        {
+            let until = Until::Near(other.timeline, Lsn(0));
+            own = facts.views.to(Step::Await(own.servers.clone(), until))??;
         }
         Ok(Sites { facts, own, other, is_stranger })
     }

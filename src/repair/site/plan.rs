@@ -56,10 +56,39 @@ impl Sites {
         })
     }
 
+    /// Why no wait can show that this site has all commits of both.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        let (own, other) = match &self.other {
+            Ok(other) => (&self.own, other),
+            Err(fault) => {
+                return Some(format!("the other site does not answer ({})", fault.message));
+            }
+        };
+        let theirs = &other.name;
+        let has_no_end =
+            |site: &SiteView| site.site.role == SiteRole::Standby && site.site.end.is_none();
+        Some(if !other.leads {
+            format!("site {theirs} has no leader")
+        } else if !other.is_named && other.site.role != SiteRole::Standby {
+            format!("site {theirs} has no primary")
+        } else if let Some(site) =
+            [other, own].into_iter().find(|site| other.site.follows() && has_no_end(site))
+        {
+            format!("site {} has lost its last primary", site.name)
+        } else if own.cannot_reach(other) {
+            format!("this site does not follow timeline {} of site {theirs}", other.timeline)
+        } else {
+            return None;
+        })
+    }
+
     fn plan_promotion(&mut self, force: bool) -> Next<String> {
         let (own, name) = (&self.own, self.own.name.clone());
         if !own.site.follows() {
-            return refuse(format!("site {name} is the primary site already"), "");
+            return refuse(
+                format!("site {name} is the primary site already"),
+                "If the other site was promoted and must not take over, run `pgraftctl site detach`.",
+            );
         }
         if !own.roles.is_candidate() {
             return refuse(
@@ -67,32 +96,32 @@ impl Sites {
                 "See `pgraftctl node`.",
             );
         }
-        let why = match &self.other {
+        match &self.other {
             Err(fault) if self.is_stranger => {
                 return refuse(
                     &fault.message,
                     "To use this cluster by itself, run `pgraftctl site detach`.",
                 );
             }
-            Err(fault) => format!("the other site does not answer ({})", fault.message),
-            Ok(other) if !other.leads => format!("site {} has no leader", other.name),
-            Ok(other) if other.site.role == SiteRole::Promoting => {
+            Ok(other) if other.leads && other.site.role == SiteRole::Promoting => {
                 return refuse(
                     format!("site {} is being promoted", other.name),
                     "If that was interrupted, run `pgraftctl site demote` there.",
                 );
             }
-            Ok(other) if other.site.role == SiteRole::Standby && other.site.end.is_none() => {
-                format!("site {} has lost its last primary", other.name)
-            }
-            Ok(other)
+            _ => {}
+        }
+        let why = match (self.obstacle(), &self.other) {
+            (Some(why), _) => why,
+            (None, Ok(other))
                 if force
                     && other.site.role == SiteRole::Standby
                     && !own.has_all(other.site.end) =>
             {
                 format!("site {} has more WAL", other.name)
             }
-            Ok(other) => {
+            (None, other) => {
+                let other = other.clone()?;
                 let warning = "; WARNING: logical slots do not move";
                 let slots = if other.has_logical_slots { warning } else { "" };
                 return Ok(format!(
@@ -149,6 +178,8 @@ impl Sites {
         }
         let warning = if other.site.follows() {
             "; WARNING: no site accepts writes until one is promoted"
+        } else if force {
+            "; WARNING: commits that only this site has are undone"
         } else {
             ""
         };

@@ -199,21 +199,31 @@ fn after_useless_backups_another_standby_is_copied() {
 
 #[test]
 fn a_standby_that_is_far_behind_gets_only_the_changes() {
-    with(with_tablespace("incremental", "summarize_wal = on"), |cluster| {
-        customize(cluster)?;
-        follows(cluster.node(3), cluster.node(1))?;
-        cluster.node_mut(3).stop(Stop::Fast)?;
-        let (primary, node) = (cluster.node(1), cluster.node(3));
-        primary.session()?.run("UPDATE t SET a = -a WHERE a < 10")?;
-        lose_slot(primary, 3)?;
-        node.configure_ramd("create_replica_method = incremental")?;
-        let _ramd = node.start_ramd()?;
-        await_did(node, "clone", "\"ok")?;
-        equal(node.ramd_did("copy", "\"ok"), 1, "incremental copies")?;
-        follows(node, primary)?;
-        equal(&*shell(node, "find . -name '*.base' -o -name '*.changes'")?, "", "what is left")?;
-        is_customized(node)
-    });
+    with(
+        with_tablespace(
+            "incremental",
+            "archive_mode = always\narchive_command = true\nsummarize_wal = on",
+        ),
+        |cluster| {
+            customize(cluster)?;
+            follows(cluster.node(3), cluster.node(1))?;
+            cluster.node_mut(3).stop(Stop::Fast)?;
+            let (primary, node) = (cluster.node(1), cluster.node(3));
+            primary.session()?.run("UPDATE t SET a = -a WHERE a < 10")?;
+            lose_slot(primary, 3)?;
+            node.configure_ramd("create_replica_method = incremental")?;
+            let _ramd = node.start_ramd()?;
+            await_did(node, "clone", "\"ok")?;
+            equal(node.ramd_did("copy", "\"ok"), 1, "incremental copies")?;
+            follows(node, primary)?;
+            equal(
+                &*shell(node, "find . -name '*.base' -o -name '*.changes'")?,
+                "",
+                "what is left",
+            )?;
+            is_customized(node)
+        },
+    );
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{SOON, await_did, await_value, await_version, equal, expect};
+use pgraft_cluster::check::{await_trouble, others, pause_sender};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Node, Options, Process, Ramd, Result, repetitions, wait_for, with};
 
@@ -191,6 +192,11 @@ fn a_lost_site_returns_as_the_standby_without_accepting_a_write() {
             assert!(!east.cluster.running().any(Node::is_open_primary), "both sites accept writes");
             Ok((east.did("restart") > 0).then_some(()))
         })?;
+        wait_for("the east follows", 2 * SOON, || {
+            let is_whole = |id| !east.cluster.node(id).ramd_state_file().contains("rewinding");
+            assert!([1, 2, 1].into_iter().any(is_whole), "no server of the site could start");
+            Ok((east.did("rewind") >= 2).then_some(()))
+        })?;
         east.has("1 3")?;
         east.start(3)?;
         east.has("1 3")?;
@@ -215,6 +221,46 @@ fn a_site_that_was_frozen_stops_its_writes_when_it_continues() {
             Ok((!east.cluster.node(1).is_open_primary()).then_some(()))
         })?;
         east.has("1")
+    });
+}
+
+/// The operators take a forced promotion back by switching the west off. Later they start it.
+#[test]
+fn commits_after_the_promotion_of_the_other_site_are_undone_only_by_force() {
+    with_sites("later", alone(), |east, west| {
+        east.kill(1);
+        west.first().change(FORCE)?;
+        west.write(1)?;
+        west.kill(1);
+        // The time of the promotion is known to a second.
+        std::thread::sleep(Duration::from_millis(1100));
+        east.start(1)?;
+        east.write(2)?;
+        west.start(1)?;
+        let node = east.cluster.node(1);
+        node.await_output(&["status"], "has commits from after the promotion of site west")?;
+        await_value(node, ROWS, "2")?;
+        node.change(&["site", "demote", "--force", "--yes"])?;
+        east.has("1")
+    });
+}
+
+#[test]
+fn a_move_in_quorum_mode_keeps_its_promise_while_the_standbys_lack_the_commits() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    with_sites("promise", Options { pgraft, ..Options::default() }, |east, west| {
+        let leader = west.leader()?;
+        for standby in others(leader) {
+            pause_sender(west.cluster.node(leader), standby)?;
+        }
+        east.write(1)?;
+        west.cluster.node(leader).change(PROMOTE)?;
+        await_value(west.cluster.node(leader), "SELECT pg_is_in_recovery()", "f")?;
+        west.kill(leader);
+        await_trouble(west.first(), "no synchronous standby")?;
+        west.start(leader)?;
+        west.write(2)?;
+        west.has("1 2")
     });
 }
 

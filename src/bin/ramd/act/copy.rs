@@ -17,6 +17,7 @@ use crate::base::error::{Error, Result};
 use crate::base::files::{remove_tree, rename};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
+use crate::observe::checkpoint::with_label;
 use crate::observe::server::Server;
 use crate::observe::{configuration, control_data, primary};
 
@@ -76,7 +77,8 @@ impl Copier<'_> {
         let connection = standby::copy_source(self.daemon, &self.own, &source.address)?;
         Ok(Program::client(program, self.daemon.settings.passfile.as_deref())
             .arg(format!("{option}={}", connection.conninfo))
-            .password(connection.password.as_deref()))
+            .password(connection.password.as_deref())
+            .needs(primary::answers(self.daemon, &source.address)))
     }
 
     fn basebackup(
@@ -105,10 +107,11 @@ impl Copier<'_> {
             to.temporary(self.daemon, &own, "base")?,
             to.temporary(self.daemon, source, "changes")?,
         );
+        // Without WAL, pg_basebackup would wait for a segment that a standby never archives.
         self.basebackup(
             &own,
             &base,
-            ["--wal-method=none", "--no-sync", "--max-rate=1024M"].map(str::to_owned),
+            ["--wal-method=fetch", "--no-sync", "--max-rate=1024M"].map(str::to_owned),
         )?;
         self.basebackup(
             source,
@@ -133,7 +136,7 @@ impl Copier<'_> {
         let _progress =
             watch_restore(self.daemon, &self.primary.address, to.directories().cloned().collect());
         program.run(self.daemon)?;
-        let control = control_data::read_in(self.server, &to.data)?;
+        let control = with_label(control_data::read_in(self.server, &to.data)?, &to.data)?;
         let timeline = primary::timeline(self.daemon, self.primary)?;
         check_backup(&control, self.primary, &timeline).map_err(Error::UnusableCopy)?;
         if !to.has_tablespaces() {
@@ -173,7 +176,7 @@ impl Copier<'_> {
     fn configure(&self, method: &CopyMethod, copy: &Path) -> Result<()> {
         let settings = &self.daemon.settings;
         // The program's command may name the directory, which is about to be renamed.
-        let of_program = standby::altered_restore_command(copy)
+        let of_program = standby::altered(copy, RESTORE_COMMAND)?
             .filter(|_| !matches!(method, CopyMethod::Basebackup | CopyMethod::Incremental));
         let of_program = of_program.map(|command| {
             command.replace(&*copy.to_string_lossy(), &settings.data.to_string_lossy())

@@ -3,7 +3,8 @@
 //! - `reconciler` does one action at a time; `commands` are those that users request
 //! - `control` starts and stops the server, with `settings`, `start_options` and `debian`
 //! - `rejoin` executes a repair, with `copy`, `swap`, `standby`, `replaced` and `progress`
-//! - `own_files`, `tablespaces` and `saved_wal` keep what a repair would destroy
+//! - `own_files`, `tablespaces`, `slots`, `saved_wal` and `unarchived` keep what a repair would
+//!   destroy
 //! - `interrupted` puts the files in order after ramd was killed in a repair
 //! - `join` makes a new member
 //! - `site` moves the writes between two sites, and watches the other site
@@ -25,8 +26,10 @@ mod replaced;
 mod saved_wal;
 pub mod settings;
 pub mod site;
+mod slots;
 pub mod stand_in;
 pub mod standby;
 mod start_options;
 mod swap;
 pub mod tablespaces;
+pub mod unarchived;

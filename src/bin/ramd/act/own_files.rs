@@ -1,32 +1,36 @@
 //! The node's own files in the data directory, which `pg_rewind` and `pg_basebackup` replace by the
-//! primary's: configuration, certificates, and links to other disks.
+//! primary's: all that is not PostgreSQL's data, such as configuration, keys, logs, and links.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
+use nix::unistd::{AccessFlags, access};
 use pgraft::sys::effective_uid;
 
 use crate::base::error::{Error, Result};
-use crate::base::files::{remove_tree, rename, sync_dir};
+use crate::base::files::{read, remove, remove_tree, rename, sync_dir};
 
-/// Larger files are not configuration.
+/// Larger files are not configuration. They get hard links instead of copies, where possible.
 const OWN_BYTES_MAX: u64 = 1 << 20;
 const OWN_SUFFIXES: [&str; 6] = [".conf", ".crt", ".key", ".pem", ".crl", ".p12"];
 const OWN_PREFIX: &str = "pgraft.";
-/// The entries that belong to PostgreSQL's data.
-const DATA: &str = "base global lost+found pg_commit_ts pg_dynshmem pg_logical pg_multixact \
-    pg_notify pg_replslot pg_serial pg_snapshots pg_stat pg_subtrans pg_tblspc pg_twophase pg_wal \
-    pg_xact";
+/// The entries that belong to PostgreSQL's data, or to the state of a server.
+const DATA: &str = "base global lost+found PG_VERSION backup_label backup_label.old backup_manifest \
+    tablespace_map tablespace_map.old postmaster.pid postmaster.opts standby.signal recovery.signal \
+    current_logfiles promote logrotate replaced.pgraft";
+/// The beginnings of other such names. Extensions with their own storage use some.
+const DATA_PREFIXES: [&str; 4] = ["pgsql_tmp", ".s.PGSQL", "orioledb_", "xlogtemp"];
 
 /// What a data directory has of its own.
 #[derive(Default)]
 struct Own {
-    /// The paths of files, links and included directories, each after its parent.
+    /// The paths of configuration files, links and included directories, each after its parent.
     paths: BTreeSet<PathBuf>,
+    /// All other files and directories, such as logs.
+    others: BTreeSet<PathBuf>,
     /// The last parts of the paths that these files name, whether or not they exist.
     named: BTreeSet<OsString>,
 }
@@ -38,12 +42,12 @@ impl Own {
         while let Some(at) = others.iter().position(|path| own.includes(data, path)) {
             let path = others.swap_remove(at);
             if is_small_file(&data.join(&path)) {
-                let bytes = fs::read(data.join(&path)).unwrap_or_default();
+                let bytes = read(&data.join(&path))?.unwrap_or_default();
                 own.named.extend(String::from_utf8_lossy(&bytes).lines().flat_map(named_files));
             }
             own.paths.insert(path);
         }
-        Ok(own)
+        Ok(Own { others: others.into_iter().collect(), ..own })
     }
 
     fn includes(&self, data: &Path, path: &Path) -> bool {
@@ -74,7 +78,7 @@ fn entries(data: &Path, folder: &Path) -> Result<Vec<PathBuf>> {
     for entry in fs::read_dir(&place).map_err(Error::file("read", &place))? {
         let entry = entry.map_err(Error::file("read", &place))?;
         let path = folder.join(entry.file_name());
-        if DATA.split(' ').all(|name| path != Path::new(name)) {
+        if !is_data(data, &path) {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 found.extend(entries(data, &path)?);
             }
@@ -82,6 +86,22 @@ fn entries(data: &Path, folder: &Path) -> Result<Vec<PathBuf>> {
         }
     }
     Ok(found)
+}
+
+fn is_data(data: &Path, path: &Path) -> bool {
+    let (name, place) = (path.to_string_lossy(), data.join(path));
+    let is_of_server =
+        name.starts_with("pg_") && !name.contains('/') && name != "pg_log" && place.is_dir();
+    // A tablespace or the WAL may be in the data directory, too.
+    let is_tablespace =
+        path.file_name().is_some_and(|last| last.as_encoded_bytes().starts_with(b"PG_1"));
+    let is_wal =
+        place.is_dir() && place.canonicalize().ok() == data.join("pg_wal").canonicalize().ok();
+    DATA.split(' ').any(|known| name == known)
+        || DATA_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || is_of_server
+        || is_tablespace
+        || is_wal
 }
 
 /// The files that a line names: after `include` or a setting such as `hba_file`, or with `@`.
@@ -128,9 +148,41 @@ pub fn copy_own(from: &Path, to: &Path) -> Result<()> {
         } else if source.is_dir() {
             create_dir(&target)?;
         }
-        sync_dir(folder)?;
     }
-    sync_dir(to)
+    for path in &own.others {
+        match keep_other(&from.join(path), &to.join(path)) {
+            // The server needs no file that it cannot read.
+            Err(error @ Error::File { action: "read", .. }) => log::warn!("{error}"),
+            kept => kept?,
+        }
+    }
+    let folders = own.paths.iter().chain(&own.others).filter_map(|path| path.parent());
+    BTreeSet::from_iter(folders).into_iter().try_for_each(|folder| sync_dir(&to.join(folder)))
+}
+
+fn keep_other(source: &Path, target: &Path) -> Result<()> {
+    let meta = fs::symlink_metadata(source).map_err(Error::file("read", source))?;
+    if meta.is_dir() {
+        create_dir(target)?;
+        let mode = fs::Permissions::from_mode(meta.mode() | 0o700);
+        // The directory may belong to another user, and then it is the original.
+        let _ = fs::set_permissions(target, mode);
+    } else if meta.is_file() {
+        // The target may be the primary's. If it cannot be removed, the next step fails.
+        let _ = fs::remove_file(target).or_else(|_| fs::remove_dir_all(target));
+        if meta.len() <= OWN_BYTES_MAX || fs::hard_link(source, target).is_err() {
+            copy_file(source, target)?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the large files that are saved. `pg_rewind` would write through their hard links.
+pub fn release_large_files(data: &Path, saved: &Path) -> Result<()> {
+    let is_linked = |path: &&PathBuf| {
+        saved.join(path).metadata().is_ok_and(|meta| meta.is_file() && meta.nlink() > 1)
+    };
+    Own::find(saved)?.others.iter().filter(is_linked).try_for_each(|path| remove(&data.join(path)))
 }
 
 /// The target of a link, valid from any directory. `None` if this is not a link, or if it leads to
@@ -161,14 +213,15 @@ fn link_to_keep(from: &Path, names: &BTreeSet<PathBuf>, name: &Path) -> Option<P
 /// Copies a file for the current user. The rights of the group are removed from files of other
 /// owners: PostgreSQL accepts a key that a group can read only if it belongs to root.
 fn copy_file(source: &Path, target: &Path) -> Result<()> {
-    let content = fs::read(source).map_err(Error::file("read", source))?;
+    let mut content = fs::File::open(source).map_err(Error::file("read", source))?;
     let meta = fs::metadata(source).map_err(Error::file("read", source))?;
     let same_owner = meta.uid() == effective_uid();
     let mode = meta.mode() & if same_owner { 0o7777 } else { 0o700 };
-    let write = || {
+    let mut write = || {
         // Other users must not read the file before it has its final permissions.
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(target)?;
-        file.write_all(&content)?;
+        std::io::copy(&mut content, &mut file)?;
+        file.set_modified(meta.modified()?)?;
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.sync_all()
     };
@@ -176,12 +229,16 @@ fn copy_file(source: &Path, target: &Path) -> Result<()> {
 }
 
 /// Replaces the node's own links by the files that they lead to, for `pg_rewind`, which fails if a
-/// link here is a file on the primary. Broken links are removed. The links are saved by
-/// [`save_own`].
+/// link here is a file on the primary. Broken links are removed. It also fails on a file that it
+/// may not write. [`save_own`] has saved the links and the modes.
 pub fn resolve_links(data: &Path) -> Result<()> {
-    for name in Own::find(data)?.paths {
+    let Own { paths, others, .. } = Own::find(data)?;
+    let readable =
+        others.into_iter().filter(|path| access(&data.join(path), AccessFlags::R_OK).is_ok());
+    for name in paths.into_iter().chain(readable) {
         let link = data.join(&name);
-        if !link.is_symlink() {
+        let is_locked = is_small_file(&link) && access(&link, AccessFlags::W_OK).is_err();
+        if !link.is_symlink() && !is_locked {
             continue;
         }
         if !is_small_file(&link) {
@@ -200,6 +257,8 @@ pub fn resolve_links(data: &Path) -> Result<()> {
         let new = link.with_added_extension("ramd");
         let _ = fs::remove_file(&new); // left by an interrupted attempt
         copy_file(&link, &new)?;
+        let writable = fs::Permissions::from_mode(0o600);
+        fs::set_permissions(&new, writable).map_err(Error::file("write", &new))?;
         rename(&new, &link)?;
     }
     Ok(())
@@ -220,24 +279,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_own_files_are_saved_and_restored() {
+    fn all_but_the_data_of_postgresql_survives_a_rewind_with_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let (data, saved) = (dir.path().join("data"), dir.path().join("saved"));
-        fs::create_dir_all(data.join("dir.conf")).unwrap();
-        for name in ["postgresql.conf", "pgraft.member", "server.key", "PG_VERSION"] {
-            fs::write(data.join(name), format!("own {name}")).unwrap();
+        let own = ["postgresql.conf", "pg_hba.conf", "notes", "log/large", "pg_log/small"];
+        let others = ["PG_VERSION", "standby.signal", "pg_xact/0000", "space/PG_18_1/5/16384"];
+        let text = |name: &str| name.repeat(if name.ends_with("large") { 1 << 20 } else { 1 });
+        for name in own.into_iter().chain(others) {
+            create_dir(data.join(name).parent().unwrap()).unwrap();
+            fs::write(data.join(name), text(name)).unwrap();
+            fs::set_permissions(data.join(name), fs::Permissions::from_mode(0o740)).unwrap();
         }
-        fs::write(data.join("huge.conf"), vec![b'x'; OWN_BYTES_MAX as usize + 1]).unwrap();
-        save_own(&data, &saved).unwrap();
         // After an interruption, saving is repeated.
-        save_own(&data, &saved).unwrap();
-        fs::write(data.join("postgresql.conf"), "the primary's").unwrap();
-        fs::remove_file(data.join("server.key")).unwrap();
+        save_own(&data, &saved).and_then(|()| save_own(&data, &saved)).unwrap();
+        release_large_files(&data, &saved).unwrap();
+        own.iter().chain(&others).for_each(|name| fs::write(data.join(name), "theirs").unwrap());
+        fs::remove_file(data.join("notes")).unwrap();
         copy_own(&saved, &data).unwrap();
         let read = |name: &str| fs::read_to_string(data.join(name)).unwrap();
-        assert_eq!(read("postgresql.conf"), "own postgresql.conf");
-        assert_eq!(read("server.key"), "own server.key");
-        assert_eq!(fs::read_dir(&saved).unwrap().count(), 3);
+        for name in own {
+            assert!(read(name) == text(name), "{name}");
+            assert_eq!(data.join(name).metadata().unwrap().mode() & 0o777, 0o740, "{name}");
+        }
+        assert_eq!(others.map(read), ["theirs"; 4]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Instant;
 
 use pgraft::backoff::Backoff;
-use pgraft::cluster::WalPosition;
+use pgraft::cluster::{Switch, WalPosition};
 use pgraft::lsn::Lsn;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
@@ -19,7 +19,7 @@ use super::replaced::forget_interrupted;
 use super::standby::demote;
 use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
-use super::{control, join, settings};
+use super::{control, join, settings, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::threads;
@@ -226,6 +226,7 @@ impl Reconciler {
                 self.restart("this cluster is a standby site now", |this| {
                     // The shutdown sends all WAL to the standbys, so that none needs a rewind.
                     this.stop()?;
+                    unarchived::keep(&this.daemon, &this.server)?;
                     demote(&this.daemon)?;
                     control::start(&this.daemon, &this.server)
                 })
@@ -276,7 +277,7 @@ impl Reconciler {
                 primary: page.primary_id,
                 role: page.pg_role,
                 is_member: page.is_member(),
-                is_current: page.leader != 0 && page.applied == page.last_index,
+                is_current: page.is_current(),
                 in_standby_site: page.site.follows(),
                 is_needed_for_majority: page.is_needed_for_majority(&self.daemon.settings),
                 earlier_standbys: standbys.filter(|member| member.id < page.node_id).count() as u32,
@@ -371,6 +372,8 @@ impl Reconciler {
         let (settings, page) = (&self.daemon.settings, snapshot.page.as_ref());
         let request = repair::Request {
             is_needed_for_majority: page.is_ok_and(|page| page.is_needed_for_majority(settings)),
+            is_last_of_site: page.is_ok_and(Page::is_last_of_site),
+            site_end: Some(self.site_end(snapshot)).filter(|_| self.server.has_data()),
             cannot_start: self.unusable_data.is_some(),
             last_method: self.last_method,
             failed_rewinds: self.failed_rewinds,
@@ -388,6 +391,12 @@ impl Reconciler {
         log::info!("this server is now a standby, after {} ms", started.elapsed().as_millis());
         self.start_backoff.reset();
         self.start("the server is now a standby");
+    }
+
+    fn site_end(&self, snapshot: &Snapshot) -> Switch {
+        let stand_in = Page::of_stand_in(self.monitor.stand_in_page());
+        let page = snapshot.page.as_ref().ok().or(stand_in.as_ref());
+        page.and_then(|page| page.site.end).unwrap_or(Switch { timeline: u32::MAX, ends: u64::MAX })
     }
 
     /// Makes one attempt, and remembers what it has shown.

@@ -9,7 +9,7 @@ use pgraft::repair::{
 };
 
 use super::copy::Copier;
-use super::own_files::{copy_own, resolve_links, save_own};
+use super::own_files::{copy_own, release_large_files, resolve_links, save_own};
 use super::replaced::Replaced;
 use super::saved_wal::{self, Saved};
 use super::swap::{
@@ -17,7 +17,7 @@ use super::swap::{
     remove_own_files, replace_data_directory,
 };
 use super::tablespaces::remove_incomplete;
-use super::{control, standby};
+use super::{control, slots, standby, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result};
 use crate::base::files::{is_mount_point, remove_tree};
@@ -114,6 +114,10 @@ impl<'a> Rejoin<'a> {
             }
             Question::IsStillPrimary => return facts.outcomes.add(self.check_still_primary()),
             Question::HasData => Ok(server.has_data()),
+            Question::LacksControl => control_data::is_cut_short(data),
+            Question::HasLaterCommits => {
+                primary.and_then(|of| saved_wal::has_later_commits(daemon, server, of))
+            }
             Question::IsRunning => Ok(server.postmaster().is_some()),
             Question::IsExiting => Ok(daemon.is_exiting()),
             Question::Restores => Ok(standby::has_restore_command(daemon, server, data)),
@@ -153,12 +157,17 @@ impl<'a> Rejoin<'a> {
             Step::Checkpoint => self.primary = Ok(self.checkpoint()?),
             Step::Stop(shutdown) => drop(control::stop(daemon, server, shutdown)?),
             Step::EnableRestore => drop(standby::enable_restore(daemon, server, data)?),
-            Step::KeepOwnFiles => save_own(data, saved)?,
-            Step::RestoreOwnFiles => copy_own(saved, data)?,
+            Step::KeepUnarchived => unarchived::keep(daemon, server)?,
+            Step::KeepOwnFiles => save_own(data, saved).and_then(|()| slots::copy(data, saved))?,
+            Step::RestoreOwnFiles => {
+                copy_own(saved, data).and_then(|()| slots::copy(saved, data))?
+            }
             Step::DiscardOwnFiles => remove_own_files(&daemon.settings)?,
             Step::TryRewind => self.pg_rewind(&["--dry-run"])?,
-            Step::Rewind { recovers: true } => self.pg_rewind(&[])?,
-            Step::Rewind { recovers: false } => self.pg_rewind(&["--no-ensure-shutdown"])?,
+            Step::Rewind { recovers } => {
+                release_large_files(data, saved)?;
+                self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
+            }
             Step::Configure => standby::configure(daemon, data, self.primary()?, &[])?,
             Step::PauseReplication => {
                 self.replaced = Replaced::pause(daemon, server, self.primary()?)?
@@ -227,7 +236,8 @@ impl<'a> Rejoin<'a> {
             .arg("-D")
             .arg(&settings.data)
             .arg("--source-server")
-            .arg(source);
+            .arg(source)
+            .needs(primary::answers(self.daemon, &self.primary()?.address));
         if let Some(file) = &settings.config_file {
             program = program.arg("--config-file").arg(file);
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use pgraft::cluster::Switch;
 use pgraft::lsn::Lsn;
-use pgraft::repair::Primary;
+use pgraft::repair::{Primary, has_diverged};
 use serde::Serialize;
 
 use crate::base::clock::{iso8601, unix_ms};
@@ -115,6 +115,29 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
         count => format!(" (without the last {count} segments, which exceed the limit)"),
     };
     Ok(Saved::Now(format!("{transactions}; WAL saved in \"{}\"{omitted}", directory.display())))
+}
+
+/// Answers [`pgraft::repair::Question::HasLaterCommits`]. Fails if that is unknown.
+pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<bool> {
+    let (own, wal) = (control_data::read(server)?.position(), server.data().join("pg_wal"));
+    let theirs = primary::timeline(daemon, primary)?;
+    let Some(lost) = LostWal::find(&wal, own.timeline, primary, &theirs.history) else {
+        return Ok(has_diverged(&own, &theirs));
+    };
+    let (found, result) = committed(daemon, server, &wal, own.timeline, lost.range);
+    // The last timeline that both have.
+    let common = theirs.history.iter().map(|switch| switch.timeline);
+    let is_own = |timeline: &u32| own.history.iter().any(|switch| switch.timeline == *timeline);
+    let common = common.filter(|timeline| *timeline == own.timeline || is_own(timeline)).max();
+    let left_at = primary::left_at(daemon, primary, common.unwrap_or(0))?;
+    match found.last_time {
+        Some(time) if time.as_second() > left_at => Ok(true),
+        Some(_) => result.map(|()| false),
+        // The commits may be in segments that are removed, or on an earlier timeline.
+        None => result.map(|()| {
+            found.transactions > 0 || lost.range.0 > lost.fork_lsn || common != Some(own.timeline)
+        }),
+    }
 }
 
 impl LostWal {

@@ -2,7 +2,6 @@
 //! `primary_slot_name`. pgraft keeps these settings up to date, but only once recovery is
 //! consistent, which may need WAL from the primary.
 
-use std::fs;
 use std::path::Path;
 
 use pgraft::cluster::Address;
@@ -15,7 +14,7 @@ use pgraft::server::standby_name;
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::{remove, replace, sync_dir};
+use crate::base::files::{read, read_text, remove, replace, sync_dir};
 use crate::base::settings::Settings;
 use crate::observe::server::Server;
 use crate::observe::{configuration, primary};
@@ -26,6 +25,15 @@ const SLOT: &str = "primary_slot_name";
 const SAVED_CONNINFO: &str = "pgraft.conninfo";
 pub const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
 pub const RESTORE_COMMAND: &str = "restore_command";
+/// The recovery targets, each with the value that sets none.
+const TARGETS: [(&str, &str); 6] = [
+    ("recovery_target", ""),
+    ("recovery_target_lsn", ""),
+    ("recovery_target_name", ""),
+    ("recovery_target_time", ""),
+    ("recovery_target_xid", ""),
+    ("recovery_target_timeline", "latest"),
+];
 
 /// Makes `dir`, on which no server runs, the data directory of a standby of `primary`. `more` has
 /// further settings for `postgresql.auto.conf`.
@@ -53,15 +61,10 @@ pub fn configure(
             &name
         }
     };
-    let path = dir.join(AUTO_CONF);
-    let text = without_target(dir);
     let conninfo = base_conninfo(daemon, dir)?.to(&primary.address, &name).to_string();
-    let mut text = auto_conf::set(&text, CONNINFO, &conninfo);
-    text = auto_conf::set(&text, SLOT, slot);
-    for (name, value) in more {
-        text = auto_conf::set(&text, name, value);
-    }
-    replace(&path, &text)?;
+    let values = [(CONNINFO, conninfo), (SLOT, slot.to_owned())].into_iter().chain(more.to_vec());
+    alter(dir, values.map(|(name, value)| (name, Some(value))))?;
+    remove_target(daemon, dir)?;
     replace(&dir.join("standby.signal"), "")?;
     remove(&dir.join("recovery.signal"))?;
     sync_dir(dir)
@@ -70,38 +73,49 @@ pub fn configure(
 /// Makes the stopped primary a standby that follows no server yet.
 pub fn demote(daemon: &Daemon) -> Result<()> {
     let dir = &daemon.settings.data;
-    replace(&dir.join(SAVED_CONNINFO), &base_conninfo(daemon, dir)?.to_string())?;
-    replace(&dir.join(AUTO_CONF), &auto_conf::set(&without_target(dir), CONNINFO, ""))?;
+    replace(&dir.join(SAVED_CONNINFO), base_conninfo(daemon, dir)?.to_string())?;
+    alter(dir, [(CONNINFO, Some(String::new()))])?;
+    remove_target(daemon, dir)?;
     replace(&dir.join("standby.signal"), "")
 }
 
-/// The text of `postgresql.auto.conf`. A restore to an earlier time leaves a recovery target there,
-/// at which a standby would stop again.
-fn without_target(dir: &Path) -> String {
-    let text = fs::read_to_string(dir.join(AUTO_CONF)).unwrap_or_default();
-    auto_conf::remove(&text, |name| name.starts_with("recovery_target"))
+/// Changes `postgresql.auto.conf`. Its other lines may have any encoding.
+fn alter<'a>(
+    dir: &Path,
+    values: impl IntoIterator<Item = (&'a str, Option<String>)>,
+) -> Result<()> {
+    let changes = values.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let path = dir.join(AUTO_CONF);
+    replace(&path, auto_conf::changed(&read(&path)?.unwrap_or_default(), &changes))
 }
 
-/// `restore_command` in the `postgresql.auto.conf` of `dir`.
-pub fn altered_restore_command(dir: &Path) -> Option<String> {
-    auto_conf::get(&fs::read_to_string(dir.join(AUTO_CONF)).ok()?, RESTORE_COMMAND)
+/// A value in `postgresql.auto.conf`.
+pub fn altered(dir: &Path, name: &str) -> Result<Option<String>> {
+    let bytes = read(&dir.join(AUTO_CONF))?.unwrap_or_default();
+    Ok(auto_conf::get(&String::from_utf8_lossy(&bytes), name))
+}
+
+/// A restore to an earlier time leaves a recovery target, at which a standby would stop again.
+fn remove_target(daemon: &Daemon, dir: &Path) -> Result<()> {
+    let others = ["recovery_target_action", "recovery_target_inclusive"];
+    alter(dir, TARGETS.map(|(name, _)| name).into_iter().chain(others).map(|name| (name, None)))?;
+    // Only a target that another file has is overridden: PostgreSQL refuses one after another.
+    let settings = Settings { data: dir.to_owned(), ..Settings::clone(&daemon.settings) };
+    let server = Server::new(daemon);
+    // If the files have an error, the start fails, and PostgreSQL says why.
+    let is_set = |(name, none): &(&str, &str)| {
+        configuration::value(&settings, &server, name).is_ok_and(|value| value != *none)
+    };
+    alter(dir, TARGETS.into_iter().filter(is_set).map(|(name, none)| (name, Some(none.into()))))
 }
 
 /// Turns `restore_command` on in `dir` if pgraft has turned it off, because recovery may need it
 /// before pgraft runs. Returns whether there is one.
 pub fn enable_restore(daemon: &Daemon, server: &Server, dir: &Path) -> Result<bool> {
-    if let Ok(saved) = fs::read_to_string(dir.join(SAVED_RESTORE_COMMAND))
-        && altered_restore_command(dir).as_deref() == Some("")
+    if let Some(saved) = read_text(&dir.join(SAVED_RESTORE_COMMAND))?
+        && altered(dir, RESTORE_COMMAND)?.as_deref() == Some("")
     {
-        let path = dir.join(AUTO_CONF);
-        let text = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
-        replace(
-            &path,
-            &match saved.is_empty() {
-                true => auto_conf::remove(&text, |name| name == RESTORE_COMMAND),
-                false => auto_conf::set(&text, RESTORE_COMMAND, &saved),
-            },
-        )?;
+        alter(dir, [(RESTORE_COMMAND, Some(saved).filter(|saved| !saved.is_empty()))])?;
     }
     Ok(has_restore_command(daemon, server, dir))
 }
@@ -145,7 +159,10 @@ pub fn copy_source(daemon: &Daemon, dir: &Path, address: &Address) -> Result<Cop
 
 /// `pg_rewind` uses the connection of ramd, because it needs the rights to read files.
 pub fn rewind_conninfo(daemon: &Daemon, dir: &Path, address: &Address) -> Result<String> {
-    Ok(daemon.settings.own(base_conninfo(daemon, dir)?).to(address, "ramd").to_string())
+    let conninfo = daemon.settings.own(base_conninfo(daemon, dir)?).to(address, "ramd");
+    // Its session is idle while it reads the local WAL. It turns the other timeouts off itself.
+    let options = format!("{} -c idle_session_timeout=0", conninfo.get("options").unwrap_or(""));
+    Ok(conninfo.with("options", options.trim()).to_string())
 }
 
 /// Checks that `replication_conninfo` can be passed to `pg_basebackup` without revealing secrets.
@@ -173,10 +190,10 @@ fn base_conninfo(daemon: &Daemon, dir: &Path) -> Result<Conninfo> {
     if !pgraft.replication_conninfo.is_empty() {
         return parse(&pgraft.replication_conninfo, "replication_conninfo in pgraft.conf");
     }
-    let text = fs::read_to_string(dir.join(AUTO_CONF)).unwrap_or_default();
-    let saved = || fs::read_to_string(dir.join(SAVED_CONNINFO)).unwrap_or_default();
-    let previous = auto_conf::get(&text, CONNINFO).filter(|text| !text.is_empty());
-    let previous = previous.unwrap_or_else(saved);
+    let previous = match altered(dir, CONNINFO)?.filter(|text| !text.is_empty()) {
+        Some(previous) => previous,
+        None => read_text(&dir.join(SAVED_CONNINFO))?.unwrap_or_default(),
+    };
     let previous = parse(previous.trim_end(), "the previous primary_conninfo")?;
     if !previous.is_empty() {
         return Ok(previous);

@@ -15,6 +15,7 @@ use pgraft::size;
 use pgraft::tls::Identity;
 
 use super::{Api, settings};
+use crate::act::unarchived;
 use crate::base::clock::unix_ms;
 use crate::model::answer::Examination;
 use crate::model::finding::Finding;
@@ -125,6 +126,14 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(connections(api, &status));
     found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
     found.extend(certificates(api));
+    let kept = unarchived::directory(daemon);
+    if let Ok([first, ..]) = unarchived::waiting(&kept).as_deref() {
+        let problem =
+            format!("the archive lacks WAL from {first} on, which ramd keeps in {kept:?}");
+        let advice =
+            "Make archive_command work, or archive these files yourself and remove the directory.";
+        found.push(Finding::new(problem, advice));
+    }
     found
 }
 

@@ -87,6 +87,8 @@ pub enum Error {
     ProgramFailed { program: String, status: ExitStatus, output: String },
     #[error("{program} did not finish within {seconds} s")]
     ProgramTimeout { program: &'static str, seconds: u64 },
+    #[error("{program} made no progress for {seconds} s")]
+    ProgramStalled { program: String, seconds: u64 },
     #[error("unexpected output of {program}")]
     ProgramOutput { program: &'static str },
     #[error("killed after {seconds} s")]

@@ -22,6 +22,11 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>> {
     if_exists("read", path, fs::read(path))
 }
 
+/// Fails unless the file is UTF-8.
+pub fn read_text(path: &Path) -> Result<Option<String>> {
+    if_exists("read", path, fs::read_to_string(path))
+}
+
 /// The default value is that of a missing file.
 pub fn read_json<T: DeserializeOwned + Default>(path: &Path) -> Result<T> {
     let parsed = read(path)?.map_or(Ok(T::default()), |json| serde_json::from_slice(&json));
@@ -52,7 +57,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Replaces a file durably and atomically.
-pub fn replace(path: &Path, text: &str) -> Result<()> {
+pub fn replace(path: &Path, text: impl AsRef<[u8]>) -> Result<()> {
     Ok(replace_file(path, text, 0o600)?)
 }
 

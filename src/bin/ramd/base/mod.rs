@@ -14,3 +14,4 @@ pub mod program;
 pub mod settings;
 pub mod state_file;
 pub mod threads;
+mod watch;

@@ -14,12 +14,15 @@ use pgraft::sys::daemon::kill_with_parent;
 use super::daemon::Daemon;
 use super::error::{Error, Result};
 use super::threads;
+use super::watch::Watch;
 
 /// How much of a program's output is kept, from its end.
 const OUTPUT_BYTES_MAX: usize = 8 << 10;
 /// How many lines of it an error message quotes.
 const QUOTED_LINES_MAX: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The time without progress after which a program is given up if its source hangs.
+const WITHOUT_SOURCE_MAX: Duration = Duration::from_secs(10);
 /// After a program has ended, a server that it started may keep its output open.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -27,13 +30,15 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Program {
     path: PathBuf,
     command: Command,
+    /// Whether the server from which it reads answers.
+    source: Option<Box<dyn Fn() -> bool>>,
 }
 
 impl Program {
     pub fn new(path: &Path) -> Program {
         let mut command = Command::new(path);
         command.current_dir("/");
-        Program { path: path.to_owned(), command }
+        Program { path: path.to_owned(), command, source: None }
     }
 
     /// A shell command of the user, to which arguments are appended.
@@ -76,6 +81,11 @@ impl Program {
         self
     }
 
+    /// It is given up earlier if it makes no progress, and this server does not answer.
+    pub fn needs(self, answers: impl Fn() -> bool + 'static) -> Program {
+        Program { source: Some(Box::new(answers)), ..self }
+    }
+
     pub fn env(mut self, name: &str, value: &str) -> Program {
         self.command.env(name, value);
         self
@@ -112,7 +122,8 @@ impl Program {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// Runs the program and returns its standard output. It is killed when ramd exits.
+    /// Runs the program and returns its standard output. It is killed when ramd exits, or if it
+    /// makes no progress.
     pub fn run(self, daemon: &Daemon) -> Result<String> {
         self.run_with(daemon, Duration::MAX, last_part)?.output()
     }
@@ -134,7 +145,20 @@ impl Program {
         let stdout = read_in_thread(child.stdout.take(), read);
         let stderr = child.stderr.take().map(|pipe| Progress(pipe, daemon.clone()));
         let stderr = read_in_thread(stderr, last_part);
+        let mut watch = Watch::new(child.id().cast_signed());
         let (status, timed_out) = loop {
+            if let Some(idle) = watch.idle(|| daemon.activity().progress)
+                && (idle >= daemon.settings.stall_timeout
+                    || idle >= WITHOUT_SOURCE_MAX
+                        && self.source.as_ref().is_some_and(|answers| !answers()))
+            {
+                watch.kill();
+                child.wait().map_err(Error::system("wait for a program"))?;
+                return Err(Error::ProgramStalled {
+                    program: self.name(),
+                    seconds: idle.as_secs(),
+                });
+            }
             let timed_out = started.elapsed() >= timeout;
             if timed_out || daemon.is_exiting() {
                 // Fails only if the program has already ended.

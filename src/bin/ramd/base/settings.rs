@@ -89,6 +89,9 @@ settings! { |key|
     /// A server that has not responded for this time is restarted; zero: never.
     hung_timeout: Duration = "hung_timeout_seconds", key.seconds(0, 86_400, 60)?
         => hung_timeout.as_secs();
+    /// A program that has made no progress for this time is killed.
+    stall_timeout: Duration = "stall_timeout_seconds", key.seconds(1, 604_800, 1800)?
+        => stall_timeout.as_secs();
     auto_start: bool = "auto_start_enabled", key.is_enabled()?;
     /// Whether a server that cannot follow the primary is made a standby again.
     auto_rejoin: bool = "auto_rejoin_enabled", key.is_enabled()?;

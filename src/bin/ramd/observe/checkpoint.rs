@@ -1,13 +1,15 @@
 //! Whether a stopped server has the WAL with which its recovery begins.
 
 use std::fs;
+use std::path::Path;
 
 use pgraft::lsn::Lsn;
 use pgraft::repair::Control;
 
 use super::server::Server;
 use crate::base::daemon::Daemon;
-use crate::base::error::Error;
+use crate::base::error::{Error, Result};
+use crate::base::files::read;
 use crate::base::program::Program;
 
 /// The LSN of a record that recovery needs at its start, and that `pg_wal` certainly lacks.
@@ -15,19 +17,38 @@ pub fn missing_record(daemon: &Daemon, server: &Server, control: &Control) -> Op
     let wal = daemon.settings.data.join("pg_wal");
     // Its file system may not be mounted yet.
     fs::read_dir(&wal).ok()?.next()?.ok()?;
-    let label = fs::read_to_string(daemon.settings.data.join("backup_label")).unwrap_or_default();
-    let own = (control.timeline, [control.checkpoint_lsn, control.redo_lsn]);
-    let (first, records) = parse_label(&label).unwrap_or(own);
+    let last = control.position().timeline;
+    let control = with_label(control.clone(), &daemon.settings.data).ok()?;
+    let (first, records) = (control.timeline, [control.checkpoint_lsn, control.redo_lsn]);
     let is_missing = |lsn: &Lsn, timeline: u32| {
-        let program = Program::new(&server.program("pg_waldump")).arg("-p").arg(&wal);
+        let program =
+            Program::new(&server.program("pg_waldump")).untranslated().arg("-p").arg(&wal);
         let program =
             program.args(["-n", "1", "-t", &timeline.to_string(), "-s", &lsn.to_string()]);
         let failure = program.run(daemon);
-        matches!(failure, Err(Error::ProgramFailed { status, .. }) if status.code() == Some(1))
+        matches!(failure, Err(Error::ProgramFailed { output, .. }) if says_missing(&output))
     };
     // The first segment of a timeline has the last records of the one before.
-    let timelines = || first..=control.position().timeline.max(first);
+    let timelines = || first..=last.max(first);
     records.into_iter().find(|lsn| timelines().all(|at| is_missing(lsn, at)))
+}
+
+/// Whether `pg_waldump` has failed because of the WAL. Its exit status is the same for any error.
+fn says_missing(output: &str) -> bool {
+    let texts = ["could not find", "error in WAL record", "No such file", "invalid WAL segment"];
+    texts.iter().any(|text| output.contains(text)) && !output.contains("Permission denied")
+}
+
+/// The control file with the checkpoint at which recovery begins. That of a backup is in its label:
+/// pgBackRest writes an invalid one to the control file.
+pub fn with_label(control: Control, data: &Path) -> Result<Control> {
+    let label = read(&data.join("backup_label"))?.unwrap_or_default();
+    Ok(match parse_label(&String::from_utf8_lossy(&label)) {
+        Some((timeline, [checkpoint_lsn, redo_lsn])) => {
+            Control { timeline, checkpoint_lsn, redo_lsn, ..control }
+        }
+        None => control,
+    })
 }
 
 /// The timeline and the records in the `backup_label` of a copy or a rewind.
@@ -37,4 +58,34 @@ fn parse_label(text: &str) -> Option<(u32, [Lsn; 2])> {
     let (checkpoint, redo) = (word("CHECKPOINT LOCATION: ")?, word("START WAL LOCATION: ")?);
     let timeline = u32::from_str_radix(file.get(..8)?, 16).ok()?;
     Some((timeline, [Lsn::parse(checkpoint)?, Lsn::parse(redo)?]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_error_about_the_wal_is_evidence_that_it_is_missing() {
+        for (output, is_missing) in [
+            ("could not find file \"000000010000000000000003\": No such file or directory", true),
+            ("could not find a valid record after 0/3000028", true),
+            ("could not open file \"000000010000000000000003\": Permission denied", false),
+            ("could not read file \"000000010000000000000003\": Input/output error", false),
+            ("out of memory", false),
+        ] {
+            assert_eq!(says_missing(output), is_missing, "{output}");
+        }
+    }
+
+    #[test]
+    fn the_checkpoint_of_a_backup_is_that_of_its_label() {
+        let data = tempfile::tempdir().unwrap();
+        let control = Control { timeline: 1, checkpoint_lsn: Lsn(0xDEAD), ..Control::default() };
+        let checkpoint = || with_label(control.clone(), data.path()).unwrap().checkpoint_lsn;
+        assert_eq!(checkpoint(), Lsn(0xDEAD));
+        let label = "START WAL LOCATION: 0/2000028 (file 000000010000000000000002)\n\
+                     CHECKPOINT LOCATION: 0/2000080\n";
+        fs::write(data.path().join("backup_label"), label).unwrap();
+        assert_eq!(checkpoint(), Lsn(0x200_0080));
+    }
 }

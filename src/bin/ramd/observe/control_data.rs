@@ -32,6 +32,12 @@ pub fn read_in(server: &Server, data: &Path) -> Result<Control> {
     Ok(Control { history: history_of(data, control.position().timeline), ..control })
 }
 
+/// Whether the control file has less than its size, which `pg_control.h` fixes.
+pub fn is_cut_short(data: &Path) -> Result<bool> {
+    let path = data.join("global/pg_control");
+    Ok(path.metadata().map_err(Error::file("access", &path))?.len() < 8192)
+}
+
 fn parse(text: &str) -> Option<Control> {
     let value = |name: &str| {
         let line = text.lines().find(|line| line.starts_with(name))?;

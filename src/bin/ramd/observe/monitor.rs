@@ -217,7 +217,7 @@ impl Observer {
                 auto_start: settings.auto_start,
                 auto_rejoin: settings.auto_rejoin,
                 hung_timeout: settings.hung_timeout,
-                paused: page.as_ref().map_or(state.paused, |page| page.paused),
+                paused: state.paused || page.as_ref().is_ok_and(|page| page.paused),
                 stopped: state.stopped_by_user,
             },
             no_load_balance: state.no_load_balance,
@@ -250,9 +250,10 @@ impl Observer {
             })
             .collect();
         let saved = self.daemon.state.update(|state| {
-            (state.paused, state.members) = (page.paused, members);
+            state.members = members;
             state.has_witness = page.members.iter().any(|member| page.is_witness(member.id));
-            // After a restart, a node shows an old part of the log until it hears from the leader.
+            // An old part of the log must not end a pause.
+            state.paused = page.paused || (state.paused && !page.is_current());
             if let Some(own) = page.standing(page.node_id).filter(|_| page.leader != 0) {
                 state.no_load_balance = !own.roles.load_balance;
                 state.pgraft_settings.clone_from(&page.pgraft_settings);

@@ -79,6 +79,29 @@ impl Page {
         if self.site.follows() { PgRole::Standby } else { PgRole::Primary }
     }
 
+    /// Whether it has a leader and has applied its log. After a start, it first shows an old part.
+    pub fn is_current(&self) -> bool {
+        self.leader != 0 && self.applied == self.last_index
+    }
+
+    /// Whether the repair of this server from the other site must wait, because no other server of
+    /// this site could be promoted meanwhile. The leader goes first, so two never begin at once.
+    pub fn is_last_of_site(&self) -> bool {
+        let mut others = self
+            .members
+            .iter()
+            .filter(|m| m.id != self.node_id && !self.is_witness(m.id))
+            .peekable();
+        let is_whole = |other: &MemberView| {
+            other.pg_role == Some(PgRole::Standby)
+                && other.reachable != Some(false)
+                && !self.has_stand_in(other.id)
+                && (self.leader == self.node_id
+                    || self.presence(other.id).is_some_and(|it| it.is_receiving))
+        };
+        others.peek().is_some() && !others.any(is_whole)
+    }
+
     pub fn is_member(&self) -> bool {
         self.state == NodeState::Member
     }

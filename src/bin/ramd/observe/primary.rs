@@ -21,7 +21,7 @@ use super::site::ask_other;
 use super::sql::{Client, Row, Target, first_value, query};
 use super::wal::segment_of;
 use crate::base::daemon::Daemon;
-use crate::base::error::{Error, NotPrimary, Result};
+use crate::base::error::{Error, NotPrimary, Result, SqlError};
 
 /// For short queries to a server that has just responded.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -200,6 +200,26 @@ pub fn rows(daemon: &Daemon, primary: &Primary, sql: &str) -> Result<Vec<Row>> {
 /// The first column of the first row; empty if there is none.
 pub fn value(daemon: &Daemon, primary: &Primary, sql: &str) -> Result<String> {
     Ok(first_value(rows(daemon, primary, sql)?).unwrap_or_default())
+}
+
+/// For [`crate::base::program::Program::needs`]: whether the server at this address answers.
+pub fn answers(daemon: &Daemon, address: &Address) -> impl Fn() -> bool + use<> {
+    let (target, client) = (Target::member(daemon, address), Client::default());
+    let timeout = daemon.settings.probe_timeout;
+    // An error of the server, such as too many connections, is an answer.
+    move || !matches!(client.query(&target, "SELECT 1", timeout), Err(SqlError::Timeout))
+}
+
+/// When the primary learned of the timeline that follows this one in its history, in seconds since
+/// 1970. The promotion wrote the file of that timeline.
+pub fn left_at(daemon: &Daemon, primary: &Primary, own: u32) -> Result<i64> {
+    let former = timeline(daemon, primary)?.history.into_iter().map(|switch| switch.timeline);
+    let next = former.filter(|timeline| *timeline > own).min().unwrap_or(primary.timeline);
+    let file = timeline_history::file_name(next);
+    let sql = format!(
+        "SELECT extract(epoch FROM modification)::bigint FROM pg_stat_file('pg_wal/{file}', false)"
+    );
+    value(daemon, primary, &sql)?.parse().map_err(|_| Error::TimelineHistory { file })
 }
 
 #[cfg(test)]

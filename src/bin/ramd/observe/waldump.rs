@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use pgraft::lsn::Lsn;
 
 use super::server::Server;
@@ -42,6 +43,8 @@ pub struct Committed {
     pub transactions: u64,
     /// The LSN of the last commit record; empty if there is none.
     pub last_lsn: String,
+    /// The time of that commit; `None` if there is none.
+    pub last_time: Option<Timestamp>,
     /// The first `RELATIONS_MAX` relations whose rows the transactions changed.
     pub relations: BTreeSet<Relation>,
     open: HashMap<u32, BTreeSet<Relation>>,
@@ -55,7 +58,7 @@ pub fn committed(
     timeline: u32,
     (start, end): (u64, u64),
 ) -> (Committed, Result<()>) {
-    let program = Program::new(&server.program("pg_waldump")).untranslated();
+    let program = Program::new(&server.program("pg_waldump")).untranslated().env("TZ", "UTC");
     let program = program.arg("-p").arg(wal).args(["-t", &timeline.to_string()]);
     let program = program.args([format!("--start={}", Lsn(start)), format!("--end={}", Lsn(end))]);
     let program = program.args(["-r", "Transaction", "-r", "Heap", "-r", "Heap2"]);
@@ -93,7 +96,9 @@ impl Committed {
             "COMMIT" | "ABORT" | "COMMIT_PREPARED" | "ABORT_PREPARED" => {
                 let mut parts = text.split(';');
                 // The id of a prepared transaction is in the text: "738: 2026-11-27 ...".
-                let prepared = parts.next()?.split_once(": ").and_then(|(id, _)| id.parse().ok());
+                let first = parts.next()?;
+                let (prepared, time) = first.split_once(": ").unwrap_or(("", first));
+                let prepared = prepared.parse().ok();
                 let children = parts.find_map(|part| part.trim().strip_prefix("subxacts:"));
                 let children = children.unwrap_or_default().split_whitespace();
                 let ids = children.filter_map(|id| id.parse().ok());
@@ -101,6 +106,7 @@ impl Committed {
                 let changed: Vec<_> = ids.filter_map(|id| self.open.remove(&id)).collect();
                 if operation.starts_with("COMMIT") {
                     self.transactions += 1;
+                    self.last_time = time.trim().replace(" UTC", "Z").parse().ok();
                     after("lsn:")?.clone_into(&mut self.last_lsn);
                     for relation in changed.into_iter().flatten() {
                         insert(&mut self.relations, relation);
@@ -162,6 +168,7 @@ mod tests {
         ];
         let committed = Committed::read(text.concat().as_bytes());
         assert_eq!((committed.transactions, committed.last_lsn.as_str()), (3, "0/00000012"));
+        assert_eq!(committed.last_time.unwrap().to_string(), "2026-11-27T11:51:21.9Z");
         let tables: Vec<u32> =
             committed.relations.iter().map(|relation| relation.filenode).collect();
         assert_eq!(tables, [100, 101, 105]);

@@ -33,10 +33,12 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         if let Some((problem, command)) = site.problem() {
             add(&problem, command);
         } else if let Some(leader) = leader.filter(|_| site.follows() && site.streams) {
-            add(
-                &format!("{} does not receive WAL from site {}", leader.name, site.other),
-                &command(leader),
-            );
+            let own = reporters.iter().find(|own| own.node_id == leader.id);
+            let mut problem =
+                format!("{} does not receive WAL from site {}", leader.name, site.other);
+            let error = own.map(|own| &own.activity.last_error).filter(|error| !error.is_empty());
+            problem.extend(error.map(|error| format!(": {error}")));
+            add(&problem, &command(leader));
         }
     }
     // A witness that has just joined is briefly listed as a synchronous standby.

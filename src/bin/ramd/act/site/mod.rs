@@ -5,6 +5,7 @@ pub mod watch;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use pgraft::cluster::site::NO_WAL;
 use pgraft::cluster::{Address, Site};
 use pgraft::repair::site::{self, Facts, SiteChange, SiteView, Step, Until};
 use pgraft::repair::{self, Next};
@@ -97,7 +98,8 @@ fn wait(daemon: &Daemon, servers: &[Address], until: Until) -> Result<SiteView> 
     }
 }
 
-/// Writes to the log of the site that has this server. `primary` is a node and a timeline.
+/// Writes to the log of the site that has this server. `primary` is a node and a timeline. A
+/// timeline without a node gives up the WAL of a standby site.
 pub fn set(
     daemon: &Daemon,
     server: &Address,
@@ -105,7 +107,7 @@ pub fn set(
     primary: Option<(u32, u32)>,
 ) -> Result<()> {
     let (Site { serial, generation, streams, .. }, (node, timeline)) =
-        (site, primary.unwrap_or_default());
+        (site, primary.unwrap_or((0, (site.end == Some(NO_WAL)).into())));
     let [role, other, servers] =
         [site.role.name(), &site.other, &site.server_list()].map(|text| literal(Some(text)));
     let sql = format!(

@@ -1,0 +1,45 @@
+//! Keeps the positions of permanent slots through a rewind. `pg_rewind` removes all slots, and a
+//! new one cannot begin in the past.
+
+use std::fs;
+use std::path::Path;
+
+use pgraft::cluster::settings::slot_names;
+
+use crate::base::error::{Error, Result};
+use crate::base::files::{read, read_text, remove_tree, rename, replace};
+
+/// pgraft lists the permanent slots of the server here.
+const LIST: &str = "pgraft.slots";
+/// Places in the file `state` of a slot (`ReplicationSlotOnDisk` in slot.c).
+const CHECKSUM: std::ops::Range<usize> = 4..8;
+const DATABASE: std::ops::Range<usize> = 80..84;
+const XMINS: std::ops::Range<usize> = 88..96;
+
+/// Copies the permanent slots between two directories, on which no server runs.
+pub fn copy(from: &Path, to: &Path) -> Result<()> {
+    for name in slot_names(&read_text(&from.join(LIST))?.unwrap_or_default()) {
+        let slot = Path::new("pg_replslot").join(name);
+        if let Some(state) = read(&from.join(&slot).join("state"))?.and_then(without_xmins) {
+            // PostgreSQL removes an incomplete directory with this suffix, and no other.
+            let (slot, new) = (to.join(&slot), to.join(&slot).with_added_extension("tmp"));
+            fs::create_dir_all(&new).map_err(Error::file("create", &new))?;
+            replace(&new.join("state"), state)?;
+            remove_tree(&slot)?;
+            rename(&new, &slot)?;
+        }
+    }
+    Ok(())
+}
+
+/// A standby would report the old transaction ids of the slot's client to the primary for ever.
+/// `None`: this is not an intact physical slot.
+fn without_xmins(mut state: Vec<u8>) -> Option<Vec<u8>> {
+    let checksum = |state: &[u8]| crc32c::crc32c(&state[CHECKSUM.end..]).to_ne_bytes();
+    state.get(XMINS)?;
+    (state[CHECKSUM] == checksum(&state) && state[DATABASE] == [0; 4]).then_some(())?;
+    state[XMINS].fill(0);
+    let new = checksum(&state);
+    state[CHECKSUM].copy_from_slice(&new);
+    Some(state)
+}

@@ -1,0 +1,138 @@
+//! WAL that a former primary has not archived. Its repair would remove the segments, and the next
+//! primary does not archive them. So ramd keeps them in its state directory, and runs
+//! `archive_command` until that succeeds.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Instant;
+
+use pgraft::backoff::Backoff;
+use pgraft::repair::Stage;
+
+use crate::base::daemon::Daemon;
+use crate::base::error::{Error, Result};
+use crate::base::files::{entries, if_exists, remove, replace, sync_dir};
+use crate::base::program::Program;
+use crate::base::threads;
+use crate::observe::configuration;
+use crate::observe::server::Server;
+
+/// Programs that archive ahead look for further segments here.
+const STATUS: &str = "archive_status";
+
+/// It has the layout of `pg_wal`.
+pub fn directory(daemon: &Daemon) -> PathBuf {
+    daemon.settings.state.join("unarchived")
+}
+
+/// The files of a WAL directory that wait for the archive, oldest first.
+pub fn waiting(wal: &Path) -> Result<Vec<String>> {
+    let names =
+        entries(&wal.join(STATUS))?.into_iter().filter_map(|it| it.file_name().into_string().ok());
+    let mut ready =
+        Vec::from_iter(names.filter_map(|name| Some(name.strip_suffix(".ready")?.to_owned())));
+    ready.sort();
+    Ok(ready)
+}
+
+/// Keeps the files that wait in the `pg_wal` of the stopped server.
+pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
+    let (wal, kept) = (server.data().join("pg_wal"), directory(daemon));
+    let names = waiting(&wal)?;
+    // Other standbys have only the marks that a rewind has copied from the primary.
+    let archives = || {
+        configuration::value(&daemon.settings, server, "archive_mode")
+            .is_ok_and(|mode| mode == "always")
+    };
+    if names.is_empty() || (server.data().join("standby.signal").exists() && !archives()) {
+        return Ok(());
+    }
+    fs::create_dir_all(kept.join(STATUS)).map_err(Error::file("create", &kept))?;
+    for name in names.iter().filter(|name| !mark(&kept, name).exists()) {
+        let target = kept.join(name);
+        let copied =
+            fs::copy(wal.join(name), &target).and_then(|_| File::open(&target)?.sync_all());
+        if if_exists("write", &target, copied)?.is_some() {
+            sync_dir(&kept)?;
+            replace(&mark(&kept, name), "")?;
+        }
+    }
+    Ok(())
+}
+
+fn mark(wal: &Path, name: &str) -> PathBuf {
+    wal.join(STATUS).join(format!("{name}.ready"))
+}
+
+pub fn start(daemon: &Daemon) -> Result<()> {
+    let (daemon, settings) = (daemon.clone(), &daemon.settings);
+    let (pause, mut backoff) = (
+        settings.retry_interval,
+        Backoff::new(settings.retry_interval, settings.retry_interval * 10),
+    );
+    threads::spawn("ramd archiver", move || {
+        while !daemon.is_exiting() {
+            match archive(&daemon) {
+                Ok(()) => backoff.reset(),
+                Err(error) => {
+                    log::warn!(
+                        "could not archive WAL that this server had as the primary: {error}"
+                    );
+                    sleep(backoff.next_pause());
+                }
+            }
+            sleep(pause);
+        }
+    })
+}
+
+fn archive(daemon: &Daemon) -> Result<()> {
+    let (kept, settings) = (directory(daemon), &daemon.settings);
+    let names = waiting(&kept)?;
+    // Meanwhile, the configuration may be that of another node.
+    if names.is_empty()
+        || daemon.state.get().progress.stage != Stage::None
+        || daemon.activity().repair().is_some()
+    {
+        return Ok(());
+    }
+    let command = configuration::value(settings, &Server::new(daemon), "archive_command")?;
+    if command.is_empty() {
+        return Err(Error::Settings("archive_command is not set".to_owned()));
+    }
+    let mut failures = Vec::new();
+    for name in names {
+        let (started, path) = (Instant::now(), kept.join(&name));
+        let shell = Program::new(Path::new("/bin/sh")).working_in(&settings.data);
+        match shell.args(["-c", &expand(&command, &path.to_string_lossy(), &name)]).run(daemon) {
+            Ok(_) => {
+                remove(&mark(&kept, &name)).and_then(|()| remove(&path))?;
+                daemon.history.action("archive", &name, &Ok(String::new()), started.elapsed());
+            }
+            // A command may refuse one file that the archive has already.
+            Err(error) if failures.len() < 2 => failures.push(error),
+            Err(error) => return Err(error),
+        }
+    }
+    failures.pop().map_or(Ok(()), Err)
+}
+
+/// Replaces `%p`, `%f` and `%%`.
+fn expand(command: &str, path: &str, name: &str) -> String {
+    let parts = command.split("%%").map(|part| part.replace("%f", name).replace("%p", path));
+    Vec::from_iter(parts).join("%")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_expanded_as_postgresql_does_it() {
+        assert_eq!(
+            expand("cp %p /a/%f.$(date +%%f) %%%f", "/s/1", "1"),
+            "cp /s/1 /a/1.$(date +%f) %1"
+        );
+    }
+}

@@ -1,0 +1,117 @@
+//! A repair destroys nothing that exists only once, and ends (docs/ramd.md).
+
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::time::Duration;
+
+use pgraft_cluster::check::{SOON, await_did, await_streams, await_value, equal, expect};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, holds_for, wait_for, with};
+
+fn options(postgresql: &str) -> Options {
+    Options { failover: true, postgresql: postgresql.to_owned(), ..Options::calm() }
+}
+
+fn append(node: &Node, file: &str, bytes: &[u8]) -> Result<()> {
+    let file = OpenOptions::new().append(true).open(node.data().join(file));
+    file.and_then(|mut file| file.write_all(bytes)).map_err(Failure::while_doing("append"))
+}
+
+fn value(node: &Node, sql: &str) -> Result<String> {
+    Ok(node.session()?.value(sql)?.unwrap_or_default())
+}
+
+#[test]
+fn a_rewind_keeps_wal_for_the_archive_logs_settings_and_slots() {
+    let settings = "archive_mode = on\nlogging_collector = on\nlog_filename = 'server.log'";
+    with(Cluster::form_with_table("keeps", options(settings)), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let old = cluster.node(1);
+        old.change(&["config", "set", "permanent_slots=tape"])?;
+        let slot = "SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = 'tape'";
+        let position = wait_for("the slot", SOON, || Ok(old.session()?.value(slot)?))?;
+        // The archive does not exist yet.
+        let archive = old.data().with_file_name("archive");
+        let command =
+            format!("ALTER SYSTEM SET archive_command = 'cp %p {}/%f'", archive.display());
+        old.session()?.run(&command)?;
+        append(old, "postgresql.auto.conf", b"log_line_prefix = 'K\xf6ln '\n")?;
+        append(old, "postgresql.conf", b"\nrecovery_target_time = '2020-01-02 03:04:05+00'\n")?;
+        append(old, "log/server.log", &b"why it failed\n".repeat(100_000))?;
+        let mut segments = Vec::new();
+        for _ in 0..2 {
+            old.session()?.run("INSERT INTO t VALUES (1)")?;
+            segments.push(value(old, "SELECT pg_walfile_name(pg_switch_wal() - 1)")?);
+        }
+        old.session()?.run("CHECKPOINT")?;
+        cluster.kill_node(&mut ramds[0]);
+        let (new, old) = (cluster.node(cluster.primary_after(1)?), cluster.node(1));
+        ramds[0] = old.start_ramd()?;
+        await_did(old, "rewind", "\"ok")?;
+        new.session()?.run("INSERT INTO t VALUES (2)")?;
+        await_value(old, "SELECT max(a) FROM t", "2")?;
+
+        equal(value(old, slot)?, position, "the position of the slot")?;
+        let has = |file: &str, part: &[u8]| {
+            let bytes = fs::read(old.data().join(file)).unwrap_or_default();
+            expect(bytes.windows(part.len()).any(|it| it == part), || format!("{file} is replaced"))
+        };
+        has("postgresql.auto.conf", b"K\xf6ln")?;
+        has("log/server.log", b"why it failed")?;
+        old.await_output(&["doctor"], "the archive lacks WAL from")?;
+        old.copy_folder(&old.data().join("pg_twophase"), &archive)?;
+        wait_for("the archive has the segments", SOON, || {
+            Ok(segments.iter().all(|name| archive.join(name).exists()).then_some(()))
+        })
+    });
+}
+
+#[test]
+fn a_standby_with_an_empty_control_file_is_copied() {
+    with(Cluster::form_with_table("no-control", options("")), |cluster| {
+        cluster.node_mut(3).kill_all();
+        let node = cluster.node(3);
+        fs::write(node.data().join("global/pg_control"), "")
+            .map_err(Failure::while_doing("write"))?;
+        let _ramds = cluster.start_ramds("")?;
+        await_did(node, "clone", "its control file is damaged")?;
+        await_streams(node, cluster.node(1))?;
+        equal(node.old_data().len(), 1, "previous data directories")
+    });
+}
+
+#[test]
+fn a_rewind_that_makes_no_progress_is_repeated() {
+    with(Cluster::form_with_table("stalled", options("")), |cluster| {
+        let programs = cluster.node(1).wrap_programs(|name, real, folder| {
+            let once = format!("mkdir {}/once && sleep 600\n", folder.display());
+            let hang = if name == "pg_rewind" { once.as_str() } else { "" };
+            format!("{hang}exec {} \"$@\"\n", real.display())
+        })?;
+        cluster.node_mut(1).kill_all();
+        let (new, old) = (cluster.node(cluster.primary_after(1)?), cluster.node(1));
+        let bin = format!("postgresql_bin_directory = {}", programs.display());
+        old.configure_ramd(&format!("{bin}\nstall_timeout_seconds = 3"))?;
+        let _ramd = old.start_ramd()?;
+        await_did(old, "rewind", "pg_rewind made no progress")?;
+        await_streams(old, new)?;
+        equal(old.ramd_did("clone", ""), 0, "copies")
+    });
+}
+
+#[test]
+fn a_stand_in_that_reads_the_log_again_does_not_end_a_pause() {
+    with(Cluster::form_with_table("pause-stays", options("")), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["pause"])?;
+        let node = cluster.node(3);
+        let is_paused = || node.ramd_state_file().replace(' ', "").contains("\"paused\":true");
+        wait_for("ramd knows of the pause", SOON, || Ok(is_paused().then_some(())))?;
+        ramds.iter().for_each(|ramd| Process { pid: ramd.pid() }.pause());
+        ramds.iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        let node = cluster.node(3);
+        let _ramd = node.start_ramd()?;
+        holds_for("the server stays down", Duration::from_secs(4), || {
+            Ok(node.postmaster().is_none())
+        })
+    });
+}
