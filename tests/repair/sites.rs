@@ -14,7 +14,7 @@ fn servers(site: &str) -> Vec<Address> {
     [1, 2].map(|node| Address::new(&format!("{site}{node}"), 5432).unwrap()).into()
 }
 
-fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
+pub fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
     let site = Site { role, generation: 1, streams: true, ..Site::default() };
     let paired = if other.is_empty() { Vec::new() } else { servers(other) };
     SiteView {

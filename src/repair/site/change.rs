@@ -60,10 +60,18 @@ impl Sites {
         let other = self.other.clone().ok().filter(|other| other.leads);
         let other = other.map(|other| self.stop_writes(&other)).transpose()?;
         let own = self.facts.wait(&self.own.servers, Until::Demoted)?;
+        // What this site has written is past only if it has followed a primary of the other since.
+        let has_followed = self.other.as_ref().is_ok_and(|other| !other.site.follows())
+            && own.site.generation == self.own.site.generation;
+        let is_hopeless = (other.is_some() && self.obstacle().is_some())
+            || (own.site.end.is_none() && !has_followed);
+        if is_hopeless && !force {
+            return refuse(format!("site {} has lost its last primary", own.name), REPEAT);
+        }
         let servers = other.as_ref().map_or(&own.site.servers, |other| &other.servers).clone();
         let claim = Site { servers, ..own.site.with_role(SiteRole::Promoting) };
         self.facts.set(&own, claim.clone())?;
-        let promoted = caught(self.complete(&claim, other.is_some(), force))?;
+        let promoted = caught(self.complete(&claim, other.is_some(), is_hopeless, force))?;
         if promoted.is_err() {
             // The first failure says more, and the command can be repeated.
             let _ = caught(self.facts.set(&own, claim.with_role(SiteRole::Standby)))?;
@@ -89,9 +97,14 @@ impl Sites {
     }
 
     /// Each site records its claim before it reads the other, so two promotions never both succeed.
-    fn complete(&mut self, claim: &Site, is_reached: bool, force: bool) -> Next<String> {
-        // If the link has returned, this site may still get all WAL.
-        let is_hopeless = is_reached && self.obstacle().is_some();
+    /// `is_hopeless`: no wait can show that this site has all commits.
+    fn complete(
+        &mut self,
+        claim: &Site,
+        is_reached: bool,
+        is_hopeless: bool,
+        force: bool,
+    ) -> Next<String> {
         let Sites { facts, own, .. } = self;
         let (mut generation, mut timeline, mut complete) = (claim.generation, own.timeline, None);
         // The link may have returned meanwhile.

@@ -139,7 +139,7 @@ impl Copier<'_> {
         let control = with_label(control_data::read_in(self.server, &to.data)?, &to.data)?;
         let timeline = primary::timeline(self.daemon, self.primary)?;
         check_backup(&control, self.primary, &timeline).map_err(Error::UnusableCopy)?;
-        if !to.has_tablespaces() {
+        if !to.has_tablespaces()? {
             return Err(Error::UnusableCopy("it has other tablespaces than the primary"));
         }
         let link = to.data.join("pg_wal");

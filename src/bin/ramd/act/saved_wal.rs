@@ -60,8 +60,8 @@ struct LostWal {
 /// What has become of the lost transactions.
 pub enum Saved {
     NothingLost,
-    /// An earlier attempt of the repair has saved them.
-    Before,
+    /// An earlier attempt of the repair has saved them, or their WAL cannot be found.
+    Nothing,
     /// With a description.
     Now(String),
 }
@@ -72,9 +72,13 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
     let control = control_data::read(server)?;
     let timeline = control.position().timeline;
     let wal = settings.data.join("pg_wal");
-    let history = primary::timeline(daemon, primary)?.history;
-    let Some(lost) = LostWal::find(&wal, timeline, primary, &history) else {
-        return Ok(Saved::NothingLost);
+    let theirs = primary::timeline(daemon, primary)?;
+    let Some(lost) = LostWal::find(&wal, timeline, primary, &theirs.history) else {
+        return Ok(if has_diverged(&control.position(), &theirs) {
+            Saved::Nothing
+        } else {
+            Saved::NothingLost
+        });
     };
     let (found, result) = committed(daemon, server, &wal, timeline, lost.range);
     if result.is_ok() && found.transactions == 0 {
@@ -107,7 +111,7 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
         segments_omitted: lost.segments.len() - count,
         error: &error,
     };
-    let Some(directory) = copy(daemon, &wal, &summary)? else { return Ok(Saved::Before) };
+    let Some(directory) = copy(daemon, &wal, &summary)? else { return Ok(Saved::Nothing) };
     let limits = (settings.saved_wal_bytes, settings.saved_wal_count);
     remove_oldest(&settings.state.join(DIRECTORY), limits)?;
     let omitted = match summary.segments_omitted {

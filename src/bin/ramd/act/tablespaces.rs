@@ -11,7 +11,7 @@ use pgraft::repair::Primary;
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::remove_tree;
+use crate::base::files::{entries, read, remove_tree};
 use crate::base::settings::beside;
 use crate::base::state_file::StateFile;
 use crate::observe::primary;
@@ -98,14 +98,14 @@ impl Layout {
 
     /// Whether the copy has these tablespaces and no others. Recovery would create a missing one in
     /// a directory of the old server.
-    pub fn has_tablespaces(&self) -> bool {
+    pub fn has_tablespaces(&self) -> Result<bool> {
         let wanted: Option<BTreeSet<PathBuf>> = self
             .tablespaces
             .iter()
             .map(|tablespace| tablespace.directory.canonicalize().ok())
             .collect();
-        wanted == Some(locations(&self.data))
-            && fs::read(self.data.join("tablespace_map")).unwrap_or_default().is_empty()
+        Ok(wanted == Some(locations(&self.data)?)
+            && read(&self.data.join("tablespace_map"))?.is_none_or(|map| map.is_empty()))
     }
 }
 
@@ -153,7 +153,7 @@ pub fn remove_data_directory(data: &Path, current: &Path) -> Result<()> {
     let version = fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
     // Servers of other major versions may use the same location.
     let version = format!("PG_{}_", version.trim());
-    for location in locations(data).difference(&locations(current)) {
+    for location in locations(data)?.difference(&locations(current)?) {
         for entry in fs::read_dir(location).map_err(Error::file("read", location))?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(&version) {
                 remove_tree(&entry.path())?;
@@ -170,10 +170,9 @@ pub fn remove_data_directory(data: &Path, current: &Path) -> Result<()> {
     remove_tree(data)
 }
 
-fn locations(data: &Path) -> BTreeSet<PathBuf> {
-    let entries = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
-    let links = entries.map(|entry| entry.path()).filter(|path| path.is_symlink());
-    links.filter_map(|link| link.canonicalize().ok()).collect()
+fn locations(data: &Path) -> Result<BTreeSet<PathBuf>> {
+    let links = entries(&data.join("pg_tblspc"))?.into_iter().map(|entry| entry.path());
+    Ok(links.filter(|path| path.is_symlink()).filter_map(|link| link.canonicalize().ok()).collect())
 }
 
 #[cfg(test)]
