@@ -82,7 +82,7 @@ pub enum Question {
     IsStillPrimary,
     /// Whether the data directory is initialized.
     HasData,
-    /// Whether the control file is cut short, as after a power cut.
+    /// Whether the control file is damaged, as after a power cut.
     LacksControl,
     /// Whether the server has committed something after the primary had left its timeline.
     HasLaterCommits,

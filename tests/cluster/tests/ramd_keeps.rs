@@ -57,7 +57,9 @@ fn a_rewind_keeps_wal_for_the_archive_logs_settings_and_slots() {
         };
         has("postgresql.auto.conf", b"K\xf6ln")?;
         has("log/server.log", b"why it failed")?;
-        old.await_output(&["doctor"], "the archive lacks WAL from")?;
+        let marks = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name ~ 'ready'";
+        equal(value(old, marks)?.as_str(), "0", "files that it would archive after a promotion")?;
+        old.await_output(&["doctor"], "the archive may lack WAL from")?;
         old.copy_folder(&old.data().join("pg_twophase"), &archive)?;
         wait_for("the archive has the segments", SOON, || {
             Ok(segments.iter().all(|name| archive.join(name).exists()).then_some(()))

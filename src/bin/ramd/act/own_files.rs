@@ -7,6 +7,7 @@ use std::fs::{self, DirBuilder, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
+use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use pgraft::sys::effective_uid;
 
@@ -144,9 +145,9 @@ pub fn copy_own(from: &Path, to: &Path) -> Result<()> {
             symlink(place, &target).map_err(Error::file("create", &target))?;
         } else if is_small_file(&source) {
             remove();
-            copy_file(&source, &target)?;
+            copy_unless_original(&source, &target)?;
         } else if source.is_dir() {
-            create_dir(&target)?;
+            keep_directory(&source, &target)?;
         }
     }
     for path in &own.others {
@@ -163,26 +164,53 @@ pub fn copy_own(from: &Path, to: &Path) -> Result<()> {
 fn keep_other(source: &Path, target: &Path) -> Result<()> {
     let meta = fs::symlink_metadata(source).map_err(Error::file("read", source))?;
     if meta.is_dir() {
-        create_dir(target)?;
-        let mode = fs::Permissions::from_mode(meta.mode() | 0o700);
-        // The directory may belong to another user, and then it is the original.
-        let _ = fs::set_permissions(target, mode);
+        keep_directory(source, target)?;
     } else if meta.is_file() {
         // The target may be the primary's. If it cannot be removed, the next step fails.
         let _ = fs::remove_file(target).or_else(|_| fs::remove_dir_all(target));
         if meta.len() <= OWN_BYTES_MAX || fs::hard_link(source, target).is_err() {
-            copy_file(source, target)?;
+            copy_unless_original(source, target)?;
         }
     }
     Ok(())
 }
 
-/// Removes the large files that are saved. `pg_rewind` would write through their hard links.
-pub fn release_large_files(data: &Path, saved: &Path) -> Result<()> {
-    let is_linked = |path: &&PathBuf| {
-        saved.join(path).metadata().is_ok_and(|meta| meta.is_file() && meta.nlink() > 1)
-    };
-    Own::find(saved)?.others.iter().filter(is_linked).try_for_each(|path| remove(&data.join(path)))
+/// Its owner may always write to it.
+fn keep_directory(source: &Path, target: &Path) -> Result<()> {
+    let mode = fs::metadata(source).map_err(Error::file("read", source))?.mode();
+    create_dir(target)?;
+    // The directory may belong to another user, and then it is the original.
+    let _ = fs::set_permissions(target, fs::Permissions::from_mode(mode | 0o700));
+    Ok(())
+}
+
+/// A file that ramd could not remove is one that `pg_rewind` could not replace either.
+fn copy_unless_original(source: &Path, target: &Path) -> Result<()> {
+    let is_locked =
+        target.parent().is_some_and(|folder| access(folder, AccessFlags::W_OK).is_err());
+    if is_locked && target.exists() { Ok(()) } else { copy_file(source, target) }
+}
+
+/// Lets `pg_rewind` replace the saved files. It would write through the hard links of large ones,
+/// and fails on a file or directory that it may not write.
+pub fn release(data: &Path, saved: &Path) -> Result<()> {
+    let Own { paths, others, .. } = Own::find(saved)?;
+    for path in paths.union(&others) {
+        let (place, Ok(meta)) = (data.join(path), fs::symlink_metadata(saved.join(path))) else {
+            continue;
+        };
+        if meta.is_file() && meta.nlink() > 1 {
+            remove(&place)?;
+        } else if !meta.is_symlink() && access(&place, AccessFlags::W_OK) == Err(Errno::EACCES) {
+            let writable = fs::Permissions::from_mode(meta.mode() | 0o200);
+            // A file of another user is replaced by a copy.
+            if fs::set_permissions(&place, writable.clone()).is_err() && meta.is_file() {
+                remove(&place).and_then(|()| copy_file(&saved.join(path), &place))?;
+                fs::set_permissions(&place, writable).map_err(Error::file("write", &place))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The target of a link, valid from any directory. `None` if this is not a link, or if it leads to
@@ -229,16 +257,12 @@ fn copy_file(source: &Path, target: &Path) -> Result<()> {
 }
 
 /// Replaces the node's own links by the files that they lead to, for `pg_rewind`, which fails if a
-/// link here is a file on the primary. Broken links are removed. It also fails on a file that it
-/// may not write. [`save_own`] has saved the links and the modes.
+/// link here is a file on the primary. Broken links are removed. The links are saved by
+/// [`save_own`].
 pub fn resolve_links(data: &Path) -> Result<()> {
-    let Own { paths, others, .. } = Own::find(data)?;
-    let readable =
-        others.into_iter().filter(|path| access(&data.join(path), AccessFlags::R_OK).is_ok());
-    for name in paths.into_iter().chain(readable) {
+    for name in Own::find(data)?.paths {
         let link = data.join(&name);
-        let is_locked = is_small_file(&link) && access(&link, AccessFlags::W_OK).is_err();
-        if !link.is_symlink() && !is_locked {
+        if !link.is_symlink() {
             continue;
         }
         if !is_small_file(&link) {
@@ -257,8 +281,6 @@ pub fn resolve_links(data: &Path) -> Result<()> {
         let new = link.with_added_extension("ramd");
         let _ = fs::remove_file(&new); // left by an interrupted attempt
         copy_file(&link, &new)?;
-        let writable = fs::Permissions::from_mode(0o600);
-        fs::set_permissions(&new, writable).map_err(Error::file("write", &new))?;
         rename(&new, &link)?;
     }
     Ok(())
@@ -292,7 +314,7 @@ mod tests {
         }
         // After an interruption, saving is repeated.
         save_own(&data, &saved).and_then(|()| save_own(&data, &saved)).unwrap();
-        release_large_files(&data, &saved).unwrap();
+        release(&data, &saved).unwrap();
         own.iter().chain(&others).for_each(|name| fs::write(data.join(name), "theirs").unwrap());
         fs::remove_file(data.join("notes")).unwrap();
         copy_own(&saved, &data).unwrap();

@@ -227,6 +227,7 @@ impl Reconciler {
                     // The shutdown sends all WAL to the standbys, so that none needs a rewind.
                     this.stop()?;
                     unarchived::keep(&this.daemon, &this.server)?;
+                    unarchived::mark_done(&this.daemon, &this.server)?;
                     demote(&this.daemon)?;
                     control::start(&this.daemon, &this.server)
                 })

@@ -9,7 +9,7 @@ use pgraft::repair::{
 };
 
 use super::copy::Copier;
-use super::own_files::{copy_own, release_large_files, resolve_links, save_own};
+use super::own_files::{copy_own, release, resolve_links, save_own};
 use super::replaced::Replaced;
 use super::saved_wal::{self, Saved};
 use super::swap::{
@@ -114,7 +114,7 @@ impl<'a> Rejoin<'a> {
             }
             Question::IsStillPrimary => return facts.outcomes.add(self.check_still_primary()),
             Question::HasData => Ok(server.has_data()),
-            Question::LacksControl => control_data::is_cut_short(data),
+            Question::LacksControl => control_data::is_damaged(data),
             Question::HasLaterCommits => {
                 primary.and_then(|of| saved_wal::has_later_commits(daemon, server, of))
             }
@@ -165,10 +165,15 @@ impl<'a> Rejoin<'a> {
             Step::DiscardOwnFiles => remove_own_files(&daemon.settings)?,
             Step::TryRewind => self.pg_rewind(&["--dry-run"])?,
             Step::Rewind { recovers } => {
-                release_large_files(data, saved)?;
+                release(data, saved)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
             }
-            Step::Configure => standby::configure(daemon, data, self.primary()?, &[])?,
+            Step::Configure => {
+                if daemon.state.get().progress.stage == Stage::Configuring {
+                    unarchived::mark_done(daemon, server)?;
+                }
+                standby::configure(daemon, data, self.primary()?, &[])?;
+            }
             Step::PauseReplication => {
                 self.replaced = Replaced::pause(daemon, server, self.primary()?)?
             }

@@ -12,7 +12,7 @@ use pgraft::repair::Stage;
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::{entries, if_exists, remove, replace, sync_dir};
+use crate::base::files::{entries, if_exists, remove, rename, replace, sync_dir};
 use crate::base::program::Program;
 use crate::base::threads;
 use crate::observe::configuration;
@@ -40,12 +40,8 @@ pub fn waiting(wal: &Path) -> Result<Vec<String>> {
 pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
     let (wal, kept) = (server.data().join("pg_wal"), directory(daemon));
     let names = waiting(&wal)?;
-    // Other standbys have only the marks that a rewind has copied from the primary.
-    let archives = || {
-        configuration::value(&daemon.settings, server, "archive_mode")
-            .is_ok_and(|mode| mode == "always")
-    };
-    if names.is_empty() || (server.data().join("standby.signal").exists() && !archives()) {
+    let is_standby = server.data().join("standby.signal").exists();
+    if names.is_empty() || (is_standby && !archives_as_standby(daemon, server)) {
         return Ok(());
     }
     fs::create_dir_all(kept.join(STATUS)).map_err(Error::file("create", &kept))?;
@@ -59,6 +55,24 @@ pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Marks all files in `pg_wal` as archived, because ramd or the source of a rewind archives them.
+/// A command that refuses to overwrite a file would otherwise stop the archiver after a promotion.
+pub fn mark_done(daemon: &Daemon, server: &Server) -> Result<()> {
+    let wal = server.data().join("pg_wal");
+    let names = waiting(&wal)?;
+    if names.is_empty() || archives_as_standby(daemon, server) {
+        return Ok(());
+    }
+    names
+        .iter()
+        .try_for_each(|name| rename(&mark(&wal, name), &mark(&wal, name).with_extension("done")))
+}
+
+fn archives_as_standby(daemon: &Daemon, server: &Server) -> bool {
+    configuration::value(&daemon.settings, server, "archive_mode")
+        .is_ok_and(|mode| mode == "always")
 }
 
 fn mark(wal: &Path, name: &str) -> PathBuf {
@@ -99,23 +113,39 @@ fn archive(daemon: &Daemon) -> Result<()> {
     }
     let command = configuration::value(settings, &Server::new(daemon), "archive_command")?;
     if command.is_empty() {
-        return Err(Error::Settings("archive_command is not set".to_owned()));
+        return Err(Error::NotArchived("archive_command is not set".to_owned()));
     }
-    let mut failures = Vec::new();
+    let mut result = Ok(());
+    // A command may refuse only some of the files.
     for name in names {
         let (started, path) = (Instant::now(), kept.join(&name));
-        let shell = Program::new(Path::new("/bin/sh")).working_in(&settings.data);
-        match shell.args(["-c", &expand(&command, &path.to_string_lossy(), &name)]).run(daemon) {
-            Ok(_) => {
+        match run(daemon, &command, &path, &name) {
+            Err(error) if !is_archived(daemon, &path, &name) => {
+                result = result.and(Err(Error::NotArchived(format!("{name}: {error}"))));
+            }
+            _ => {
                 remove(&mark(&kept, &name)).and_then(|()| remove(&path))?;
                 daemon.history.action("archive", &name, &Ok(String::new()), started.elapsed());
             }
-            // A command may refuse one file that the archive has already.
-            Err(error) if failures.len() < 2 => failures.push(error),
-            Err(error) => return Err(error),
         }
     }
-    failures.pop().map_or(Ok(()), Err)
+    result
+}
+
+/// Whether `restore_command` returns the same file: the server may have ended before it could note
+/// its success.
+fn is_archived(daemon: &Daemon, path: &Path, name: &str) -> bool {
+    let restored = path.with_file_name("restored");
+    let command = configuration::value(&daemon.settings, &Server::new(daemon), "restore_command");
+    let is_same = command
+        .is_ok_and(|command| !command.is_empty() && run(daemon, &command, &restored, name).is_ok())
+        && Program::new(Path::new("cmp")).args([path, &restored]).run(daemon).is_ok();
+    remove(&restored).is_ok() && is_same
+}
+
+fn run(daemon: &Daemon, command: &str, path: &Path, name: &str) -> Result<String> {
+    let shell = Program::new(Path::new("/bin/sh")).working_in(&daemon.settings.data);
+    shell.args(["-c", &expand(command, &path.to_string_lossy(), name)]).run(daemon)
 }
 
 /// Replaces `%p`, `%f` and `%%`.

@@ -129,7 +129,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     let kept = unarchived::directory(daemon);
     if let Ok([first, ..]) = unarchived::waiting(&kept).as_deref() {
         let problem =
-            format!("the archive lacks WAL from {first} on, which ramd keeps in {kept:?}");
+            format!("the archive may lack WAL from {first} on, which ramd keeps in {kept:?}");
         let advice =
             "Make archive_command work, or archive these files yourself and remove the directory.";
         found.push(Finding::new(problem, advice));

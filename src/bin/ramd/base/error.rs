@@ -105,6 +105,8 @@ pub enum Error {
     NotListening,
     #[error("{0:?} is not a data directory")]
     NoDataDirectory(PathBuf),
+    #[error("the control file is damaged")]
+    DamagedControlFile,
     #[error("the server cannot start until its data directory has been rewound or replaced")]
     RepairPending,
     #[error(
@@ -159,6 +161,8 @@ pub enum Error {
     MountPoint(PathBuf),
     #[error("commits wait for this standby, because too few others stream from the primary")]
     NeededByCommits,
+    #[error("{0}")]
+    NotArchived(String),
     #[error("{0:?} already exists")]
     Exists(PathBuf),
     #[error("cannot copy the tablespace in {0:?}, because it is in the data directory")]

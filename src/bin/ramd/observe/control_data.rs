@@ -1,5 +1,6 @@
 //! The control file of the server, which can be read while the server is down.
 
+use std::fs;
 use std::path::Path;
 
 use pgraft::lsn::Lsn;
@@ -10,6 +11,8 @@ use super::wal::history_of;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
 
+/// `PG_CONTROL_FILE_SIZE`
+const FILE_BYTES: usize = 8192;
 /// The lines of `STANDBY_LIMITS`.
 const LIMITS: [&str; 5] = [
     "max_connections setting:",
@@ -26,16 +29,23 @@ pub fn read(server: &Server) -> Result<Control> {
 
 /// The control file in another data directory.
 pub fn read_in(server: &Server, data: &Path) -> Result<Control> {
+    // pg_controldata would only warn. A running server may be writing the file.
+    if is_damaged(data)? && is_damaged(data)? {
+        return Err(Error::DamagedControlFile);
+    }
     let program = Program::new(&server.program("pg_controldata")).untranslated();
     let text = program.arg("-D").arg(data).output()?;
     let control = parse(&text).ok_or(Error::ProgramOutput { program: "pg_controldata" })?;
     Ok(Control { history: history_of(data, control.position().timeline), ..control })
 }
 
-/// Whether the control file has less than its size, which `pg_control.h` fixes.
-pub fn is_cut_short(data: &Path) -> Result<bool> {
+/// Whether the control file lacks its checksum, which follows its contents. Their size depends on
+/// the version.
+pub fn is_damaged(data: &Path) -> Result<bool> {
     let path = data.join("global/pg_control");
-    Ok(path.metadata().map_err(Error::file("access", &path))?.len() < 8192)
+    let bytes = fs::read(&path).map_err(Error::file("read", &path))?;
+    let is_end = |at: usize| bytes[at..at + 4] == crc32c::crc32c(&bytes[..at]).to_ne_bytes();
+    Ok(bytes.len() < FILE_BYTES || !(128..512).step_by(4).any(is_end))
 }
 
 fn parse(text: &str) -> Option<Control> {
@@ -75,5 +85,21 @@ mod tests {
         assert_eq!((data.timeline, data.recovery_timeline), (3, 4));
         assert_eq!(data.system_identifier, 7_577_012_983_246_217_291);
         assert_eq!(parse("nothing"), None);
+    }
+
+    #[test]
+    fn a_control_file_without_its_checksum_is_damaged() {
+        let data = tempfile::tempdir().unwrap();
+        fs::create_dir(data.path().join("global")).unwrap();
+        let mut whole = vec![7; 292];
+        whole.extend(crc32c::crc32c(&whole).to_ne_bytes());
+        whole.resize(FILE_BYTES, 0);
+        let changed = [&[8], &whole[1..]].concat();
+        for (bytes, expected) in
+            [(&whole[..], false), (&changed, true), (&[0; FILE_BYTES], true), (&[], true)]
+        {
+            fs::write(data.path().join("global/pg_control"), bytes).unwrap();
+            assert_eq!(is_damaged(data.path()).unwrap(), expected, "{} bytes", bytes.len());
+        }
     }
 }
