@@ -97,7 +97,9 @@ impl Repair<'_> {
         }
         let is_from_other_site = self.facts.primary.as_ref().is_ok_and(|it| it.site.is_some());
         if is_from_other_site && request.is_last_of_site && stage == Stage::None {
-            return Ok(Outcome::Wait("no other server of this site could be promoted".to_owned()));
+            return Ok(Outcome::Wait(
+                "it is repaired once another server of this site runs".to_owned(),
+            ));
         }
         if stage == Stage::Replacing && request.goal != Goal::Reinit {
             return self.by(Method::Copy, |this| this.facts.run(Step::Swap).map(|()| false));
@@ -149,7 +151,8 @@ impl Repair<'_> {
     fn check(&mut self) -> Next<bool> {
         let is_damaged = self.facts.check_system()?;
         // Whoever has promoted the other site has given up what this one had then, and no more.
-        if let Some(other) = self.facts.primary.clone()?.site
+        let primary = self.facts.primary.clone()?;
+        if (primary.site.is_some() || primary.is_standby)
             && self.progress.stage == Stage::None
             && !is_damaged
             && self.has_wal_of_site()?
@@ -161,8 +164,8 @@ impl Repair<'_> {
             };
             return refuse(
                 format!(
-                    "this site {what} commits from after the promotion of site {other}: undo them \
-                     with `pgraftctl site demote --force`, or those of site {other} with \
+                    "this site {what} commits from after the promotion of the other site: undo \
+                     them with `pgraftctl site demote --force`, or those of the other site with \
                      `pgraftctl site promote --force`"
                 ),
                 "",

@@ -84,7 +84,7 @@ pub enum Question {
     HasData,
     /// Whether the control file is damaged, as after a power cut.
     LacksControl,
-    /// Whether the server has committed something after the primary had left its timeline.
+    /// Whether the server has committed something after the forced promotion of the other site.
     HasLaterCommits,
     /// Whether a postmaster runs.
     IsRunning,

@@ -111,8 +111,10 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
             _ => SiteChange::Detach,
         };
         let decide = if case.has("dry_run") { site::plan } else { site::next };
-        let (mut world, facts) =
-            (world(case), Facts { servers: servers("west"), ..Facts::default() });
+        let (mut world, facts) = (
+            world(case),
+            Facts { servers: servers("west"), unix_seconds: 1000, ..Facts::default() },
+        );
         result(repair::run(
             facts,
             |facts| decide(&change, facts),

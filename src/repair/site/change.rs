@@ -128,7 +128,9 @@ impl Sites {
             Some(leader) => (leader, "nothing is lost".to_owned()),
             None => {
                 // The other site may have been promoted without the knowledge of this one.
-                (generation, timeline) = (generation + 1, timeline + SKIPPED_TIMELINES);
+                // The generation also tells that site up to which time its commits are given up.
+                generation = (generation + 1).max(facts.unix_seconds.saturating_sub(1));
+                timeline += SKIPPED_TIMELINES;
                 let (best, _) = self.most_advanced()?;
                 let outcome = format!("WAL of the other site after {} is lost", best.lsn);
                 (best, outcome)

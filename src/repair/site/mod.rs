@@ -104,6 +104,8 @@ impl SiteView {
 pub struct Facts {
     /// The servers of this site.
     pub servers: Vec<Address>,
+    /// The time at which it began, in seconds since 1970.
+    pub unix_seconds: u64,
     /// `follow` in `ramd.conf`.
     pub trusted: Option<Address>,
     /// The known WAL of the primary site that the standby site lacks.
@@ -173,7 +175,11 @@ impl Until {
 
     /// The limit: for the restart of a primary, or for an election or WAL that is on its way.
     pub fn timeout(self) -> Duration {
-        Duration::from_secs(if self == Until::Demoted { 120 } else { 15 })
+        Duration::from_secs(match self {
+            Until::Demoted => 120,
+            Until::Named => 5,
+            _ => 15,
+        })
     }
 }
 

@@ -136,6 +136,7 @@ impl Sites {
         let known = self
             .facts
             .lag_bytes
+            .filter(|bytes| *bytes > 0)
             .map_or(String::new(), |bytes| format!(" (at least {bytes} bytes)"));
         let (best, silent) = self.most_advanced()?;
         let mut loss = format!("its WAL after {}{known} is lost{time}", best.lsn);
@@ -145,7 +146,13 @@ impl Sites {
         if force {
             Ok(format!("promote site {name} although {why}; {loss}"))
         } else {
-            refuse(format!("{why}; with a promotion, {loss}"), FORCE)
+            let answers = self.other.as_ref().is_ok_and(|other| other.leads);
+            let hint = if answers || self.own.site.other.is_empty() {
+                "If you accept that, add --force."
+            } else {
+                FORCE
+            };
+            refuse(format!("{why}; with a promotion, {loss}"), hint)
         }
     }
 
@@ -169,8 +176,7 @@ impl Sites {
             return refuse(format!("site {theirs} holds another database cluster"), "");
         }
         let writes = !own.site.follows() && own.is_named;
-        if writes && !other.site.follows() && other.site.generation <= own.site.generation && !force
-        {
+        if writes && !other.site.follows() && !force {
             return refuse(
                 format!("both sites accept writes, and those of site {name} would be undone"),
                 "If you want that, add --force.",

@@ -238,7 +238,7 @@ fn commits_after_the_promotion_of_the_other_site_are_undone_only_by_force() {
         east.write(2)?;
         west.start(1)?;
         let node = east.cluster.node(1);
-        node.await_output(&["status"], "has commits from after the promotion of site west")?;
+        node.await_output(&["status"], "has commits from after the promotion of the other site")?;
         await_value(node, ROWS, "2")?;
         node.change(&["site", "demote", "--force", "--yes"])?;
         east.has("1")

@@ -129,18 +129,15 @@ pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) ->
         return Ok(has_diverged(&own, &theirs));
     };
     let (found, result) = committed(daemon, server, &wal, own.timeline, lost.range);
-    // The last timeline that both have.
-    let common = theirs.history.iter().map(|switch| switch.timeline);
-    let is_own = |timeline: &u32| own.history.iter().any(|switch| switch.timeline == *timeline);
-    let common = common.filter(|timeline| *timeline == own.timeline || is_own(timeline)).max();
-    let left_at = primary::left_at(daemon, primary, common.unwrap_or(0))?;
+    // The generation of a forced promotion is its time.
+    let promoted_at = daemon.state.get().site.generation.cast_signed();
+    // The commits may also be in segments that are removed, or on an earlier timeline.
+    let is_whole = lost.range.0 == lost.fork_lsn
+        && theirs.history.iter().any(|switch| switch.timeline == own.timeline);
     match found.last_time {
-        Some(time) if time.as_second() > left_at => Ok(true),
+        Some(time) if time.as_second() > promoted_at => Ok(true),
         Some(_) => result.map(|()| false),
-        // The commits may be in segments that are removed, or on an earlier timeline.
-        None => result.map(|()| {
-            found.transactions > 0 || lost.range.0 > lost.fork_lsn || common != Some(own.timeline)
-        }),
+        None => result.map(|()| found.transactions > 0 || !is_whole),
     }
 }
 

@@ -210,18 +210,6 @@ pub fn answers(daemon: &Daemon, address: &Address) -> impl Fn() -> bool + use<> 
     move || !matches!(client.query(&target, "SELECT 1", timeout), Err(SqlError::Timeout))
 }
 
-/// When the primary learned of the timeline that follows this one in its history, in seconds since
-/// 1970. The promotion wrote the file of that timeline.
-pub fn left_at(daemon: &Daemon, primary: &Primary, own: u32) -> Result<i64> {
-    let former = timeline(daemon, primary)?.history.into_iter().map(|switch| switch.timeline);
-    let next = former.filter(|timeline| *timeline > own).min().unwrap_or(primary.timeline);
-    let file = timeline_history::file_name(next);
-    let sql = format!(
-        "SELECT extract(epoch FROM modification)::bigint FROM pg_stat_file('pg_wal/{file}', false)"
-    );
-    value(daemon, primary, &sql)?.parse().map_err(|_| Error::TimelineHistory { file })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

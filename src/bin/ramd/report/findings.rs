@@ -36,7 +36,12 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             let own = reporters.iter().find(|own| own.node_id == leader.id);
             let mut problem =
                 format!("{} does not receive WAL from site {}", leader.name, site.other);
-            let error = own.map(|own| &own.activity.last_error).filter(|error| !error.is_empty());
+            let error = own
+                .map(|Reporter { activity, .. }| match activity.name.as_str() {
+                    "wait" => &activity.reason,
+                    _ => &activity.last_error,
+                })
+                .filter(|error| !error.is_empty());
             problem.extend(error.map(|error| format!(": {error}")));
             add(&problem, &command(leader));
         }

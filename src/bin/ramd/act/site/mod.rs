@@ -11,6 +11,7 @@ use pgraft::repair::site::{self, Facts, SiteChange, SiteView, Step, Until};
 use pgraft::repair::{self, Next};
 
 use super::settings::inherit;
+use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::model::cluster::SiteLink;
@@ -51,7 +52,14 @@ fn attempt(
 ) -> (Result<String>, bool) {
     let SiteLink { lag_bytes, differences: last_differences, .. } = daemon.site_link().clone();
     let (servers, trusted) = (servers.to_vec(), daemon.settings.follow.clone());
-    let facts = Facts { servers, trusted, lag_bytes, last_differences, ..Facts::default() };
+    let facts = Facts {
+        servers,
+        unix_seconds: unix_ms() / 1000,
+        trusted,
+        lag_bytes,
+        last_differences,
+        ..Facts::default()
+    };
     let mut outdated = None;
     let result = repair::run(facts, decide, |step, facts| {
         let outcome = match step {

@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
+use pgraft::cluster::site::{GENERATION_FILE, NO_WAL, SITE_SLOT};
 use pgraft::cluster::{Address, Site, SiteRole};
 use pgraft::lsn::Lsn;
 use pgraft::repair::site::SiteView;
@@ -101,24 +101,19 @@ fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
         return Ok(());
     }
     let own = page.member(page.node_id).and_then(|own| Address::parse(&own.pg_address).ok());
-    if let Some(own) = own.filter(|_| site.servers != other.servers) {
+    let follows =
+        |id| page.presence(id).is_some_and(|presence| presence.timeline == other.timeline);
+    // Once all servers follow, none has WAL of this site whose end is unknown.
+    let all_follow =
+        page.members.iter().all(|member| follows(member.id) || page.is_witness(member.id));
+    let end = site.end.or((site.follows() && all_follow).then_some(NO_WAL));
+    if let Some(own) = own.filter(|_| (&site.servers, site.end) != (&other.servers, end)) {
         // With the primary first, the WAL receiver does not wait for a lost one.
-        site::set(
-            daemon,
-            &own,
-            &Site { servers: other.servers.clone(), ..site.with_role(site.role) },
-            None,
-        )?;
+        let next = Site { servers: other.servers.clone(), end, ..site.with_role(site.role) };
+        site::set(daemon, &own, &next, None)?;
     }
     // The next leader of this site may be any of these.
-    let needed = page
-        .members
-        .iter()
-        .filter(|member| {
-            page.presence(member.id).is_some_and(|presence| presence.timeline == other.timeline)
-        })
-        .map(|member| member.wal_lsn)
-        .min();
+    let needed = page.members.iter().filter(|it| follows(it.id)).map(|it| it.wal_lsn).min();
     if let Some((needed, Lsn(kept))) = needed.zip(other.kept_lsn)
         && needed / STEP_BYTES > kept / STEP_BYTES
     {
