@@ -35,7 +35,14 @@ pub fn missing_record(daemon: &Daemon, server: &Server, control: &Control) -> Op
 
 /// Whether `pg_waldump` has failed because of the WAL. Its exit status is the same for any error.
 fn says_missing(output: &str) -> bool {
-    let texts = ["could not find", "error in WAL record", "No such file", "invalid WAL segment"];
+    let texts = [
+        "could not find",
+        "could not locate",
+        "No such file",
+        "error in WAL record",
+        "WAL segment size",
+        ": read ",
+    ];
     texts.iter().any(|text| output.contains(text)) && !output.contains("Permission denied")
 }
 
@@ -71,6 +78,7 @@ mod tests {
             ("could not find a valid record after 0/3000028", true),
             ("could not open file \"000000010000000000000003\": Permission denied", false),
             ("could not read file \"000000010000000000000003\": Input/output error", false),
+            ("could not read file \"000000010000000000000003\": read 0 of 8192", true),
             ("out of memory", false),
         ] {
             assert_eq!(says_missing(output), is_missing, "{output}");
