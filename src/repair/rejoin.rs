@@ -117,10 +117,9 @@ impl Repair<'_> {
         // If the server cannot start after a rewind or a restore, only another copy helps.
         let was_repaired = request.last_method == Some(Method::Rewind)
             || !self.progress.unproven_methods.is_empty();
-        let may_rewind = request.goal == Goal::Standby
-            && !is_damaged
-            && !(request.cannot_start && was_repaired)
-            && !self.shares_timeline()?;
+        let is_unusable = is_damaged || (request.cannot_start && was_repaired);
+        let may_rewind =
+            request.goal == Goal::Standby && !is_unusable && !self.shares_timeline()?;
         if may_rewind && stage == Stage::None && self.ends_at_fork()? {
             return self.by(Method::Demote, Repair::demote);
         }

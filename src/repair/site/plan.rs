@@ -87,7 +87,7 @@ impl Sites {
         if !own.site.follows() {
             return refuse(
                 format!("site {name} is the primary site already"),
-                "If the other site was promoted and must not take over, run `pgraftctl site detach`.",
+                "If the other site must not take over when it returns, run `pgraftctl site detach`.",
             );
         }
         if !own.roles.is_candidate() {

@@ -181,7 +181,9 @@ mod tests {
             for event in history.latest(usize::MAX) {
                 match event.value {
                     Occurrence::Unknown => {
-                        assert!(["role", "leader"].contains(&event.name.as_str()), "{event:?}")
+                        // Before 1.0, the states had other names.
+                        let is_unused = ["role", "leader"].contains(&event.name.as_str());
+                        assert!(is_unused || dir.starts_with("ab96afc"), "{event:?}")
                     }
                     Occurrence::Done { .. } | Occurrence::Failed => {
                         assert_eq!(event.kind, Kind::Action)
