@@ -1,5 +1,5 @@
-//! Commands without force at both sites at once, in seeded orders. Any step may fail, before or after
-//! its effect, and any ramd may end. Meanwhile the primary commits, and may be lost.
+//! Commands without force at both sites at once, in seeded orders. Any step may fail, before or
+//! after its effect, and any ramd may end. Meanwhile the primary commits, and may be lost.
 
 use pgraft::cluster::{Address, Site, SiteRole, Switch};
 use pgraft::lsn::Lsn;
@@ -112,9 +112,8 @@ fn run(seed: u64) -> u32 {
             (0, command) => *command = None,
             (..25, _) => world.go_on(at),
             (_, Some((change, facts))) => {
-                if !world.step(change, facts) {
-                    commands[slot] = None;
-                }
+                let goes_on = world.step(change, facts);
+                commands[slot].take_if(|_| !goes_on);
             }
             (..32, command) => {
                 let change = match world.below(5) {

@@ -87,7 +87,7 @@ impl Sites {
         if !own.site.follows() {
             return refuse(
                 format!("site {name} is the primary site already"),
-                "If the other site must not take over when it returns, run `pgraftctl site detach`.",
+                "To keep the other site from taking over, run `pgraftctl site detach`.",
             );
         }
         if !own.roles.is_candidate() {

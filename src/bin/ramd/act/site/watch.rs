@@ -82,7 +82,7 @@ pub fn check(daemon: &Daemon) -> Result<SiteView> {
     if let Some(generation) = later.filter(|generation| Some(*generation) > noted)
         && server.has_data()
     {
-        files::replace(&file, &format!("{generation}\n"))?;
+        files::replace(&file, format!("{generation}\n"))?;
         daemon
             .history
             .change(Occurrence::Site { text: format!("site {} was promoted", other.name) });
