@@ -206,6 +206,8 @@ pub enum Applied {
     Rejected(NodeId, String),
     /// The role of this site changed.
     SiteIs(SiteRole),
+    /// Something else about the sites changed. The next change must be based on that.
+    SiteChanged,
 }
 
 /// The replicated state after the entry `applied`.
@@ -431,7 +433,7 @@ impl ClusterState {
         match primary {
             Some(primary) => self.name_primary(primary),
             None if before.role != self.site.role => Applied::SiteIs(self.site.role),
-            None => Applied::Nothing,
+            None => Applied::SiteChanged,
         }
     }
 

@@ -52,7 +52,7 @@ pub(super) fn log_note(note: &Note) {
 /// Logs the effect of a log entry.
 pub(super) fn log_applied(applied: &Applied, cluster_id: &str) {
     match applied {
-        Applied::Nothing | Applied::Stored { .. } => {}
+        Applied::Nothing | Applied::Stored { .. } | Applied::SiteChanged => {}
         Applied::Formed => log::info!("cluster \"{cluster_id}\" is formed"),
         Applied::Added(node) => log::info!("node {node} was added as a learner"),
         Applied::Promoted(node) => log::info!("node {node} is a voter now"),

@@ -57,6 +57,10 @@ impl Sites {
     }
 
     fn promote(&mut self, force: bool) -> Next<String> {
+        // This takes long if the last primary is lost, and the other site goes on meanwhile.
+        if self.own.site.role == SiteRole::Demoting {
+            self.facts.wait(&self.own.servers, Until::Demoted)?;
+        }
         let other = self.other.clone().ok().filter(|other| other.leads);
         let other = other.map(|other| self.stop_writes(&other)).transpose()?;
         let own = self.facts.wait(&self.own.servers, Until::Demoted)?;

@@ -265,6 +265,26 @@ fn a_move_in_quorum_mode_keeps_its_promise_while_the_standbys_lack_the_commits()
 }
 
 #[test]
+fn after_a_drill_the_site_follows_the_next_timeline() {
+    with_sites("drill", Options { nodes: 2, ..Options::default() }, |east, west| {
+        for site in [&*west, &*east] {
+            site.first().change(&["site", "detach", "--yes"])?;
+        }
+        west.first().change(FORCE)?;
+        west.write(9)?;
+        east.write(1)?;
+        let server = east.first().pg_address();
+        west.first().change(&["site", "demote", "--follow", &server, "--force", "--yes"])?;
+        west.has("1")?;
+        let histories = "SELECT count(*) FROM pg_ls_waldir() WHERE name ~ 'history'";
+        west.cluster.nodes().iter().try_for_each(|node| await_value(node, histories, "0"))?;
+        east.first().change(&["switchover", "--yes"])?;
+        east.write(2)?;
+        west.has("1 2")
+    });
+}
+
+#[test]
 fn of_two_promotions_at_once_at_most_one_succeeds() {
     with_sites("race", alone(), |east, west| {
         let own = east.first().pg_address();

@@ -2,12 +2,14 @@
 //! and keeps its addresses and the slot for this site up to date.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
 
 use pgraft::cluster::site::{GENERATION_FILE, NO_WAL, SITE_SLOT};
-use pgraft::cluster::{Address, Site, SiteRole};
+use pgraft::cluster::{Address, PgRole, Site, SiteRole};
 use pgraft::lsn::Lsn;
 use pgraft::repair::site::SiteView;
+use pgraft::timeline_history::of_file_name;
 
 use crate::act::{control, site};
 use crate::base::daemon::Daemon;
@@ -24,6 +26,8 @@ use crate::observe::sql::{Target, query};
 
 /// The slot advances by segments of the default size.
 const STEP_BYTES: u64 = 16 << 20;
+/// A server may be about to follow a timeline whose history it has just received.
+const MARGIN: Duration = Duration::from_secs(1);
 /// The interval at which the settings of the two sites are compared.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -32,6 +36,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let run = move || {
         let (mut differences, mut compare_at) = (Vec::new(), Instant::now());
         while !daemon.is_exiting() {
+            let asked = SystemTime::now();
             let (other, snapshot) = (check(&daemon), monitor.latest());
             let mut link = SiteLink::default();
             match &other {
@@ -49,6 +54,16 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                     && let Ok(found) = settings::differences(&daemon, [&own, &other.address])
                 {
                     (differences, compare_at) = (found, Instant::now() + COMPARE_INTERVAL);
+                }
+                let own_timeline = page.presence(page.node_id).map_or(0, |own| own.timeline);
+                if let Some(other) = other.as_ref().filter(|other| !other.site.follows())
+                    && page.site.role == SiteRole::Standby
+                    && page.pg_role == Some(PgRole::Standby)
+                    && own_timeline == other.timeline
+                    && let Err(error) =
+                        remove_later_histories(&daemon.settings.data, other.timeline, asked)
+                {
+                    log::warn!("{error}");
                 }
                 (link.lag_bytes, link.lag_seconds) = lag.measure(page, other.as_ref());
                 let replay_age = snapshot.server.info.as_ref().and_then(|info| info.lag_seconds);
@@ -89,6 +104,21 @@ pub fn check(daemon: &Daemon) -> Result<SiteView> {
         let _ = control::reload(&server); // a server that is down reads the file at its start
     }
     Ok(other)
+}
+
+/// Removes the history files of timelines that the primary site did not have when it was `asked`.
+/// A server that was rewound gets them again from one that is not yet. With them, it would neither
+/// follow the next timeline of that site, nor be promoted.
+fn remove_later_histories(data: &Path, timeline: u32, asked: SystemTime) -> Result<()> {
+    for file in files::entries(&data.join("pg_wal"))? {
+        let is_later = file.file_name().to_str().and_then(of_file_name) > Some(timeline);
+        let is_old =
+            || file.metadata().and_then(|meta| meta.modified()).is_ok_and(|at| at + MARGIN < asked);
+        if is_later && is_old() {
+            files::remove(&file.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
