@@ -3,7 +3,7 @@
 //! action has succeeded. [`pgraft::repair`] chooses the action.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
 use pgraft::cluster::{Switch, WalPosition};
@@ -32,6 +32,9 @@ use crate::observe::server::Server;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
 use crate::observe::wal::{history_of, segment_start};
+
+/// So long each member that does not answer may delay a start.
+const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The receiver gets a message when the thread ends after [`Daemon::exit`].
 pub fn start(
@@ -215,6 +218,7 @@ impl Reconciler {
         let orders = Orders { stopped: self.daemon.state.get().stopped_by_user, ..snapshot.orders };
         match decide(&situation, &orders) {
             Action::Watch(reason) => self.daemon.set_activity("watch", &reason),
+            Action::Start(_) if self.has_missed_pause() => {}
             Action::Start(reason) => self.start(&reason),
             Action::Restart(reason) => self.restart(&reason, |this| {
                 control::stop(&this.daemon, &this.server, Shutdown::Immediate)?;
@@ -242,11 +246,19 @@ impl Reconciler {
         }
     }
 
+    /// A user may pause the cluster and stop the server before the next snapshot.
+    fn has_missed_pause(&mut self) -> bool {
+        self.start_backoff.allows(now_boottime_ns())
+            && self.search.is_paused(&self.daemon, PAUSE_TIMEOUT) == Some(true)
+            && self.daemon.state.update(|state| state.paused = true).is_ok()
+    }
+
     /// The cluster may have been resumed while this server was down.
     fn check_pause(&mut self) {
         if is_due(self.next_pause_check) {
             self.next_pause_check = Some(Instant::now() + self.daemon.settings.retry_interval);
-            if self.search.is_paused(&self.daemon) == Some(false)
+            if self.search.is_paused(&self.daemon, self.daemon.settings.probe_timeout)
+                == Some(false)
                 && let Err(error) = self.daemon.state.update(|state| state.paused = false)
             {
                 log::warn!("{error}");
@@ -494,7 +506,6 @@ mod tests {
     use pgraft::shmem::{ConsensusStatus, NodeState, View};
     use std::fs;
     use std::sync::Arc;
-    use std::time::Duration;
 
     const SECOND: u64 = 1_000_000_000;
 

@@ -78,18 +78,19 @@ impl PrimarySearch {
         Err(Error::NoPrimary(others))
     }
 
-    /// Whether automatic failover is paused, by any other member that knows.
-    pub fn is_paused(&mut self, daemon: &Daemon) -> Option<bool> {
+    /// Whether any other member says that automatic failover is paused. `None`: none knows.
+    pub fn is_paused(&mut self, daemon: &Daemon, timeout: Duration) -> Option<bool> {
         const SQL: &str = "SELECT paused FROM pgraft_status() WHERE has_quorum AND cluster_id = ";
         let sql = format!("{SQL}'{}'", daemon.pgraft.cluster_id.replace('\'', "''"));
         let own = daemon.pgraft.node_id.get();
         let others = daemon.state.get().members.into_iter().filter(|member| member.id != own);
-        others.into_iter().find_map(|member| {
+        let answers = others.filter_map(|member| {
             let client = self.clients.entry(member.id).or_default();
             let target = Target::member(daemon, &Address::parse(&member.pg_address).ok()?);
-            let rows = client.query(&target, &sql, daemon.settings.probe_timeout).ok()?;
+            let rows = client.query(&target, &sql, timeout).ok()?;
             first_value(rows).map(|paused| paused == "t")
-        })
+        });
+        answers.max()
     }
 }
 
