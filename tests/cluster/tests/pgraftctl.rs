@@ -85,8 +85,8 @@ fn the_confirmed_plan_is_executed_or_nothing(cluster: &Cluster) -> Result<()> {
     let moved = confirmed_late(node, "switchover", || priority("node3", "3"))?;
     outcome(moved, 0, &["to node 2 (node2)", "[y/N]"])?;
     expect(cluster.node(2).is_open_primary(), || "node 2 is not the primary".to_owned())?;
-    priority("node2", "1").and(priority("node3", "1"))?;
     node.await_healthy_cluster()?;
+    priority("node2", "1").and(priority("node3", "1"))?;
     let back = || node.change(&["switchover", "--to", "node1", "--yes"]);
     let stopped = confirmed_late(node, "stop node1", back)?;
     outcome(stopped, 1, &["node 1. Continue?", "has changed", "a standby takes over"])?;
