@@ -61,7 +61,7 @@ impl Path {
         assert!(holds, "{step:?} after {:?}, from {first:?} with {request:?}", self.done);
     }
 
-    /// The paths after each answer to a step. The first is the usual one.
+    /// The continuations of this attempt, one for each possible answer to the step.
     fn answers(&self, step: &Step) -> Vec<Path> {
         let after = |choice: usize| {
             let (mut next, fails) = (self.clone(), choice == 1);

@@ -64,18 +64,18 @@ impl Sites {
         let other = self.other.clone().ok().filter(|other| other.leads);
         let other = other.map(|other| self.stop_writes(&other)).transpose()?;
         let own = self.facts.wait(&self.own.servers, Until::Demoted)?;
-        // What this site has written is past only if it has followed a primary of the other since.
+        // An unknown end of this site's WAL does not matter if it has followed the other since.
         let has_followed = self.other.as_ref().is_ok_and(|other| !other.site.follows())
             && own.site.generation == self.own.site.generation;
-        let is_hopeless = (other.is_some() && self.obstacle().is_some())
+        let may_lack_commits = (other.is_some() && self.obstacle().is_some())
             || (own.site.end.is_none() && !has_followed);
-        if is_hopeless && !force {
+        if may_lack_commits && !force {
             return refuse(format!("site {} has lost its last primary", own.name), REPEAT);
         }
         let servers = other.as_ref().map_or(&own.site.servers, |other| &other.servers).clone();
         let claim = Site { servers, ..own.site.with_role(SiteRole::Promoting) };
         self.facts.set(&own, claim.clone())?;
-        let promoted = caught(self.complete(&claim, other.is_some(), is_hopeless, force))?;
+        let promoted = caught(self.complete(&claim, other.is_some(), may_lack_commits, force))?;
         if promoted.is_err() {
             // The first failure says more, and the command can be repeated.
             let _ = caught(self.facts.set(&own, claim.with_role(SiteRole::Standby)))?;
@@ -101,12 +101,12 @@ impl Sites {
     }
 
     /// Each site records its claim before it reads the other, so two promotions never both succeed.
-    /// `is_hopeless`: no wait can show that this site has all commits.
+    /// `may_lack_commits`: it cannot be established that this site has all commits.
     fn complete(
         &mut self,
         claim: &Site,
         is_reached: bool,
-        is_hopeless: bool,
+        may_lack_commits: bool,
         force: bool,
     ) -> Next<String> {
         let Sites { facts, own, .. } = self;
@@ -115,12 +115,12 @@ impl Sites {
         if is_reached || facts.ask(&claim.servers)?.is_ok_and(|other| other.leads) {
             let other = facts.wait(&claim.servers, Until::Leader)?;
             let has_no_primary = other.site.role == SiteRole::Demoting && !other.is_named;
-            if other.site.role != SiteRole::Standby && !(has_no_primary && is_hopeless) {
+            if other.site.role != SiteRole::Standby && !(has_no_primary && may_lack_commits) {
                 return refuse(format!("site {} is not a standby site now", other.name), REPEAT);
             }
             generation = generation.max(other.site.generation);
             timeline = timeline.max(other.timeline);
-            if !is_hopeless {
+            if !may_lack_commits {
                 complete = match caught(facts.wait(&own.servers, Until::Complete(other.site.end)))?
                 {
                     Err(_) if force => None,

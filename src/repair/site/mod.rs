@@ -104,7 +104,7 @@ impl SiteView {
 pub struct Facts {
     /// The servers of this site.
     pub servers: Vec<Address>,
-    /// The time at which it began, in seconds since 1970.
+    /// The time at which the attempt began, in seconds since 1970.
     pub unix_seconds: u64,
     /// `follow` in `ramd.conf`.
     pub trusted: Option<Address>,

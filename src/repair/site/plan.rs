@@ -56,7 +56,7 @@ impl Sites {
         })
     }
 
-    /// Why no wait can show that this site has all commits of both.
+    /// Why a promotion might lose commits, however long it waits for WAL.
     pub(super) fn obstacle(&self) -> Option<String> {
         let (own, other) = match &self.other {
             Ok(other) => (&self.own, other),

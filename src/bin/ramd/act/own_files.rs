@@ -175,7 +175,7 @@ fn keep_other(source: &Path, target: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Its owner may always write to it.
+/// Creates a directory with the mode of `source`, except that its owner may always write to it.
 fn keep_directory(source: &Path, target: &Path) -> Result<()> {
     let mode = fs::metadata(source).map_err(Error::file("read", source))?.mode();
     create_dir(target)?;
@@ -184,7 +184,7 @@ fn keep_directory(source: &Path, target: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A file that ramd could not remove is one that `pg_rewind` could not replace either.
+/// Copies a file, unless the target is in a directory that `pg_rewind` could not change either.
 fn copy_unless_original(source: &Path, target: &Path) -> Result<()> {
     let is_locked =
         target.parent().is_some_and(|folder| access(folder, AccessFlags::W_OK).is_err());

@@ -33,7 +33,7 @@ use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
 use crate::observe::wal::{history_of, segment_start};
 
-/// So long each member that does not answer may delay a start.
+/// The time limit for asking one member whether automatic failover is paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The receiver gets a message when the thread ends after [`Daemon::exit`].
@@ -246,7 +246,7 @@ impl Reconciler {
         }
     }
 
-    /// A user may pause the cluster and stop the server before the next snapshot.
+    /// Whether another member knows of a pause that began after the last snapshot of the server.
     fn has_missed_pause(&mut self) -> bool {
         self.start_backoff.allows(now_boottime_ns())
             && self.search.is_paused(&self.daemon, PAUSE_TIMEOUT) == Some(true)

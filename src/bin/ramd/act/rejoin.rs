@@ -221,7 +221,7 @@ impl<'a> Rejoin<'a> {
         let started = Instant::now();
         let result = match saved_wal::save(self.daemon, self.server, self.primary()?) {
             Ok(Saved::NothingLost) => return Ok(true),
-            Ok(Saved::Nothing) => return Ok(false),
+            Ok(Saved::NothingNew) => return Ok(false),
             Ok(Saved::Now(description)) => Ok(description),
             Err(error) => Err(error),
         };

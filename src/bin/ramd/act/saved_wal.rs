@@ -61,7 +61,7 @@ struct LostWal {
 pub enum Saved {
     NothingLost,
     /// An earlier attempt of the repair has saved them, or their WAL cannot be found.
-    Nothing,
+    NothingNew,
     /// With a description.
     Now(String),
 }
@@ -75,7 +75,7 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
     let theirs = primary::timeline(daemon, primary)?;
     let Some(lost) = LostWal::find(&wal, timeline, primary, &theirs.history) else {
         return Ok(if has_diverged(&control.position(), &theirs) {
-            Saved::Nothing
+            Saved::NothingNew
         } else {
             Saved::NothingLost
         });
@@ -111,7 +111,7 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
         segments_omitted: lost.segments.len() - count,
         error: &error,
     };
-    let Some(directory) = copy(daemon, &wal, &summary)? else { return Ok(Saved::Nothing) };
+    let Some(directory) = copy(daemon, &wal, &summary)? else { return Ok(Saved::NothingNew) };
     let limits = (settings.saved_wal_bytes, settings.saved_wal_count);
     remove_oldest(&settings.state.join(DIRECTORY), limits)?;
     let omitted = match summary.segments_omitted {

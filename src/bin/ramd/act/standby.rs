@@ -99,7 +99,7 @@ pub fn altered(dir: &Path, name: &str) -> Result<Option<String>> {
 fn remove_target(daemon: &Daemon, dir: &Path) -> Result<()> {
     let others = ["recovery_target_action", "recovery_target_inclusive"];
     alter(dir, TARGETS.map(|(name, _)| name).into_iter().chain(others).map(|name| (name, None)))?;
-    // Only a target that another file has is overridden: PostgreSQL refuses one after another.
+    // Only a target that is set is overridden, because PostgreSQL refuses two kinds of targets.
     let settings = Settings { data: dir.to_owned(), ..Settings::clone(&daemon.settings) };
     let server = Server::new(daemon);
     // If the files have an error, the start fails, and PostgreSQL says why.
@@ -160,7 +160,7 @@ pub fn copy_source(daemon: &Daemon, dir: &Path, address: &Address) -> Result<Cop
 /// `pg_rewind` uses the connection of ramd, because it needs the rights to read files.
 pub fn rewind_conninfo(daemon: &Daemon, dir: &Path, address: &Address) -> Result<String> {
     let conninfo = daemon.settings.own(base_conninfo(daemon, dir)?).to(address, "ramd");
-    // Its session is idle while it reads the local WAL. It turns the other timeouts off itself.
+    // pg_rewind is idle while it reads the local WAL. It turns the other timeouts off itself.
     let options = format!("{} -c idle_session_timeout=0", conninfo.get("options").unwrap_or(""));
     Ok(conninfo.with("options", options.trim()).to_string())
 }

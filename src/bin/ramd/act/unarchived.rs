@@ -21,7 +21,7 @@ use crate::observe::server::Server;
 /// Programs that archive ahead look for further segments here.
 const STATUS: &str = "archive_status";
 
-/// It has the layout of `pg_wal`.
+/// The directory of the kept files, which has the layout of `pg_wal`.
 pub fn directory(daemon: &Daemon) -> PathBuf {
     daemon.settings.state.join("unarchived")
 }
@@ -41,7 +41,7 @@ pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
     let (wal, kept) = (server.data().join("pg_wal"), directory(daemon));
     let names = waiting(&wal)?;
     let is_standby = server.data().join("standby.signal").exists();
-    if names.is_empty() || (is_standby && !archives_as_standby(daemon, server)) {
+    if names.is_empty() || (is_standby && !may_archive_as_standby(daemon, server)) {
         return Ok(());
     }
     fs::create_dir_all(kept.join(STATUS)).map_err(Error::file("create", &kept))?;
@@ -62,7 +62,7 @@ pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
 pub fn mark_done(daemon: &Daemon, server: &Server) -> Result<()> {
     let wal = server.data().join("pg_wal");
     let names = waiting(&wal)?;
-    if names.is_empty() || archives_as_standby(daemon, server) {
+    if names.is_empty() || may_archive_as_standby(daemon, server) {
         return Ok(());
     }
     names
@@ -70,9 +70,10 @@ pub fn mark_done(daemon: &Daemon, server: &Server) -> Result<()> {
         .try_for_each(|name| rename(&mark(&wal, name), &mark(&wal, name).with_extension("done")))
 }
 
-fn archives_as_standby(daemon: &Daemon, server: &Server) -> bool {
-    configuration::value(&daemon.settings, server, "archive_mode")
-        .is_ok_and(|mode| mode == "always")
+/// True also if `archive_mode` is unknown, so that no file is dropped.
+fn may_archive_as_standby(daemon: &Daemon, server: &Server) -> bool {
+    let mode = configuration::value(&daemon.settings, server, "archive_mode");
+    mode.map_or(true, |mode| mode == "always")
 }
 
 fn mark(wal: &Path, name: &str) -> PathBuf {
@@ -104,7 +105,7 @@ pub fn start(daemon: &Daemon) -> Result<()> {
 fn archive(daemon: &Daemon) -> Result<()> {
     let (kept, settings) = (directory(daemon), &daemon.settings);
     let names = waiting(&kept)?;
-    // Meanwhile, the configuration may be that of another node.
+    // During a repair, the configuration may be that of another node.
     if names.is_empty()
         || daemon.state.get().progress.stage != Stage::None
         || daemon.activity().repair().is_some()

@@ -81,7 +81,7 @@ impl Program {
         self
     }
 
-    /// It is given up earlier if it makes no progress, and this server does not answer.
+    /// Sets the check of the source. Without an answer, a stalled program is killed earlier.
     pub fn needs(self, answers: impl Fn() -> bool + 'static) -> Program {
         Program { source: Some(Box::new(answers)), ..self }
     }
