@@ -101,7 +101,7 @@ pub enum AdminRequest {
     },
     /// `pgraft_set_site()`
     SetSite {
-        /// The new state, except for its `end`.
+        /// The new state. Its `end` counts only if it is `NO_WAL`.
         site: Site,
         /// For a promotion of the site, the node of its primary.
         node: Option<NodeId>,

@@ -224,9 +224,9 @@ impl<E: Effects> Operator<'_, E> {
         if !cx.leads_knowingly() || self.failover.is_proposing(cx) {
             return Step::Next(Stage::Waiting);
         }
-        // A timeline without a node gives up the WAL that a standby site has written itself.
-        let gives_up = node.is_none() && timeline != 0 && cx.cluster.site.role == SiteRole::Standby;
-        let end = if gives_up { Some(NO_WAL) } else { cx.cluster.site.with_role(site.role).end };
+        let gives_up = site.end == Some(NO_WAL) && cx.cluster.site.role == SiteRole::Standby;
+        let end = if gives_up { site.end } else { cx.cluster.site.end };
+        let end = end.filter(|_| site.follows());
         let site = Site { end, ..site.clone() };
         if site == cx.cluster.site {
             return succeeded();

@@ -6,7 +6,7 @@ use pgrx::pg_extern;
 use super::changes::checked_node;
 use super::nodes::known;
 use super::row::{Row, row};
-use crate::cluster::site::SERVERS_MAX;
+use crate::cluster::site::{NO_WAL, SERVERS_MAX};
 use crate::cluster::{Address, AdminRequest, Site, SiteRole};
 use crate::numbered::Numbered;
 use crate::pg::{command, facts, report, shared};
@@ -60,7 +60,8 @@ fn pgraft_set_site(
             other: other_site.to_owned(),
             servers: servers.take(SERVERS_MAX).collect::<Option<_>>()?,
             streams: streams?,
-            end: None,
+            // A timeline without a node gives up the WAL that the site has written itself.
+            end: (node_id? == 0 && timeline? != 0).then_some(NO_WAL),
         };
         let timeline = u32::try_from(timeline?).ok()?;
         let is_valid = other_site.len() <= 255
