@@ -312,7 +312,8 @@ demo:
 #   make chaos MINUTES=20 MODE=quorum  with synchronous replication; the default is MODE=async
 #   make chaos SEED=17 ROUNDS=3        repeats the faults of a seed
 #   make chaos MODE=stalls             stops servers for a moment, which must not move the primary
-export MODE ROUNDS
+#   make chaos SHAPE=witness           with ramd, and a restore from the archive; also SHAPE=sites
+export MODE ROUNDS SHAPE
 chaos:
 	@[ -x /usr/sbin/ip ] || [ -x /sbin/ip ] || .ci/need-packages iproute2
 	@$(WITH_PGRAFT) cargo run --quiet --locked -p pgraft-cluster --bin chaos
@@ -372,7 +373,7 @@ help:
 	@echo "make corpus           write the fuzz corpus anew after a format has changed"
 	@echo "make site             build the documentation as a site with mdBook"
 	@echo "make demo             kill a primary while a client writes, and show a timeline"
-	@echo "make chaos            inject faults into servers; MINUTES=20 MODE=quorum SEED=17 NODES=5"
+	@echo "make chaos            inject faults into servers; MINUTES=20 MODE=quorum SHAPE=sites"
 	@echo "make bench            measure the figures of docs/performance.md; FIGURES='kills moves=5'"
 	@echo "make bench-patroni    measure the failovers of pgraft and Patroni in one run"
 	@echo "make bench-drivers    measure how long clients of a silent primary cannot write"

@@ -92,7 +92,10 @@ pub enum DesiredRole {
         needs_primary: bool,
     },
     /// The server is a standby that only restores WAL from the archive.
-    ArchiveStandby,
+    ArchiveStandby {
+        /// The timeline up to which it follows.
+        timeline: u32,
+    },
     /// The server is a standby that receives no WAL until the next primary is named.
     PausedStandby,
     /// The node was removed. Its server receives no WAL, and keeps none for others.

@@ -203,7 +203,9 @@ impl OwnServer {
             // The next timeline is not known yet, and the cluster waits for this server.
             (Some(ReplicationPause { source: Some(node), .. }), _) => follow(node, u32::MAX, true),
             (Some(pause), _) => pause.stops_receiver.then_some(DesiredRole::PausedStandby),
-            (None, Source::Archive) => Some(DesiredRole::ArchiveStandby),
+            (None, Source::Archive) => {
+                Some(DesiredRole::ArchiveStandby { timeline: primary.timeline })
+            }
             (None, Source::Node(node)) if passes_wal_on(now, node) => {
                 follow(node, primary.timeline, false)
             }
@@ -274,7 +276,7 @@ fn site_leader(now: &Observed<'_>) -> DesiredRole {
     if !now.leads {
         DesiredRole::Unchanged
     } else if site.servers.is_empty() || !(site.streams || is_promoting) {
-        DesiredRole::ArchiveStandby
+        DesiredRole::ArchiveStandby { timeline: u32::MAX }
     } else {
         DesiredRole::SiteLeader { servers: site.servers.clone(), needs_primary: !is_promoting }
     }

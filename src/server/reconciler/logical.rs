@@ -84,7 +84,7 @@ impl Synchronization {
                     DesiredRole::SiteLeader { needs_primary, .. } => {
                         *needs_primary && server.receiver.streaming_pid.is_some()
                     }
-                    role => *role == DesiredRole::ArchiveStandby,
+                    role => matches!(role, DesiredRole::ArchiveStandby { .. }),
                 };
         let synchronizes =
             wanted.map(|wanted| wanted.synchronizes && report(server).can_synchronize);

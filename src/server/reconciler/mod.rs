@@ -416,7 +416,7 @@ impl Reconciler {
             }
             DesiredRole::Standby { .. }
             | DesiredRole::SiteLeader { .. }
-            | DesiredRole::ArchiveStandby
+            | DesiredRole::ArchiveStandby { .. }
                 if !is_standby =>
             {
                 to_do.actions.push(Action::EndConsumers);
@@ -458,7 +458,11 @@ impl Reconciler {
                 to_do.check_soon |= self.replication.is_waiting(server.now_ns);
                 Some(Retention::KeepWal)
             }
-            DesiredRole::ArchiveStandby => {
+            DesiredRole::ArchiveStandby { timeline } => {
+                let recovery = &server.recovery;
+                if recovery.has_fixed_timeline && recovery.replayed_timeline < *timeline {
+                    to_do.actions.push(Action::FollowLatestTimeline);
+                }
                 self.replication.restore_only(server, to_do);
                 Some(Retention::KeepNothing)
             }

@@ -125,6 +125,7 @@ impl Cluster {
             let witness = cluster.new_node(cluster.options.nodes + 1)?;
             peers.push(witness.raft_address());
             witness.make_witness(&peers, &cluster.options.pgraft)?;
+            cluster.share_secret(&witness)?;
             cluster.witness.insert(witness).start_witness()?;
         }
         for node in &cluster.nodes {
@@ -336,8 +337,8 @@ impl Cluster {
 
     /// Drops all packets between this node and all other nodes. Tests can still connect to it.
     pub fn isolate(&mut self, id: u32) -> Result<()> {
-        let others: Vec<u32> =
-            self.nodes.iter().map(Node::id).filter(|other| *other != id).collect();
+        let all = self.nodes.iter().chain(&self.witness).map(Node::id);
+        let others: Vec<u32> = all.filter(|other| *other != id).collect();
         others.into_iter().try_for_each(|other| self.cut_both(id, other))
     }
 
@@ -392,7 +393,7 @@ impl Cluster {
     /// Creates the folder of another node with a pgraft.conf that has all others as peers, but
     /// without a data directory.
     pub fn add_place(&mut self) -> Result<u32> {
-        let id = self.nodes.iter().map(Node::id).max().unwrap_or(0) + 1;
+        let id = self.nodes.iter().chain(&self.witness).map(Node::id).max().unwrap_or(0) + 1;
         let node = self.new_node(id)?;
         self.home.account.make_folder(&node.place.folder)?;
         self.nodes.push(node);
@@ -433,10 +434,16 @@ impl Cluster {
         }
         if let Some(network) = &self.network {
             node.trust(&network.all_addresses())?;
-            // As in a base backup after pgraft_init() on the primary.
-            node.account.write_private(&node.data().join("pgraft.token"), SECRET)?;
         }
-        Ok(())
+        self.share_secret(node)
+    }
+
+    /// As in a base backup after `pgraft_init()` on the primary.
+    fn share_secret(&self, node: &Node) -> Result<()> {
+        let is_witness = self.options.witness && node.id() > self.options.nodes;
+        let file = if is_witness { node.place.folder.clone() } else { node.data() };
+        let file = file.join("pgraft.token");
+        self.network.iter().try_for_each(|_| node.account.write_private(&file, SECRET))
     }
 
     /// A data directory that all nodes copy, because initdb takes a second.

@@ -200,12 +200,17 @@ impl Node {
         variables: &[(&str, &str)],
         arguments: &[&str],
     ) -> Result<(i32, String)> {
-        let mut command = Command::new(self.install.program("pgraftctl"));
-        command.args(arguments).env("PGRAFT_URL", self.api_url());
-        command.env("PGRAFT_TOKEN_FILE", self.token_file()).envs(variables.iter().copied());
-        let output = command.output().map_err(Failure::while_doing("run pgraftctl"))?;
+        let output = self.pgraftctl_command(arguments).envs(variables.iter().copied()).output();
+        let output = output.map_err(Failure::while_doing("run pgraftctl"))?;
         let text = [output.stdout, output.stderr].concat();
         Ok((output.status.code().unwrap_or(-1), String::from_utf8_lossy(&text).into_owned()))
+    }
+
+    pub(crate) fn pgraftctl_command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(self.install.program("pgraftctl"));
+        command.args(arguments).env("PGRAFT_URL", self.api_url());
+        command.env("PGRAFT_TOKEN_FILE", self.token_file());
+        command
     }
 
     /// Runs `pgraftctl` with arguments that must succeed.

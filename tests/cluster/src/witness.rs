@@ -28,8 +28,8 @@ impl Node {
             .arg("--config")
             .arg(self.conf_file());
         command.current_dir(self.data()).stdin(Stdio::null()).stdout(Stdio::null());
-        let status = log
-            .and_then(|log| command.stderr(log).status())
+        let status = self
+            .in_namespace(|| log.and_then(|log| command.stderr(log).status()))?
             .map_err(Failure::while_doing("start the witness"))?;
         expect(status.success(), || self.log_tail(5))
     }

@@ -220,12 +220,14 @@ fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
         let history = cluster.make_folder("archive")?.join("00000002.history");
         cluster.node(2).session()?.run("SELECT pg_promote()")?;
         wait_for("the history is archived", SOON, || Ok(history.exists().then_some(())))?;
-        cluster.node(1).session()?.run("INSERT INTO t VALUES (1); CHECKPOINT")?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
         await_value(cluster.node(3), "TABLE t", "1")?;
-        cluster.node_mut(3).stop(Stop::Fast)?;
+        // Its recovery begins before the fork, so it could follow either timeline.
+        cluster.node_mut(3).stop(Stop::Immediate)?;
         let mut ramds = cluster.start_ramds("")?;
         cluster.node(1).await_healthy_cluster()?;
         await_value(cluster.node(2), "TABLE t", "1")?;
+        equal(cluster.node(3).ramd_did("rewind", ""), 0, "rewinds of the standby")?;
         // They still follow the next timeline of the cluster.
         cluster.kill_node(&mut ramds[0]);
         let next = cluster.primary_after_within(1, SOON)?;

@@ -11,8 +11,8 @@ use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
-use crate::observe::wal::history_of;
-use crate::observe::{configuration, control_data};
+use crate::observe::wal::{history_of, is_segment_name};
+use crate::observe::{archive, configuration, control_data};
 
 /// Returns options of `postgres`.
 pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
@@ -27,28 +27,36 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
             options.push(format!("-c {name}={}", limit.primary));
         }
     }
-    if let Some(timeline) = target_timeline(daemon, &control) {
-        log::warn!("starting on timeline {timeline}, because the latest one is not the primary's");
+    if let Some(timeline) = target_timeline(daemon, server, &control) {
+        log::warn!(
+            "starting on timeline {timeline}, because the latest one may not be the primary's"
+        );
         options.push(format!("-c recovery_target_timeline={timeline}"));
     }
     Ok(options)
 }
 
-/// The timeline to follow, if the latest one comes from a manual promotion or a test restore.
-/// PostgreSQL copies its history from the WAL archive at the first attempt. pgraft lets the server
-/// go on to later timelines when the log names one.
-fn target_timeline(daemon: &Daemon, control: &Control) -> Option<u32> {
+/// The timeline to follow, if the latest one may come from a manual promotion, a test restore or a
+/// drill. pgraft lets the server go on to later timelines when the log names one.
+fn target_timeline(daemon: &Daemon, server: &Server, control: &Control) -> Option<u32> {
     let (own, data) = (control.position(), &daemon.settings.data);
     let files = fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten();
-    let later: Vec<WalPosition> = files
-        .filter_map(|file| timeline_history::of_file_name(file.file_name().to_str()?))
+    let names = Vec::from_iter(files.filter_map(|file| file.file_name().into_string().ok()));
+    let mut later: Vec<WalPosition> = names
+        .iter()
+        .filter_map(|name| timeline_history::of_file_name(name))
         .filter(|timeline| *timeline > own.timeline)
         .map(|timeline| WalPosition { timeline, lsn: 0, history: history_of(data, timeline) })
         .filter(|later| !later.history.is_empty())
         .collect();
+    let known = later.iter().map(|later| later.timeline).max().unwrap_or(own.timeline);
+    later.extend(archive::later_timelines(daemon, server, known));
     let latest = later.iter().map(|later| later.timeline).max()?;
     // The primary may need the vote of this server before it is one.
-    let named = PrimarySearch::default().find(daemon, 0).map_or(latest, |primary| primary.timeline);
+    let named = PrimarySearch::default().find(daemon, 0).map(|primary| primary.timeline);
+    let segments = names.iter().filter(|name| is_segment_name(name));
+    let received = segments.filter_map(|name| u32::from_str_radix(&name[..8], 16).ok()).max();
+    let named = named.ok().or(received).unwrap_or(own.timeline);
     let usable = later.iter().filter(|later| later.timeline <= named && !has_diverged(&own, later));
     let target = usable.map(|later| later.timeline).max().unwrap_or(own.timeline);
     (target != latest).then_some(target)

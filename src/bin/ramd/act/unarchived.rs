@@ -15,6 +15,7 @@ use crate::base::error::{Error, Result};
 use crate::base::files::{entries, if_exists, remove, rename, replace, sync_dir};
 use crate::base::program::Program;
 use crate::base::threads;
+use crate::observe::archive::program;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 
@@ -120,7 +121,7 @@ fn archive(daemon: &Daemon) -> Result<()> {
     // A command may refuse only some of the files.
     for name in names {
         let (started, path) = (Instant::now(), kept.join(&name));
-        match run(daemon, &command, &path, &name) {
+        match program(daemon, &command, &path, &name).run(daemon) {
             Err(error) if !is_archived(daemon, &path, &name) => {
                 result = result.and(Err(Error::NotArchived(format!("{name}: {error}"))));
             }
@@ -138,32 +139,8 @@ fn archive(daemon: &Daemon) -> Result<()> {
 fn is_archived(daemon: &Daemon, path: &Path, name: &str) -> bool {
     let restored = path.with_file_name("restored");
     let command = configuration::value(&daemon.settings, &Server::new(daemon), "restore_command");
-    let is_same = command
-        .is_ok_and(|command| !command.is_empty() && run(daemon, &command, &restored, name).is_ok())
+    let restores = |command: &str| program(daemon, command, &restored, name).run(daemon).is_ok();
+    let is_same = command.is_ok_and(|command| !command.is_empty() && restores(&command))
         && Program::new(Path::new("cmp")).args([path, &restored]).run(daemon).is_ok();
     remove(&restored).is_ok() && is_same
-}
-
-fn run(daemon: &Daemon, command: &str, path: &Path, name: &str) -> Result<String> {
-    let shell = Program::new(Path::new("/bin/sh")).working_in(&daemon.settings.data);
-    shell.args(["-c", &expand(command, &path.to_string_lossy(), name)]).run(daemon)
-}
-
-/// Replaces `%p`, `%f` and `%%`.
-fn expand(command: &str, path: &str, name: &str) -> String {
-    let parts = command.split("%%").map(|part| part.replace("%f", name).replace("%p", path));
-    Vec::from_iter(parts).join("%")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_command_is_expanded_as_postgresql_does_it() {
-        assert_eq!(
-            expand("cp %p /a/%f.$(date +%%f) %%%f", "/s/1", "1"),
-            "cp /s/1 /a/1.$(date +%f) %1"
-        );
-    }
 }

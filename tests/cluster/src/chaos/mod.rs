@@ -7,6 +7,8 @@ mod fault;
 mod plan;
 mod settings;
 mod strike;
+pub mod supervised;
+mod verdict;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,10 +21,10 @@ pub use plan::{Round, Strike, Target};
 
 use condition::Running;
 
-use crate::clock::{ms_between, now_ns};
+use crate::clock::now_ns;
 use crate::random::Random;
 use crate::writer::{Kind, Pace, Writers};
-use crate::{Cluster, Failure, Node, Options, Rejoined, Result, SmallDisk, Stop, Verdict};
+use crate::{Cluster, Node, Options, Rejoined, Result, SmallDisk, Stop, Verdict};
 
 /// The deadline for a primary after the faults. An idle machine needs two seconds.
 const PRIMARY_AT_MOST: Duration = Duration::from_secs(60);
@@ -33,15 +35,6 @@ const SETTLE: Duration = Duration::from_millis(1500);
 /// How long the test waits for a promotion before the old primary is started: longer than any
 /// failover takes.
 const PROMOTED_AT_MOST: Duration = Duration::from_secs(10);
-/// The default of `failover_max_lag`.
-const MAX_LAG_BYTES: u64 = 1 << 20;
-/// How long an isolated primary can still commit: the default lease. The other 250 ms are for WAL
-/// that is being sent, and for clients that read their clock late.
-const LEASE_MS: f64 = 550.0;
-/// How often a primary reports its WAL position, to which `failover_max_lag` applies.
-const REPORT_MS: f64 = 1000.0;
-/// How often a node stores that position.
-const STORED_MS: f64 = 1500.0;
 
 /// A WAL archive that all servers share. Several of them may archive the same segment.
 pub const ARCHIVE: &str = "archive_mode = on\n\
@@ -57,6 +50,13 @@ pub enum Mode {
     Async,
     /// `synchronous_mode = quorum`: no commit is lost.
     Quorum,
+}
+
+fn options(nodes: u32, mode: Mode, archive: bool) -> Options {
+    let pgraft = if mode == Mode::Quorum { "synchronous_mode = quorum\n" } else { "" }.to_owned();
+    let postgresql =
+        format!("max_prepared_transactions = 50\n{}", if archive { ARCHIVE } else { "" });
+    Options { nodes, failover: true, network: true, postgresql, pgraft, ..Options::default() }
 }
 
 /// A cluster with random faults.
@@ -88,22 +88,7 @@ impl Chaos {
     /// Forms a cluster with automatic failover and with writers on all nodes. `archive`: whether
     /// the servers share a WAL archive.
     pub fn begin(name: &str, nodes: u32, mode: Mode, archive: bool, seed: u64) -> Result<Chaos> {
-        let pgraft = match mode {
-            Mode::Async => String::new(),
-            Mode::Quorum => "synchronous_mode = quorum\n".to_owned(),
-        };
-        let options = Options {
-            nodes,
-            failover: true,
-            network: true,
-            postgresql: format!(
-                "max_prepared_transactions = 50\n{}",
-                if archive { ARCHIVE } else { "" }
-            ),
-            pgraft,
-            ..Options::default()
-        };
-        let mut cluster = Cluster::prepare(name, options)?;
+        let mut cluster = Cluster::prepare(name, options(nodes, mode, archive))?;
         let primary = cluster.noting_while(|cluster| {
             cluster.prepare_disk_faults()?;
             cluster.prepare_machine_pauses()?;
@@ -179,10 +164,11 @@ impl Chaos {
         let (primary, rejoined) = self.cluster.recover()?;
         self.primary = primary;
         self.writers.ledger().await_commit(primary, PRIMARY_AT_MOST)?;
-        let gap_ms = self.longest_gap_ms(began_ns);
+        let gap_ms = verdict::longest_gap_ms(self.writers.ledger(), began_ns);
         let verdict = self.writers.ledger().compare(self.cluster.node(self.primary))?;
-        self.judge(round, &verdict)?;
-        self.read_logs()?;
+        verdict::check_one_history(&verdict)?;
+        verdict::check_loss(&verdict, self.mode, round.may_lose(), round.has(Fault::PowerCut))?;
+        verdict::check_logs(&self.cluster)?;
         Ok(Outcome { before, after: self.primary, gap_ms, rejoined, verdict })
     }
 
@@ -218,57 +204,6 @@ impl Chaos {
                 others.by_ref().filter(|id| *id != primary).nth(number).unwrap_or(primary)
             }
         }
-    }
-
-    fn longest_gap_ms(&self, since_ns: u64) -> f64 {
-        let acks = self.writers.ledger().acks();
-        let times: Vec<u64> =
-            acks.iter().map(|ack| ack.acked_ns).skip_while(|at| *at < since_ns).collect();
-        let mut gaps =
-            times.windows(2).map(|pair| ms_between(pair[0], pair[1])).collect::<Vec<_>>();
-        gaps.extend(times.first().map(|first| ms_between(since_ns, *first)));
-        gaps.into_iter().fold(0.0, f64::max)
-    }
-
-    fn judge(&self, round: &Round, verdict: &Verdict) -> Result<()> {
-        if !verdict.is_one_history() {
-            return Err(Failure::new(format!("two primaries committed: {verdict}")));
-        }
-        let allowed = match self.mode {
-            Mode::Quorum => verdict.lost.is_empty(),
-            Mode::Async => {
-                // After a restart, nodes only know the position that they have stored.
-                let stored_ms = if round.has(Fault::PowerCut) { STORED_MS } else { 0.0 };
-                let known_ms = LEASE_MS + REPORT_MS + stored_ms;
-                let is_tolerable = verdict.lost_bytes_before(known_ms) <= MAX_LAG_BYTES;
-                verdict.lost.is_empty() || (round.may_lose() && is_tolerable)
-            }
-        };
-        if allowed {
-            return Ok(());
-        }
-        let first = verdict.lost.first();
-        Err(Failure::new(format!("acknowledged commits are lost: {verdict}; {first:?}")))
-    }
-
-    /// Checks the logs for messages that indicate a bug.
-    fn read_logs(&self) -> Result<()> {
-        const BUGS: [&str; 5] =
-            ["panicked", "PANIC", "was terminated by signal 11", "signal 6", "lost log entries"];
-        for node in self.cluster.nodes() {
-            let log = node.log();
-            // A primary without space for WAL ends like this, and its postmaster logs the abort.
-            let is_full = |l: &&str| l.contains("PANIC") && l.contains("No space left on device");
-            let mut expected = log.lines().filter(is_full).count();
-            for line in log.lines().filter(|l| BUGS.iter().any(|bug| l.contains(bug))) {
-                if line.contains("signal 6") && expected > 0 {
-                    expected -= 1;
-                } else if !is_full(&line) {
-                    return Err(Failure::new(format!("node {}: {line}", node.id())));
-                }
-            }
-        }
-        Ok(())
     }
 
     /// The cluster.

@@ -5,12 +5,14 @@
 
 mod stalls;
 
+use std::fmt::Display;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::chaos::{Chaos, Mode, Round};
+use pgraft_cluster::chaos::supervised::{Shape, Supervised};
+use pgraft_cluster::chaos::{Chaos, Mode, Outcome};
 use pgraft_cluster::random::{Random, seed};
-use pgraft_cluster::{Failure, Result};
+use pgraft_cluster::{Failure, Result, Verdict};
 
 /// Enough plans to find the rarest pair of faults.
 const PLANS_MAX: u32 = 100_000;
@@ -56,39 +58,70 @@ fn run() -> Result<()> {
             return Err(Failure::new(message));
         }
     };
+    let shape = match variable("SHAPE").as_deref() {
+        None => None,
+        Some("witness") => Some(Shape::Witness),
+        Some("sites") => Some(Shape::Sites),
+        Some(other) => {
+            return Err(Failure::new(format!("SHAPE is witness or sites, not \"{other}\"")));
+        }
+    };
+    let order = Order { until, rounds, seed, fault: variable("FAULT").unwrap_or_default() };
+    if let Some(shape) = shape {
+        println!("chaos: {shape:?}, {mode:?}, {minutes} minutes, SEED={seed}");
+        let chaos = Supervised::begin("chaos", shape, mode, seed)?;
+        order.play(chaos, Supervised::draw, Supervised::play, Supervised::end)?;
+        println!("chaos: a backup from before the faults and the archive restore all rows");
+        return Ok(());
+    }
     let archive = Random::new(seed).below(2) == 0;
     let with = if archive { "a shared WAL archive" } else { "no WAL archive" };
     println!("chaos: {nodes} nodes, {mode:?}, {with}, {minutes} minutes, SEED={seed}");
-    let fault = variable("FAULT").unwrap_or_default();
     let mut chaos = Chaos::begin("chaos", nodes, mode, archive, seed)?;
     chaos.use_own_disks()?;
-    let (mut played, mut moves, mut lost, mut longest_ms) = (0, 0, 0, 0.0_f64);
-    while Instant::now() < until && played < rounds {
-        played += 1;
-        let round = draw(&mut chaos, &fault)?;
-        println!("{played:4}  {round}");
-        let outcome = chaos.play(&round).map_err(|failure| {
-            let nodes = format!("MODE={mode:?} NODES={nodes}").to_lowercase();
-            Failure::new(format!("round {played}: {failure}\n(SEED={seed}, {nodes})"))
-        })?;
-        println!("      {outcome}");
-        moves += u32::from(outcome.before != outcome.after);
-        lost += outcome.verdict.lost.len();
-        longest_ms = longest_ms.max(outcome.gap_ms);
-    }
-    let verdict = chaos.end()?;
-    lost += verdict.lost.len();
-    println!(
-        "chaos: {played} rounds, the primary moved {moves} times; {} commits acknowledged, {lost} \
-         lost, {} double; longest time without a commit {longest_ms:.0} ms; SEED={seed}",
-        verdict.acked,
-        verdict.double.len(),
-    );
-    Ok(())
+    order.play(chaos, Chaos::draw, Chaos::play, Chaos::end)
 }
 
-/// Plans the next round with a fault whose name contains this text.
-fn draw(chaos: &mut Chaos, fault: &str) -> Result<Round> {
-    let plan = (0..PLANS_MAX).map(|_| chaos.draw()).find(|plan| plan.to_string().contains(fault));
-    plan.ok_or_else(|| Failure::new(format!("no round has a FAULT \"{fault}\"")))
+/// Which rounds are played, and how many.
+struct Order {
+    until: Instant,
+    rounds: u32,
+    seed: u64,
+    fault: String,
+}
+
+impl Order {
+    fn play<C, P: Display>(
+        &self,
+        mut chaos: C,
+        draw: fn(&mut C) -> P,
+        play: fn(&mut C, &P) -> Result<Outcome>,
+        end: fn(C) -> Result<Verdict>,
+    ) -> Result<()> {
+        let Order { seed, fault, .. } = self;
+        let (mut played, mut moves, mut lost, mut longest_ms) = (0, 0, 0, 0.0_f64);
+        while Instant::now() < self.until && played < self.rounds {
+            played += 1;
+            let mut plans = (0..PLANS_MAX).map(|_| draw(&mut chaos));
+            let plan = plans.find(|plan| plan.to_string().contains(fault));
+            let plan = plan.ok_or_else(|| Failure::new(format!("no round has \"{fault}\"")))?;
+            println!("{played:4}  {plan}");
+            let outcome = play(&mut chaos, &plan).map_err(|failure| {
+                Failure::new(format!("round {played}: {failure}\n(SEED={seed})"))
+            })?;
+            println!("      {outcome}");
+            moves += u32::from(outcome.before != outcome.after);
+            lost += outcome.verdict.lost.len();
+            longest_ms = longest_ms.max(outcome.gap_ms);
+        }
+        let verdict = end(chaos)?;
+        lost += verdict.lost.len();
+        println!(
+            "chaos: {played} rounds, the primary moved {moves} times; {} commits acknowledged, \
+             {lost} lost, {} double; longest time without a commit {longest_ms:.0} ms; SEED={seed}",
+            verdict.acked,
+            verdict.double.len(),
+        );
+        Ok(())
+    }
 }

@@ -1,0 +1,58 @@
+//! Runs the commands for the WAL archive as PostgreSQL does.
+
+use std::path::Path;
+use std::time::Duration;
+
+use pgraft::cluster::WalPosition;
+use pgraft::timeline_history;
+
+use super::configuration;
+use super::server::Server;
+use crate::base::daemon::Daemon;
+use crate::base::files::{read_text, remove};
+use crate::base::program::{Program, last_part};
+
+/// A start does not wait longer for a history file.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A command may succeed for any name.
+const TIMELINES_MAX: usize = 100;
+
+/// `archive_command` or `restore_command` for one file.
+pub fn program(daemon: &Daemon, command: &str, path: &Path, name: &str) -> Program {
+    let shell = Program::new(Path::new("/bin/sh")).working_in(&daemon.settings.data);
+    shell.args(["-c", &expand(command, &path.to_string_lossy(), name)])
+}
+
+/// The timelines after `timeline` that recovery would find in the archive, with their histories.
+pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<WalPosition> {
+    let command = configuration::value(&daemon.settings, server, "restore_command");
+    let Some(command) = command.ok().filter(|command| !command.is_empty()) else { return vec![] };
+    let path = daemon.settings.state.join("restored.history");
+    let restore = |timeline: u32| {
+        remove(&path).ok()?;
+        let program = program(daemon, &command, &path, &timeline_history::file_name(timeline));
+        program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?.status.success().then_some(())?;
+        let history = timeline_history::parse(&read_text(&path).ok()??)?;
+        Some(WalPosition { timeline, lsn: 0, history })
+    };
+    (timeline + 1..).take(TIMELINES_MAX).map_while(restore).collect()
+}
+
+/// Replaces `%p`, `%f` and `%%`.
+fn expand(command: &str, path: &str, name: &str) -> String {
+    let parts = command.split("%%").map(|part| part.replace("%f", name).replace("%p", path));
+    Vec::from_iter(parts).join("%")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_expanded_as_postgresql_does_it() {
+        assert_eq!(
+            expand("cp %p /a/%f.$(date +%%f) %%%f", "/s/1", "1"),
+            "cp /s/1 /a/1.$(date +%f) %1"
+        );
+    }
+}

@@ -1,0 +1,58 @@
+//! Restores a backup from before the faults with the WAL archive, which must have no gap.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+use crate::chaos::Mode;
+use crate::chaos::options;
+use crate::check::{await_value, equal};
+use crate::{Cluster, Failure, Result, wait_for};
+
+const BACKUP: &str = "backup";
+const ROWS: &str = "SELECT count(*) || ' rows, ' || sum(hashtext(w::text)) FROM written w";
+/// ramd repeats `archive_command` every few seconds, and the restore replays all rounds.
+const AT_MOST: Duration = Duration::from_secs(180);
+
+/// Makes the archive refuse or accept new files.
+pub fn set_refusing(cluster: &Cluster, refuses: bool) -> Result<()> {
+    let mode = Permissions::from_mode(if refuses { 0o500 } else { 0o700 });
+    fs::set_permissions(cluster.folder().join("archive"), mode)
+        .map_err(Failure::while_doing("change the mode of the archive"))
+}
+
+pub fn back_up(cluster: &Cluster, primary: u32) -> Result<()> {
+    let (node, folder) = (cluster.node(primary), cluster.folder().join(BACKUP));
+    let arguments = ["-d", &node.conninfo_to(node), "-X", "none", "-c", "fast", "--no-sync", "-D"];
+    let folder = folder.display().to_string();
+    node.run_program("pg_basebackup", &[&arguments[..], &[&folder]].concat()).map(drop)
+}
+
+/// Fails unless the restored server has the rows of the primary, on which nobody writes any more.
+pub fn check_restore(cluster: &mut Cluster, primary: u32) -> Result<()> {
+    let mut session = cluster.node(primary).session()?;
+    let rows = session.value(ROWS)?;
+    session.run("SELECT pg_logical_emit_message(true, 'test', 'the last commit')")?;
+    let last = session.value("SELECT pg_walfile_name(pg_switch_wal())")?.unwrap_or_default();
+    wait_for("no WAL waits for the archive", AT_MOST, || {
+        let mut kept = cluster.nodes().iter().flat_map(|node| {
+            fs::read_dir(node.ramd_state().join("unarchived/archive_status")).into_iter().flatten()
+        });
+        let has_last = cluster.folder().join("archive").join(&last).exists();
+        Ok((has_last && kept.next().is_none()).then_some(()))
+    })?;
+    let (id, backup) = (cluster.add_place()?, cluster.folder().join(BACKUP));
+    let node = cluster.node_mut(id);
+    node.copy_of(&backup)?;
+    let settings = options(1, Mode::Async, true).postgresql;
+    let target = format!("archive_mode = off\nrecovery_target_timeline = '0x{}'", &last[..8]);
+    node.configure(false, &format!("{settings}\nfsync = off\n{target}"))?;
+    for file in ["postgresql.auto.conf", "standby.conf", "recovery.signal"] {
+        node.account.write_file(&node.data().join(file), "")?;
+    }
+    node.start()?;
+    wait_for("the restore has ended", AT_MOST, || {
+        await_value(node, "SELECT pg_is_in_recovery()", "f").map(Some)
+    })?;
+    equal(node.session()?.value(ROWS)?, rows, "the backup with the archive, and the primary")
+}
