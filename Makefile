@@ -155,7 +155,9 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 	StaleRead TruncateCommitted ApplyTwice SnapshotWithoutMembership WipedVotes VoteForShorterLog \
 	FenceBeforeFormerLease FenceWithoutLease FenceOpenInSwitchover NoSecondLook \
 	RuleNotWeakened RuleOffByOne StrictIgnored RolesIgnored HandOverForgetsVote ServerlessForgetsLease \
-	TwoOnOneDirectory SenderOutlivesMember TrialOnAll FailedValueStays
+	TwoOnOneDirectory SenderOutlivesMember TrialOnAll FailedValueStays \
+	RewindNotRecorded RewindFromAnySource OwnFilesNotRestored LaterCommitsUndone SourceNotConfirmed \
+	PromotionWithoutWal LastOfSiteRewound UnarchivedDropped OtherSiteNotRead LeaderAlwaysTrusted RewindForEver
 
 # Tests without PostgreSQL.
 test-fast: test-units test-simulation
@@ -178,15 +180,17 @@ test-simulation:
 	cargo test $(SIMULATION) --quiet
 
 test-seeds:
-	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,300) MINUTES= NODES=5
+	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,300) MINUTES= NODES=5 SUBJECT=
+	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),30000,3000) MINUTES= SUBJECT=repairs
 	@$(MAKE) simulate-bugs SEEDS=120 BUGS='$(SMOKE_BUGS)'
 
 # Runs the production code on a virtual clock, network and disk (docs/testing.md):
 #   make simulate SEEDS=a..b       the seeds a to b; SEEDS=n: the first n
 #   make simulate MINUTES=30       as many seeds as possible; NODES=5: with 5 nodes
 #   make simulate SEED=17 TRACE=1  one seed with a trace of all events
+#   make simulate SUBJECT=repairs  the repairs of ramd, and two sites
 # THREADS=1 uses one core.
-export SEEDS MINUTES NODES SEED TRACE THREADS BUGS
+export SEEDS MINUTES NODES SUBJECT SEED TRACE THREADS BUGS
 simulate:
 	@cargo run $(SIMULATION) --bin simulate
 
@@ -358,7 +362,7 @@ help:
 	@echo "make test-release     run all tests with long repetitions"
 	@echo "make test-fast        run the tests without PostgreSQL servers"
 	@echo "make test-promises    test the SQL functions and each promise of the README on real servers"
-	@echo "make test-seeds       simulate 300 clusters, and look for some deliberate bugs"
+	@echo "make test-seeds       simulate 300 clusters and many repairs, and look for some deliberate bugs"
 	@echo "make test-cluster     run all tests with PostgreSQL servers; TESTS='binary(fence)'"
 	@echo "make test-versions    run some of them on PostgreSQL 17 and 19"
 	@echo "make test-sql         run tests/sql by pg_regress; UPDATE_EXPECT=1 accepts new output"
@@ -366,7 +370,7 @@ help:
 	@echo "make test-pgrx        install pgraft by cargo pgrx"
 	@echo "make test-migration   migrate clusters from repmgr and Patroni, and run pg_upgrade"
 	@echo "make test-images      build the container image, and test a cluster of three containers"
-	@echo "make simulate         simulate clusters with faults; SEEDS=a..b MINUTES=30 NODES=5"
+	@echo "make simulate         simulate clusters with faults; MINUTES=30 NODES=5 SUBJECT=repairs"
 	@echo "make simulate-bugs    count the seeds that find each deliberate bug; SEEDS=n BUGS='A B'"
 	@echo "make mutants          check that tests notice changes of the code; SHARD=0/8"
 	@echo "make fuzz             fuzz the decoders; FUZZ_SECONDS=60 for each"

@@ -6,7 +6,7 @@
 macro_rules! bugs {
     ($($(#[$doc:meta])* $name:ident = $what:literal,)*) => {
         /// What can be wrong.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Bug {
             $($(#[$doc])* $name,)*
         }
@@ -14,6 +14,9 @@ macro_rules! bugs {
         impl Bug {
             /// All of them.
             pub const ALL: &[Bug] = &[$(Bug::$name),*];
+
+            /// This one and all later ones are in [`crate::repair`].
+            pub const FIRST_OF_REPAIRS: Bug = Bug::RewindNotRecorded;
 
             /// In words.
             pub fn what(self) -> &'static str {
@@ -176,6 +179,28 @@ bugs! {
     NoSlots = "no replication slots are created",
     /// PostgreSQL takes the first number without a history file.
     NoPlaceholders = "a promotion does not reserve the timelines below its own",
+    /// After an interruption, ramd takes the directory for whole.
+    RewindNotRecorded = "a rewind begins before the state file says so",
+    /// Pages of the first source remain.
+    RewindFromAnySource = "an interrupted rewind goes on with a source that has what it has undone",
+    /// The directory has the configuration and the keys of the primary.
+    OwnFilesNotRestored = "a rewound server starts without its own files",
+    /// Nobody has given them up.
+    LaterCommitsUndone = "a site is rewound although it has commits from after the promotion",
+    /// This server may be the primary by now.
+    SourceNotConfirmed = "a repair replaces the data although its source is no longer the primary",
+    /// The other site is rewound afterwards.
+    PromotionWithoutWal = "a site is promoted before it has the last WAL of the other",
+    /// The other site may be lost meanwhile.
+    LastOfSiteRewound = "all servers of a site are rewound at once",
+    /// The next primary does not archive them.
+    UnarchivedDropped = "a repair removes segments that wait for the archive",
+    /// It may have been promoted meanwhile.
+    OtherSiteNotRead = "a promotion does not check the other site after its own claim",
+    /// Each undoes the repair of the other.
+    LeaderAlwaysTrusted = "a repaired server is rewound to a site leader that is not repaired yet",
+    /// The rewind may never work.
+    RewindForEver = "no copy follows a rewind that always fails",
 }
 
 #[cfg(feature = "deliberate-bugs")]

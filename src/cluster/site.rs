@@ -37,7 +37,7 @@ pub struct Site {
     /// Increases by one with each change, so that a change that rests on an older state fails.
     pub serial: u64,
     /// Increases with each promotion of either site. Of two sites that accept writes, the one with
-    /// the lower generation stops. A forced promotion raises it to the time in seconds since 1970.
+    /// the lower generation stops. A forced promotion raises it to its time in ms since 1970.
     pub generation: u64,
     /// `raft_cluster_id` of the other site; empty if there is none.
     pub other: String,

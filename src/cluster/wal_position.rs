@@ -54,6 +54,18 @@ impl WalPosition {
         self.history.last().copied()
     }
 
+    /// The timeline that has the WAL after `lsn` in this history.
+    pub fn timeline_at(&self, lsn: u64) -> u32 {
+        self.history.iter().find(|switch| lsn < switch.ends).map_or(self.timeline, |it| it.timeline)
+    }
+
+    /// Whether the timeline of `other` is in this history, and not only its number. The number
+    /// decides if the history of `other` is unknown.
+    pub fn passes_through(&self, other: &WalPosition) -> bool {
+        let at = self.history.iter().position(|switch| switch.timeline == other.timeline);
+        at.is_some_and(|at| other.history.is_empty() || self.history[..at] == other.history)
+    }
+
     /// The timeline and its ancestors except the first, each with the switch from its parent.
     pub(super) fn forks(&self) -> impl Iterator<Item = (u32, &Switch)> {
         let later = self.history.iter().skip(1).map(|switch| switch.timeline);

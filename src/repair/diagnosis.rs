@@ -58,6 +58,14 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         if is_busy || facts.ask(Question::HasSegmentAfter(segment))?? {
             return healthy("it is recovering");
         }
+        // It is not consistent, so that neither pg_rewind nor pgraft can help it.
+        if primary.has_left(&facts.control()??.position(), &facts.primary_timeline()??) {
+            let reason = format!("it needs WAL that {primary} does not have");
+            return Ok(Diagnosis::Needs(Goal::Copy, reason));
+        } else if !facts.ask(Question::KnowsPrimary)?? {
+            let reason = format!("it waits for another server than {primary}");
+            return Ok(Diagnosis::Needs(Goal::Restart, reason));
+        }
         segment
     };
     if facts.ask(Question::PrimaryHasWal(needed))?? {

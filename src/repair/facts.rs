@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use super::{Answers, Known, Next, Question, Step, refuse};
+use crate::bugs::{self, Bug};
 use crate::cluster::{Address, Switch, WalPosition};
 use crate::lsn::Lsn;
 
@@ -89,6 +90,9 @@ pub struct Progress {
     /// The stage of the repair.
     #[cfg_attr(feature = "ramd", serde(rename = "repair", alias = "step"))]
     pub stage: Stage,
+    /// During a rewind: the timeline and the LSN of the first WAL that it undoes.
+    #[cfg_attr(feature = "ramd", serde(skip_serializing_if = "Option::is_none"))]
+    pub undoes: Option<(u32, u64)>,
     /// The method of a copy that is not complete yet.
     pub copying_by: Option<String>,
     /// A user has requested a copy, which has neither ended nor failed yet.
@@ -162,8 +166,23 @@ impl Primary {
 pub fn has_diverged(own: &WalPosition, other: &WalPosition) -> bool {
     match own.timeline == other.timeline {
         true => !own.history.is_empty() && own.history != other.history,
-        false => own.compare(other) != Some(Ordering::Less),
+        false => own.compare(other) != Some(Ordering::Less) || !other.passes_through(own),
     }
+}
+
+/// Whether a member of a standby site, which is on timeline `own`, takes the leader of its site for
+/// the primary. Otherwise the primary of the `other` site counts, because the leader may be the one
+/// that needs a repair.
+pub fn trusts_leader(own: u32, leader: &WalPosition, other: Option<&WalPosition>) -> bool {
+    own <= leader.timeline
+        && (other.is_none_or(|other| other == leader) || bugs::on(Bug::LeaderAlwaysTrusted))
+}
+
+/// The timeline and the LSN at which the history of `own` leaves that of `other`.
+pub(super) fn departure(own: &WalPosition, other: &WalPosition) -> Option<(u32, u64)> {
+    let switches = own.history.iter().chain(&other.history).map(|switch| switch.ends);
+    let lsn = switches.filter(|lsn| own.timeline_at(*lsn) != other.timeline_at(*lsn)).min()?;
+    Some((own.timeline_at(lsn), lsn))
 }
 
 /// What ramd uses of the output of `pg_controldata`.
@@ -205,6 +224,11 @@ impl Control {
     /// Whether the server was a primary, and has crashed.
     pub fn needs_crash_recovery(&self) -> bool {
         matches!(self.state.as_str(), "in production" | "shutting down" | "in crash recovery")
+    }
+
+    /// Whether the server was a standby, and has crashed, or `pg_rewind` has completed.
+    pub fn needs_archive_recovery(&self) -> bool {
+        self.state == "in archive recovery"
     }
 
     /// Whether the data files are complete without recovery.

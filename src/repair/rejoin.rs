@@ -1,8 +1,10 @@
 //! Makes this server a standby of the primary: by a restart, by `pg_rewind`, or by a new copy that
 //! replaces the data directory when it is complete (docs/decisions/repair.md).
 
+use super::facts::departure;
 use super::{Control, CopyMethod, Facts, Method, Next, Primary, Progress, Question};
 use super::{Shutdown, Stage, Step, caught, has_diverged, refuse};
+use crate::bugs::{self, Bug};
 use crate::cluster::{Switch, WalPosition};
 use crate::lsn::Lsn;
 
@@ -15,6 +17,8 @@ pub enum Goal {
     /// A standby by the cheapest method that works.
     #[default]
     Standby,
+    /// A restart with the address of the primary.
+    Restart,
     /// A copy, because nothing else can work.
     Copy,
     /// A copy, because a user wants it.
@@ -62,6 +66,14 @@ pub fn next(request: &Request, facts: &Facts, progress: &Progress) -> Next<Outco
     Repair { request, facts: facts.clone(), progress: progress.clone() }.choose()
 }
 
+/// The next step that makes the primary of a demoted site a stopped standby. The shutdown sends all
+/// WAL to the standbys, so that none needs a rewind.
+pub fn demote(facts: &Facts) -> Next<()> {
+    let mut facts = facts.clone();
+    let steps = [Step::Stop(Shutdown::Fast), Step::KeepUnarchived, Step::ConfigureAlone];
+    steps.into_iter().try_for_each(|step| facts.run(step))
+}
+
 /// Why a restored backup cannot become a standby of the primary with this timeline.
 pub fn check_backup(
     backup: &Control,
@@ -96,12 +108,14 @@ impl Repair<'_> {
             return Ok(Outcome::Wait(fault.message.clone()));
         }
         let is_from_other_site = self.facts.primary.as_ref().is_ok_and(|it| it.site.is_some());
-        if is_from_other_site && request.is_last_of_site && stage == Stage::None {
+        let is_last = request.is_last_of_site && !bugs::on(Bug::LastOfSiteRewound);
+        // A copy replaces the data only when it is complete.
+        if is_from_other_site && is_last && stage == Stage::None && request.goal == Goal::Standby {
             return Ok(Outcome::Wait(
                 "it is repaired once another server of this site runs".to_owned(),
             ));
         }
-        if stage == Stage::Replacing && request.goal != Goal::Reinit {
+        if stage == Stage::Replacing {
             return self.by(Method::Copy, |this| this.facts.run(Step::Swap).map(|()| false));
         }
         let is_damaged = match caught(self.check())? {
@@ -120,7 +134,9 @@ impl Repair<'_> {
         let is_unusable = is_damaged || (request.cannot_start && was_repaired);
         let may_rewind =
             request.goal == Goal::Standby && !is_unusable && !self.shares_timeline()?;
-        if may_rewind && stage == Stage::None && self.ends_at_fork()? {
+        if stage == Stage::None
+            && (request.goal == Goal::Restart || may_rewind && self.ends_at_fork()?)
+        {
             return self.by(Method::Demote, Repair::demote);
         }
         let primary = self.facts.primary.clone()?;
@@ -131,9 +147,9 @@ impl Repair<'_> {
             return self.by(Method::Rewind, |this| this.configure().map(|()| false));
         }
         if may_rewind || (stage == Stage::Rewinding && !is_damaged) {
-            let mut lacks_wal = false;
-            match caught(self.by(Method::Rewind, |this| this.rewind(&mut lacks_wal)))? {
-                Err(_) if self.copies_instead(lacks_wal)? => {}
+            let mut is_hopeless = false;
+            match caught(self.by(Method::Rewind, |this| this.rewind(&mut is_hopeless)))? {
+                Err(_) if self.copies_instead(is_hopeless)? => {}
                 outcome => return Ok(outcome?),
             }
         }
@@ -154,6 +170,7 @@ impl Repair<'_> {
         if (primary.site.is_some() || primary.is_standby)
             && self.progress.stage == Stage::None
             && !is_damaged
+            && !bugs::on(Bug::LaterCommitsUndone)
             && self.has_wal_of_site()?
         {
             let what = match self.facts.ask(Question::HasLaterCommits)? {
@@ -200,6 +217,13 @@ impl Repair<'_> {
         Ok(())
     }
 
+    fn confirm_primary(&mut self) -> Next<()> {
+        match bugs::on(Bug::SourceNotConfirmed) {
+            true => Ok(()),
+            false => self.facts.run(Step::Ask(Question::IsStillPrimary)),
+        }
+    }
+
     fn is_exiting(&mut self) -> Next<bool> {
         Ok(self.facts.ask(Question::IsExiting)??)
     }
@@ -207,7 +231,9 @@ impl Repair<'_> {
     /// The server must be stopped and unchanged. The repair continues without the lost
     /// transactions, but not with a gap in the archive.
     fn save_wal(&mut self) -> Next<bool> {
-        self.facts.run(Step::KeepUnarchived)?;
+        if !bugs::on(Bug::UnarchivedDropped) {
+            self.facts.run(Step::KeepUnarchived)?;
+        }
         Ok(self.facts.truths.to(Step::SaveWal)? == Ok(true))
     }
 
@@ -231,17 +257,20 @@ impl Repair<'_> {
     /// is rewound later, like any standby that has diverged.
     fn demote(&mut self) -> Next<bool> {
         self.facts.run(Step::Stop(Shutdown::Immediate))?;
+        self.facts.run(Step::KeepUnarchived)?;
         self.facts.run(Step::Configure).map(|()| true)
     }
 
     // ---- pg_rewind ----
 
-    fn rewind(&mut self, lacks_wal: &mut bool) -> Next<bool> {
+    /// `is_hopeless` tells the caller that no further attempt can succeed.
+    fn rewind(&mut self, is_hopeless: &mut bool) -> Next<bool> {
         let (is_first, mut loses_nothing) = (self.progress.stage == Stage::None, false);
+        let primary = self.facts.primary.clone()?;
         // Before the server is stopped, so that it answers queries while a copy is made.
         if is_first && let Some(fork) = self.removed_fork()? {
-            *lacks_wal = true;
-            let node = self.facts.primary.clone()?.id;
+            *is_hopeless = true;
+            let node = primary.id;
             return refuse(
                 format!("node {node} has removed the WAL from {fork} on, where the timelines fork"),
                 "",
@@ -249,23 +278,64 @@ impl Repair<'_> {
         }
         self.facts.run(Step::Stop(Shutdown::Fast))?;
         if is_first {
-            self.facts.run(Step::EnableRestore)?;
-            loses_nothing = self.save_wal()?;
-            self.facts.run(Step::KeepOwnFiles)?;
-            if let Err(fault) = caught(self.try_rewind())? {
-                self.facts.run(Step::RestoreOwnFiles)?;
-                self.facts.run(Step::DiscardOwnFiles)?;
-                return Err(fault.into());
-            }
-            self.record(|progress| progress.stage = Stage::Rewinding)?;
+            loses_nothing = self.prepare_rewind()?;
+            self.facts.run(Step::Rewind { recovers: true })?;
+        } else if !self.resume_rewind()? && !bugs::on(Bug::RewindFromAnySource) {
+            *is_hopeless = true;
+            return refuse(
+                format!("the interrupted rewind cannot be completed from {primary}"),
+                "",
+            );
         }
-        // After an interruption the data directory may be the primary's already. If pg_rewind let a
-        // server recover on it first, that server would write WAL that the primary does not have.
-        // pg_rewind changes nothing before the recovery of a crashed primary is complete.
-        let recovers = is_first || self.facts.control()??.needs_crash_recovery();
-        self.facts.run(Step::Rewind { recovers })?;
-        self.record(|progress| progress.stage = Stage::Configuring)?;
+        self.record(|it| (it.stage, it.undoes) = (Stage::Configuring, None))?;
         self.configure().map(|()| loses_nothing)
+    }
+
+    /// Saves what only the stopped server has. Returns whether the primary has all its commits.
+    fn prepare_rewind(&mut self) -> Next<bool> {
+        // This server may have become the primary before it was stopped, or the last of its site.
+        // Each server stops before it asks, so two never count on each other.
+        self.confirm_primary()?;
+        if self.facts.primary.clone()?.site.is_some()
+            && !(self.request.cannot_start || bugs::on(Bug::LastOfSiteRewound))
+            && !self.facts.ask(Question::SiteHasOtherServer)??
+        {
+            return refuse("no other server of this site runs", "");
+        }
+        let (own, theirs) = (self.facts.control()??, self.facts.primary_timeline()??);
+        self.facts.run(Step::EnableRestore)?;
+        let loses_nothing = self.save_wal()?;
+        self.facts.run(Step::KeepOwnFiles)?;
+        // After a crash, even a dry run would start the server, and so change the data directory.
+        if own.is_shut_down()
+            && let Err(fault) = self.facts.attempt(Step::TryRewind)?
+        {
+            self.facts.run(Step::RestoreOwnFiles)?;
+            self.facts.run(Step::DiscardOwnFiles)?;
+            return Err(fault.into());
+        }
+        let undoes = departure(&own.position(), &theirs);
+        if !bugs::on(Bug::RewindNotRecorded) {
+            self.record(|it| (it.stage, it.undoes) = (Stage::Rewinding, undoes))?;
+        }
+        Ok(loses_nothing)
+    }
+
+    /// Returns whether `pg_rewind` has again replaced all pages that it may have replaced before.
+    /// With a source that has more of this server's history, it leaves some, and reports success.
+    fn resume_rewind(&mut self) -> Next<bool> {
+        let before = self.facts.control()??;
+        self.facts.run(match before.needs_archive_recovery() {
+            // pg_rewind writes the control file last.
+            true => Step::Sync,
+            // The directory may be the primary's already. If pg_rewind let a server recover on it,
+            // that would write WAL that the primary does not have. pg_rewind changes nothing before
+            // the recovery of a crashed primary is complete.
+            false => Step::Rewind { recovers: before.needs_crash_recovery() },
+        })?;
+        let after = self.facts.control()??;
+        let is_undone = |(timeline, lsn)| after.position().timeline_at(lsn) != timeline;
+        Ok(after.needs_archive_recovery() && self.progress.undoes.is_some_and(is_undone))
     }
 
     /// The fork of the timelines, if it is certain that the server cannot get the WAL from there
@@ -283,33 +353,31 @@ impl Repair<'_> {
         Ok((has_wal == Ok(false)).then_some(Lsn(fork.ends)))
     }
 
-    /// After a crash, even a dry run would start the server, and so change the data directory.
-    fn try_rewind(&mut self) -> Next<()> {
-        if self.facts.control()??.is_shut_down() { self.facts.run(Step::TryRewind) } else { Ok(()) }
-    }
-
     fn configure(&mut self) -> Next<()> {
-        self.facts.run(Step::RestoreOwnFiles)?;
+        if !bugs::on(Bug::OwnFilesNotRestored) {
+            self.facts.run(Step::RestoreOwnFiles)?;
+        }
         self.facts.run(Step::Configure)?;
         self.record(|progress| progress.stage = Stage::None)?;
         self.facts.run(Step::DiscardOwnFiles)
     }
 
     /// Whether a failed rewind is given up. A failure does not count if the primary is its cause.
-    fn copies_instead(&mut self, lacks_wal: bool) -> Next<bool> {
+    fn copies_instead(&mut self, is_hopeless: bool) -> Next<bool> {
         // After a successful rewind only the configuration has to be repeated.
         if self.progress.stage == Stage::Configuring
             || !self.request.may_copy
+            || bugs::on(Bug::RewindForEver)
             || self.is_exiting()?
         {
             return Ok(false);
         }
-        let lacks_wal = lacks_wal || self.facts.missing_record()?.is_some();
+        let is_hopeless = is_hopeless || self.facts.missing_record()?.is_some();
         let counts = self.facts.attempt(Step::Ask(Question::IsStillPrimary))?.is_ok();
         if counts {
             self.facts.run(Step::CountFailure)?;
         }
-        Ok(lacks_wal || self.request.failed_rewinds + u32::from(counts) >= REWINDS_MAX)
+        Ok(is_hopeless || self.request.failed_rewinds + u32::from(counts) >= REWINDS_MAX)
     }
 
     // ---- a new copy ----
@@ -334,19 +402,22 @@ impl Repair<'_> {
         self.facts.run(Step::PauseReplication)?;
         let method = self.first_copy()?;
         // This server may have become the primary during the copy.
-        self.facts.run(Step::Ask(Question::IsStillPrimary))?;
+        self.confirm_primary()?;
         if is_whole {
             self.facts.run(Step::Stop(Shutdown::Fast))?;
             loses_nothing = self.save_wal()?;
+            self.confirm_primary()?;
         }
         self.record(|progress| {
-            (progress.stage, progress.copy_requested) = (Stage::Replacing, false);
+            progress.stage = Stage::Replacing;
             match method {
                 CopyMethod::Basebackup => progress.unproven_methods.clear(),
                 _ => progress.unproven_methods.push(method.to_string()),
             }
         })?;
-        self.facts.run(Step::Swap).map(|()| loses_nothing)
+        self.facts.run(Step::Swap)?;
+        self.progress.copy_requested = false;
+        Ok(loses_nothing)
     }
 
     /// Makes a copy by the first method that succeeds.

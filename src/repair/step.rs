@@ -44,8 +44,12 @@ pub enum Step {
         /// It may first complete the recovery of a server that has crashed.
         recovers: bool,
     },
+    /// Write all files of the data directory to disk.
+    Sync,
     /// Write the settings of a standby.
     Configure,
+    /// Write those of a standby that follows no server yet, and leave the archive to ramd.
+    ConfigureAlone,
     /// Keep the old server from confirming commits until the swap, or the end of the attempt.
     PauseReplication,
     /// Make a complete standby beside the data directory, or go on with an incomplete one.
@@ -97,6 +101,10 @@ pub enum Question {
     /// Whether the server runs as a primary whose WAL ends here on this timeline, has nothing left
     /// to archive, and has no replication slots of users, which only a rewind removes.
     EndsAt(u32, Lsn),
+    /// Whether another server of this site answers, or it has no other.
+    SiteHasOtherServer,
+    /// Whether `primary_conninfo` has the address of the primary.
+    KnowsPrimary,
     /// Whether recovery has found no more WAL anywhere.
     WaitsForWal,
     /// Whether `pg_wal` has the segment after the one that begins here.

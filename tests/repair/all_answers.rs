@@ -49,7 +49,9 @@ impl Path {
             Step::Swap => self.stage == Stage::Replacing,
             Step::Record(Progress { stage, .. }) if *stage != self.stage => match stage {
                 Stage::Rewinding => self.done.contains(&Step::KeepOwnFiles),
-                Stage::Configuring => self.has(|step| matches!(step, Step::Rewind { .. })),
+                Stage::Configuring => {
+                    self.has(|step| matches!(step, Step::Rewind { .. } | Step::Sync))
+                }
                 Stage::None => self.done.ends_with(&[Step::RestoreOwnFiles, Step::Configure]),
                 Stage::Replacing => self.after_copy().is_some_and(|steps| {
                     steps.contains(&Step::Ask(Question::IsStillPrimary))
@@ -67,8 +69,9 @@ impl Path {
             let (mut next, fails) = (self.clone(), choice == 1);
             let (facts, ok) = (&mut next.facts, if fails { Err(fault("failed")) } else { Ok(()) });
             match (step, choice) {
-                (Step::Ask(Question::Control), ..=4) => {
-                    let kind = ["crashed", "", "stopped", "same_number", "foreign"][choice];
+                (Step::Ask(Question::Control), ..=5) => {
+                    let kind =
+                        ["crashed", "", "stopped", "same_number", "foreign", "rewound"][choice];
                     next.is_foreign |= kind == "foreign" && !self.done.contains(step);
                     facts.controls.add(ok.map(|()| control(kind)));
                 }
@@ -102,7 +105,7 @@ impl Path {
             }
             Some(next).filter(|next| next.surprises <= SURPRISES_MAX)
         };
-        (0..=4).filter_map(after).collect()
+        (0..=5).filter_map(after).collect()
     }
 }
 
@@ -136,7 +139,7 @@ fn explore(request: &Request, first: Stage) -> Vec<Method> {
 fn no_answer_lets_a_repair_skip_a_precaution() {
     let mut seen = Vec::new();
     for stage in [Stage::None, Stage::Rewinding, Stage::Configuring, Stage::Replacing] {
-        for goal in [Goal::Standby, Goal::Copy, Goal::Reinit] {
+        for goal in [Goal::Standby, Goal::Restart, Goal::Copy, Goal::Reinit] {
             for (may_copy, is_needed_for_majority) in [(true, false), (false, false), (true, true)]
             {
                 let methods = vec![CopyMethod::PgBackRest, CopyMethod::Basebackup];

@@ -6,7 +6,6 @@ mod all_answers;
 mod policy;
 mod server;
 mod sites;
-mod two_sites;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

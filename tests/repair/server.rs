@@ -28,16 +28,22 @@ pub fn position(timeline: u32, lsn: u64, ends: &[u64]) -> WalPosition {
 }
 
 /// The control file of a server that is `crashed`, `stopped`, `behind` the fork, on a timeline with
-/// the `same_number` as the primary's, on a `later` one, or `foreign`.
+/// the `same_number` as the primary's, on a `later` one, `foreign`, or `rewound` to the primary.
 pub fn control(kind: &str) -> Control {
     let WalPosition { timeline, lsn, history } = match kind {
         "behind" => position(1, 0x50, &[]),
         "same_number" => position(2, 0x200, &[0x180]),
+        "rewound" => position(2, 0x200, &[0x100]),
         "later" => position(3, 0x300, &[0x100, 0x200]),
         _ => position(1, 0x200, &[]),
     };
     Control {
-        state: if kind == "crashed" { "in production" } else { "shut down" }.to_owned(),
+        state: match kind {
+            "crashed" => "in production",
+            "rewound" => "in archive recovery",
+            _ => "shut down",
+        }
+        .to_owned(),
         system_identifier: if kind == "foreign" { 8 } else { 7 },
         checkpoint_lsn: Lsn(lsn),
         timeline,
@@ -52,7 +58,7 @@ fn describe(step: &Step) -> String {
         Step::Ask(Question::PrimaryHasWal(lsn)) => format!("ask PrimaryHasWal {lsn}"),
         Step::Ask(Question::HasSegmentAfter(lsn)) => format!("ask HasSegmentAfter {lsn}"),
         Step::Ask(question) => format!("ask {question:?}"),
-        Step::Record(Progress { stage, copying_by, copy_requested, unproven_methods }) => {
+        Step::Record(Progress { stage, copying_by, copy_requested, unproven_methods, .. }) => {
             let mut text = format!("Record {stage:?}");
             text.extend(copying_by.iter().map(|method| format!(", copying by {method}")));
             text.extend(copy_requested.then_some(", requested"));
@@ -82,7 +88,10 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
         let truth = |usual| word.clone().map(|word| word.map_or(usual, |word| word == "yes"));
         match step {
             Step::Ask(Question::Control) => {
-                facts.controls.add(word.map(|kind| control(kind.as_deref().unwrap_or("crashed"))));
+                let is_rewound =
+                    case.steps.iter().any(|step| step.starts_with("Rewind") && step.ends_with('}'));
+                let usual = if is_rewound { "rewound" } else { "crashed" };
+                facts.controls.add(word.map(|kind| control(kind.as_deref().unwrap_or(usual))));
             }
             Step::Ask(Question::PrimaryTimeline) => {
                 facts.timelines.add(word.map(|_| position(2, 0, &[0x100])));
@@ -95,6 +104,7 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
                 facts.outcomes.add(word.map(drop));
             }
             Step::Ask(Question::HasData | Question::IsRunning | Question::PrimaryHasWal(_))
+            | Step::Ask(Question::KnowsPrimary | Question::SiteHasOtherServer)
             | Step::SaveWal => facts.truths.add(truth(true)),
             Step::Ask(_) => facts.truths.add(truth(false)),
             _ => facts.outcomes.add(word.map(drop)),
@@ -109,6 +119,7 @@ fn progress(case: &mut Case) -> Progress {
         stage: stages.into_iter().find(|known| format!("{known:?}") == stage).unwrap_or_default(),
         copying_by: case.value("copying_by"),
         copy_requested: false,
+        undoes: (stage == "Rewinding").then_some((1, 0x100)),
         unproven_methods: case.all("unproven"),
     }
 }
@@ -127,6 +138,7 @@ fn repairs_take_the_steps_in_their_script() {
             goal: match case.value("goal").as_deref() {
                 None => Goal::Standby,
                 Some("reinit") => Goal::Reinit,
+                Some("restart") => Goal::Restart,
                 Some(_) => Goal::Copy,
             },
             may_copy: !case.has("no_auto_clone"),
@@ -182,6 +194,7 @@ fn a_server_with_wal_after_the_fork_has_diverged() {
         (3, 1000, &[], false),
         // The other site has given the same number to another timeline.
         (3, 1000, &[100, 250], true),
+        (2, 150, &[90], true),
         (4, 1, &[], true),
     ] {
         let own = position(timeline, lsn, ends);

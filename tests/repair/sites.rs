@@ -14,7 +14,7 @@ fn servers(site: &str) -> Vec<Address> {
     [1, 2].map(|node| Address::new(&format!("{site}{node}"), 5432).unwrap()).into()
 }
 
-pub fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
+fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
     let site = Site { role, generation: 1, streams: true, ..Site::default() };
     let paired = if other.is_empty() { Vec::new() } else { servers(other) };
     SiteView {
@@ -28,6 +28,7 @@ pub fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
         servers: servers(name),
         timeline: 1,
         lsn: Lsn(0x100),
+        history: Vec::new(),
         replayed_unix_ms: None,
         kept_lsn: None,
         has_logical_slots: false,
@@ -50,6 +51,12 @@ fn world(case: &mut Case) -> Vec<SiteView> {
     }
     let end = Switch { timeline: 1, ends: 0x10 };
     west.site.end = (west.site.follows() && !case.has("no_own_end")).then_some(end);
+    if case.has("same_number") {
+        (west.timeline, west.history) = (2, vec![end]);
+    }
+    if case.has("own_wal_left") {
+        west.site.end = Some(Switch { timeline: 12, ends: 0x50 });
+    }
     west.roles.priority = u32::from(!case.has("no_candidate"));
     second.roles.delay_ms = u32::from(case.has("second_delayed"));
     let east = east.map(|role| {
@@ -58,6 +65,9 @@ fn world(case: &mut Case) -> Vec<SiteView> {
         east.system_identifier += i64::from(case.has("foreign"));
         east.is_named = !case.has("no_primary");
         east.timeline += u32::from(case.has("other_timeline"));
+        if case.has("same_number") {
+            (east.timeline, east.history) = (2, vec![Switch { timeline: 1, ends: 0x20 }]);
+        }
         let has_end = role == SiteRole::Standby && !case.has("no_end");
         east.site.end = has_end.then_some(Switch { timeline: 1, ends: 0x100 });
         east
@@ -111,10 +121,8 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
             _ => SiteChange::Detach,
         };
         let decide = if case.has("dry_run") { site::plan } else { site::next };
-        let (mut world, facts) = (
-            world(case),
-            Facts { servers: servers("west"), unix_seconds: 1000, ..Facts::default() },
-        );
+        let (mut world, facts) =
+            (world(case), Facts { servers: servers("west"), unix_ms: 1000, ..Facts::default() });
         result(repair::run(
             facts,
             |facts| decide(&change, facts),

@@ -1,6 +1,7 @@
 //! The steps of a change of the sites that has passed its checks.
 
 use super::{Next, REPEAT, SiteChange, SiteView, Sites, Step, Until};
+use crate::bugs::{self, Bug};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{Site, SiteRole};
 use crate::repair::{caught, refuse};
@@ -115,14 +116,17 @@ impl Sites {
         if is_reached || facts.ask(&claim.servers)?.is_ok_and(|other| other.leads) {
             let other = facts.wait(&claim.servers, Until::Leader)?;
             let has_no_primary = other.site.role == SiteRole::Demoting && !other.is_named;
-            if other.site.role != SiteRole::Standby && !(has_no_primary && may_lack_commits) {
+            let is_stopped =
+                other.site.role == SiteRole::Standby || (has_no_primary && may_lack_commits);
+            if !is_stopped && !bugs::on(Bug::OtherSiteNotRead) {
                 return refuse(format!("site {} is not a standby site now", other.name), REPEAT);
             }
             generation = generation.max(other.site.generation);
             timeline = timeline.max(other.timeline);
             if !may_lack_commits {
-                complete = match caught(facts.wait(&own.servers, Until::Complete(other.site.end)))?
-                {
+                let end =
+                    if bugs::on(Bug::PromotionWithoutWal) { Some(NO_WAL) } else { other.site.end };
+                complete = match caught(facts.wait(&own.servers, Until::Complete(end)))? {
                     Err(_) if force => None,
                     leader => Some(leader?),
                 };
@@ -133,8 +137,9 @@ impl Sites {
             None => {
                 // The other site may have been promoted without the knowledge of this one.
                 // The generation also tells that site up to which time its commits are given up.
-                generation = (generation + 1).max(facts.unix_seconds.saturating_sub(1));
-                timeline += SKIPPED_TIMELINES;
+                generation = (generation + 1).max(facts.unix_ms.saturating_sub(1));
+                // Two timelines of one number that begin at the same LSN could not be told apart.
+                timeline += SKIPPED_TIMELINES * if own.name > claim.other { 1 } else { 2 };
                 let (best, _) = self.most_advanced()?;
                 let outcome = format!("WAL of the other site after {} is lost", best.lsn);
                 (best, outcome)

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 pub use plan::check_pairing;
 
-use super::{Answers, Known, refuse};
+use super::{Answers, Known, has_diverged, refuse};
 use crate::cluster::ranking::{self, Contender, Occasion};
-use crate::cluster::{Address, Roles, Site, SiteRole, Switch};
+use crate::cluster::site::NO_WAL;
+use crate::cluster::{Address, Roles, Site, SiteRole, Switch, WalPosition};
 use crate::lsn::Lsn;
 
 type Next<T> = super::Next<T, Step>;
@@ -61,6 +62,8 @@ pub struct SiteView {
     pub timeline: u32,
     /// The end of its WAL.
     pub lsn: Lsn,
+    /// The history of that timeline; empty if unknown.
+    pub history: Vec<Switch>,
     /// The time of the last commit that it has replayed.
     pub replayed_unix_ms: Option<u64>,
     /// The oldest WAL that it keeps for the other site.
@@ -90,13 +93,34 @@ impl SiteView {
         Until::Named.holds(other) && !other.site.follows() && self.timeline != other.timeline
     }
 
-    /// Whether this standby site has all that both have written. Its own WAL counts until it has
-    /// followed another timeline.
-    fn has_all(&self, end_of_other: Option<Switch>) -> bool {
-        let (timeline, Lsn(lsn)) = (self.timeline, self.lsn);
-        self.site.end.is_none_or(|end| timeline != end.timeline || lsn >= end.ends)
-            && end_of_other.is_some_and(|end| (timeline, lsn) >= (end.timeline, end.ends))
+    /// Whether each site has WAL that the other can never follow.
+    fn has_forked(&self, other: &SiteView) -> bool {
+        let [own, theirs] = [self, other].map(|view| WalPosition {
+            timeline: view.timeline,
+            lsn: view.lsn.0,
+            history: view.history.clone(),
+        });
+        has_diverged(&own, &theirs) && has_diverged(&theirs, &own)
     }
+
+    /// Whether the server has the WAL of a site up to its end.
+    fn has(&self, end: Switch) -> bool {
+        let present = Switch { timeline: self.timeline, ends: self.lsn.0 };
+        let mut ends = self.history.iter().chain([&present]);
+        end == NO_WAL || ends.any(|it| it.timeline == end.timeline && it.ends >= end.ends)
+    }
+
+    /// Whether this standby site has all that both have written.
+    fn has_all(&self, end_of_other: Option<Switch>) -> bool {
+        self.site.end.is_none_or(|end| self.has(end))
+            && end_of_other.is_some_and(|end| self.has(end))
+    }
+}
+
+/// The end of the WAL that a standby site has written, once all its servers are on this timeline of
+/// the primary site: none has WAL of its own site any more, unless that has the same number.
+pub fn end_after_following(site: &Site, timeline: u32) -> Option<Switch> {
+    site.end.filter(|end| end.timeline == timeline).or(site.follows().then_some(NO_WAL))
 }
 
 /// The facts of one attempt.
@@ -104,8 +128,8 @@ impl SiteView {
 pub struct Facts {
     /// The servers of this site.
     pub servers: Vec<Address>,
-    /// The time at which the attempt began, in seconds since 1970.
-    pub unix_seconds: u64,
+    /// The time at which the attempt began, in milliseconds since 1970.
+    pub unix_ms: u64,
     /// `follow` in `ramd.conf`.
     pub trusted: Option<Address>,
     /// The known WAL of the primary site that the standby site lacks.

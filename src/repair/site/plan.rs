@@ -2,7 +2,7 @@
 
 use super::{Next, SiteChange, SiteView, Sites, Step};
 use crate::calendar::iso8601;
-use crate::cluster::SiteRole;
+use crate::cluster::{SiteRole, Switch};
 use crate::repair::{Known, refuse};
 
 const FORCE: &str =
@@ -67,6 +67,12 @@ impl Sites {
         let theirs = &other.name;
         let has_no_end =
             |site: &SiteView| site.site.role == SiteRole::Standby && site.site.end.is_none();
+        // This site will never get WAL that its timeline has left behind.
+        let is_passed = |end: Option<Switch>| {
+            end.is_some_and(|end| {
+                !own.has(end) && (end.timeline < own.timeline || !other.site.follows())
+            })
+        };
         Some(if !other.leads {
             format!("site {theirs} has no leader")
         } else if !other.is_named && other.site.role != SiteRole::Standby {
@@ -75,8 +81,13 @@ impl Sites {
             [other, own].into_iter().find(|site| other.site.follows() && has_no_end(site))
         {
             format!("site {} has lost its last primary", site.name)
-        } else if own.cannot_reach(other) {
+        } else if own.cannot_reach(other) || own.has_forked(other) {
             format!("this site does not follow timeline {} of site {theirs}", other.timeline)
+        } else if let Some(site) = [other, own].into_iter().find(|site| is_passed(site.site.end)) {
+            format!(
+                "a server of site {} has not followed yet, and may have other commits",
+                site.name
+            )
         } else {
             return None;
         })

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{self, SOON, await_did, equal, expect, ready};
+use pgraft_cluster::check::{
+    self, SOON, await_did, await_streams, await_value, equal, expect, ready,
+};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Ramd, Result, Stop};
 use pgraft_cluster::{holds_for, wait_for, with};
 
@@ -648,7 +650,9 @@ fn killed_at(name: &str, when: &str, repair: &str, wal_removed: bool) {
         }
         holds.hold(when)?;
         ramd = cluster.node(1).start_ramd()?;
-        for round in 0..2 {
+        // A complete rewind is not repeated.
+        let is_complete = when == "hold-after" && !wal_removed;
+        for round in 0..if is_complete { 0 } else { 2 } {
             holds.await_held()?;
             ramd.kill();
             let node = cluster.node(1);
@@ -669,7 +673,43 @@ fn killed_at(name: &str, when: &str, repair: &str, wal_removed: bool) {
         let name = cluster.node(1).session()?.value("SHOW cluster_name")?;
         equal(name.as_deref(), Some("node1"), "cluster_name")?;
         drop(ramd);
-        Ok(())
+        equal(cluster.node(1).old_data().len(), wal_removed.into(), "copies")
+    });
+}
+
+#[test]
+fn a_rewound_server_follows_the_next_primary_if_its_source_is_lost() {
+    with(formed("ramd-source-lost"), |cluster| {
+        let holds = Holds::make(cluster.node(1))?;
+        cluster
+            .node(1)
+            .configure_ramd(&(holds.setting() + "\npostgresql_start_timeout_seconds = 2"))?;
+        cluster.node_mut(1).kill_all();
+        let source = cluster.primary_after(1)?;
+        write(cluster.node(source), 100)?;
+        holds.hold("hold-after")?;
+        let mut ramd = cluster.node(1).start_ramd()?;
+        holds.await_held()?;
+        ramd.kill();
+        holds.release();
+        // As if the source had written this WAL after pg_rewind listed its files.
+        let sql = "SELECT pg_walfile_name(pg_current_wal_lsn())";
+        let segment = cluster.node(source).session()?.value(sql)?.unwrap();
+        fs::remove_file(cluster.node(1).data().join("pg_wal").join(segment)).unwrap();
+        write(cluster.node(source), 1)?;
+        let lsn = cluster.node(source).session()?.value("SELECT pg_current_wal_lsn()")?.unwrap();
+        let has_wal = format!("SELECT pg_last_wal_receive_lsn() >= '{lsn}'");
+        await_value(cluster.node(5 - source), &has_wal, "t")?;
+        cluster.node(source).reject_replication()?;
+        let _ramd = cluster.node(1).start_ramd()?;
+        await_did(cluster.node(1), "rewind", "\"ok")?;
+        cluster.node_mut(source).kill_all();
+        let node = cluster.node(1);
+        wait_for("a restart", REPAIR_TIMEOUT, || {
+            Ok((node.ramd_did("demote", "waits for another server") > 0).then_some(()))
+        })?;
+        await_streams(node, cluster.node(5 - source))?;
+        equal(node.old_data().len(), 0, "copies")
     });
 }
 

@@ -232,14 +232,13 @@ fn commits_after_the_promotion_of_the_other_site_are_undone_only_by_force() {
         west.first().change(FORCE)?;
         west.write(1)?;
         west.kill(1);
-        // The time of the promotion is known to a second.
-        std::thread::sleep(Duration::from_millis(1100));
         east.start(1)?;
         east.write(2)?;
         west.start(1)?;
         let node = east.cluster.node(1);
         node.await_output(&["status"], "has commits from after the promotion of the other site")?;
         await_value(node, ROWS, "2")?;
+        west.first().await_output(&["site", "status"], "does not follow the primary site")?;
         node.change(&["site", "demote", "--force", "--yes"])?;
         east.has("1")
     });

@@ -10,6 +10,7 @@
 //! - [`Judge`] checks the guarantees of Raft after every step and panics at the first violation.
 //! - `scenario` has the functions with which tests control a world without faults
 //!   (`tests/scenarios/`).
+//! - `repairs` is a world of its own, in which ramd repairs servers and changes sites.
 //! - [`run`] plays one seed: a period of faults, after which the cluster must recover.
 
 mod admin;
@@ -28,6 +29,7 @@ mod nemesis;
 mod net;
 mod people;
 mod postgres;
+mod repairs;
 mod run;
 mod scenario;
 mod settings;
@@ -40,7 +42,7 @@ mod writers;
 
 pub use judge::{Judge, command_of};
 pub use mix::Mix;
-pub use run::{Failure, Outcome, Stats, run, run_caught};
+pub use run::{Failure, Outcome, Stats, Subject, run, run_caught};
 pub use scenario::{Backup, Filter};
 pub use trace::{Trace, print_logs};
 pub use world::{World, address, id};

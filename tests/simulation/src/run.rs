@@ -120,6 +120,8 @@ stats! {
     wal_restored,
     /// Servers rewound.
     rewinds,
+    /// Servers copied.
+    copies,
     /// Standbys whose data was replaced by an older copy.
     restores,
     /// Builds of pgraft installed.
@@ -156,8 +158,18 @@ impl Failure {
     }
 }
 
-/// Plays a seed with `nodes` initial members. Panics if a guarantee is violated.
-pub fn run(seed: u64, nodes: u32, aloud: bool) -> Outcome {
+/// What a seed simulates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// Raft and failover in a cluster with so many initial members.
+    Cluster(u32),
+    /// The repairs of ramd, and two sites.
+    Repairs,
+}
+
+/// Plays a seed. Panics if a guarantee is violated.
+pub fn run(seed: u64, subject: Subject, aloud: bool) -> Outcome {
+    let Subject::Cluster(nodes) = subject else { return crate::repairs::run(seed, aloud) };
     let mut random = Random::new(seed);
     let mix = Mix::of_seed(&mut random, nodes);
     if aloud {
@@ -192,7 +204,7 @@ thread_local! {
 }
 
 /// Like [`run`], but returns a violation as an error.
-pub fn run_caught(seed: u64, nodes: u32, aloud: bool) -> Result<Outcome, Failure> {
+pub fn run_caught(seed: u64, subject: Subject, aloud: bool) -> Result<Outcome, Failure> {
     static QUIET: Once = Once::new();
     QUIET.call_once(|| {
         let before = std::panic::take_hook();
@@ -210,7 +222,7 @@ pub fn run_caught(seed: u64, nodes: u32, aloud: bool) -> Result<Outcome, Failure
             }
         }));
     });
-    catch_unwind(AssertUnwindSafe(|| run(seed, nodes, aloud)))
+    catch_unwind(AssertUnwindSafe(|| run(seed, subject, aloud)))
         .map_err(|_| Failure { seed, what: LAST_PANIC.take() })
 }
 

@@ -1,14 +1,15 @@
 //! Tests that runs can be repeated, and plays a few seeds in every build.
 
-use pgraft_simulation::run;
+use pgraft_simulation::{Subject, run};
 
 #[test]
 fn two_runs_of_a_seed_are_identical() {
-    for seed in 0..8 {
-        let (one, other) = (run(seed, 5, false), run(seed, 5, false));
-        assert_eq!(one.hash, other.hash, "seed {seed}");
-        assert_eq!(one.stats, other.stats, "seed {seed}");
-        assert_ne!(one.hash, run(seed + 100, 5, false).hash, "seed {seed}");
+    for subject in [Subject::Cluster(5), Subject::Repairs] {
+        for seed in 0..8 {
+            let (one, other) = (run(seed, subject, false), run(seed, subject, false));
+            assert_eq!((one.hash, one.stats), (other.hash, other.stats), "seed {seed}");
+            assert_ne!(one.hash, run(seed + 100, subject, false).hash, "seed {seed}");
+        }
     }
 }
 
@@ -16,7 +17,7 @@ fn two_runs_of_a_seed_are_identical() {
 fn clusters_of_one_to_seven_nodes_pass_all_checks() {
     for nodes in 1..=7 {
         for seed in 1000..1004 {
-            run(seed, nodes, false);
+            run(seed, Subject::Cluster(nodes), false);
         }
     }
 }
@@ -27,6 +28,6 @@ fn clusters_of_one_to_seven_nodes_pass_all_checks() {
 fn seeds_that_found_bugs_pass_all_checks() {
     for seed in [112, 200, 305, 470, 673, 1130, 1320, 1431, 3184, 8679, 12384, 15595, 16719, 17224]
     {
-        run(seed, 5, false);
+        run(seed, Subject::Cluster(5), false);
     }
 }

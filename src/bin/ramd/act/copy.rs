@@ -152,11 +152,7 @@ impl Copier<'_> {
             symlink(wal, &link).map_err(Error::file("create", &link))?;
         }
         self.keep_permissions(to)?;
-        Program::new(&self.server.program("initdb"))
-            .arg("--sync-only")
-            .arg(&to.data)
-            .run(self.daemon)
-            .map(drop)
+        sync(self.daemon, self.server, &to.data)
     }
 
     /// Gives the group the access that it has to the present data directory.
@@ -216,4 +212,9 @@ impl Copier<'_> {
         let address = address.ok_or(Error::UnusableCopy("the address of its source is unknown"))?;
         Ok(Primary { id, address, ..self.primary.clone() })
     }
+}
+
+/// Writes all files of a data directory to disk.
+pub fn sync(daemon: &Daemon, server: &Server, data: &Path) -> Result<()> {
+    Program::new(&server.program("initdb")).arg("--sync-only").arg(data).run(daemon).map(drop)
 }

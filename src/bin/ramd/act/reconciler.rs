@@ -16,10 +16,9 @@ use pgraft::sys::now_boottime_ns;
 use super::commands::Request;
 use super::rejoin::{self, Rejoin};
 use super::replaced::forget_interrupted;
-use super::standby::demote;
 use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
-use super::{control, join, settings, unarchived};
+use super::{control, join, settings};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::threads;
@@ -228,11 +227,8 @@ impl Reconciler {
             Action::Demote => {
                 self.start_backoff.reset();
                 self.restart("this cluster is a standby site now", |this| {
-                    // The shutdown sends all WAL to the standbys, so that none needs a rewind.
-                    this.stop()?;
-                    unarchived::keep(&this.daemon, &this.server)?;
-                    unarchived::mark_done(&this.daemon, &this.server)?;
-                    demote(&this.daemon)?;
+                    let no_primary = Err(Error::NoPrimary(Vec::new()));
+                    Rejoin::new(&this.daemon, &this.server, no_primary, "").run(repair::demote)?;
                     control::start(&this.daemon, &this.server)
                 })
             }

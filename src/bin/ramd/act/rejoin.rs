@@ -8,7 +8,7 @@ use pgraft::repair::{
     Stage, Step,
 };
 
-use super::copy::Copier;
+use super::copy::{Copier, sync};
 use super::own_files::{copy_own, release, resolve_links, save_own};
 use super::replaced::Replaced;
 use super::saved_wal::{self, Saved};
@@ -26,7 +26,7 @@ use crate::base::settings::Settings;
 use crate::observe::checkpoint::missing_record;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, query};
-use crate::observe::{control_data, primary, recovery};
+use crate::observe::{control_data, primary, recovery, site};
 
 /// A checkpoint may have much to write.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -125,6 +125,8 @@ impl<'a> Rejoin<'a> {
                 primary.and_then(|of| primary::has_wal_from(daemon, of, lsn))
             }
             Question::EndsAt(timeline, lsn) => recovery::ends_at(daemon, timeline, lsn),
+            Question::KnowsPrimary => primary.and_then(|of| standby::connects_to(data, of)),
+            Question::SiteHasOtherServer => Ok(site::has_other_server(daemon)),
             Question::WaitsForWal => recovery::waits_for_wal(daemon),
             Question::HasSegmentAfter(lsn) => {
                 primary.map(|of| recovery::has_next_segment(data, lsn, of.segment_bytes))
@@ -168,11 +170,14 @@ impl<'a> Rejoin<'a> {
                 release(data, saved)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
             }
+            Step::Sync => sync(daemon, server, data)?,
             Step::Configure => {
-                if daemon.state.get().progress.stage == Stage::Configuring {
-                    unarchived::mark_done(daemon, server)?;
-                }
+                unarchived::mark_done(daemon, server)?;
                 standby::configure(daemon, data, self.primary()?, &[])?;
+            }
+            Step::ConfigureAlone => {
+                unarchived::mark_done(daemon, server)?;
+                standby::demote(daemon)?;
             }
             Step::PauseReplication => {
                 self.replaced = Replaced::pause(daemon, server, self.primary()?)?

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pgraft::cluster::Switch;
+use pgraft::cluster::{Switch, WalPosition};
 use pgraft::lsn::Lsn;
 use pgraft::repair::{Primary, has_diverged};
 use serde::Serialize;
@@ -72,7 +72,7 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
     let control = control_data::read(server)?;
     let timeline = control.position().timeline;
     let wal = settings.data.join("pg_wal");
-    let theirs = primary::timeline(daemon, primary)?;
+    let theirs = related_timeline(daemon, primary, &control.position())?;
     let Some(lost) = LostWal::find(&wal, timeline, primary, &theirs.history) else {
         return Ok(if has_diverged(&control.position(), &theirs) {
             Saved::NothingNew
@@ -124,7 +124,7 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
 /// Answers [`pgraft::repair::Question::HasLaterCommits`]. Fails if that is unknown.
 pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<bool> {
     let (own, wal) = (control_data::read(server)?.position(), server.data().join("pg_wal"));
-    let theirs = primary::timeline(daemon, primary)?;
+    let theirs = related_timeline(daemon, primary, &own)?;
     let Some(lost) = LostWal::find(&wal, own.timeline, primary, &theirs.history) else {
         return Ok(has_diverged(&own, &theirs));
     };
@@ -135,10 +135,20 @@ pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) ->
     let is_whole = lost.range.0 == lost.fork_lsn
         && theirs.history.iter().any(|switch| switch.timeline == own.timeline);
     match found.last_time {
-        Some(time) if time.as_second() > promoted_at => Ok(true),
+        Some(time) if time.as_millisecond() > promoted_at => Ok(true),
         Some(_) => result.map(|()| false),
         None => result.map(|()| found.transactions > 0 || !is_whole),
     }
+}
+
+/// The timeline of the primary. It has no history if a timeline there only shares the number of
+/// this server's.
+fn related_timeline(daemon: &Daemon, primary: &Primary, own: &WalPosition) -> Result<WalPosition> {
+    let mut theirs = primary::timeline(daemon, primary)?;
+    if !theirs.passes_through(own) {
+        theirs.history.clear();
+    }
+    Ok(theirs)
 }
 
 impl LostWal {

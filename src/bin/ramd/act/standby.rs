@@ -95,6 +95,13 @@ pub fn altered(dir: &Path, name: &str) -> Result<Option<String>> {
     Ok(auto_conf::get(&String::from_utf8_lossy(&bytes), name))
 }
 
+/// Whether [`configure`] or pgraft has directed the standby in `dir` to this primary.
+pub fn connects_to(dir: &Path, primary: &Primary) -> Result<bool> {
+    let own = Conninfo::parse(&altered(dir, CONNINFO)?.unwrap_or_default()).unwrap_or_default();
+    let wanted = own.to(&primary.address, "");
+    Ok(["host", "port"].iter().all(|keyword| own.get(keyword) == wanted.get(keyword)))
+}
+
 /// A restore to an earlier time leaves a recovery target, at which a standby would stop again.
 fn remove_target(daemon: &Daemon, dir: &Path) -> Result<()> {
     let others = ["recovery_target_action", "recovery_target_inclusive"];

@@ -70,6 +70,7 @@ pub fn replace_data_directory(settings: &Settings, untested: bool) -> Result<()>
 pub fn finish_replacement(settings: &Settings, state: &StateFile) -> Result<()> {
     state.update(|state| {
         (state.progress.stage, state.untested_copy) = (Stage::None, true);
+        (state.progress.copy_requested, state.progress.undoes) = (false, None);
         state.copied_tablespaces.clear();
     })?;
     remove_own_files(settings)

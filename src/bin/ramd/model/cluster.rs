@@ -137,6 +137,8 @@ pub struct SiteLink {
     pub lag_bytes: Option<u64>,
     /// The time since the standby site was last known to have all WAL.
     pub lag_seconds: Option<f64>,
+    /// The sites have been on different timelines for some time, although one should stream.
+    pub diverged: bool,
     /// The settings in which the sites differed when both last answered.
     #[serde(skip)]
     pub differences: Vec<String>,

@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgraft::cluster::{Address, WalPosition};
+use pgraft::cluster::{Address, Switch, WalPosition};
 use pgraft::lsn::Lsn;
 use pgraft::numbered::Numbered;
-use pgraft::repair::Primary;
+use pgraft::repair::{Primary, trusts_leader};
 use pgraft::shmem::NodeState;
 use pgraft::timeline_history;
 
@@ -52,30 +52,29 @@ impl PrimarySearch {
         members.retain(|member| member.id != own);
         members.sort_by_key(|member| member.id != expected);
         let mut others = Vec::new();
-        let own_timeline =
-            || control_data::read(&Server::new(daemon)).map_or(0, |own| own.position().timeline);
+        let mut leader = None;
         for member in members {
             let client = self.clients.entry(member.id).or_default();
             let address = Address::parse(&member.pg_address);
             let answer = address.map_err(|_| NotPrimary::UnknownAddress);
             match answer.and_then(|address| ask(daemon, client, member.id, address, None)) {
-                // Only the other site knows which of the two has the right history.
-                Ok(leader) if leader.is_standby && own_timeline() > leader.timeline => {
-                    others.push((member.id, NotPrimary::InRecovery))
+                Ok(primary) if !primary.is_standby => return Ok(primary),
+                Ok(primary) => {
+                    others.push((member.id, NotPrimary::InRecovery));
+                    leader = Some(primary);
+                    break;
                 }
-                Ok(primary) => return Ok(primary),
                 Err(reason) => others.push((member.id, reason)),
             }
         }
-        let site = daemon.state.get().site;
-        if site.follows
-            && let Ok(other) = ask_other(daemon, &site)
-            && let Ok(primary) =
-                ask(daemon, &Client::default(), other.node, other.address, Some(other.name))
-        {
-            return Ok(primary);
-        }
-        Err(Error::NoPrimary(others))
+        let other = of_other_site(daemon);
+        let is_trusted = |leader: &Primary| {
+            let own =
+                control_data::read(&Server::new(daemon)).map_or(0, |it| it.position().timeline);
+            let theirs = other.as_ref().and_then(|other| timeline(daemon, other).ok());
+            timeline(daemon, leader).is_ok_and(|it| trusts_leader(own, &it, theirs.as_ref()))
+        };
+        leader.filter(is_trusted).or(other).ok_or(Error::NoPrimary(others))
     }
 
     /// Whether any other member says that automatic failover is paused. `None`: none knows.
@@ -92,6 +91,13 @@ impl PrimarySearch {
         });
         answers.max()
     }
+}
+
+/// The primary of the other site, if this is a standby site.
+fn of_other_site(daemon: &Daemon) -> Option<Primary> {
+    let site = Some(daemon.state.get().site).filter(|site| site.follows)?;
+    let other = ask_other(daemon, &site).ok()?;
+    ask(daemon, &Client::default(), other.node, other.address, Some(other.name)).ok()
 }
 
 /// Asks the server at an address whether it is node `id` and the primary, of this cluster or of the
@@ -160,13 +166,21 @@ pub fn ask_again(daemon: &Daemon, primary: &Primary) -> std::result::Result<Prim
 
 /// The timeline of the primary with its history.
 pub fn timeline(daemon: &Daemon, primary: &Primary) -> Result<WalPosition> {
-    let mut position = WalPosition { timeline: primary.timeline, ..WalPosition::default() };
-    if primary.timeline > 1 {
-        let file = timeline_history::file_name(primary.timeline);
-        let text = value(daemon, primary, &format!("SELECT pg_read_file('pg_wal/{file}')"))?;
-        position.history = timeline_history::parse(&text).ok_or(Error::TimelineHistory { file })?;
+    let history = history(daemon, &primary.address, primary.timeline)?;
+    Ok(WalPosition { timeline: primary.timeline, lsn: 0, history })
+}
+
+/// The history of a timeline that the server at an address has.
+pub fn history(daemon: &Daemon, address: &Address, timeline: u32) -> Result<Vec<Switch>> {
+    if timeline <= 1 {
+        return Ok(Vec::new());
     }
-    Ok(position)
+    let file = timeline_history::file_name(timeline);
+    let sql = format!("SELECT pg_read_file('pg_wal/{file}')");
+    let rows =
+        query(&Target::member(daemon, address), &sql, TIMEOUT).map_err(Error::query(address))?;
+    timeline_history::parse(&first_value(rows).unwrap_or_default())
+        .ok_or(Error::TimelineHistory { file })
 }
 
 pub fn has_wal_from(daemon: &Daemon, primary: &Primary, Lsn(lsn): Lsn) -> Result<bool> {

@@ -12,9 +12,9 @@ use pgraft::site_proof;
 use pgraft::sys::random_bytes;
 use pgraft::text::hex;
 
-use super::control_data;
 use super::server::Server;
 use super::sql::{Row, Target, first_value, query};
+use super::{control_data, primary};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::base::threads;
@@ -59,6 +59,20 @@ pub fn ask(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
         }
     }
     best
+}
+
+/// Answers [`pgraft::repair::Question::SiteHasOtherServer`].
+pub fn has_other_server(daemon: &Daemon) -> bool {
+    let members = daemon.state.get().members.into_iter();
+    let others = members.filter(|member| member.id != daemon.pgraft.node_id.get());
+    let servers = Vec::from_iter(others.filter_map(|it| Address::parse(&it.pg_address).ok()));
+    servers.is_empty() || ask(daemon, &servers).is_ok()
+}
+
+/// Adds the history of its timeline to an answer, if the server tells it.
+pub fn with_history(daemon: &Daemon, view: SiteView) -> SiteView {
+    let history = primary::history(daemon, &view.address, view.timeline).unwrap_or_default();
+    SiteView { history, ..view }
 }
 
 /// The servers of the site that has this one, once it has proven that it has the same data as this
@@ -131,6 +145,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         servers: addresses(servers).into_iter().map(|own| reachable(own, address)).collect(),
         timeline: timeline.parse().ok()?,
         lsn: Lsn(lsn.parse().ok()?),
+        history: Vec::new(),
         replayed_unix_ms: replayed.parse().ok(),
         kept_lsn: kept.parse().ok().map(Lsn),
         has_logical_slots: *logical == "t",

@@ -31,6 +31,13 @@ impl SiteState {
         match (follows, self.link.other_role? == SiteRole::Primary) {
             (true, false) => Some(("no site accepts writes".to_owned(), "pgraftctl site promote")),
             (false, true) => Some(("both sites are primary sites".to_owned(), status)),
+            (true, _) if self.link.diverged => {
+                Some(("this site does not follow the primary site".to_owned(), "pgraftctl status"))
+            }
+            _ if self.link.diverged => {
+                let problem = format!("site {} does not follow the primary site", self.other);
+                Some((problem + "; see `pgraftctl status` there", status))
+            }
             _ => None,
         }
     }

@@ -8,10 +8,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use pgraft::bugs::{self, Bug};
-use pgraft_simulation::run_caught;
+use pgraft_simulation::{Subject, run_caught};
 
 /// The number of initial members of each cluster.
 const NODES: u32 = 5;
+/// So many seeds of repairs take as long as one of a cluster.
+const REPAIRS_PER_SEED: u64 = 50;
 
 fn main() -> ExitCode {
     let text = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
@@ -32,7 +34,11 @@ fn main() -> ExitCode {
     let work = || {
         while let Some(&bug) = chosen.get(next.fetch_add(1, Ordering::Relaxed)) {
             bugs::choose(Some(bug));
-            let caught = (0..seeds).find_map(|seed| run_caught(seed, NODES, false).err());
+            let (subject, seeds) = match bug >= Bug::FIRST_OF_REPAIRS {
+                true => (Subject::Repairs, seeds * REPAIRS_PER_SEED),
+                false => (Subject::Cluster(NODES), seeds),
+            };
+            let caught = (0..seeds).find_map(|seed| run_caught(seed, subject, false).err());
             let _held = print.lock();
             match caught {
                 Some(failure) => {

@@ -3,6 +3,7 @@
 //! - `SEEDS=a..b` or `SEEDS=n` for `0..n`; `PGRAFT_SEEDS` is the same;
 //! - `MINUTES=m`: as many seeds as fit that time, from `a` on;
 //! - `NODES=n`: number of initial members of each cluster (5);
+//! - `SUBJECT=repairs`: the repairs of ramd and two sites, in place of one cluster;
 //! - `THREADS=t`: number of threads (one per core);
 //! - `SEED=s TRACE=1`: plays one seed and prints a line for each event.
 
@@ -11,7 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use pgraft_simulation::{Failure, Stats, print_logs, run, run_caught};
+use pgraft_simulation::{Failure, Stats, Subject, print_logs, run, run_caught};
 
 /// With fewer seeds, the numbers of promotions and commits are not checked.
 const SEEDS_JUDGED_MIN: u64 = 100;
@@ -24,8 +25,18 @@ struct Order {
     from: u64,
     to: u64,
     until: Option<Instant>,
-    nodes: u32,
+    subject: Subject,
     threads: usize,
+}
+
+impl Order {
+    /// The variable that selects the subject.
+    fn variable(&self) -> String {
+        match self.subject {
+            Subject::Cluster(nodes) => format!("NODES={nodes}"),
+            Subject::Repairs => "SUBJECT=repairs".to_owned(),
+        }
+    }
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -51,7 +62,11 @@ fn order() -> Order {
         from,
         to,
         until: minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * minutes)),
-        nodes: number("NODES").unwrap_or(5) as u32,
+        subject: match text("SUBJECT").as_deref() {
+            None | Some("cluster") => Subject::Cluster(number("NODES").unwrap_or(5) as u32),
+            Some("repairs") => Subject::Repairs,
+            Some(other) => panic!("SUBJECT must be cluster or repairs, not \"{other}\""),
+        },
         threads: number("THREADS").map_or(cores, |threads| threads as usize),
     }
 }
@@ -63,7 +78,7 @@ fn main() -> ExitCode {
         if aloud {
             print_logs();
         }
-        let outcome = run(seed, order.nodes, aloud);
+        let outcome = run(seed, order.subject, aloud);
         println!("seed {seed} is sound, trace {:016x}", outcome.hash);
         println!("{:#?}", outcome.stats);
         return ExitCode::SUCCESS;
@@ -73,22 +88,27 @@ fn main() -> ExitCode {
     summary(&order, &stats, began.elapsed());
     for Failure { seed, what } in &failures {
         println!("\nseed {seed} fails: {what}");
-        println!("to see it: make simulate SEED={seed} NODES={} TRACE=1", order.nodes);
+        println!("to see it: make simulate SEED={seed} {} TRACE=1", order.variable());
     }
     let idle = is_idle(&order, &stats);
     if idle {
-        println!("\ntoo few promotions or commits: these seeds prove little");
+        println!("\ntoo few promotions, commits or repairs: these seeds prove little");
     }
     if failures.is_empty() && !idle { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Whether there were too few promotions or commits for a meaningful result.
+/// Whether there were too few promotions, commits or repairs for a meaningful result.
 fn is_idle(order: &Order, stats: &Stats) -> bool {
-    let judged = order.nodes >= 3 && stats.seeds >= SEEDS_JUDGED_MIN;
-    let few = stats.promotions < stats.seeds * PROMOTIONS_MIN
-        || stats.commits < stats.seeds * COMMITS_MIN
-        || stats.hopeless * 20 > stats.seeds;
-    judged && few
+    let few = match order.subject {
+        Subject::Cluster(..3) => false,
+        Subject::Cluster(_) => {
+            stats.commits < stats.seeds * COMMITS_MIN || stats.hopeless * 20 > stats.seeds
+        }
+        Subject::Repairs => stats.rewinds.min(stats.copies) * 2 < stats.seeds,
+    };
+    let fails_over = !matches!(order.subject, Subject::Cluster(..3));
+    stats.seeds >= SEEDS_JUDGED_MIN
+        && (few || (fails_over && stats.promotions < stats.seeds * PROMOTIONS_MIN))
 }
 
 /// Plays all seeds, until ten have failed.
@@ -104,7 +124,7 @@ fn play(order: &Order) -> (Stats, Vec<Failure>) {
             if seed >= order.to {
                 return;
             }
-            let result = run_caught(seed, order.nodes, false);
+            let result = run_caught(seed, order.subject, false);
             let mut results = results.lock().expect("no panic while locked");
             match result {
                 Ok(outcome) => results.0.add(&outcome.stats),
@@ -133,11 +153,11 @@ fn summary(order: &Order, stats: &Stats, took: Duration) {
         + stats.packets_reordered
         + stats.packets_dropped;
     println!(
-        "{} seeds of {} nodes in {seconds:.1} s on {} threads: {} steps ({} a second), \
+        "{} seeds with {} in {seconds:.1} s on {} threads: {} steps ({} a second), \
          {} faults ({} a second) and {packet_faults} of packets, {} checks, \
          {:.1} hours of the clusters' time",
         stats.seeds,
-        order.nodes,
+        order.variable(),
         order.threads,
         stats.steps,
         a_second(stats.steps),

@@ -16,7 +16,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::model::cluster::SiteLink;
 use crate::observe::settings::{common, differences, in_log};
-use crate::observe::site::{ask, proven_servers};
+use crate::observe::site::{ask, proven_servers, with_history};
 use crate::observe::sql::{Target, literal, query};
 
 /// A checkpoint may have much to write.
@@ -54,7 +54,7 @@ fn attempt(
     let (servers, trusted) = (servers.to_vec(), daemon.settings.follow.clone());
     let facts = Facts {
         servers,
-        unix_seconds: unix_ms() / 1000,
+        unix_ms: unix_ms(),
         trusted,
         lag_bytes,
         last_differences,
@@ -63,8 +63,14 @@ fn attempt(
     let mut outdated = None;
     let result = repair::run(facts, decide, |step, facts| {
         let outcome = match step {
-            Step::Ask(servers) => return facts.views.add(ask(daemon, &servers)),
-            Step::Await(servers, until) => return facts.views.add(wait(daemon, &servers, until)),
+            Step::Ask(servers) => {
+                let view = ask(daemon, &servers);
+                return facts.views.add(view.map(|view| with_history(daemon, view)));
+            }
+            Step::Await(servers, until) => {
+                let view = wait(daemon, &servers, until);
+                return facts.views.add(view.map(|view| with_history(daemon, view)));
+            }
             Step::Prove(server) => return facts.proofs.add(proven_servers(daemon, &server)),
             Step::Compare(both) => {
                 return facts.differences.add(differences(daemon, both.each_ref()));

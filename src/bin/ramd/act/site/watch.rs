@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use pgraft::cluster::site::{GENERATION_FILE, NO_WAL, SITE_SLOT};
-use pgraft::cluster::{Address, PgRole, Site, SiteRole};
+use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
+use pgraft::cluster::{Address, PgRole, Site, SiteRole, Version};
 use pgraft::lsn::Lsn;
-use pgraft::repair::site::SiteView;
+use pgraft::repair::site::{SiteView, end_after_following};
 use pgraft::timeline_history::of_file_name;
 
 use crate::act::{control, site};
@@ -28,6 +28,8 @@ use crate::observe::sql::{Target, query};
 const STEP_BYTES: u64 = 16 << 20;
 /// A server may be about to follow a timeline whose history it has just received.
 const MARGIN: Duration = Duration::from_secs(1);
+/// A standby site follows a new timeline within this time, unless it needs a repair.
+const DIVERGED_AFTER: Duration = Duration::from_secs(5);
 /// The interval at which the settings of the two sites are compared.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -66,6 +68,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                     log::warn!("{error}");
                 }
                 (link.lag_bytes, link.lag_seconds) = lag.measure(page, other.as_ref());
+                link.diverged = lag.is_diverged(page, other.as_ref());
                 let replay_age = snapshot.server.info.as_ref().and_then(|info| info.lag_seconds);
                 link.lag_seconds = link.lag_seconds.or(replay_age.filter(|_| page.site.follows()));
                 if let Some(other) = other
@@ -133,10 +136,10 @@ fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
     let own = page.member(page.node_id).and_then(|own| Address::parse(&own.pg_address).ok());
     let follows =
         |id| page.presence(id).is_some_and(|presence| presence.timeline == other.timeline);
-    // Once all servers follow, none has WAL of this site whose end is unknown.
     let all_follow =
         page.members.iter().all(|member| follows(member.id) || page.is_witness(member.id));
-    let end = site.end.or((site.follows() && all_follow).then_some(NO_WAL));
+    let may_give_up = all_follow && page.cluster_version >= Some(Version::V1_3);
+    let end = if may_give_up { end_after_following(site, other.timeline) } else { site.end };
     if let Some(own) = own.filter(|_| (&site.servers, site.end) != (&other.servers, end)) {
         // With the primary first, the WAL receiver does not wait for a lost one.
         let next = Site { servers: other.servers.clone(), end, ..site.with_role(site.role) };
@@ -164,9 +167,18 @@ struct Lag {
     received: (u32, u64),
     /// A position of the primary site with its time, which stays until the standby site is there.
     mark: Option<((u32, u64), Instant)>,
+    /// Since when the two timelines differ.
+    apart_since: Option<Instant>,
 }
 
 impl Lag {
+    /// After [`Lag::measure`].
+    fn is_diverged(&mut self, page: &Page, other: Option<&SiteView>) -> bool {
+        let is_apart = other.is_some() && page.site.streams && self.received.0 != self.written.0;
+        self.apart_since = is_apart.then(|| self.apart_since.unwrap_or_else(Instant::now));
+        self.apart_since.is_some_and(|since| since.elapsed() >= DIVERGED_AFTER)
+    }
+
     fn measure(&mut self, page: &Page, other: Option<&SiteView>) -> (Option<u64>, Option<f64>) {
         if self.follows != page.site.follows() || page.site.other.is_empty() {
             *self = Lag { follows: page.site.follows(), ..Lag::default() };

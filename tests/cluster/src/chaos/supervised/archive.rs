@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::chaos::Mode;
 use crate::chaos::options;
-use crate::check::{await_value, equal};
+use crate::check::equal;
 use crate::{Cluster, Failure, Result, wait_for};
 
 const BACKUP: &str = "backup";
@@ -46,13 +46,13 @@ pub fn check_restore(cluster: &mut Cluster, primary: u32) -> Result<()> {
     node.copy_of(&backup)?;
     let settings = options(1, Mode::Async, true).postgresql;
     let target = format!("archive_mode = off\nrecovery_target_timeline = '0x{}'", &last[..8]);
-    node.configure(false, &format!("{settings}\nfsync = off\n{target}"))?;
+    node.configure(false, &format!("{settings}\nfsync = off\nhot_standby = off\n{target}"))?;
     for file in ["postgresql.auto.conf", "standby.conf", "recovery.signal"] {
         node.account.write_file(&node.data().join(file), "")?;
     }
-    node.start()?;
+    node.spawn()?;
     wait_for("the restore has ended", AT_MOST, || {
-        await_value(node, "SELECT pg_is_in_recovery()", "f").map(Some)
+        node.session().map(|_| Some(())).map_err(|_| Failure::new(node.log_tail(15)))
     })?;
     equal(node.session()?.value(ROWS)?, rows, "the backup with the archive, and the primary")
 }
