@@ -233,7 +233,7 @@ fn a_server_is_empty_only_if_it_has_nothing_but_what_initdb_creates() -> Result<
     db2.as_owner("mkdir /var/lib/shop/space")?;
     db1.as_owner(START_SERVER)?;
     let dry_run = format!("pgraftctl init --dry-run --join {}", db1.init()?);
-    db2.await_autovacuum()?;
+    db2.sql("template1", "ANALYZE")?;
     db2.sql("postgres", "ALTER ROLE CURRENT_USER PASSWORD 'new'; CREATE TEMP TABLE gone ()")?;
 
     let subscribe = "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p \

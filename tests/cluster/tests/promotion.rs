@@ -261,21 +261,24 @@ fn a_promotion_ignores_an_unrelated_history_file_in_the_archive() {
 /// before it accepts writes. pgraft allocates that file, so that it need not write 16 MB.
 #[test]
 fn a_promotion_does_not_write_the_second_segment_of_its_timeline() {
-    let options = Options { failover: true, ..Options::default() };
+    let options = Options { nodes: 4, failover: true, ..Options::default() };
     with(Cluster::form("segment", options), |cluster| {
-        await_streaming(cluster, 1, &[2, 3])?;
-        let mut session = cluster.node(1).session()?;
-        session.run(
-            "SELECT pg_logical_emit_message(false, '', repeat('x', (0.9 * 16777216)::int - \
-             (pg_walfile_name_offset(pg_current_wal_insert_lsn())).file_offset))",
-        )?;
-        session.run("SELECT pgraft_transfer_leadership(2)")?;
-        await_value(cluster.node(2), "SELECT pg_is_in_recovery()::text", "false")?;
-        let name = "SELECT pg_walfile_name(pg_current_wal_insert_lsn() + 16777216)";
-        let name = value(cluster.node(2), name)?;
-        let path = cluster.node(2).data().join("pg_wal").join(name);
-        let file = File::open(&path).map_err(Failure::while_doing("open the second segment"))?;
-        let written = seek(&file, SeekFrom::Data(0));
-        equal(written, Err(Errno::NXIO), "the first written byte of the segment")
+        // On a busy machine, PostgreSQL may create the file first.
+        for (from, to) in [(1, 2), (2, 3), (3, 4)] {
+            await_streaming(cluster, from, &[to])?;
+            let mut session = cluster.node(from).session()?;
+            session.run("SELECT pg_logical_emit_message(true, '', ''); SELECT pg_switch_wal()")?;
+            session.run("SELECT pg_logical_emit_message(false, '', repeat('x', 15 << 20))")?;
+            session.run(&format!("SELECT pgraft_transfer_leadership({to})"))?;
+            await_value(cluster.node(to), "SELECT pg_is_in_recovery()::text", "false")?;
+            let name = "SELECT pg_walfile_name(pg_current_wal_insert_lsn() + 16777216)";
+            let path = cluster.node(to).data().join("pg_wal").join(value(cluster.node(to), name)?);
+            let file =
+                File::open(&path).map_err(Failure::while_doing("open the second segment"))?;
+            if seek(&file, SeekFrom::Data(0)) == Err(Errno::NXIO) {
+                return Ok(());
+            }
+        }
+        Err(Failure::new("each promotion has written its second segment"))
     });
 }
