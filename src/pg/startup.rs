@@ -96,7 +96,7 @@ pub(super) fn end_restore_command() {
     // would never go on if that child were stopped.
     let name = |pid: i32| std::fs::read(format!("/proc/{pid}/comm")).ok();
     for shell in sys::children(startup).into_iter().filter(|child| name(*child) != name(startup)) {
-        log::warn!("ending restore_command, because it delays the failover");
+        log::warn!("ending restore_command, because it takes too long");
         kill_descendants(shell);
         send(startup, shell);
     }

@@ -43,8 +43,17 @@ pub(super) fn lead(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
         (other.timeline, other.wal_lsn.saturating_sub(BEHIND_BYTES_MAX))
             > (own.timeline, own.wal_lsn)
     };
-    match now.successor().filter(|node| is_fit(*node)) {
-        Some(node) if !is_fit(now.node) || (!is_named && is_ahead(node)) => {
+    // Both sites can get the last WAL of this one only from its leader.
+    let has_last_wal = |node: NodeId| {
+        let other = now.report_of(node);
+        site.end.is_some_and(|end| {
+            (own.timeline, own.wal_lsn) < (end.timeline, end.ends)
+                && (other.timeline == end.timeline && other.wal_lsn >= end.ends)
+        })
+    };
+    let last = now.voters.iter().copied().find(|node| has_last_wal(*node) && now.is_alive(*node));
+    match last.into_iter().chain(now.successor()).find(|node| is_fit(*node)) {
+        Some(node) if !is_fit(now.node) || has_last_wal(node) || (!is_named && is_ahead(node)) => {
             Some(Action::TransferLeadership(node))
         }
         _ => (!is_named && own.pg_role == Some(PgRole::Standby))

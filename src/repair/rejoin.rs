@@ -11,6 +11,9 @@ use crate::lsn::Lsn;
 /// So often `pg_rewind` is tried for an unknown reason before the whole primary is copied.
 const REWINDS_MAX: u32 = 5;
 
+/// Part of the refusal to undo commits that nobody has given up.
+pub const AFTER_PROMOTION: &str = "commits from after the promotion of the other site";
+
 /// What a repair is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Goal {
@@ -70,7 +73,7 @@ pub fn next(request: &Request, facts: &Facts, progress: &Progress) -> Next<Outco
 /// WAL to the standbys, so that none needs a rewind.
 pub fn demote(facts: &Facts) -> Next<()> {
     let mut facts = facts.clone();
-    let steps = [Step::Stop(Shutdown::Fast), Step::KeepUnarchived, Step::ConfigureAlone];
+    let steps = [Step::Stop(Shutdown::Prompt), Step::KeepUnarchived, Step::ConfigureAlone];
     steps.into_iter().try_for_each(|step| facts.run(step))
 }
 
@@ -155,7 +158,8 @@ impl Repair<'_> {
         }
         if !request.may_copy {
             return refuse(
-                "a new copy of the primary is needed, but auto_clone_enabled is off",
+                "a new copy of the primary is needed, but auto_clone_enabled is off: make one with \
+                 `pgraftctl reinit`",
                 "",
             );
         }
@@ -180,9 +184,8 @@ impl Repair<'_> {
             };
             return refuse(
                 format!(
-                    "this site {what} commits from after the promotion of the other site: undo \
-                     them with `pgraftctl site demote --force`, or those of the other site with \
-                     `pgraftctl site promote --force`"
+                    "this site {what} {AFTER_PROMOTION}: undo them with `pgraftctl site demote \
+                     --force`, or those of the other site with `pgraftctl site promote --force`"
                 ),
                 "",
             );
@@ -276,7 +279,7 @@ impl Repair<'_> {
                 "",
             );
         }
-        self.facts.run(Step::Stop(Shutdown::Fast))?;
+        self.facts.run(Step::Stop(Shutdown::Prompt))?;
         if is_first {
             loses_nothing = self.prepare_rewind()?;
             self.facts.run(Step::Rewind { recovers: true })?;
@@ -366,7 +369,6 @@ impl Repair<'_> {
     fn copies_instead(&mut self, is_hopeless: bool) -> Next<bool> {
         // After a successful rewind only the configuration has to be repeated.
         if self.progress.stage == Stage::Configuring
-            || !self.request.may_copy
             || bugs::on(Bug::RewindForEver)
             || self.is_exiting()?
         {
@@ -404,7 +406,7 @@ impl Repair<'_> {
         // This server may have become the primary during the copy.
         self.confirm_primary()?;
         if is_whole {
-            self.facts.run(Step::Stop(Shutdown::Fast))?;
+            self.facts.run(Step::Stop(Shutdown::Prompt))?;
             loses_nothing = self.save_wal()?;
             self.confirm_primary()?;
         }

@@ -98,8 +98,8 @@ pub enum Question {
     Restores,
     /// Whether the primary has the WAL from here on.
     PrimaryHasWal(Lsn),
-    /// Whether the server runs as a primary whose WAL ends here on this timeline, has nothing left
-    /// to archive, and has no replication slots of users, which only a rewind removes.
+    /// Whether the server runs as a primary whose WAL ends here on this timeline, and has no
+    /// replication slots of users, which only a rewind removes.
     EndsAt(u32, Lsn),
     /// Whether another server of this site answers, or it has no other.
     SiteHasOtherServer,
@@ -116,7 +116,9 @@ pub enum Question {
 pub enum Shutdown {
     /// With a checkpoint.
     Fast,
-    /// Without one.
+    /// The same, but it waits only briefly for standbys, and not for the archive.
+    Prompt,
+    /// Without a checkpoint.
     Immediate,
 }
 

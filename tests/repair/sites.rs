@@ -57,6 +57,9 @@ fn world(case: &mut Case) -> Vec<SiteView> {
     if case.has("own_wal_left") {
         west.site.end = Some(Switch { timeline: 12, ends: 0x50 });
     }
+    if case.has("second_forked") {
+        (west.timeline, west.history) = (12, vec![end]);
+    }
     west.roles.priority = u32::from(!case.has("no_candidate"));
     second.roles.delay_ms = u32::from(case.has("second_delayed"));
     let east = east.map(|role| {
@@ -67,6 +70,9 @@ fn world(case: &mut Case) -> Vec<SiteView> {
         east.timeline += u32::from(case.has("other_timeline"));
         if case.has("same_number") {
             (east.timeline, east.history) = (2, vec![Switch { timeline: 1, ends: 0x20 }]);
+        }
+        if case.has("second_forked") {
+            (east.timeline, east.history) = (west.timeline, west.history.clone());
         }
         let has_end = role == SiteRole::Standby && !case.has("no_end");
         east.site.end = has_end.then_some(Switch { timeline: 1, ends: 0x100 });

@@ -85,11 +85,18 @@ fn shared_files() -> SharedFiles {
     SharedFiles { present: Some(present), ledger, restarts, checked: None }
 }
 
+/// Whether the label of a backup is still there. A rewound server has one, too, but also its WAL.
+fn is_backup() -> bool {
+    let label = std::fs::read(guc::data_directory().join("backup_label"));
+    label.is_ok_and(|label| !String::from_utf8_lossy(&label).contains("METHOD: pg_rewind"))
+}
+
 fn recovery(role: Option<PgRole>) -> Recovery {
     if role != Some(PgRole::Standby) {
         return Recovery::default();
     }
     let is_paused = facts::recovery_is_paused();
+    let is_restoring_file = startup::restoring_pid().is_some();
     Recovery {
         is_standby: facts::has_standby_signal(),
         has_reached_end_of_wal: receiver::has_reached_end_of_wal(),
@@ -98,7 +105,8 @@ fn recovery(role: Option<PgRole>) -> Recovery {
         low_setting: is_paused.then(configuration::low_setting).flatten(),
         has_target: facts::has_recovery_target(),
         has_fixed_timeline: startup::has_fixed_timeline(),
-        is_restoring_file: startup::restoring_pid().is_some(),
+        is_restoring_file,
+        needs_archive: is_restoring_file && is_backup(),
         is_delaying: startup::is_delaying(),
         lacks_space: wal_segment::lacks_space(),
         // SAFETY: reads a flag in shared memory under its spinlock.

@@ -4,10 +4,19 @@ use super::{Next, REPEAT, SiteChange, SiteView, Sites, Step, Until};
 use crate::bugs::{self, Bug};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{Site, SiteRole};
+use crate::lsn::Lsn;
 use crate::repair::{caught, refuse};
 
 /// A forced promotion leaves so many timelines to failovers of the other site, which may still run.
-const SKIPPED_TIMELINES: u32 = 10;
+/// The sites differ in this, because two timelines of one number that begin at the same LSN could
+/// not be told apart. The name of the other site is empty after a detach.
+fn skipped_timelines(own: &str, other: &str) -> u32 {
+    match other {
+        "" => 30 + own.bytes().map(u32::from).sum::<u32>() % 10,
+        _ if own > other => 10,
+        _ => 20,
+    }
+}
 
 impl Sites {
     pub(super) fn execute(&mut self, change: &SiteChange) -> Next<String> {
@@ -60,16 +69,14 @@ impl Sites {
     fn promote(&mut self, force: bool) -> Next<String> {
         // This takes long if the last primary is lost, and the other site goes on meanwhile.
         if self.own.site.role == SiteRole::Demoting {
-            self.facts.wait(&self.own.servers, Until::Demoted)?;
+            self.own = self.facts.wait(&self.own.servers, Until::Demoted)?;
+            self.plan_promotion(force)?;
         }
         let other = self.other.clone().ok().filter(|other| other.leads);
         let other = other.map(|other| self.stop_writes(&other)).transpose()?;
         let own = self.facts.wait(&self.own.servers, Until::Demoted)?;
-        // An unknown end of this site's WAL does not matter if it has followed the other since.
-        let has_followed = self.other.as_ref().is_ok_and(|other| !other.site.follows())
-            && own.site.generation == self.own.site.generation;
-        let may_lack_commits = (other.is_some() && self.obstacle().is_some())
-            || (own.site.end.is_none() && !has_followed);
+        let may_lack_commits =
+            (other.is_some() && self.obstacle().is_some()) || own.site.end.is_none();
         if may_lack_commits && !force {
             return refuse(format!("site {} has lost its last primary", own.name), REPEAT);
         }
@@ -112,6 +119,7 @@ impl Sites {
     ) -> Next<String> {
         let Sites { facts, own, .. } = self;
         let (mut generation, mut timeline, mut complete) = (claim.generation, own.timeline, None);
+        let mut end_of_other = None;
         // The link may have returned meanwhile.
         if is_reached || facts.ask(&claim.servers)?.is_ok_and(|other| other.leads) {
             let other = facts.wait(&claim.servers, Until::Leader)?;
@@ -130,7 +138,11 @@ impl Sites {
                     Err(_) if force => None,
                     leader => Some(leader?),
                 };
+            } else if let Some(end) = other.site.end.filter(|end| end.timeline == own.timeline) {
+                // Whatever else is lost, this is on its way.
+                let _ = caught(facts.wait(&own.servers, Until::Near(end.timeline, Lsn(end.ends))))?;
             }
+            end_of_other = other.site.end;
         }
         let (best, outcome) = match complete {
             Some(leader) => (leader, "nothing is lost".to_owned()),
@@ -138,10 +150,15 @@ impl Sites {
                 // The other site may have been promoted without the knowledge of this one.
                 // The generation also tells that site up to which time its commits are given up.
                 generation = (generation + 1).max(facts.unix_ms.saturating_sub(1));
-                // Two timelines of one number that begin at the same LSN could not be told apart.
-                timeline += SKIPPED_TIMELINES * if own.name > claim.other { 1 } else { 2 };
+                timeline += skipped_timelines(&own.name, &claim.other);
                 let (best, _) = self.most_advanced()?;
-                let outcome = format!("WAL of the other site after {} is lost", best.lsn);
+                let outcome = match end_of_other {
+                    _ if self.is_rival(&best) => {
+                        "the commits that only the other site has are undone".to_owned()
+                    }
+                    Some(end) if best.has(end) => "it has all commits of the other site".to_owned(),
+                    _ => format!("WAL of the other site after {} is lost", best.lsn),
+                };
                 (best, outcome)
             }
         };

@@ -282,9 +282,10 @@ impl Sites {
             other = facts.views.to(Step::Await(view.servers.clone(), Until::Named))?.or(other);
         }
         // This site may be about to follow a new primary there.
-        if let (SiteChange::Promote { .. }, Ok(other)) = (change, &other)
+        if let (SiteChange::Promote { force }, Ok(other)) = (change, &other)
             && own.site.follows()
             && own.cannot_reach(other)
+            && !(*force && own.has_forked(other))
         {
             let until = Until::Near(other.timeline, Lsn(0));
             own = facts.views.to(Step::Await(own.servers.clone(), until))??;
@@ -292,8 +293,16 @@ impl Sites {
         Ok(Sites { facts, own, other, is_stranger })
     }
 
+    /// Whether the promotion of this server would undo commits of the other site, which answers.
+    fn is_rival(&self, server: &SiteView) -> bool {
+        let is_known = |view: &SiteView| view.timeline == 1 || !view.history.is_empty();
+        let is_other = |other: &SiteView| is_known(other) && server.has_forked(other);
+        is_known(server) && self.other.as_ref().is_ok_and(is_other)
+    }
+
     /// The candidate with the most WAL, and the servers that do not answer. A former leader may
-    /// have more WAL than the present one.
+    /// have more WAL than the present one. If the other site answers, a server with other commits
+    /// comes first, because ramd has kept those for the user's decision.
     fn most_advanced(&mut self) -> Next<(SiteView, Vec<Address>)> {
         let (mut able, mut silent) = (Vec::new(), Vec::new());
         for server in &self.own.servers {
@@ -304,7 +313,7 @@ impl Sites {
         }
         let contenders = able.iter().map(|view| Contender {
             node: view.node,
-            epoch: view.timeline.into(),
+            epoch: (u64::from(self.is_rival(view)) << 32) + u64::from(view.timeline),
             lsn: view.lsn.0,
             leads: view.leads,
             ..Contender::default()

@@ -65,35 +65,29 @@ impl Sites {
             }
         };
         let theirs = &other.name;
-        let has_no_end =
-            |site: &SiteView| site.site.role == SiteRole::Standby && site.site.end.is_none();
         // This site will never get WAL that its timeline has left behind.
-        let is_passed = |end: Option<Switch>| {
-            end.is_some_and(|end| {
-                !own.has(end) && (end.timeline < own.timeline || !other.site.follows())
-            })
-        };
+        let is_passed =
+            |end: Switch| !own.has(end) && (end.timeline < own.timeline || !other.site.follows());
+        let has_no_end =
+            |site: &&SiteView| site.site.role == SiteRole::Standby && site.site.end.is_none();
+        let has_more = |site: &&SiteView| has_no_end(site) || site.site.end.is_some_and(is_passed);
         Some(if !other.leads {
             format!("site {theirs} has no leader")
         } else if !other.is_named && other.site.role != SiteRole::Standby {
             format!("site {theirs} has no primary")
         } else if let Some(site) =
-            [other, own].into_iter().find(|site| other.site.follows() && has_no_end(site))
+            [other, own].into_iter().find(has_no_end).filter(|_| other.site.follows())
         {
             format!("site {} has lost its last primary", site.name)
         } else if own.cannot_reach(other) || own.has_forked(other) {
             format!("this site does not follow timeline {} of site {theirs}", other.timeline)
-        } else if let Some(site) = [other, own].into_iter().find(|site| is_passed(site.site.end)) {
-            format!(
-                "a server of site {} has not followed yet, and may have other commits",
-                site.name
-            )
         } else {
-            return None;
+            let name = &[other, own].into_iter().find(has_more)?.name;
+            format!("a server of site {name} has not followed yet, and may have other commits")
         })
     }
 
-    fn plan_promotion(&mut self, force: bool) -> Next<String> {
+    pub(super) fn plan_promotion(&mut self, force: bool) -> Next<String> {
         let (own, name) = (&self.own, self.own.name.clone());
         if !own.site.follows() {
             return refuse(
@@ -150,7 +144,17 @@ impl Sites {
             .filter(|bytes| *bytes > 0)
             .map_or(String::new(), |bytes| format!(" (at least {bytes} bytes)"));
         let (best, silent) = self.most_advanced()?;
-        let mut loss = format!("its WAL after {}{known} is lost{time}", best.lsn);
+        let mut loss = match &self.other {
+            Ok(other) if self.is_rival(&best) => {
+                format!("the commits that only site {} has are undone", other.name)
+            }
+            Ok(other)
+                if !other.site.follows() && other.is_named && best.timeline == other.timeline =>
+            {
+                "the commits that only that server has are lost".to_owned()
+            }
+            _ => format!("its WAL after {}{known} is lost{time}", best.lsn),
+        };
         for server in silent {
             loss += &format!("; WARNING: {server} may have more, so start it first if you can");
         }

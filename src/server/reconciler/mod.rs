@@ -8,12 +8,14 @@
 //! - here: the plan as a whole, and promotion
 //! - `server`: what is observed
 //! - `replication`: where a standby receives WAL from, and the pause of replication
+//! - `archive`: the limit for `restore_command`
 //! - `synchronous`: the standbys for which commits wait
 //! - `senders`: which WAL senders serve members
 //! - `slots`, `logical`: physical replication slots, and logical failover slots; with `consumers`
 //! - `shared`: the settings of the cluster
 //! - `command`: changes that need a database connection
 
+mod archive;
 mod command;
 mod consumers;
 mod logical;
@@ -65,8 +67,6 @@ const ADMIN_WORKER_MAX: Duration = Duration::from_secs(10);
 /// PostgreSQL accepts a request for promotion within a millisecond. It misses a request only while
 /// its startup process starts.
 const PROMOTION_REQUEST_MAX: Duration = Duration::from_millis(250);
-/// While the cluster waits for this server, the WAL archive gets so long to deliver something.
-const ARCHIVE_MAX: Duration = Duration::from_secs(2);
 
 /// Something that the worker does at once, without a database connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -245,8 +245,7 @@ pub struct Reconciler {
     reported: ServerReport,
     reported_blocker: Blocker,
     check_now_since_ns: Option<u64>,
-    /// While the cluster waits for this standby: the end of its replay, and since when it is there.
-    awaited: Option<(u64, u64)>,
+    restore_limit: archive::RestoreLimit,
 }
 
 impl Reconciler {
@@ -485,7 +484,9 @@ impl Reconciler {
             DesiredRole::Unchanged if is_standby => Some(Retention::KeepNothing),
             DesiredRole::Unchanged => Some(Retention::KeepWal),
         };
-        self.limit_restore(matches!(role, DesiredRole::Primary { .. }), server, to_do);
+        if self.restore_limit.is_over(role, server) {
+            to_do.actions.push(Action::EndRestoreCommand);
+        }
         if let Some(ms) = desired.delay_ms {
             replication::delay(ms, server, to_do);
         }
@@ -538,20 +539,6 @@ impl Reconciler {
             slots::keep(wanted, self.primary_slots.kept_lsn, server, to_do);
         }
         self.consumers.plan(&desired, self.is_report_requested, server, to_do);
-    }
-
-    /// Ends a `restore_command` that delays a failover: the archive may be lost with the primary.
-    fn limit_restore(&mut self, is_named: bool, server: &Server, to_do: &mut Changes) {
-        let is_awaited = server.is_standby()
-            && server.recovery.is_standby
-            && (is_named || server.saved.restore_command.is_some());
-        let same = self.awaited.filter(|(lsn, _)| *lsn == server.record_lsn);
-        let (lsn, since_ns) = same.unwrap_or((server.record_lsn, server.now_ns));
-        self.awaited = is_awaited.then_some((lsn, since_ns));
-        let is_late = server.now_ns - since_ns >= ARCHIVE_MAX.as_nanos() as u64;
-        if is_awaited && is_late && server.recovery.is_restoring_file {
-            to_do.actions.push(Action::EndRestoreCommand);
-        }
     }
 
     /// Requests the promotion, or speeds up one that was requested.

@@ -1,6 +1,6 @@
 //! A cluster that follows another one (docs/operations/second-site.md).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{SOON, await_did, await_value, await_version, equal, expect};
@@ -165,7 +165,8 @@ fn a_planned_move_loses_nothing_and_needs_no_rewind() {
         let ledger = writers.stop()?;
         let pause =
             ledger.acks().windows(2).map(|pair| pair[1].acked_ns.abs_diff(pair[0].acked_ns)).max();
-        println!("no commit for {} ms", pause.unwrap() / 1_000_000);
+        // Less than the limit of a wait for WAL.
+        expect(pause < Some(15_000_000_000), || format!("no commit for {pause:?} ns"))?;
         let verdict = ledger.compare(east.cluster.node(east.cluster.await_primary(SOON)?))?;
         expect(verdict.is_one_history() && verdict.lost.is_empty(), || format!("{verdict:?}"))?;
         equal(east.did("rewind") + west.did("rewind"), 0, "rewinds")
@@ -260,6 +261,35 @@ fn a_move_in_quorum_mode_keeps_its_promise_while_the_standbys_lack_the_commits()
         west.start(leader)?;
         west.write(2)?;
         west.has("1 2")
+    });
+}
+
+#[test]
+fn a_site_is_promoted_although_only_its_returned_primary_has_the_last_wal() {
+    with_sites("last-wal", Options::default(), |east, west| {
+        let receivers = |node: &Node| {
+            let all = node.processes().into_iter();
+            Vec::from_iter(all.filter(|process| process.title().contains(" walreceiver")))
+        };
+        let paused = Vec::from_iter(
+            [&*east, &*west]
+                .into_iter()
+                .flat_map(|site| site.cluster.running().flat_map(receivers)),
+        );
+        paused.iter().for_each(|receiver| receiver.pause());
+        east.write(1)?;
+        // Standbys that hang do not delay the demotion for long.
+        let began = Instant::now();
+        east.first().change(&["site", "demote", "--yes"])?;
+        expect(began.elapsed() < SOON, || format!("it took {:?}", began.elapsed()))?;
+        east.kill(1);
+        // The end of a receiver restarts its server, which loses what is on its way.
+        paused.into_iter().for_each(Process::kill);
+        east.leader()?;
+        east.start(1)?;
+        east.has("1")?;
+        wait_for("a promotion", 2 * SOON, || west.first().change(PROMOTE).map(Some))?;
+        west.has("1")
     });
 }
 

@@ -8,6 +8,7 @@ use pgraft_cluster::check::{
     SOON, await_log, await_process, await_trouble, equal, expect, pause_sender,
 };
 use pgraft_cluster::{Cluster, Failure, Options, Result, Stop, wait_for, with};
+use rustix::process::Signal;
 
 const AT_MOST: Duration = Duration::from_secs(10);
 const QUORUM: &str = "synchronous_mode = quorum\n";
@@ -94,6 +95,18 @@ fn a_hanging_archive_delays_neither_the_promotion_nor_the_other_standby() {
             equal(left.filter(|title| title.contains("sleep")).count(), 0, "commands that are left")
         });
     }
+}
+
+#[test]
+fn a_standby_streams_again_although_a_call_of_restore_command_hangs() {
+    let hangs = "restore_command = 'rmdir ../../once && sleep 100'\n";
+    with(formed("takeover-restore", "", hangs), |cluster| {
+        let once = cluster.make_folder("once")?;
+        await_process(cluster.node(3), "walreceiver")?.signal(Signal::TERM);
+        wait_for("the command hangs", SOON, || Ok((!once.exists()).then_some(())))?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
+        wait_for("the row", 2 * SOON, || Ok(cluster.node(3).session()?.value("TABLE t")?)).map(drop)
+    });
 }
 
 #[test]

@@ -18,12 +18,15 @@ use crate::base::files;
 use crate::base::program::Program;
 use crate::observe::configuration::loads_pgraft;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
-use crate::observe::server_log;
 use crate::observe::sql::{Target, first_value, query};
+use crate::observe::{control_data, server_log};
 
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The processes of a killed postmaster end by themselves, unless they are stopped.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
+/// In [`Shutdown::Prompt`], standbys get so long to receive the last WAL.
+const SENDERS_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the server and waits until it accepts connections. Returns what was done.
@@ -133,7 +136,7 @@ pub fn stop(daemon: &Daemon, server: &Server, shutdown: Shutdown) -> Result<Stri
         let fast = (Signal::SIGINT, daemon.settings.stop_timeout, "stopped");
         let immediate = (Signal::SIGQUIT, IMMEDIATE_TIMEOUT, "stopped by an immediate shutdown");
         let attempts: &[_] = match shutdown {
-            Shutdown::Fast => &[fast, immediate],
+            Shutdown::Fast | Shutdown::Prompt => &[fast, immediate],
             Shutdown::Immediate => &[immediate],
         };
         let has_ended = || server.postmaster().is_none_or(|now| now.pid != postmaster.pid);
@@ -141,6 +144,11 @@ pub fn stop(daemon: &Daemon, server: &Server, shutdown: Shutdown) -> Result<Stri
             // A stopped process reacts to SIGKILL only.
             !is_stopped(postmaster.pid) && {
                 send(postmaster.pid, *signal);
+                let is_prompt = shutdown == Shutdown::Prompt && *signal == Signal::SIGINT;
+                if is_prompt && !wait_until(daemon, SENDERS_TIMEOUT, has_ended) {
+                    hurry(daemon, server, *timeout, has_ended);
+                    return has_ended();
+                }
                 wait_until(daemon, *timeout, has_ended)
             }
         });
@@ -158,6 +166,21 @@ pub fn stop(daemon: &Daemon, server: &Server, shutdown: Shutdown) -> Result<Stri
     }
     end_orphans(daemon, server)?;
     Ok(done.to_owned())
+}
+
+/// Ends the WAL senders of a server that shuts down, and waits only until it has its checkpoint.
+fn hurry(daemon: &Daemon, server: &Server, timeout: Duration, has_ended: impl Fn() -> bool) {
+    let is_sender = |pid: &i32| {
+        fs::read_to_string(format!("/proc/{pid}/cmdline"))
+            .is_ok_and(|it| it.contains(" walsender "))
+    };
+    server.processes().into_iter().filter(is_sender).for_each(|pid| send(pid, Signal::SIGTERM));
+    let deadline = Instant::now() + timeout;
+    while !wait_until(daemon, CHECKPOINT_INTERVAL, &has_ended)
+        && !control_data::read(server).is_ok_and(|control| control.is_shut_down())
+        && Instant::now() < deadline
+        && !daemon.is_exiting()
+    {}
 }
 
 /// Stops the server while no daemon runs. The shutdown of the machine ends what remains.

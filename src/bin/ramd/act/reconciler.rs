@@ -155,10 +155,11 @@ impl Reconciler {
     /// Replaces the data of this standby by a new copy of the primary.
     fn reinitialize(&mut self, reason: &str) -> Result<String> {
         let primary = self.search.find(&self.daemon, self.monitor.latest().primary_id())?;
-        let (from, request) = (primary.id, rejoin::request(&self.daemon.settings, Goal::Reinit));
+        let (from, request) =
+            (primary.to_string(), rejoin::request(&self.daemon.settings, Goal::Reinit));
         self.repair(Ok(primary), reason, &request)?;
         let started = self.act("start", reason, Reconciler::start_for_user)?;
-        Ok(format!("copied node {from}; {started}"))
+        Ok(format!("copied {from}; {started}"))
     }
 
     /// Takes up a copy that the end of ramd has interrupted, if another node is the primary.

@@ -17,6 +17,7 @@ use pgraft::tls::Identity;
 use super::{Api, settings};
 use crate::act::unarchived;
 use crate::base::clock::unix_ms;
+use crate::base::error::SqlError;
 use crate::model::answer::Examination;
 use crate::model::finding::Finding;
 use crate::model::reporter::Disk;
@@ -30,6 +31,7 @@ use crate::report::status::Status;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Less free space is a finding.
 const DISK_FREE_MIN: u64 = 1 << 30;
+const NO_PRIVILEGE: &str = "42501";
 const EXPIRY_DAYS: u64 = 30;
 const DAY_SECONDS: u64 = 86_400;
 
@@ -119,7 +121,12 @@ fn findings(api: &Api) -> Vec<Finding> {
             Ok(rows) => found.extend(rows.into_iter().filter_map(from_row)),
             Err(error) => found.push(Finding::new(
                 format!("ramd cannot examine the server: {error}"),
-                "Grant pg_monitor and SELECT on pg_hba_file_rules to its role.",
+                match error {
+                    SqlError::Server { ref sqlstate, .. } if sqlstate == NO_PRIVILEGE => {
+                        "Grant pg_monitor and SELECT on pg_hba_file_rules to its role."
+                    }
+                    _ => LOGS,
+                },
             )),
         }
     }

@@ -28,7 +28,6 @@ pub fn ends_at(daemon: &Daemon, timeline: u32, lsn: Lsn) -> Result<bool> {
     let sql = format!(
         "SELECT pg_current_wal_insert_lsn() = '{lsn}' \
          AND pg_walfile_name(pg_current_wal_lsn()) LIKE '{timeline:08X}%' \
-         AND NOT EXISTS (SELECT FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') \
          AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name !~ '^pgraft_') \
          WHERE NOT pg_is_in_recovery()"
     );

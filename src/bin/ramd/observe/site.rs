@@ -69,10 +69,11 @@ pub fn has_other_server(daemon: &Daemon) -> bool {
     servers.is_empty() || ask(daemon, &servers).is_ok()
 }
 
-/// Adds the history of its timeline to an answer, if the server tells it.
-pub fn with_history(daemon: &Daemon, view: SiteView) -> SiteView {
+/// [`ask`], with the history of the timeline if the server tells it.
+pub fn ask_with_history(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
+    let view = ask(daemon, servers)?;
     let history = primary::history(daemon, &view.address, view.timeline).unwrap_or_default();
-    SiteView { history, ..view }
+    Ok(SiteView { history, ..view })
 }
 
 /// The servers of the site that has this one, once it has proven that it has the same data as this

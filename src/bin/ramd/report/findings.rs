@@ -1,7 +1,9 @@
 //! What is wrong in the cluster, and the next command for each problem. `pgraftctl status`,
 //! `pgraftctl doctor` and the web page show these sentences.
 
+use pgraft::cluster::SiteRole;
 use pgraft::primary::goal::NO_STANDBY;
+use pgraft::repair::AFTER_PROMOTION;
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::NodeState;
 
@@ -30,9 +32,14 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             .members
             .iter()
             .find(|member| member.is_primary() && member.state == State::Running);
-        if let Some((problem, command)) = site.problem() {
+        // The leader's error says more than that this site does not follow.
+        let leader = leader.filter(|_| site.follows() && site.streams);
+        let is_explained = leader.is_some()
+            && site.link.diverged
+            && site.link.other_role == Some(SiteRole::Primary);
+        if let Some((problem, command)) = site.problem().filter(|_| !is_explained) {
             add(&problem, command);
-        } else if let Some(leader) = leader.filter(|_| site.follows() && site.streams) {
+        } else if let Some(leader) = leader {
             let own = reporters.iter().find(|own| own.node_id == leader.id);
             let mut problem =
                 format!("{} does not receive WAL from site {}", leader.name, site.other);
@@ -83,6 +90,10 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 };
                 for problem in own.pgraft.server_problems.iter().filter(is_new) {
                     add(&format!("{name}: {problem}"), "pgraftctl doctor");
+                }
+                // Its WAL receiver may stream, although the server cannot replay that WAL.
+                if own.activity.last_error.contains(AFTER_PROMOTION) && !member.is_primary() {
+                    add(&format!("{name}: {}", own.activity.last_error), "");
                 }
                 for mistake in &own.mistakes {
                     add(

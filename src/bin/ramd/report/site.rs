@@ -32,7 +32,7 @@ impl SiteState {
             (true, false) => Some(("no site accepts writes".to_owned(), "pgraftctl site promote")),
             (false, true) => Some(("both sites are primary sites".to_owned(), status)),
             (true, _) if self.link.diverged => {
-                Some(("this site does not follow the primary site".to_owned(), "pgraftctl status"))
+                Some(("this site does not follow the primary site".to_owned(), "pgraftctl doctor"))
             }
             _ if self.link.diverged => {
                 let problem = format!("site {} does not follow the primary site", self.other);

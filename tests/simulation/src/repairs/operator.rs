@@ -26,8 +26,8 @@ pub struct Operator {
     /// The ticks between two commands, and whether some are forced; drawn in the first tick.
     habits: Option<(u64, bool)>,
     next_ms: u64,
-    /// The promotions that have failed since the faults.
-    refusals: u32,
+    /// The last refusal has advised `--force`.
+    needs_force: bool,
 }
 
 impl World {
@@ -92,9 +92,10 @@ impl World {
             (SiteRole::Primary, _) => {}
             (SiteRole::Promoting, _) => self.demote(at, false),
             _ if !is_paired => self.demote(at, false),
-            (_, SiteRole::Primary) if asks => self.demote(at, true),
+            (_, SiteRole::Primary) if asks && self.random.coin() => self.demote(at, true),
+            (_, SiteRole::Primary) if asks => self.command(at, SiteChange::Promote { force: true }),
             (_, SiteRole::Primary) => {}
-            _ => self.command(at, SiteChange::Promote { force: self.operator.refusals >= 3 }),
+            _ => self.command(at, SiteChange::Promote { force: self.operator.needs_force }),
         }
     }
 
@@ -116,9 +117,8 @@ impl World {
                 result => {
                     self.note(|| format!("the command at m{} ends with {result:?}", command.at));
                     self.stats.granted += u64::from(result.is_ok());
-                    let is_promotion = matches!(command.change, SiteChange::Promote { .. });
-                    let counts = is_promotion && self.operator.next_ms > 0 && result.is_err();
-                    self.operator.refusals += u32::from(counts);
+                    self.operator.needs_force =
+                        matches!(result, Err(Halt::Fail(fault)) if fault.hint.contains("--force"));
                 }
             }
         }

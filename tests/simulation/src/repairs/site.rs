@@ -187,7 +187,20 @@ impl World {
 
     fn keep_leader(&mut self, site: usize, mut fit: Vec<usize>) {
         fit.retain(|at| self.machines[*at].data.is_standby);
-        if !fit.is_empty() && fit[0] != self.logs[site].named {
+        let log = &self.logs[site];
+        let position = |at: usize| {
+            let Record { timeline, lsn, .. } = self.machines[at].data.last();
+            (timeline, lsn as u64)
+        };
+        let has_last_wal = |at: &&usize| {
+            log.site.end.is_some_and(|end| {
+                position(log.named) < (end.timeline, end.ends)
+                    && (position(**at).0 == end.timeline && position(**at).1 >= end.ends)
+            })
+        };
+        if let Some(&last) = fit.iter().find(has_last_wal) {
+            self.logs[site].named = last;
+        } else if !fit.is_empty() && fit[0] != log.named {
             self.random.shuffle(&mut fit);
             fit.sort_by_key(|at| self.machines[*at].data.last().timeline);
             self.logs[site].named = fit[fit.len() - 1];

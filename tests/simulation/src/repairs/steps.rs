@@ -45,8 +45,8 @@ impl World {
         match step {
             Step::Record(progress) => machine.progress = progress,
             Step::Refuse(why) => self.ramd(at).refusal = why,
-            Step::Stop(Shutdown::Fast) => self.shut_down(at),
             Step::Stop(Shutdown::Immediate) => machine.crash(),
+            Step::Stop(_) => self.shut_down(at),
             Step::KeepUnarchived if !data.is_standby => machine.unarchived.extend(&data.ready),
             Step::KeepOwnFiles => machine.has_saved_files = !data.lacks_own_files,
             Step::RestoreOwnFiles => data.lacks_own_files &= !machine.has_saved_files,
@@ -201,7 +201,7 @@ impl World {
             Question::PrimaryHasWal(Lsn(lsn)) => asked.map(|()| theirs.oldest as u64 <= lsn),
             Question::EndsAt(timeline, Lsn(lsn)) => works.map(|()| {
                 let is_at_end = (own.last().timeline, own.wal.len() as u64) == (timeline, lsn);
-                machine.runs && !own.is_standby && is_at_end && own.ready.is_empty()
+                machine.runs && !own.is_standby && is_at_end
             }),
             Question::KnowsPrimary => works.map(|()| own.upstream == Some(source)),
             Question::SiteHasOtherServer => {

@@ -16,7 +16,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::model::cluster::SiteLink;
 use crate::observe::settings::{common, differences, in_log};
-use crate::observe::site::{ask, proven_servers, with_history};
+use crate::observe::site::{ask_with_history, proven_servers};
 use crate::observe::sql::{Target, literal, query};
 
 /// A checkpoint may have much to write.
@@ -63,14 +63,8 @@ fn attempt(
     let mut outdated = None;
     let result = repair::run(facts, decide, |step, facts| {
         let outcome = match step {
-            Step::Ask(servers) => {
-                let view = ask(daemon, &servers);
-                return facts.views.add(view.map(|view| with_history(daemon, view)));
-            }
-            Step::Await(servers, until) => {
-                let view = wait(daemon, &servers, until);
-                return facts.views.add(view.map(|view| with_history(daemon, view)));
-            }
+            Step::Ask(servers) => return facts.views.add(ask_with_history(daemon, &servers)),
+            Step::Await(servers, until) => return facts.views.add(wait(daemon, &servers, until)),
             Step::Prove(server) => return facts.proofs.add(proven_servers(daemon, &server)),
             Step::Compare(both) => {
                 return facts.differences.add(differences(daemon, both.each_ref()));
@@ -103,7 +97,7 @@ fn attempt(
 fn wait(daemon: &Daemon, servers: &[Address], until: Until) -> Result<SiteView> {
     let deadline = Instant::now() + until.timeout();
     loop {
-        let answer = ask(daemon, servers);
+        let answer = ask_with_history(daemon, servers);
         let is_over = Instant::now() >= deadline || daemon.is_exiting();
         if is_over || answer.as_ref().is_ok_and(|view| until.holds(view)) {
             return answer;
