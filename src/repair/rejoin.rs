@@ -41,7 +41,7 @@ pub struct Request {
     pub from_standby: bool,
     /// No server could commit while this one is down.
     pub is_needed_for_majority: bool,
-    /// No other server of this standby site could be promoted while this one is repaired.
+    /// No other server of this standby site would run while this one is repaired.
     pub is_last_of_site: bool,
     /// The latest point at which the WAL that this standby site has written itself may end.
     pub site_end: Option<Switch>,

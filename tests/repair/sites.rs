@@ -50,7 +50,9 @@ fn world(case: &mut Case) -> Vec<SiteView> {
         west.lsn = Lsn(0x80);
     }
     let end = Switch { timeline: 1, ends: 0x10 };
-    west.site.end = (west.site.follows() && !case.has("no_own_end")).then_some(end);
+    let own_end = if case.has("was_primary") { end } else { NO_WAL };
+    west.site.end = (west.site.follows() && !case.has("no_own_end")).then_some(own_end);
+    second.site.end = west.site.end;
     if case.has("same_number") {
         (west.timeline, west.history) = (2, vec![end]);
     }
@@ -82,7 +84,8 @@ fn world(case: &mut Case) -> Vec<SiteView> {
     [Some(west), second, east].into_iter().flatten().collect()
 }
 
-fn describe(step: &Step) -> String {
+/// `gives_up`: the site has WAL of its own.
+fn describe(step: &Step, gives_up: bool) -> String {
     let hosts = |servers: &[Address]| Vec::from_iter(servers.iter().map(Address::host)).join(" ");
     match step {
         Step::Ask(servers) => format!("Ask {}", hosts(servers)),
@@ -100,7 +103,7 @@ fn describe(step: &Step) -> String {
             let mut text =
                 format!("Set {}: {}, generation {generation}", server.host(), role.name());
             text += &format!(", other site {other:?}{}", if *streams { "" } else { ", no stream" });
-            text.extend((*end == Some(NO_WAL)).then_some(", its WAL given up"));
+            text.extend((*end == Some(NO_WAL) && gives_up).then_some(", its WAL given up"));
             text.extend(
                 primary.map(|(node, timeline)| format!(", node {node} on timeline {timeline}")),
             );
@@ -129,11 +132,12 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
         let decide = if case.has("dry_run") { site::plan } else { site::next };
         let (mut world, facts) =
             (world(case), Facts { servers: servers("west"), unix_ms: 1000, ..Facts::default() });
+        let has_own_wal = world[0].site.end != Some(NO_WAL);
         result(repair::run(
             facts,
             |facts| decide(&change, facts),
             |step, facts| {
-                let word = case.step(&describe(&step));
+                let word = case.step(&describe(&step, has_own_wal));
                 match step {
                     Step::Ask(servers) => facts.views.add(word.and(ask(&world, &servers))),
                     Step::Await(servers, until) => {

@@ -157,6 +157,9 @@ impl Sites {
                         "the commits that only the other site has are undone".to_owned()
                     }
                     Some(end) if best.has(end) => "it has all commits of the other site".to_owned(),
+                    _ if best.has_not_followed() => {
+                        "all commits of the other site since its promotion are lost".to_owned()
+                    }
                     _ => format!("WAL of the other site after {} is lost", best.lsn),
                 };
                 (best, outcome)

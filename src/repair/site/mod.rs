@@ -110,6 +110,11 @@ impl SiteView {
         end == NO_WAL || ends.any(|it| it.timeline == end.timeline && it.ends >= end.ends)
     }
 
+    /// Whether the server is still on the timeline that its own site has written.
+    fn has_not_followed(&self) -> bool {
+        self.site.end.is_some_and(|end| end.timeline == self.timeline)
+    }
+
     /// Whether this standby site has all that both have written.
     fn has_all(&self, end_of_other: Option<Switch>) -> bool {
         self.site.end.is_none_or(|end| self.has(end))

@@ -153,6 +153,9 @@ impl Sites {
             {
                 "the commits that only that server has are lost".to_owned()
             }
+            _ if best.has_not_followed() => {
+                format!("all its commits since its promotion are lost{time}")
+            }
             _ => format!("its WAL after {}{known} is lost{time}", best.lsn),
         };
         for server in silent {
@@ -163,7 +166,7 @@ impl Sites {
         } else {
             let answers = self.other.as_ref().is_ok_and(|other| other.leads);
             let hint = if answers || self.own.site.other.is_empty() {
-                "If you accept that, add --force."
+                "If this lasts, and you accept the loss, add --force."
             } else {
                 FORCE
             };

@@ -272,6 +272,12 @@ impl Reconciler {
             self.start_backoff.reset();
             self.rejoin_backoff.reset();
         }
+        // A promotion of this site is a decision, too.
+        if snapshot.page.as_ref().is_ok_and(|page| page.is_current() && !page.site.follows())
+            && self.daemon.activity().last_error.contains(repair::AFTER_PROMOTION)
+        {
+            self.daemon.set_last_error(&Ok(()));
+        }
         // A start by other means cancels the stop.
         if snapshot.server.state == ServerState::Running
             && self.daemon.state.get().stopped_by_user

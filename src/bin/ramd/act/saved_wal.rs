@@ -82,6 +82,10 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
     };
     let (found, result) = committed(daemon, server, &wal, timeline, lost.range);
     if result.is_ok() && found.transactions == 0 {
+        // The first segments after the fork may be removed.
+        if lost.range.0 > lost.fork_lsn {
+            return Ok(Saved::NothingNew);
+        }
         log::info!("node {} has all transactions of this server", primary.id);
         return Ok(Saved::NothingLost);
     }

@@ -162,6 +162,12 @@ fn execute(
         Executor::Site(change, servers) => change_site(api, change, servers, operation),
         Executor::Cancel => update_schedule(api, Vec::clear),
     };
+    // The machine may fail before the monitor has seen the pause.
+    if matches!((change, &outcome), (Change::Pause { .. }, Ok(_)))
+        && let Err(error) = api.daemon.state.update(|state| state.paused = true)
+    {
+        log::warn!("{error}");
+    }
     let result = outcome.as_ref().map(|_| ("", false)).map_err(|error| error.message.clone());
     let reason = format!("{} ({requester})", plan.text);
     api.daemon.history.finished(change.name(), &reason, result, started.elapsed());

@@ -39,7 +39,9 @@ pub fn status(cluster: &Cluster) -> String {
         out += &format!("\nversion {version} begins once pgraft {version} runs on {nodes}\n");
     }
     let own = &cluster.reported_by;
-    let error = Some(&own.activity.last_error).filter(|error| !error.is_empty());
+    let is_shown = |error: &&String| cluster.findings.iter().any(|it| it.problem.contains(*error));
+    let error =
+        Some(&own.activity.last_error).filter(|error| !error.is_empty() && !is_shown(error));
     let error = error.map(|error| format!("{}: {error}", own.name));
     let problems: Vec<String> =
         cluster.problems.iter().chain(&error).map(|line| text(line)).collect();

@@ -85,7 +85,7 @@ impl Page {
     }
 
     /// Whether the repair of this server from the other site must wait, because no other server of
-    /// this site could be promoted meanwhile. The leader goes first, so two never begin at once.
+    /// this site would run meanwhile. The leader goes first.
     pub fn is_last_of_site(&self) -> bool {
         let mut others = self
             .members
