@@ -82,6 +82,9 @@ unsafe extern "C-unwind" fn on_event(event: pg_sys::XactEvent::Type, _arg: *mut 
         subscription::after_transaction();
         label::after_transaction();
     }
+    if event == XACT_EVENT_ABORT {
+        session::after_abort();
+    }
 }
 
 /// Whether a transaction that has written is about to be committed or prepared.

@@ -87,6 +87,22 @@ extern "C-unwind" fn begin_session() {
     READ_ONLY.store(true, Ordering::Relaxed);
 }
 
+/// Ends a read-only session after a failed transaction, if this server is no longer a former
+/// primary. A pool does not reconnect by itself. The setting cannot be turned off instead, because
+/// the role or the database may have it, too.
+pub(super) fn after_abort() {
+    let is_open = |shared: &crate::shmem::Shared| shared.page().fence().mode != FenceMode::Closed;
+    // SAFETY: reads a variable of this process. PostgreSQL's handler of the signal only sets flags.
+    unsafe {
+        if READ_ONLY.load(Ordering::Relaxed)
+            && pg_sys::DefaultXactReadOnly
+            && shared::get().is_some_and(is_open)
+        {
+            libc::raise(libc::SIGTERM);
+        }
+    }
+}
+
 /// The log hook, which PostgreSQL calls before it logs a message and sends it to the client. It has
 /// no guard and raises nothing.
 unsafe extern "C-unwind" fn on_log(edata: *mut pg_sys::ErrorData) {

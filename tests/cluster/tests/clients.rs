@@ -132,9 +132,14 @@ fn errors_in_read_only_sessions_tell_clients_to_reconnect() {
         wait_for("the first primary accepts writes again", SOON, || {
             Ok(cluster.node(primary).session()?.run("INSERT INTO t VALUES (1)").ok())
         })?;
+        // The error aborts only the savepoint, so it arrives before the session ends.
+        session.run("BEGIN; SAVEPOINT s")?;
         let refused = session.error("INSERT INTO t VALUES (2)")?;
         equal(refused.sqlstate.as_deref(), Some("25006"), &refused.message)?;
         equal(refused.hint.as_deref(), Some("Reconnect."), &format!("{refused}"))?;
+        // A pool would keep the session for ever. Its end may arrive before the answer.
+        let _ = session.run("ROLLBACK");
+        expect(session.run("SELECT 1").is_err(), || "the read-only session goes on".to_owned())?;
         // The result of the switchover does not matter.
         let _ = asked.join().expect("the requesting thread panicked");
         Ok(())
