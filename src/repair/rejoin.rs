@@ -328,6 +328,17 @@ impl Repair<'_> {
     /// With a source that has more of this server's history, it leaves some, and reports success.
     fn resume_rewind(&mut self) -> Next<bool> {
         let before = self.facts.control()??;
+        let (own, theirs) = (before.position(), self.facts.primary_timeline()??);
+        // This source may undo more than the earlier ones, and the run may be interrupted, too.
+        if let Some((now, earlier)) = departure(&own, &theirs).zip(self.progress.undoes)
+            && now.1 < earlier.1
+            && !before.needs_archive_recovery()
+        {
+            if own.timeline > 1 && own.history.is_empty() {
+                return Ok(false);
+            }
+            self.record(|progress| progress.undoes = Some(now))?;
+        }
         self.facts.run(match before.needs_archive_recovery() {
             // pg_rewind writes the control file last.
             true => Step::Sync,

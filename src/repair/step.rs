@@ -82,7 +82,8 @@ pub enum Question {
     MissingRecord,
     /// Whether the data directory can be renamed, in `outcomes`.
     CanRename,
-    /// Whether the primary is still the primary, in `outcomes`.
+    /// Whether the primary is still the primary, in `outcomes`. It is not if its site was promoted:
+    /// this server may have confirmed commits since, which a copy lacks.
     IsStillPrimary,
     /// Whether the data directory is initialized.
     HasData,

@@ -115,11 +115,12 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
 fn progress(case: &mut Case) -> Progress {
     let stages = [Stage::Rewinding, Stage::Configuring, Stage::Replacing];
     let stage = case.value("stage").unwrap_or_default();
+    let undone = case.value("undone_from").map_or(0x100, |lsn| Lsn::parse(&lsn).unwrap().0);
     Progress {
         stage: stages.into_iter().find(|known| format!("{known:?}") == stage).unwrap_or_default(),
         copying_by: case.value("copying_by"),
         copy_requested: false,
-        undoes: (stage == "Rewinding").then_some((1, 0x100)),
+        undoes: (stage == "Rewinding").then_some((1, undone)),
         unproven_methods: case.all("unproven"),
     }
 }

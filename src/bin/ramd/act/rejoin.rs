@@ -211,8 +211,11 @@ impl<'a> Rejoin<'a> {
     fn check_still_primary(&self) -> Result<()> {
         let primary = self.primary()?;
         let reason = match primary::ask_again(self.daemon, primary) {
-            Ok(now) if now.system_identifier == primary.system_identifier => return Ok(()),
-            Ok(_) => NotPrimary::OtherSystem,
+            Ok(now) if now.system_identifier != primary.system_identifier => {
+                NotPrimary::OtherSystem
+            }
+            Ok(now) if now.is_standby == primary.is_standby => return Ok(()),
+            Ok(_) => NotPrimary::OtherRole,
             Err(reason) => reason,
         };
         Err(Error::PrimaryChanged { node: primary.id, reason })

@@ -141,7 +141,7 @@ pub enum Error {
         .error.as_ref().map_or(String::new(), |error| format!(": {error}"))
     )]
     PromotionIncomplete { node: u32, error: Option<SqlError> },
-    #[error("node {node}, which was copied, is not the primary any more: {reason}")]
+    #[error("node {node}, the source of the repair, is not the primary any more: {reason}")]
     PrimaryChanged { node: u32, reason: NotPrimary },
     #[error("cannot parse timeline history {file:?}")]
     TimelineHistory { file: String },
@@ -206,6 +206,8 @@ pub enum NotPrimary {
     NotMember(String),
     #[error("has another system identifier")]
     OtherSystem,
+    #[error("has changed its role with that of its site")]
+    OtherRole,
     #[error("is in recovery")]
     InRecovery,
     #[error("does not accept writes")]

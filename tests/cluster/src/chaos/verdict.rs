@@ -1,4 +1,4 @@
-//! What must hold after each round.
+//! The checks after each round of faults: one primary, no forbidden loss, no crash in the logs.
 
 use super::Mode;
 use crate::clock::ms_between;

@@ -43,9 +43,9 @@ pub struct Faults {
     ticks_between: Vec<(Fault, u64)>,
     /// The average duration of a fault.
     ticks: u64,
-    /// One in so many steps fails; 0: none.
+    /// The average number of steps between two that fail. 0 means that none fails.
     steps_between: u64,
-    /// The same for steps that take long.
+    /// The average number of steps between two slow ones. 0 means that none is slow.
     steps_between_slow: u64,
     /// How fast standbys are at most.
     pub records_per_tick: u64,

@@ -28,6 +28,8 @@ pub struct Operator {
     next_ms: u64,
     /// The last refusal has advised `--force`.
     needs_force: bool,
+    /// A person has decided which site keeps its commits, and does not change that decision.
+    has_decided: bool,
 }
 
 impl World {
@@ -86,14 +88,21 @@ impl World {
         let site = self.machines[at].site;
         let (own, other) = (&self.logs[site].site, &self.logs[1 - site].site);
         let is_paired = !own.other.is_empty() && !other.other.is_empty();
-        let asks = self.machines[at].ramd.as_ref().is_some_and(|it| it.refusal.contains("--force"));
+        // `status` shows the refusal of any member of the site.
+        let mut ramds = self.machines.iter().filter(|it| it.site == site).flat_map(|it| &it.ramd);
+        let asks = ramds.any(|ramd| ramd.refusal.contains("--force"));
         match (own.role, other.role) {
             (SiteRole::Primary, SiteRole::Primary) if !is_paired => self.demote(at, true),
             (SiteRole::Primary, _) => {}
             (SiteRole::Promoting, _) => self.demote(at, false),
             _ if !is_paired => self.demote(at, false),
-            (_, SiteRole::Primary) if asks && self.random.coin() => self.demote(at, true),
-            (_, SiteRole::Primary) if asks => self.command(at, SiteChange::Promote { force: true }),
+            (_, SiteRole::Primary) if asks => {
+                match self.random.coin() || std::mem::replace(&mut self.operator.has_decided, true)
+                {
+                    true => self.demote(at, true),
+                    false => self.command(at, SiteChange::Promote { force: true }),
+                }
+            }
             (_, SiteRole::Primary) => {}
             _ => self.command(at, SiteChange::Promote { force: self.operator.needs_force }),
         }

@@ -31,7 +31,7 @@ pub struct Ramd {
     pub program: Option<Program>,
     /// The end of a slow step, or of the pause after a task.
     next_ms: u64,
-    /// Since when the server has been in this state, with this end of WAL, without an action.
+    /// The state of the server, the end of its WAL, whether it streams, and when one last changed.
     unchanged: ((ServerState, usize, bool), u64),
     unusable_data: Option<String>,
     last_method: Option<Method>,

@@ -61,7 +61,7 @@ impl World {
         self.rules.commits[site].retain(|commit| data.holds(*commit));
     }
 
-    /// A step of a command has changed a log.
+    /// Checks a promotion, and records which commits a forced command has given up.
     pub(super) fn commanded(&mut self, site: usize, change: &SiteChange, names_primary: bool) {
         let (log, rules) = (&self.logs[site], &mut self.rules);
         match *change {

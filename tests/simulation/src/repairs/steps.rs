@@ -192,7 +192,10 @@ impl World {
             Question::OtherStandby => return facts.standbys.add(fails("there is none")),
             Question::CanRename => return facts.outcomes.add(works),
             Question::IsStillPrimary => {
-                return facts.outcomes.add(self.ask_primary(at, source).map(drop));
+                let was_standby = facts.primary.as_ref().is_ok_and(|before| before.is_standby);
+                let now = self.ask_primary(at, source);
+                let is_same = now.is_ok_and(|now| now.is_standby == was_standby);
+                return facts.outcomes.add(require(is_same, "it is no primary"));
             }
             Question::HasLaterCommits => asked.map(|()| {
                 let mut lost = own.wal[own.fork_from(theirs)..].iter();

@@ -1,4 +1,4 @@
-//! The clusters on which the rounds are played.
+//! Creates the clusters of `make chaos SHAPE=witness` and `SHAPE=sites`.
 
 use std::ops::RangeInclusive;
 
