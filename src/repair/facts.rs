@@ -153,6 +153,17 @@ impl fmt::Display for Primary {
 }
 
 impl Primary {
+    /// Why the server that answers `now` can no longer be the source of a repair that has begun with
+    /// this one. If its site was promoted, this server may have confirmed commits that a copy lacks.
+    pub fn change(&self, now: &Primary) -> Option<&'static str> {
+        if now.system_identifier != self.system_identifier {
+            Some("has another system identifier")
+        } else {
+            (now.is_standby != self.is_standby)
+                .then_some("has changed its role with that of its site")
+        }
+    }
+
     /// [`has_diverged`], except that the leader of a standby site may not have reached this
     /// server's timeline yet.
     pub(super) fn has_left(&self, own: &WalPosition, theirs: &WalPosition) -> bool {

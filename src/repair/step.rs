@@ -82,8 +82,7 @@ pub enum Question {
     MissingRecord,
     /// Whether the data directory can be renamed, in `outcomes`.
     CanRename,
-    /// Whether the primary is still the primary, in `outcomes`. It is not if its site was promoted:
-    /// this server may have confirmed commits since, which a copy lacks.
+    /// Whether the primary still answers as one, without a [`super::Primary::change`], in `outcomes`.
     IsStillPrimary,
     /// Whether the data directory is initialized.
     HasData,

@@ -393,7 +393,7 @@ impl Reconciler {
         self.senders.plan(&desired, server, to_do);
         let role = match &desired.role {
             _ if self.is_pause_requested => &DesiredRole::PausedStandby,
-            DesiredRole::Standby { .. } if server.is_being_replaced => {
+            DesiredRole::Standby { is_synchronous: true, .. } if server.is_being_replaced => {
                 to_do.blocker =
                     "receives no WAL while a new copy of the primary is made for it".to_owned();
                 &DesiredRole::PausedStandby

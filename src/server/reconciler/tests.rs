@@ -112,6 +112,16 @@ fn a_standby_that_follows_the_primary_needs_no_commands() {
 }
 
 #[test]
+fn a_standby_that_is_being_replaced_pauses_as_soon_as_commits_wait_for_it() {
+    let (server, mut state) = (Server { is_being_replaced: true, ..standby() }, follow("db1", 3));
+    assert_eq!(commands(&reconciler(state.clone()).plan(&server)), []);
+    if let DesiredRole::Standby { is_synchronous, .. } = &mut state.role {
+        *is_synchronous = true;
+    }
+    assert!(commands(&reconciler(state).plan(&server)).contains(&set("primary_conninfo", "")));
+}
+
+#[test]
 fn a_new_primary_changes_the_connection_and_disables_the_archive() {
     let mut server = standby();
     server.settings.restore_command = "cp a b".to_owned();

@@ -210,15 +210,9 @@ impl<'a> Rejoin<'a> {
 
     fn check_still_primary(&self) -> Result<()> {
         let primary = self.primary()?;
-        let reason = match primary::ask_again(self.daemon, primary) {
-            Ok(now) if now.system_identifier != primary.system_identifier => {
-                NotPrimary::OtherSystem
-            }
-            Ok(now) if now.is_standby == primary.is_standby => return Ok(()),
-            Ok(_) => NotPrimary::OtherRole,
-            Err(reason) => reason,
-        };
-        Err(Error::PrimaryChanged { node: primary.id, reason })
+        let now = primary::ask_again(self.daemon, primary);
+        let reason = now.map_or_else(Some, |now| primary.change(&now).map(NotPrimary::Changed));
+        reason.map_or(Ok(()), |reason| Err(Error::PrimaryChanged { node: primary.id, reason }))
     }
 
     /// Returns whether it is certain that nothing is lost.

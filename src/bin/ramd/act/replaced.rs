@@ -1,7 +1,7 @@
 //! While a new copy of the primary is made for a standby, its old server goes on answering queries.
 //! With `synchronous_mode = quorum` it must not confirm commits meanwhile: the copy will not
 //! contain them. So the file `replaced.pgraft` in its data directory has pgraft pause its
-//! replication.
+//! replication, also if that mode is turned on during the copy.
 
 use std::fs;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ const SQL: &str = "\
       coalesce(string_agg(application_name, ' '), '') \
     FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'";
 
-/// The old server of a standby receives no WAL as long as this exists.
+/// The old server of a standby confirms no commits as long as this exists.
 pub struct Replaced(PathBuf);
 
 impl Replaced {
@@ -38,11 +38,7 @@ impl Replaced {
             return Ok(None);
         }
         let (needed, streaming) = synchronous_standbys(daemon, primary)?;
-        let is_streaming = streaming.contains(&own);
-        if needed == 0 {
-            return Ok(None);
-        }
-        if is_streaming && streaming.len() <= needed && daemon.is_strict() {
+        if streaming.contains(&own) && streaming.len() <= needed && daemon.is_strict() {
             return Err(Error::NeededByCommits);
         }
         let file = daemon.settings.data.join(REPLACED_FILE);

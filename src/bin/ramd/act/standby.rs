@@ -108,12 +108,13 @@ fn remove_target(daemon: &Daemon, dir: &Path) -> Result<()> {
     alter(dir, TARGETS.map(|(name, _)| name).into_iter().chain(others).map(|name| (name, None)))?;
     // Only a target that is set is overridden, because PostgreSQL refuses two kinds of targets.
     let settings = Settings { data: dir.to_owned(), ..Settings::clone(&daemon.settings) };
-    let server = Server::new(daemon);
+    let values = configuration::values(&settings, &Server::new(daemon), TARGETS.map(|it| it.0));
     // If the files have an error, the start fails, and PostgreSQL says why.
-    let is_set = |(name, none): &(&str, &str)| {
-        configuration::value(&settings, &server, name).is_ok_and(|value| value != *none)
-    };
-    alter(dir, TARGETS.into_iter().filter(is_set).map(|(name, none)| (name, Some(none.into()))))
+    let set = TARGETS
+        .into_iter()
+        .zip(values)
+        .filter(|((_, none), value)| value.as_ref().is_ok_and(|value| value != none));
+    alter(dir, set.map(|((name, none), _)| (name, Some(none.into()))))
 }
 
 /// Turns `restore_command` on in `dir` if pgraft has turned it off, because recovery may need it

@@ -204,10 +204,8 @@ pub enum NotPrimary {
     OtherNode(u32),
     #[error("is not a member (state \"{0}\")")]
     NotMember(String),
-    #[error("has another system identifier")]
-    OtherSystem,
-    #[error("has changed its role with that of its site")]
-    OtherRole,
+    #[error("{0}")]
+    Changed(&'static str),
     #[error("is in recovery")]
     InRecovery,
     #[error("does not accept writes")]

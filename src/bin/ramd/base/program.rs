@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::{ChildStderr, ChildStdout, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::Receiver;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -108,14 +108,20 @@ impl Program {
     }
 
     /// Returns the standard output of a program that only reads a file, and so ends at once.
-    pub fn output(mut self) -> Result<String> {
+    pub fn output(self) -> Result<String> {
+        self.start()?.output()
+    }
+
+    /// Starts such a program.
+    pub fn start(mut self) -> Result<Running> {
+        Ok(Running { child: self.spawn()?, program: self.name() })
+    }
+
+    fn spawn(&mut self) -> Result<Child> {
         kill_with_parent(&mut self.command);
-        let ended = self.command.output();
-        let ended = ended
-            .map_err(|error| Error::ProgramNotStarted { program: self.path.clone(), error })?;
-        let [stdout, stderr] = [ended.stdout, ended.stderr].map(|bytes| last_part(&bytes[..]));
-        let (program, status) = (self.name(), ended.status);
-        Ended { program, status, timed_out: false, stdout, stderr }.output()
+        self.command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let child = self.command.spawn();
+        child.map_err(|error| Error::ProgramNotStarted { program: self.path.clone(), error })
     }
 
     fn name(&self) -> String {
@@ -135,13 +141,7 @@ impl Program {
         timeout: Duration,
         read: fn(ChildStdout) -> T,
     ) -> Result<Ended<T>> {
-        kill_with_parent(&mut self.command);
-        self.command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let started = Instant::now();
-        let mut child = match self.command.spawn() {
-            Ok(child) => child,
-            Err(error) => return Err(Error::ProgramNotStarted { program: self.path, error }),
-        };
+        let (started, mut child) = (Instant::now(), self.spawn()?);
         let stdout = read_in_thread(child.stdout.take(), read);
         let stderr = child.stderr.take().map(|pipe| Progress(pipe, daemon.clone()));
         let stderr = read_in_thread(stderr, last_part);
@@ -172,6 +172,22 @@ impl Program {
         };
         let (stdout, stderr) = (received(stdout), received(stderr));
         Ok(Ended { program: self.name(), status, timed_out, stdout, stderr })
+    }
+}
+
+/// A program that only reads a file.
+pub struct Running {
+    program: String,
+    child: Child,
+}
+
+impl Running {
+    /// Waits for its end, and returns its standard output.
+    pub fn output(self) -> Result<String> {
+        let ended = self.child.wait_with_output().map_err(Error::system("wait for a program"))?;
+        let [stdout, stderr] = [ended.stdout, ended.stderr].map(|bytes| last_part(&bytes[..]));
+        let (program, status) = (self.program, ended.status);
+        Ended { program, status, timed_out: false, stdout, stderr }.output()
     }
 }
 

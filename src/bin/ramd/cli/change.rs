@@ -8,6 +8,7 @@ use super::client::{Answer, Client};
 use super::{Exit, Failure, How, pretty, print};
 use crate::model::answer::{DryRun, OneOperation};
 use crate::model::change::{Change, NodeName};
+use crate::model::cluster::Cluster;
 use crate::model::former;
 use crate::model::operation::State;
 
@@ -15,6 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For the election of a leader, for a former primary that becomes a standby, and for a restarted
 /// standby that the leader has not reached yet.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same while a ramd starts or repairs its server.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long ramd may be silent during a change, which has time limits of its own.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval of lines about the progress in a file.
@@ -61,8 +64,10 @@ pub fn dry_run(client: &Client, change: &Change) -> Result<Answer, Failure> {
 
 fn send(client: &Client, change: &Change, query: &str) -> Result<Answer, Failure> {
     let (_, path, body) = change.request();
-    let primary = || client.cluster().ok().map(|cluster| cluster.primary_id);
-    repeat_while_refused(|| client.post(&format!("{path}?{query}"), &body), primary)
+    repeat_while_refused(
+        || client.post(&format!("{path}?{query}"), &body),
+        || client.cluster().ok(),
+    )
 }
 
 /// Asks whether to do `what`, such as "stop the server".
@@ -83,16 +88,24 @@ pub fn confirm(what: &str) -> Result<(), Failure> {
 
 /// Right after a failover or a switchover, a request may be refused for a moment. It is repeated as
 /// long as the primary is the same.
-fn repeat_while_refused<T: PartialEq>(
+fn repeat_while_refused(
     mut send: impl FnMut() -> Result<Answer, Failure>,
-    mut primary: impl FnMut() -> T,
+    mut cluster: impl FnMut() -> Option<Cluster>,
 ) -> Result<Answer, Failure> {
-    let (started, before) = (Instant::now(), primary());
+    let primary = |cluster: &Option<Cluster>| cluster.as_ref().map(|cluster| cluster.primary_id);
+    let (started, before) = (Instant::now(), primary(&cluster()));
+    let mut deadline = started + REFUSAL_TIMEOUT;
     loop {
         let answer = send()?;
-        let is_final = !answer.is_temporary_refusal() || started.elapsed() >= REFUSAL_TIMEOUT;
-        if is_final || primary() != before {
+        if !answer.is_temporary_refusal() || Instant::now() >= deadline {
             return Ok(answer);
+        }
+        let now = cluster();
+        if primary(&now) != before {
+            return Ok(answer);
+        }
+        if now.is_some_and(|now| now.members.iter().any(|member| member.repair.is_some())) {
+            deadline = (Instant::now() + REFUSAL_TIMEOUT).min(started + START_TIMEOUT);
         }
         sleep(POLL_INTERVAL);
     }
@@ -188,7 +201,7 @@ mod tests {
         let refusals = ["", "no_candidate", "no_quorum", "no_primary"];
         let mut answers =
             Vec::from(refusals.map(|why| answer(if why.is_empty() { 202 } else { 409 }, why)));
-        let last = repeat_while_refused(|| answers.pop().expect("an answer"), || Some(json!(1)));
+        let last = repeat_while_refused(|| answers.pop().expect("an answer"), || None);
         assert_eq!((last.ok().map(|answer| answer.status), answers.len()), (Some(202), 0));
     }
 
@@ -202,7 +215,7 @@ mod tests {
         };
         let next_primary = || {
             primary += 1;
-            Some(json!(primary))
+            Some(Cluster { primary_id: Some(primary), ..Cluster::default() })
         };
         let last = repeat_while_refused(send, next_primary);
         assert_eq!((last.ok().map(|answer| answer.status), sent), (Some(409), 1));

@@ -6,7 +6,7 @@ use pgraft::server::settings::{self, STANDBY_LIMITS, ServerSettings};
 use super::control_data;
 use super::server::Server;
 use crate::base::error::{Error, Result};
-use crate::base::program::Program;
+use crate::base::program::{Program, Running};
 use crate::base::settings::Settings;
 use crate::model::finding::Finding;
 use crate::model::settings::{Limit, Limits};
@@ -18,7 +18,7 @@ pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result
     }
     let value = |name: &str| value(settings, server, name);
     let is_on = |name: &str| Ok::<_, Error>(value(name)? == "on");
-    let number = |name: &str| number(settings, server, name);
+    let number = |name: &str| number(value(name)?);
     let found = ServerSettings {
         hot_standby: is_on("hot_standby")?,
         hints_are_logged: is_on("wal_log_hints")? || control_data::read(server)?.has_checksums,
@@ -45,19 +45,35 @@ pub fn loads_pgraft(settings: &Settings, server: &Server) -> Result<bool> {
 }
 
 pub fn limits(settings: &Settings, server: &Server) -> Result<Limits> {
-    let limit = |(name, primary): (&str, u32)| {
-        Ok((name.to_owned(), Limit { configured: number(settings, server, name)?, primary }))
+    let limit = |((name, value), primary): ((&str, Result<String>), u32)| {
+        Ok((name.to_owned(), Limit { configured: number(value?)?, primary }))
     };
-    STANDBY_LIMITS.into_iter().zip(control_data::read(server)?.limits).map(limit).collect()
+    let values = STANDBY_LIMITS.into_iter().zip(values(settings, server, STANDBY_LIMITS));
+    values.zip(control_data::read(server)?.limits).map(limit).collect()
 }
 
-fn number(settings: &Settings, server: &Server, name: &str) -> Result<u32> {
-    let number = value(settings, server, name)?.parse();
-    number.map_err(|_| Error::ProgramOutput { program: "postgres -C" })
+fn number(value: String) -> Result<u32> {
+    value.parse().map_err(|_| Error::ProgramOutput { program: "postgres -C" })
+}
+
+/// Reads several settings at the same time: clients may be waiting for the start of the server.
+pub fn values<const N: usize>(
+    settings: &Settings,
+    server: &Server,
+    names: [&str; N],
+) -> [Result<String>; N] {
+    names
+        .map(|name| start(settings, server, name))
+        .map(|program| Ok(program?.output()?.trim().to_owned()))
 }
 
 /// A setting in the configuration files, whether the server runs or not.
 pub fn value(settings: &Settings, server: &Server, name: &str) -> Result<String> {
+    let [value] = values(settings, server, [name]);
+    value
+}
+
+fn start(settings: &Settings, server: &Server, name: &str) -> Result<Running> {
     // root may run `postgres` only if `-C` is the first argument.
     let program = Program::new(&server.program("postgres")).args(["-C", name, "-D"]);
     // The file may name the data directory, but `settings` may be those of a copy.
@@ -65,5 +81,5 @@ pub fn value(settings: &Settings, server: &Server, name: &str) -> Result<String>
         [("config_file", file), ("data_directory", &settings.data)]
             .map(|(name, path)| format!("-c{name}={}", path.display()))
     });
-    Ok(program.arg(&settings.data).args(files).output()?.trim().to_owned())
+    program.arg(&settings.data).args(files).start()
 }

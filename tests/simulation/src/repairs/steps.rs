@@ -192,9 +192,8 @@ impl World {
             Question::OtherStandby => return facts.standbys.add(fails("there is none")),
             Question::CanRename => return facts.outcomes.add(works),
             Question::IsStillPrimary => {
-                let was_standby = facts.primary.as_ref().is_ok_and(|before| before.is_standby);
-                let now = self.ask_primary(at, source);
-                let is_same = now.is_ok_and(|now| now.is_standby == was_standby);
+                let both = facts.primary.clone().ok().zip(self.ask_primary(at, source).ok());
+                let is_same = both.is_some_and(|(before, now)| before.change(&now).is_none());
                 return facts.outcomes.add(require(is_same, "it is no primary"));
             }
             Question::HasLaterCommits => asked.map(|()| {
