@@ -153,9 +153,10 @@ impl fmt::Display for Primary {
 }
 
 impl Primary {
-    /// Why the server that answers `now` can no longer be the source of a repair that has begun with
-    /// this one. If its site was promoted, this server may have confirmed commits that a copy lacks.
-    pub fn change(&self, now: &Primary) -> Option<&'static str> {
+    /// Compares the source of a repair with its present state, `now`. Returns the reason if the
+    /// repair must not continue. After a promotion of the site, the standby under repair may have
+    /// confirmed commits that its new copy lacks.
+    pub fn why_unusable(&self, now: &Primary) -> Option<&'static str> {
         if now.system_identifier != self.system_identifier {
             Some("has another system identifier")
         } else {
@@ -245,5 +246,28 @@ impl Control {
     /// Whether the data files are complete without recovery.
     pub fn is_shut_down(&self) -> bool {
         matches!(self.state.as_str(), "shut down" | "shut down in recovery")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_is_unusable_after_its_promotion_or_with_another_system_identifier() {
+        let before = Primary {
+            id: 1,
+            address: Address::new("db1", 5432).unwrap(),
+            timeline: 1,
+            checkpoint_timeline: 1,
+            segment_bytes: 16 << 20,
+            system_identifier: 7,
+            site: None,
+            is_standby: true,
+        };
+        let is_usable = |now: Primary| before.why_unusable(&now).is_none();
+        assert!(is_usable(Primary { timeline: 2, ..before.clone() }));
+        assert!(!is_usable(Primary { is_standby: false, ..before.clone() }));
+        assert!(!is_usable(Primary { system_identifier: 8, ..before.clone() }));
     }
 }

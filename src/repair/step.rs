@@ -82,7 +82,8 @@ pub enum Question {
     MissingRecord,
     /// Whether the data directory can be renamed, in `outcomes`.
     CanRename,
-    /// Whether the primary still answers as one, without a [`super::Primary::change`], in `outcomes`.
+    /// Whether the primary is still the primary, in `outcomes`. See also
+    /// [`super::Primary::why_unusable`].
     IsStillPrimary,
     /// Whether the data directory is initialized.
     HasData,

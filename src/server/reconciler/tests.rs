@@ -112,7 +112,7 @@ fn a_standby_that_follows_the_primary_needs_no_commands() {
 }
 
 #[test]
-fn a_standby_that_is_being_replaced_pauses_as_soon_as_commits_wait_for_it() {
+fn a_standby_that_is_being_replaced_pauses_replication_only_if_it_is_synchronous() {
     let (server, mut state) = (Server { is_being_replaced: true, ..standby() }, follow("db1", 3));
     assert_eq!(commands(&reconciler(state.clone()).plan(&server)), []);
     if let DesiredRole::Standby { is_synchronous, .. } = &mut state.role {

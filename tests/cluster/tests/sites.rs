@@ -51,13 +51,6 @@ impl Site<'_> {
         self.cluster.nodes().iter().map(|node| node.ramd_did(action, "")).sum()
     }
 
-    fn longest_ms(&self, action: &str) -> u64 {
-        let lines = self.cluster.nodes().iter().flat_map(Node::ramd_history);
-        let events = lines.filter_map(|line| serde_json::from_str::<serde_json::Value>(&line).ok());
-        let own = events.filter(|event| event["name"] == action);
-        own.filter_map(|event| event["duration_ms"].as_u64()).max().unwrap_or(0)
-    }
-
     fn leader(&self) -> Result<u32> {
         let leads = |node: &&Node| {
             Api::of(node).get("/standby-leader").is_ok_and(|answer| answer.status == 200)
@@ -172,9 +165,8 @@ fn a_planned_move_loses_nothing_and_needs_no_rewind() {
         let ledger = writers.stop()?;
         let pause =
             ledger.acks().windows(2).map(|pair| pair[1].acked_ns.abs_diff(pair[0].acked_ns)).max();
-        // The restart of a former primary, and less than the limit of a wait for WAL.
-        let limit_ms = east.longest_ms("restart").max(west.longest_ms("restart")) + 15_000;
-        expect(pause < Some(limit_ms * 1_000_000), || format!("no commit for {pause:?} ns"))?;
+        // Less than the limit of a wait for WAL.
+        expect(pause < Some(15_000_000_000), || format!("no commit for {pause:?} ns"))?;
         let verdict = ledger.compare(east.cluster.node(east.cluster.await_primary(SOON)?))?;
         expect(verdict.is_one_history() && verdict.lost.is_empty(), || format!("{verdict:?}"))?;
         equal(east.did("rewind") + west.did("rewind"), 0, "rewinds")

@@ -210,8 +210,10 @@ impl<'a> Rejoin<'a> {
 
     fn check_still_primary(&self) -> Result<()> {
         let primary = self.primary()?;
-        let now = primary::ask_again(self.daemon, primary);
-        let reason = now.map_or_else(Some, |now| primary.change(&now).map(NotPrimary::Changed));
+        let reason = match primary::ask_again(self.daemon, primary) {
+            Ok(now) => primary.why_unusable(&now).map(NotPrimary::Changed),
+            Err(reason) => Some(reason),
+        };
         reason.map_or(Ok(()), |reason| Err(Error::PrimaryChanged { node: primary.id, reason }))
     }
 

@@ -1,7 +1,7 @@
 //! While a new copy of the primary is made for a standby, its old server goes on answering queries.
 //! With `synchronous_mode = quorum` it must not confirm commits meanwhile: the copy will not
 //! contain them. So the file `replaced.pgraft` in its data directory has pgraft pause its
-//! replication, also if that mode is turned on during the copy.
+//! replication. ramd writes the file in any mode, because the mode may change during the copy.
 
 use std::fs;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ const SQL: &str = "\
       coalesce(string_agg(application_name, ' '), '') \
     FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'";
 
-/// The old server of a standby confirms no commits as long as this exists.
+/// Keeps the old server of a standby from confirming commits until this value is dropped.
 pub struct Replaced(PathBuf);
 
 impl Replaced {

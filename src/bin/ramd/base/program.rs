@@ -112,7 +112,7 @@ impl Program {
         self.start()?.output()
     }
 
-    /// Starts such a program.
+    /// Like [`Program::output`], but does not wait for the program to end.
     pub fn start(mut self) -> Result<Running> {
         Ok(Running { child: self.spawn()?, program: self.name() })
     }
@@ -175,14 +175,14 @@ impl Program {
     }
 }
 
-/// A program that only reads a file.
+/// A program that [`Program::start`] has started.
 pub struct Running {
     program: String,
     child: Child,
 }
 
 impl Running {
-    /// Waits for its end, and returns its standard output.
+    /// Waits for the program to end, and returns its standard output.
     pub fn output(self) -> Result<String> {
         let ended = self.child.wait_with_output().map_err(Error::system("wait for a program"))?;
         let [stdout, stderr] = [ended.stdout, ended.stderr].map(|bytes| last_part(&bytes[..]));

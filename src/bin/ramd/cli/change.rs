@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For the election of a leader, for a former primary that becomes a standby, and for a restarted
 /// standby that the leader has not reached yet.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same while a ramd starts or repairs its server.
+/// The maximum time for which a refused request is repeated while a server is started or repaired.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long ramd may be silent during a change, which has time limits of its own.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -201,7 +201,8 @@ mod tests {
         let refusals = ["", "no_candidate", "no_quorum", "no_primary"];
         let mut answers =
             Vec::from(refusals.map(|why| answer(if why.is_empty() { 202 } else { 409 }, why)));
-        let last = repeat_while_refused(|| answers.pop().expect("an answer"), || None);
+        let last =
+            repeat_while_refused(|| answers.pop().expect("an answer"), || Some(Cluster::default()));
         assert_eq!((last.ok().map(|answer| answer.status), answers.len()), (Some(202), 0));
     }
 

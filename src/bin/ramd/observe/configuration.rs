@@ -56,7 +56,7 @@ fn number(value: String) -> Result<u32> {
     value.parse().map_err(|_| Error::ProgramOutput { program: "postgres -C" })
 }
 
-/// Reads several settings at the same time: clients may be waiting for the start of the server.
+/// Reads several settings in parallel. Each needs a process, which delays the start of the server.
 pub fn values<const N: usize>(
     settings: &Settings,
     server: &Server,

@@ -193,7 +193,7 @@ impl World {
             Question::CanRename => return facts.outcomes.add(works),
             Question::IsStillPrimary => {
                 let both = facts.primary.clone().ok().zip(self.ask_primary(at, source).ok());
-                let is_same = both.is_some_and(|(before, now)| before.change(&now).is_none());
+                let is_same = both.is_some_and(|(before, now)| before.why_unusable(&now).is_none());
                 return facts.outcomes.add(require(is_same, "it is no primary"));
             }
             Question::HasLaterCommits => asked.map(|()| {
