@@ -221,10 +221,19 @@ impl Repair<'_> {
     }
 
     fn confirm_primary(&mut self) -> Next<()> {
-        match bugs::on(Bug::SourceNotConfirmed) {
-            true => Ok(()),
-            false => self.facts.run(Step::Ask(Question::IsStillPrimary)),
+        if bugs::on(Bug::SourceNotConfirmed) {
+            return Ok(());
         }
+        self.facts.run(Step::Ask(Question::IsStillPrimary))?;
+        // After a forced promotion of this site, the other one accepts writes until it notices.
+        let may_be_rival = self.facts.primary.clone()?.site.is_some();
+        if may_be_rival
+            && self.progress.stage == Stage::None
+            && self.facts.ask(Question::WasPromoted)??
+        {
+            return refuse("this site has been promoted during the repair", "");
+        }
+        Ok(())
     }
 
     fn is_exiting(&mut self) -> Next<bool> {

@@ -104,6 +104,8 @@ pub enum Question {
     EndsAt(u32, Lsn),
     /// Whether another server of this site answers, or it has no other.
     SiteHasOtherServer,
+    /// Whether this server or its site has been promoted since the attempt began.
+    WasPromoted,
     /// Whether `primary_conninfo` has the address of the primary.
     KnowsPrimary,
     /// Whether recovery has found no more WAL anywhere.

@@ -17,6 +17,8 @@ use crate::lsn::Lsn;
 type Next<T> = super::Next<T, Step>;
 
 const REPEAT: &str = "See `pgraftctl site status` at both sites, and repeat the command.";
+const REPEAT_OR_FORCE: &str = "See `pgraftctl site status` at both sites, and repeat the command. \
+    If this lasts although all servers run, add --force, which gives up the WAL that none has.";
 
 /// What a user requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -249,7 +251,9 @@ impl Facts {
             Until::Near(..) => "this site has caught up; nothing was changed",
             Until::Complete(_) => "this site has all WAL; no site accepts writes",
         };
-        refuse(format!("timed out waiting until {what}"), REPEAT)
+        // The WAL may be that of a timeline which all servers have left.
+        let hint = if matches!(until, Until::Complete(_)) { REPEAT_OR_FORCE } else { REPEAT };
+        refuse(format!("timed out waiting until {what}"), hint)
     }
 
     fn run(&mut self, step: Step) -> Next<()> {

@@ -41,6 +41,8 @@ pub struct Rejoin<'a> {
     /// When the present method began.
     began: Instant,
     replaced: Option<Replaced>,
+    /// [`follows`] when the attempt began.
+    followed: [bool; 2],
     /// Failures of `pg_rewind` that count.
     pub failures: u32,
 }
@@ -57,6 +59,12 @@ pub fn request(settings: &Settings, goal: Goal) -> Request {
     }
 }
 
+/// Whether the site is a standby site, and the server a standby. A server that is stopped right
+/// after its promotion has not shown the first yet.
+fn follows(daemon: &Daemon, server: &Server) -> [bool; 2] {
+    [daemon.state.get().site.follows, server.is_standby()]
+}
+
 impl<'a> Rejoin<'a> {
     pub fn new(
         daemon: &'a Daemon,
@@ -65,7 +73,8 @@ impl<'a> Rejoin<'a> {
         reason: &'a str,
     ) -> Rejoin<'a> {
         let (primary, began) = (primary.map_err(Into::into), Instant::now());
-        Rejoin { daemon, server, primary, reason, began, replaced: None, failures: 0 }
+        let followed = follows(daemon, server);
+        Rejoin { daemon, server, primary, reason, began, replaced: None, followed, failures: 0 }
     }
 
     /// Does everything except the start of the server.
@@ -127,6 +136,9 @@ impl<'a> Rejoin<'a> {
             Question::EndsAt(timeline, lsn) => recovery::ends_at(daemon, timeline, lsn),
             Question::KnowsPrimary => primary.and_then(|of| standby::connects_to(data, of)),
             Question::SiteHasOtherServer => Ok(site::has_other_server(daemon)),
+            Question::WasPromoted => {
+                Ok(self.followed.iter().zip(follows(daemon, server)).any(|(was, is)| *was && !is))
+            }
             Question::WaitsForWal => recovery::waits_for_wal(daemon),
             Question::HasSegmentAfter(lsn) => {
                 primary.map(|of| recovery::has_next_segment(data, lsn, of.segment_bytes))

@@ -105,6 +105,11 @@ impl Server {
         self.data.join("global/pg_control").exists()
     }
 
+    /// Whether the server is a standby, or would start as one.
+    pub fn is_standby(&self) -> bool {
+        self.data().join("standby.signal").exists()
+    }
+
     /// The major version of the data directory.
     pub fn data_version(&self) -> Option<String> {
         Some(fs::read_to_string(self.data.join("PG_VERSION")).ok()?.trim().to_owned())

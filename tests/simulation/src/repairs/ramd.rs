@@ -36,6 +36,8 @@ pub struct Ramd {
     unusable_data: Option<String>,
     last_method: Option<Method>,
     pub failed_rewinds: u32,
+    /// The server was a standby when the task began.
+    pub was_standby: bool,
     /// Why the last repair was refused.
     pub refusal: String,
 }
@@ -212,6 +214,7 @@ impl World {
     fn begin(&mut self, at: usize, task: Task) {
         self.note(|| format!("m{at} begins {task:?}"));
         let facts = Facts::new(self.find_primary(at));
+        self.ramd(at).was_standby = self.machines[at].data.is_standby;
         self.ramd(at).task = Some((task, facts));
     }
 

@@ -210,6 +210,10 @@ impl World {
                 let members = self.members(machine.site);
                 Ok(members.len() == 1 || members.iter().any(|other| self.reaches(at, *other)))
             }
+            Question::WasPromoted => {
+                let was_standby = machine.ramd.as_ref().is_some_and(|ramd| ramd.was_standby);
+                Ok(!machine.log.site.follows() || (was_standby && !own.is_standby))
+            }
             Question::LacksControl => works.map(|()| own.lacks_control),
             Question::IsRunning => Ok(machine.runs),
             Question::HasData | Question::WaitsForWal => Ok(true),
