@@ -225,7 +225,7 @@ impl Repair<'_> {
             return Ok(());
         }
         self.facts.run(Step::Ask(Question::IsStillPrimary))?;
-        // After a forced promotion of this site, the other one accepts writes until it notices.
+        // The source remains a primary until its site learns of a forced promotion of this site.
         let may_be_rival = self.facts.primary.clone()?.site.is_some();
         if may_be_rival
             && self.progress.stage == Stage::None

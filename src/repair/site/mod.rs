@@ -18,7 +18,7 @@ type Next<T> = super::Next<T, Step>;
 
 const REPEAT: &str = "See `pgraftctl site status` at both sites, and repeat the command.";
 const REPEAT_OR_FORCE: &str = "See `pgraftctl site status` at both sites, and repeat the command. \
-    If this lasts although all servers run, add --force, which gives up the WAL that none has.";
+    If it fails again while all servers are running, add --force to give up the missing WAL.";
 
 /// What a user requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -251,7 +251,7 @@ impl Facts {
             Until::Near(..) => "this site has caught up; nothing was changed",
             Until::Complete(_) => "this site has all WAL; no site accepts writes",
         };
-        // The WAL may be that of a timeline which all servers have left.
+        // The missing WAL may belong to an abandoned timeline, so that no server can send it.
         let hint = if matches!(until, Until::Complete(_)) { REPEAT_OR_FORCE } else { REPEAT };
         refuse(format!("timed out waiting until {what}"), hint)
     }

@@ -59,8 +59,8 @@ pub fn request(settings: &Settings, goal: Goal) -> Request {
     }
 }
 
-/// Whether the site is a standby site, and the server a standby. A server that is stopped right
-/// after its promotion has not shown the first yet.
+/// Returns whether this site is a standby site, and whether this server is a standby. Both are
+/// needed, because ramd may stop a promoted server before it has learned the new role of the site.
 fn follows(daemon: &Daemon, server: &Server) -> [bool; 2] {
     [daemon.state.get().site.follows, server.is_standby()]
 }
