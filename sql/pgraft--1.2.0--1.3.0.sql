@@ -1,4 +1,4 @@
-/* pgraft 1.3.0: ids for new nodes, and the proof of a site. */
+/* pgraft 1.3.0: ids for new nodes, and what a site tells the other one. */
 
 -- complain if script is sourced in psql, rather than via ALTER EXTENSION
 \echo Use "ALTER EXTENSION pgraft UPDATE" to load this file. \quit
@@ -16,3 +16,10 @@ LANGUAGE C VOLATILE PARALLEL UNSAFE;
 COMMENT ON FUNCTION pgraft_prove_site(text) IS 'the servers of this site, and a proof that it has the same data as the one that asks';
 REVOKE ALL ON FUNCTION pgraft_prove_site(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION pgraft_prove_site(text) TO pg_monitor;
+
+CREATE FUNCTION pgraft_last_timeline() RETURNS bigint
+AS 'MODULE_PATHNAME', 'pgraft_last_timeline_wrapper'
+LANGUAGE C VOLATILE PARALLEL UNSAFE;
+COMMENT ON FUNCTION pgraft_last_timeline() IS 'the highest timeline that this cluster has assigned to a primary';
+REVOKE ALL ON FUNCTION pgraft_last_timeline() FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION pgraft_last_timeline() TO pg_monitor;

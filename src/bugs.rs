@@ -197,6 +197,8 @@ bugs! {
     UnarchivedDropped = "a repair removes segments that wait for the archive",
     /// It may have been promoted meanwhile.
     OtherSiteNotRead = "a promotion does not check the other site after its own claim",
+    /// A server that is down may have begun it.
+    SiteReusesTimeline = "a promoted site takes a timeline that a log has assigned before",
     /// Each undoes the repair of the other.
     LeaderAlwaysTrusted = "a repaired server is rewound to a site leader that is not repaired yet",
     /// The rewind may never work.

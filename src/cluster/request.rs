@@ -38,6 +38,8 @@ pub enum NodeRequest {
     Settings,
     /// `pgraft_next_node_id()`
     NextNodeId,
+    /// `pgraft_last_timeline()`
+    LastTimeline,
     /// The consensus thread forwards this to the leader.
     Admin(AdminRequest),
 }

@@ -37,6 +37,11 @@ pub struct Timeline {
     pub fork: Option<Switch>,
 }
 
+impl Timeline {
+    /// The last timeline of a site that follows the other one now.
+    const RESERVED: Timeline = Timeline { epoch: 0, fork: None };
+}
+
 /// A change of the state. The log contains these commands.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
@@ -352,6 +357,12 @@ impl ClusterState {
         used.max().map_or(0, |node| u64::from(node.get())) + 1
     }
 
+    /// The highest timeline that the log has assigned; 0 if there is none. A server that is down
+    /// may have begun it.
+    pub fn last_timeline(&self) -> u32 {
+        self.timelines.last_key_value().map_or(0, |(number, _)| *number)
+    }
+
     /// Whether the promotion onto the primary's timeline is complete. No other promotion may begin
     /// this timeline, so a standby that is named with it cannot become the primary.
     pub fn is_promotion_complete(&self) -> bool {
@@ -427,11 +438,16 @@ impl ClusterState {
         }
         let before = std::mem::replace(&mut self.site, site);
         if self.site.follows() {
-            // The history is that of the other site now.
+            // The history is that of the other site now, but no number may be assigned again.
+            let last = self.timelines.pop_last().filter(|_| self.version >= Version::V1_3);
             (self.timelines, self.synchronous, self.rule) = Default::default();
+            self.timelines.extend(last.map(|(number, _)| (number, Timeline::RESERVED)));
         }
         match primary {
-            Some(primary) => self.name_primary(primary),
+            Some(primary) => {
+                self.timelines.clear();
+                self.name_primary(primary)
+            }
             None if before.role != self.site.role => Applied::SiteIs(self.site.role),
             None => Applied::SiteChanged,
         }

@@ -25,8 +25,8 @@ use super::store::reads::StoreReads;
 use super::store::writes::StoreWrites;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Applied, ClusterState, Command, Done, Found, LeaderRequest, NoPrimary, NodeRequest,
-    Primary, Problems, Runner, ServerReport, Version, WalPositions,
+    Address, Answer, Applied, ClusterState, Command, Done, Found, LeaderRequest, NoPrimary,
+    NodeRequest, Primary, Problems, Runner, ServerReport, Version, WalPositions,
 };
 use crate::config::Config;
 use crate::net::{ConnId, NetEvent, Proven};
@@ -454,9 +454,9 @@ impl<E: Effects> EventLoop<E> {
                 let is_applied = cx.is_member() && cx.cluster.applied == cx.raft.last().index;
                 cx.answers.push((token, Ok(Done { found, ..Done::new(is_applied) })));
             }
-            NodeRequest::NextNodeId => {
-                let found = Found::Value(Some(cx.cluster.next_node_id().to_string()));
-                cx.answers.push((token, Ok(Done { found, ..Done::new(true) })));
+            NodeRequest::NextNodeId => cx.answers.push((token, number(cx.cluster.next_node_id()))),
+            NodeRequest::LastTimeline => {
+                cx.answers.push((token, number(cx.cluster.last_timeline().into())));
             }
             NodeRequest::ForceElection => {
                 self.admin.add(cx, token, AdminTask::ForceElection, deadline_ns);
@@ -842,6 +842,10 @@ impl<E: Effects> EventLoop<E> {
     pub fn replacement(&self) -> Option<Replacement> {
         self.failover.replacement()
     }
+}
+
+fn number(value: u64) -> Answer {
+    Ok(Done { found: Found::Value(Some(value.to_string())), ..Done::new(true) })
 }
 
 fn deadline_ns<E: Effects>(cx: &Context<E>, timeout_ms: u32) -> u64 {

@@ -49,9 +49,8 @@ pub(super) fn choose(
         let epoch = epoch.filter(|_| !bugs::on(Bug::LongestWal));
         // If a successor was promoted, the WAL archive may have the history of its timeline.
         // Standbys that restore it cannot follow an earlier timeline.
-        let newest = state.timelines.keys().next_back();
         let runs = status.pg_role == Some(PgRole::Primary)
-            && newest.is_none_or(|newest| *newest <= status.position.timeline);
+            && state.last_timeline() <= status.position.timeline;
         Contender {
             node: node.get(),
             priority: state.members.roles(node).priority,
@@ -119,10 +118,9 @@ pub(super) fn diverged(statuses: &BTreeMap<NodeId, WalStatus>, best: NodeId) -> 
 
 /// A timeline that no server can have used yet.
 pub(super) fn next_timeline(state: &ClusterState, statuses: &BTreeMap<NodeId, WalStatus>) -> u32 {
-    let named = state.timelines.keys().next_back().copied();
+    let named = if bugs::on(Bug::TimelineTwice) { 0 } else { state.last_timeline() };
     let seen = statuses.values().map(|status| status.position.timeline);
-    let named = named.filter(|_| !bugs::on(Bug::TimelineTwice));
-    named.into_iter().chain(seen).max().unwrap_or(0).saturating_add(1)
+    seen.fold(named, u32::max).saturating_add(1)
 }
 
 #[cfg(test)]

@@ -111,6 +111,7 @@ enums! {
         4 = Admin(request),
         5 = Settings,
         6 = NextNodeId,
+        7 = LastTimeline,
     };
     LeaderRequest "kind of request to the leader" {
         1 = Admin(request),

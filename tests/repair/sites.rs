@@ -24,11 +24,13 @@ fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
         system_identifier: 7,
         leads: true,
         is_named: true,
+        is_standby: role != SiteRole::Primary,
         site: Site { other: other.to_owned(), servers: paired, ..site },
         servers: servers(name),
         timeline: 1,
         lsn: Lsn(0x100),
         history: Vec::new(),
+        last_timeline: 0,
         replayed_unix_ms: None,
         kept_lsn: None,
         has_logical_slots: false,
@@ -64,10 +66,15 @@ fn world(case: &mut Case) -> Vec<SiteView> {
     }
     west.roles.priority = u32::from(!case.has("no_candidate"));
     second.roles.delay_ms = u32::from(case.has("second_delayed"));
+    second.is_standby &= !case.has("second_not_demoted");
+    let mut assigned = |site| case.value(site).map_or(0, |number| number.parse().unwrap());
+    let east_assigned = assigned("east_assigned");
+    west.last_timeline = assigned("west_assigned");
     let east = east.map(|role| {
         let paired_with = case.value("east_paired_with").unwrap_or(other("west").to_owned());
         let mut east = leader("east", role, &paired_with);
         east.system_identifier += i64::from(case.has("foreign"));
+        east.last_timeline = east_assigned;
         east.is_named = !case.has("no_primary");
         east.timeline += u32::from(case.has("other_timeline"));
         if case.has("same_number") {

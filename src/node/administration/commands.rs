@@ -262,8 +262,8 @@ impl<E: Effects> Operator<'_, E> {
                 .map_or_else(retry_or_refuse, |_| Step::Next(Stage::Waiting));
         }
         let reports = cx.cluster.members.keys().filter_map(|node| cx.report_of(*node));
-        let timeline =
-            reports.map(|report| report.timeline.saturating_add(1)).fold(timeline, u32::max);
+        let used = reports.map(|report| report.timeline).fold(cx.cluster.last_timeline(), u32::max);
+        let timeline = timeline.max(used.saturating_add(1));
         let primary = node.map(|node| Primary { node, epoch: cx.cluster.epoch() + 1, timeline });
         proposed(self.failover.propose(self.cx, &Command::SetSite { site, primary }))
     }

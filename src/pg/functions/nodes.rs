@@ -47,8 +47,13 @@ fn pgraft_get_nodes() -> SetOfIterator<'static, Row> {
 /// NULL if the highest id has been used.
 #[pg_extern(sql = false)]
 fn pgraft_next_node_id() -> Option<i32> {
-    match command::carry_out(NodeRequest::NextNodeId).found {
-        Found::Value(id) => id?.parse().ok(),
+    number(NodeRequest::NextNodeId)
+}
+
+/// The answer to a request for a number.
+pub(super) fn number<T: std::str::FromStr>(request: NodeRequest) -> Option<T> {
+    match command::carry_out(request).found {
+        Found::Value(text) => text?.parse().ok(),
         _ => None,
     }
 }

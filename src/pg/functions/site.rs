@@ -1,13 +1,13 @@
-//! `pgraft_get_site()` and `pgraft_set_site()`.
+//! `pgraft_get_site()`, `pgraft_last_timeline()` and `pgraft_set_site()`.
 
 use pgrx::iter::SetOfIterator;
 use pgrx::pg_extern;
 
 use super::changes::checked_node;
-use super::nodes::known;
+use super::nodes::{known, number};
 use super::row::{Row, row};
 use crate::cluster::site::{NO_WAL, SERVERS_MAX};
-use crate::cluster::{Address, AdminRequest, Site, SiteRole};
+use crate::cluster::{Address, AdminRequest, NodeRequest, Site, SiteRole};
 use crate::numbered::Numbered;
 use crate::pg::{command, facts, report, shared};
 
@@ -34,6 +34,11 @@ fn pgraft_get_site() -> SetOfIterator<'static, Row> {
             location: lsn as i64,
         }
     }))
+}
+
+#[pg_extern(sql = false)]
+fn pgraft_last_timeline() -> Option<i64> {
+    number(NodeRequest::LastTimeline)
 }
 
 #[pg_extern(sql = false)]

@@ -118,8 +118,8 @@ impl Sites {
         force: bool,
     ) -> Next<String> {
         let Sites { facts, own, .. } = self;
-        let (mut generation, mut timeline, mut complete) = (claim.generation, own.timeline, None);
-        let mut end_of_other = None;
+        let (mut generation, mut timeline) = (claim.generation, own.used_timeline());
+        let (mut complete, mut end_of_other) = (None, None);
         // The link may have returned meanwhile.
         if is_reached || facts.ask(&claim.servers)?.is_ok_and(|other| other.leads) {
             let other = facts.wait(&claim.servers, Until::Leader)?;
@@ -130,7 +130,7 @@ impl Sites {
                 return refuse(format!("site {} is not a standby site now", other.name), REPEAT);
             }
             generation = generation.max(other.site.generation);
-            timeline = timeline.max(other.timeline);
+            timeline = timeline.max(other.used_timeline());
             if !may_lack_commits {
                 let end =
                     if bugs::on(Bug::PromotionWithoutWal) { Some(NO_WAL) } else { other.site.end };

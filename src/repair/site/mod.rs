@@ -9,6 +9,7 @@ use std::time::Duration;
 pub use plan::check_pairing;
 
 use super::{Answers, Known, has_diverged, refuse};
+use crate::bugs::{self, Bug};
 use crate::cluster::ranking::{self, Contender, Occasion};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{Address, Roles, Site, SiteRole, Switch, WalPosition};
@@ -56,6 +57,8 @@ pub struct SiteView {
     pub leads: bool,
     /// Whether it is the primary, or the leader of a standby site.
     pub is_named: bool,
+    /// Whether it is in recovery.
+    pub is_standby: bool,
     /// What its log says.
     pub site: Site,
     /// The servers of its own cluster, the named one first.
@@ -66,6 +69,8 @@ pub struct SiteView {
     pub lsn: Lsn,
     /// The history of that timeline; empty if unknown.
     pub history: Vec<Switch>,
+    /// The highest timeline that its log has assigned; 0 if unknown.
+    pub last_timeline: u32,
     /// The time of the last commit that it has replayed.
     pub replayed_unix_ms: Option<u64>,
     /// The oldest WAL that it keeps for the other site.
@@ -88,6 +93,12 @@ impl SiteView {
         let is_tie = !follows && self.leads && self.site.generation == generation && generation > 0;
         let theirs = self.site.generation + u64::from(is_tie && self.name.as_str() < own);
         (!self.site.follows() && theirs > generation).then_some(theirs)
+    }
+
+    /// The highest timeline that a server of its site may have begun.
+    fn used_timeline(&self) -> u32 {
+        let last = if bugs::on(Bug::SiteReusesTimeline) { 0 } else { self.last_timeline };
+        self.timeline.max(last)
     }
 
     /// Whether the other site has a primary on whose timeline this one is not.
@@ -309,15 +320,18 @@ impl Sites {
         is_known(server) && self.other.as_ref().is_ok_and(is_other)
     }
 
-    /// The candidate with the most WAL, and the servers that do not answer. A former leader may
-    /// have more WAL than the present one. If the other site answers, a server with other commits
-    /// comes first, because ramd has kept those for the user's decision.
+    /// The candidate with the most WAL, and the servers that do not answer as standbys. A former
+    /// leader may have more WAL than the present one. If the other site answers, a server with
+    /// other commits comes first, because ramd has kept those for the user's decision.
     fn most_advanced(&mut self) -> Next<(SiteView, Vec<Address>)> {
         let (mut able, mut silent) = (Vec::new(), Vec::new());
         for server in &self.own.servers {
             match self.facts.ask(std::slice::from_ref(server))? {
-                Ok(view) => able.extend(view.roles.is_candidate().then_some(view)),
-                Err(_) => silent.push(server.clone()),
+                // A former primary would go on with its timeline, which the other site may have.
+                Ok(view) if view.is_standby => {
+                    able.extend(view.roles.is_candidate().then_some(view));
+                }
+                _ => silent.push(server.clone()),
             }
         }
         let contenders = able.iter().map(|view| Contender {

@@ -178,7 +178,8 @@ impl Sites {
         let (own, name) = (&self.own, &self.own.name);
         let other = match &self.other {
             Ok(other) => other,
-            Err(_) if force && !is_new => {
+            // An interrupted promotion has accepted no writes.
+            Err(_) if (force || own.site.role == SiteRole::Promoting) && !is_new => {
                 return Ok(format!("make {name} a standby site, without a check"));
             }
             Err(fault) => {

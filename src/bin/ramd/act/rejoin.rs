@@ -30,6 +30,9 @@ use crate::observe::{control_data, primary, recovery, site};
 
 /// A checkpoint may have much to write.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Enough for an election in which the primary stays.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One attempt of a repair or a diagnosis.
 pub struct Rejoin<'a> {
@@ -61,8 +64,9 @@ pub fn request(settings: &Settings, goal: Goal) -> Request {
 
 /// Returns whether this site is a standby site, and whether this server is a standby. Both are
 /// needed, because ramd may stop a promoted server before it has learned the new role of the site.
-fn follows(daemon: &Daemon, server: &Server) -> [bool; 2] {
-    [daemon.state.get().site.follows, server.is_standby()]
+/// `if_unknown` is the second answer if the data directory cannot be read.
+fn follows(daemon: &Daemon, server: &Server, if_unknown: bool) -> [bool; 2] {
+    [daemon.state.get().site.follows, server.is_standby().unwrap_or(if_unknown)]
 }
 
 impl<'a> Rejoin<'a> {
@@ -73,7 +77,7 @@ impl<'a> Rejoin<'a> {
         reason: &'a str,
     ) -> Rejoin<'a> {
         let (primary, began) = (primary.map_err(Into::into), Instant::now());
-        let followed = follows(daemon, server);
+        let followed = follows(daemon, server, true);
         Rejoin { daemon, server, primary, reason, began, replaced: None, followed, failures: 0 }
     }
 
@@ -137,7 +141,8 @@ impl<'a> Rejoin<'a> {
             Question::KnowsPrimary => primary.and_then(|of| standby::connects_to(data, of)),
             Question::SiteHasOtherServer => Ok(site::has_other_server(daemon)),
             Question::WasPromoted => {
-                Ok(self.followed.iter().zip(follows(daemon, server)).any(|(was, is)| *was && !is))
+                let now = follows(daemon, server, false);
+                Ok(self.followed.iter().zip(now).any(|(was, is)| *was && !is))
             }
             Question::WaitsForWal => recovery::waits_for_wal(daemon),
             Question::HasSegmentAfter(lsn) => {
@@ -222,7 +227,14 @@ impl<'a> Rejoin<'a> {
 
     fn check_still_primary(&self) -> Result<()> {
         let primary = self.primary()?;
-        let reason = match primary::ask_again(self.daemon, primary) {
+        // A complete copy is not discarded because the fence is closed for a moment.
+        let deadline = Instant::now() + FENCE_TIMEOUT;
+        let mut answer = primary::ask_again(self.daemon, primary);
+        while answer == Err(NotPrimary::Fenced) && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+            answer = primary::ask_again(self.daemon, primary);
+        }
+        let reason = match answer {
             Ok(now) => primary.why_unusable(&now).map(NotPrimary::Changed),
             Err(reason) => Some(reason),
         };

@@ -53,8 +53,8 @@ struct LostWal {
     fork_lsn: u64,
     /// The names of the segments that the server still has.
     segments: Vec<String>,
-    /// The part of these segments after the fork.
-    range: (u64, u64),
+    /// The fork, or the beginning of these segments if that is later.
+    start_lsn: u64,
 }
 
 /// What has become of the lost transactions.
@@ -80,10 +80,10 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
             Saved::NothingLost
         });
     };
-    let (found, result) = committed(daemon, server, &wal, timeline, lost.range);
+    let (found, result) = committed(daemon, server, &wal, &lost.segments, lost.start_lsn);
     if result.is_ok() && found.transactions == 0 {
         // The first segments after the fork may be removed.
-        if lost.range.0 > lost.fork_lsn {
+        if lost.start_lsn > lost.fork_lsn {
             return Ok(Saved::NothingNew);
         }
         log::info!("node {} has all transactions of this server", primary.id);
@@ -132,11 +132,11 @@ pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) ->
     let Some(lost) = LostWal::find(&wal, own.timeline, primary, &theirs.history) else {
         return Ok(has_diverged(&own, &theirs));
     };
-    let (found, result) = committed(daemon, server, &wal, own.timeline, lost.range);
+    let (found, result) = committed(daemon, server, &wal, &lost.segments, lost.start_lsn);
     // The generation of a forced promotion is its time.
     let promoted_at = daemon.state.get().site.generation.cast_signed();
     // The commits may also be in segments that are removed, or on an earlier timeline.
-    let is_whole = lost.range.0 == lost.fork_lsn
+    let is_whole = lost.start_lsn == lost.fork_lsn
         && theirs.history.iter().any(|switch| switch.timeline == own.timeline);
     match found.last_time {
         Some(time) if time.as_millisecond() > promoted_at => Ok(true),
@@ -174,8 +174,8 @@ impl LostWal {
             .filter(|name| first_lsn(&wal.join(name)) == start(name))
             .collect();
         segments.sort();
-        let range = (fork_lsn.max(start(segments.first()?)?), start(segments.last()?)? + bytes);
-        Some(LostWal { fork_lsn, segments, range })
+        let start_lsn = fork_lsn.max(start(segments.first()?)?);
+        Some(LostWal { fork_lsn, segments, start_lsn })
     }
 }
 
@@ -334,15 +334,15 @@ mod tests {
         let find = |timeline, ends| {
             let history = [Switch { timeline: 1, ends }];
             let lost = LostWal::find(wal, timeline, &primary, &history)?;
-            Some((lost.segments.len(), lost.range))
+            Some((lost.segments.len(), lost.start_lsn))
         };
-        assert_eq!(find(1, 80 * MB + 5), Some((2, (80 * MB + 5, 112 * MB))));
+        assert_eq!(find(1, 80 * MB + 5), Some((2, 80 * MB + 5)));
         // The server has removed the first of them.
-        assert_eq!(find(1, 32 * MB + 5), Some((4, (48 * MB, 112 * MB))));
+        assert_eq!(find(1, 32 * MB + 5), Some((4, 48 * MB)));
         assert_eq!(find(1, 112 * MB), None);
         assert_eq!((find(2, 5), find(3, 5)), (None, None));
         fs::write(wal.join("00000003.history"), "1\t0/6000010\tno reason\n").unwrap();
-        assert_eq!(find(3, 5), Some((1, (96 * MB + 16, 112 * MB))));
+        assert_eq!(find(3, 5), Some((1, 96 * MB + 16)));
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub fn waiting(wal: &Path) -> Result<Vec<String>> {
 pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
     let (wal, kept) = (server.data().join("pg_wal"), directory(daemon));
     let names = waiting(&wal)?;
-    let is_standby = server.is_standby();
+    let is_standby = server.is_standby().map_err(Error::file("read", server.data()))?;
     if names.is_empty() || (is_standby && !may_archive_as_standby(daemon, server)) {
         return Ok(());
     }

@@ -106,8 +106,8 @@ impl Server {
     }
 
     /// Whether the server is a standby, or would start as one.
-    pub fn is_standby(&self) -> bool {
-        self.data().join("standby.signal").exists()
+    pub fn is_standby(&self) -> std::io::Result<bool> {
+        self.data().join("standby.signal").try_exists()
     }
 
     /// The major version of the data directory.

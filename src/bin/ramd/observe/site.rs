@@ -20,13 +20,15 @@ use crate::base::error::{Error, Result, SqlError};
 use crate::base::threads;
 use crate::model::state::KnownSite;
 
+const UNDEFINED_FUNCTION: &str = "42883";
+
 /// The lease is checked before the state is read, so the state has every completed change.
 const SQL: &str = "\
     SELECT pgraft_is_leader(); \
     SELECT t.*, cluster_id, node_id, (SELECT system_identifier FROM pg_control_system()), \
         (SELECT string_agg(pg_address, ',' ORDER BY n.node_id <> s.primary_id, n.node_id) \
             FROM pgraft_get_nodes() n), \
-        node_id = primary_id, \
+        node_id = primary_id, pg_is_in_recovery(), \
         (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::bigint, \
         (SELECT restart_lsn - '0/0' FROM pg_replication_slots WHERE slot_name = 'pgraft_site'), \
         EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical'), \
@@ -69,11 +71,19 @@ pub fn has_other_server(daemon: &Daemon) -> bool {
     servers.is_empty() || ask(daemon, &servers).is_ok()
 }
 
-/// [`ask`], with the history of the timeline if the server tells it.
+/// [`ask`], with what the server tells about timelines.
 pub fn ask_with_history(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
     let view = ask(daemon, servers)?;
     let history = primary::history(daemon, &view.address, view.timeline).unwrap_or_default();
-    Ok(SiteView { history, ..view })
+    let target = Target::member(daemon, &view.address);
+    let last = match query(&target, "SELECT pgraft_last_timeline()", daemon.settings.probe_timeout)
+    {
+        // The extension is older than 1.3.
+        Err(SqlError::Server { sqlstate, .. }) if sqlstate == UNDEFINED_FUNCTION => None,
+        rows => first_value(rows.map_err(Error::query(&view.address))?),
+    };
+    let last_timeline = last.and_then(|text| text.parse().ok()).unwrap_or(0);
+    Ok(SiteView { history, last_timeline, ..view })
 }
 
 /// The servers of the site that has this one, once it has proven that it has the same data as this
@@ -119,7 +129,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
     let ([leads, role, serial, generation, other, others, streams], rest) =
         row.split_first_chunk()?;
     let ([end_timeline, end, timeline, lsn], rest) = rest.split_first_chunk()?;
-    let ([name, node, system, servers, is_named, replayed, kept, logical], roles) =
+    let ([name, node, system, servers, is_named, is_standby, replayed, kept, logical], roles) =
         rest.split_first_chunk()?;
     let [priority, delay_ms, source] = *roles else { return None };
     let end = end_timeline
@@ -134,6 +144,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         system_identifier: system.parse().ok()?,
         leads: *leads == "t",
         is_named: *is_named == "t",
+        is_standby: *is_standby == "t",
         site: Site {
             role: SiteRole::from_name(role)?,
             serial: serial.parse().ok()?,
@@ -147,6 +158,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         timeline: timeline.parse().ok()?,
         lsn: Lsn(lsn.parse().ok()?),
         history: Vec::new(),
+        last_timeline: 0,
         replayed_unix_ms: replayed.parse().ok(),
         kept_lsn: kept.parse().ok().map(Lsn),
         has_logical_slots: *logical == "t",

@@ -50,18 +50,20 @@ pub struct Committed {
     open: HashMap<u32, BTreeSet<Relation>>,
 }
 
-/// Reads a range of a timeline's WAL. In case of an error, the result is what was read before it.
+/// Reads the WAL in these segments from `start` on. In case of an error, the result is what was read
+/// before it.
 pub fn committed(
     daemon: &Daemon,
     server: &Server,
     wal: &Path,
-    timeline: u32,
-    (start, end): (u64, u64),
+    segments: &[String],
+    start: u64,
 ) -> (Committed, Result<()>) {
     let program = Program::new(&server.program("pg_waldump")).untranslated().env("TZ", "UTC");
-    let program = program.arg("-p").arg(wal).args(["-t", &timeline.to_string()]);
-    let program = program.args([format!("--start={}", Lsn(start)), format!("--end={}", Lsn(end))]);
+    let program = program.arg("-p").arg(wal).arg(format!("--start={}", Lsn(start)));
     let program = program.args(["-r", "Transaction", "-r", "Heap", "-r", "Heap2"]);
+    // Without names, it takes the segment size from any file, and fails if that is not used yet.
+    let program = program.args(segments.first()).args(segments.last());
     let mut ended = match program.run_with(daemon, TIMEOUT, Committed::read) {
         Ok(ended) => ended,
         Err(error) => return (Committed::default(), Err(error)),

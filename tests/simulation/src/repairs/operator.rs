@@ -158,7 +158,12 @@ impl World {
                 let done =
                     require(arrives, "no answer").and_then(|()| self.set_site(to, *next, primary));
                 if done.is_ok() {
-                    self.commanded(self.machines[at].site, change, primary.is_some());
+                    self.commanded(
+                        self.machines[at].site,
+                        change,
+                        primary.is_some(),
+                        facts.unix_ms,
+                    );
                 }
                 facts.outcomes.add(done.and(heard));
             }

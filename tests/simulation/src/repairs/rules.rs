@@ -25,13 +25,27 @@ pub struct Rules {
     given_up_ms: [u64; 2],
     /// A person has taken the risk that both sites accept writes.
     may_both_write: bool,
+    /// When each site was last promoted by force.
+    forced_ms: [u64; 2],
+    /// The timelines that were begun, each with the record that precedes it.
+    timelines: BTreeSet<(u32, Record)>,
 }
 
 impl Default for Rules {
     fn default() -> Rules {
         let inherited = [Directory::new(true), Directory::new(true)];
         let (waiting, segments, commits, given_up_ms, may_both_write) = Default::default();
-        Rules { waiting, segments, inherited, commits, given_up_ms, may_both_write }
+        let (forced_ms, timelines) = Default::default();
+        Rules {
+            waiting,
+            segments,
+            inherited,
+            commits,
+            given_up_ms,
+            may_both_write,
+            forced_ms,
+            timelines,
+        }
     }
 }
 
@@ -61,11 +75,33 @@ impl World {
         self.rules.commits[site].retain(|commit| data.holds(*commit));
     }
 
-    /// Checks a promotion, and records which commits a forced command has given up.
-    pub(super) fn commanded(&mut self, site: usize, change: &SiteChange, names_primary: bool) {
+    /// Nothing can tell two timelines apart that have one number and begin at the same point.
+    pub(super) fn check_timeline(&mut self, at: usize, timeline: u32) {
+        let is_new = self.rules.timelines.insert((timeline, self.machines[at].data.last()));
+        assert!(is_new, "no timeline begins twice at one point: m{at} begins {timeline}");
+    }
+
+    /// Checks a promotion, and records which commits a forced command has given up. The command
+    /// was typed at `began_ms`.
+    pub(super) fn commanded(
+        &mut self,
+        site: usize,
+        change: &SiteChange,
+        names_primary: bool,
+        began_ms: u64,
+    ) {
         let (log, rules) = (&self.logs[site], &mut self.rules);
         match *change {
             SiteChange::Demote { force: true, .. } => rules.given_up_ms[site] = u64::MAX,
+            // A person has promoted the other site meanwhile, without reaching this one.
+            SiteChange::Promote { force: false }
+                if names_primary
+                    && rules.forced_ms[1 - site] >= began_ms
+                    && !self.logs[1 - site].site.follows() =>
+            {
+                rules.may_both_write = true;
+                rules.inherited[site] = self.machines[log.named].data.clone();
+            }
             SiteChange::Promote { force } if names_primary => {
                 let is_alone = self.logs[1 - site].site.follows();
                 assert!(
@@ -87,6 +123,7 @@ impl World {
                 rules.given_up_ms[1 - site] =
                     until.max(rules.given_up_ms[1 - site]) * u64::from(force);
                 rules.may_both_write |= force;
+                rules.forced_ms[site] = until * u64::from(force);
                 rules.inherited[site] = data.clone();
             }
             _ => {}

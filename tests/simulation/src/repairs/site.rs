@@ -121,6 +121,7 @@ impl World {
         let ((timeline, first), data) = (self.logs[site].timeline(), &self.machines[named].data);
         match (heard[0] == named, data.is_standby, first) {
             (true, true, None) => {
+                self.check_timeline(named, timeline);
                 let first = self.write_on(named, timeline, 0);
                 (self.machines[named].data.is_standby, self.machines[named].is_receiving) =
                     (false, false);
@@ -263,11 +264,13 @@ impl World {
             system_identifier: 0,
             leads: self.heard(machine.site).first() == Some(&at),
             is_named: log.named == at,
+            is_standby: machine.data.is_standby,
             site: log.site.clone(),
             servers: servers.into_iter().map(address).collect(),
             timeline,
             lsn: Lsn(lsn as u64),
             history: machine.data.position().history,
+            last_timeline: log.timeline().0,
             replayed_unix_ms: None,
             kept_lsn: None,
             has_logical_slots: false,
