@@ -159,9 +159,11 @@ impl Primary {
     pub fn why_unusable(&self, now: &Primary) -> Option<&'static str> {
         if now.system_identifier != self.system_identifier {
             Some("has another system identifier")
+        } else if now.is_standby != self.is_standby {
+            Some("has changed its role with that of its site")
         } else {
-            (now.is_standby != self.is_standby)
-                .then_some("has changed its role with that of its site")
+            // The server under repair may have been the primary in between.
+            (!now.is_standby && now.timeline != self.timeline).then_some("was promoted again")
         }
     }
 
@@ -269,5 +271,8 @@ mod tests {
         assert!(is_usable(Primary { timeline: 2, ..before.clone() }));
         assert!(!is_usable(Primary { is_standby: false, ..before.clone() }));
         assert!(!is_usable(Primary { system_identifier: 8, ..before.clone() }));
+        let primary = Primary { is_standby: false, ..before };
+        assert_eq!(primary.why_unusable(&primary), None);
+        assert!(primary.why_unusable(&Primary { timeline: 3, ..primary.clone() }).is_some());
     }
 }

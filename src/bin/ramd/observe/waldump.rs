@@ -50,8 +50,8 @@ pub struct Committed {
     open: HashMap<u32, BTreeSet<Relation>>,
 }
 
-/// Reads the WAL in these segments from `start` on. In case of an error, the result is what was read
-/// before it.
+/// Reads the WAL in these segments from `start` on. In case of an error, the result is what was
+/// read before it.
 pub fn committed(
     daemon: &Daemon,
     server: &Server,
