@@ -156,6 +156,7 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 	FenceBeforeFormerLease FenceWithoutLease FenceOpenInSwitchover NoSecondLook \
 	RuleNotWeakened RuleOffByOne StrictIgnored RolesIgnored HandOverForgetsVote ServerlessForgetsLease \
 	TwoOnOneDirectory SenderOutlivesMember TrialOnAll FailedValueStays \
+	RecoveryByLog RecoveryOnNextTimeline GivenUpGoesOn \
 	RewindNotRecorded RewindFromAnySource OwnFilesNotRestored LaterCommitsUndone SourceNotConfirmed \
 	PromotionWithoutWal LastOfSiteRewound UnarchivedDropped OtherSiteNotRead LeaderAlwaysTrusted RewindForEver
 
@@ -182,6 +183,7 @@ test-simulation:
 test-seeds:
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,300) MINUTES= NODES=5 SUBJECT=
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),30000,3000) MINUTES= SUBJECT=repairs
+	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,100) MINUTES= SUBJECT=recovery
 	@$(MAKE) simulate-bugs SEEDS=120 BUGS='$(SMOKE_BUGS)'
 
 # Runs the production code on a virtual clock, network and disk (docs/testing.md):
@@ -189,6 +191,7 @@ test-seeds:
 #   make simulate MINUTES=30       as many seeds as possible; NODES=5: with 5 nodes
 #   make simulate SEED=17 TRACE=1  one seed with a trace of all events
 #   make simulate SUBJECT=repairs  the repairs of ramd, and two sites
+#   make simulate SUBJECT=recovery the loss of a majority, and `pgraftctl recover`
 # THREADS=1 uses one core.
 export SEEDS MINUTES NODES SUBJECT SEED TRACE THREADS BUGS
 simulate:

@@ -1,4 +1,4 @@
-/* pgraft 1.3.0: ids for new nodes, and what a site tells the other one. */
+/* pgraft 1.3.0: ids for new nodes, recovery, and what a site tells the other one. */
 
 -- complain if script is sourced in psql, rather than via ALTER EXTENSION
 \echo Use "ALTER EXTENSION pgraft UPDATE" to load this file. \quit
@@ -23,3 +23,9 @@ LANGUAGE C VOLATILE PARALLEL UNSAFE;
 COMMENT ON FUNCTION pgraft_last_timeline() IS 'the highest timeline that this cluster has assigned to a primary';
 REVOKE ALL ON FUNCTION pgraft_last_timeline() FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION pgraft_last_timeline() TO pg_monitor;
+
+CREATE FUNCTION pgraft_recover(give_up integer[], primary_id integer DEFAULT NULL) RETURNS boolean
+AS 'MODULE_PATHNAME', 'pgraft_recover_wrapper'
+LANGUAGE C VOLATILE PARALLEL UNSAFE;
+COMMENT ON FUNCTION pgraft_recover(integer[], integer) IS 'go on without the lost majority of the nodes';
+REVOKE ALL ON FUNCTION pgraft_recover(integer[], integer) FROM PUBLIC;

@@ -15,6 +15,8 @@ macro_rules! bugs {
             /// All of them.
             pub const ALL: &[Bug] = &[$(Bug::$name),*];
 
+            /// This one and those before [`Bug::FIRST_OF_REPAIRS`] are in a recovery.
+            pub const FIRST_OF_RECOVERY: Bug = Bug::RecoveryByLog;
             /// This one and all later ones are in [`crate::repair`].
             pub const FIRST_OF_REPAIRS: Bug = Bug::RewindNotRecorded;
 
@@ -179,6 +181,12 @@ bugs! {
     NoSlots = "no replication slots are created",
     /// PostgreSQL takes the first number without a history file.
     NoPlaceholders = "a promotion does not reserve the timelines below its own",
+    /// The node with the longest log need not have the most WAL.
+    RecoveryByLog = "a recovery promotes the server of the node with the longest log",
+    /// The lost nodes may have begun it.
+    RecoveryOnNextTimeline = "a recovered primary takes the next timeline",
+    /// A majority that returns elects a second primary.
+    GivenUpGoesOn = "a node that was given up ignores the recovered cluster",
     /// After an interruption, ramd takes the directory for whole.
     RewindNotRecorded = "a rewind begins before the state file says so",
     /// Pages of the first source remain.
@@ -197,8 +205,6 @@ bugs! {
     UnarchivedDropped = "a repair removes segments that wait for the archive",
     /// It may have been promoted meanwhile.
     OtherSiteNotRead = "a promotion does not check the other site after its own claim",
-    /// A server that is down may have begun it.
-    SiteReusesTimeline = "a promoted site takes a timeline that a log has assigned before",
     /// Each undoes the repair of the other.
     LeaderAlwaysTrusted = "a repaired server is rewound to a site leader that is not repaired yet",
     /// The rewind may never work.

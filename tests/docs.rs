@@ -117,6 +117,58 @@ fn make_test_has_tests_for_promises_of_the_readme() {
     }
 }
 
+/// The console blocks of a page that are neither executed by a test nor marked as not executable.
+/// `source` returns the text of a test.
+fn unchecked_blocks(
+    name: &str,
+    page: &str,
+    source: impl Fn(&str) -> Option<String>,
+) -> Vec<String> {
+    let (mut found, mut mark, mut heading, mut is_code) = (Vec::new(), "", "", false);
+    for (at, line) in page.lines().map(str::trim).enumerate() {
+        is_code ^= line.starts_with("```");
+        if let Some(comment) = line.strip_prefix("<!-- ").filter(|text| text.contains("executed")) {
+            mark = comment.trim_end_matches(" -->");
+        } else if line.starts_with('#') && !is_code {
+            heading = line.trim_start_matches(['#', ' ']);
+        }
+        // A test in Rust names the page and the beginning of the heading. tests/packages/run checks
+        // by itself that it has executed each of its blocks.
+        let executes = |test: &str| {
+            let names =
+                |text: &str| text.split('"').any(|it| it.len() > 4 && heading.starts_with(it));
+            source(test).is_some_and(|text| {
+                test == "tests/packages/run"
+                    || (text.contains(name) && (names(&text) || !test.ends_with(".rs")))
+            })
+        };
+        let is_checked = || match mark.strip_prefix("executed by ") {
+            Some(test) => executes(test),
+            None => mark.strip_prefix("not executed: ").is_some_and(|why| !why.is_empty()),
+        };
+        if line == "```console" && !is_checked() {
+            found.push(format!("{name}:{}", at + 1));
+        }
+    }
+    found
+}
+
+#[test]
+fn each_console_block_for_operators_is_executed_or_says_why_not() {
+    let top = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let source = |test: &str| fs::read_to_string(top.join(test)).ok();
+    let unchecked = entries(&top.join("docs/operations")).into_iter().flat_map(|page| {
+        let name = page.file_name().unwrap().to_str().unwrap();
+        unchecked_blocks(name, &fs::read_to_string(&page).unwrap(), source)
+    });
+    assert_eq!(Vec::from_iter(unchecked), [""; 0], "see \"Style\" in CONTRIBUTING.md");
+
+    let test = |_: &str| Some("follow(\"a.md\", \"First\")".to_owned());
+    let block = "```console\n$ true\n```\n";
+    let page = format!("# First\n{block}<!-- executed by a.rs -->\n{block}# Second\n{block}");
+    assert_eq!(unchecked_blocks("a.md", &page, test), ["a.md:2", "a.md:10"]);
+}
+
 #[test]
 fn links_and_anchors_are_found() {
     let text =

@@ -136,6 +136,14 @@ fn a_directory_that_was_founded_by_pgraft_1_3_opens_with_its_version() {
 }
 
 #[test]
+fn the_files_of_a_recovery_by_pgraft_1_3_open() {
+    let state = pgraft::cluster::StateCopy::load(&samples().join("1.3"), "lab3").unwrap().state;
+    assert_eq!((state.members.len(), state.settings.common.len()), (1, 2));
+    let given_up = Identity::load(&samples().join("1.3/given-up")).unwrap().unwrap();
+    assert!(given_up.superseded.is_some() && given_up.superseded == given_up.cluster);
+}
+
+#[test]
 fn released_sql_scripts_are_unchanged() {
     for name in ["1.0.0", "1.0.0--1.1.0", "1.1.0--1.2.0"] {
         let read =

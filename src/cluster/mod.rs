@@ -8,6 +8,7 @@ pub mod durability;
 pub mod members;
 pub mod problems;
 pub mod ranking;
+pub mod recovery;
 pub mod request;
 pub mod roles;
 pub mod server;
@@ -28,6 +29,7 @@ pub use address::Address;
 pub use durability::{Demand, Rule, Step};
 pub use members::{Member, Members, Runner};
 pub use problems::{NoPrimary, Problems, Remedy};
+pub use recovery::{Recovery, StateCopy, Survivor};
 pub use request::{
     AdminRequest, Answer, Done, Failure, FailureKind, Found, LeaderRequest, NodeRequest, Query,
     Read, Request,

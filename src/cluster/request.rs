@@ -4,7 +4,10 @@
 //! Each type has one audience: the worker serves [`Request`], the consensus thread of the called
 //! node serves [`NodeRequest`], and the leader serves [`LeaderRequest`].
 
-use super::{Address, Change, Item, RequestId, RoleChange, SettingChanges, SharedSettings, Site};
+use super::{
+    Address, Change, Item, Recovery, RequestId, RoleChange, SettingChanges, SharedSettings, Site,
+    Survivor,
+};
 use crate::raft::{LogIndex, NodeId};
 
 /// A request to the worker of this node.
@@ -40,6 +43,10 @@ pub enum NodeRequest {
     NextNodeId,
     /// `pgraft_last_timeline()`
     LastTimeline,
+    /// What `pgraftctl recover` needs to know of this node.
+    Survey,
+    /// `pgraft_recover()`
+    Recover(Recovery),
     /// The consensus thread forwards this to the leader.
     Admin(AdminRequest),
 }
@@ -214,6 +221,8 @@ pub enum Found {
     Items(Vec<(String, Item)>),
     /// The settings in the log.
     Settings(Box<SharedSettings>),
+    /// The answer to [`NodeRequest::Survey`].
+    Survivor(Box<Survivor>),
 }
 
 /// The error of a failed request, in PostgreSQL's message style.

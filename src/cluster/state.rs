@@ -230,6 +230,9 @@ pub struct ClusterState {
     /// timelines, the one with the later epoch has the cluster's history. Two promotions never have
     /// the same timeline.
     pub timelines: BTreeMap<u32, Timeline>,
+    /// Whether a recovery has chosen the primary, and it has not served yet. Only a user replaces
+    /// it.
+    pub awaits_primary: bool,
     /// Whether automatic failover is paused.
     pub paused: bool,
     /// When the pause ends, in milliseconds since 1970; `None`: when a user ends it.
@@ -461,6 +464,7 @@ impl ClusterState {
         if !self.may_name(primary) {
             return Applied::Nothing;
         }
+        self.awaits_primary = false;
         if let Some(former) = self.primary.replace(primary) {
             let rule = self.rule.take().map(|rule| rule.after_move(former.node, primary.node));
             self.rule = rule.map(|rule| rule.among(&self.members));
@@ -480,7 +484,7 @@ impl ClusterState {
     fn set_fork(&mut self, timeline: u32, fork: Switch) -> Applied {
         match self.timelines.get_mut(&timeline) {
             Some(Timeline { fork: unknown @ None, .. }) => {
-                *unknown = Some(fork);
+                (*unknown, self.awaits_primary) = (Some(fork), false);
                 Applied::ForkKnown { timeline, fork }
             }
             _ => Applied::Nothing,
@@ -518,7 +522,7 @@ impl ClusterState {
         }
     }
 
-    fn remove(&mut self, node: NodeId) -> Applied {
+    pub(super) fn remove(&mut self, node: NodeId) -> Applied {
         if self.members.remove(&node).is_none() {
             return Applied::Nothing;
         }

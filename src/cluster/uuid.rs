@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// A random (version 4) UUID. The caller provides the random bytes.
+/// A random UUID (version 4), or one that begins with a time (version 7). The caller provides the
+/// random bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Uuid([u8; 16]);
 
@@ -12,6 +13,20 @@ impl Uuid {
         bytes[6] = (bytes[6] & 0x0f) | 0x40;
         bytes[8] = (bytes[8] & 0x3f) | 0x80;
         Uuid(bytes)
+    }
+
+    /// The UUID of a cluster that is recovered at this time, in milliseconds since 1970.
+    pub fn of_recovery(unix_ms: u64, random: [u8; 16]) -> Uuid {
+        let Uuid(mut bytes) = Uuid::from_random(random);
+        bytes[..6].copy_from_slice(&unix_ms.to_be_bytes()[2..]);
+        bytes[6] |= 0x70;
+        Uuid(bytes)
+    }
+
+    /// The time at which the cluster with this UUID was recovered; 0 if it never was.
+    pub fn recovered_ms(&self) -> u64 {
+        let time = self.0[..6].iter().fold(0, |time, byte| time << 8 | u64::from(*byte));
+        if self.0[6] >> 4 == 7 { time } else { 0 }
     }
 
     /// The UUID with these bytes.

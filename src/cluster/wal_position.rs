@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 
 /// The end of a timeline in the history of another one: a line of a `.history` file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize))]
 pub struct Switch {
     /// The timeline that ended.
     pub timeline: u32,
@@ -17,6 +18,7 @@ pub const SWITCHES_MAX: usize = 1024;
 
 /// The end of a server's WAL.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize))]
 pub struct WalPosition {
     /// The timeline; 0 unknown.
     pub timeline: u32,

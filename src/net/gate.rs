@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use super::ConnId;
 use crate::bugs::{self, Bug};
-use crate::cluster::{Address, Uuid};
+use crate::cluster::recovery::RECOVERED_WITHOUT;
+use crate::cluster::{Address, Uuid, Version};
 use crate::raft::NodeId;
 use crate::tcp::lock;
 use crate::wire::{Hello, Refusal, Versions};
@@ -105,7 +106,15 @@ impl Rules {
         if let (Some(theirs), Some(ours)) = (hello.cluster, local.cluster)
             && theirs != ours
         {
-            return Err(Refusal::ClusterUuid);
+            let systems = hello.system_identifier.zip(local.system_identifier);
+            let replaces = ours.recovered_ms() > theirs.recovered_ms()
+                && systems.is_none_or(|(theirs, ours)| theirs == ours)
+                && hello.versions.newest >= Version::V1_3;
+            return Err(match self.bindings.get(&hello.node) {
+                _ if !replaces => Refusal::ClusterUuid,
+                Some(None) => Refusal::Rejoin,
+                _ => Refusal::Superseded,
+            });
         }
         // A node that was away may know a member as removed that was added again. The member would
         // believe the refusal. Letting it connect is safe: its messages are ignored until another
@@ -178,6 +187,10 @@ pub(super) fn why_refused(refusal: Refusal, hello: &Hello, local: &Hello) -> Str
              it again"
         ),
         Refusal::Removed => format!("node {node} was removed from the cluster"),
+        Refusal::Superseded => format!("the cluster was recovered without node {node}"),
+        Refusal::Rejoin => {
+            format!("node {node} first has to discard its log from before the recovery")
+        }
         Refusal::Full => "there are too many connections".to_owned(),
         Refusal::Oneself => "it is this node itself".to_owned(),
         Refusal::Secret | Refusal::Certificate | Refusal::NotLocal => {
@@ -206,6 +219,8 @@ pub(super) fn why_refused_there(refusal: Refusal, local: &Hello) -> String {
              it again"
         ),
         Refusal::Removed => format!("this node, {node}, was removed from the cluster"),
+        Refusal::Superseded => RECOVERED_WITHOUT.to_owned(),
+        Refusal::Rejoin => "the cluster was recovered, and this node joins it again".to_owned(),
         Refusal::Full => "it has too many connections".to_owned(),
         Refusal::Oneself => "it is this node itself".to_owned(),
         Refusal::Secret => {

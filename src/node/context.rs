@@ -7,9 +7,10 @@ use super::failover::lease::Lease;
 use super::failures;
 use super::members::peers::Peers;
 use crate::bugs::{self, Bug};
+use crate::cluster::recovery::RECOVERED_WITHOUT;
 use crate::cluster::{
     Address, Answer, ClusterState, Command, Failure, Member, Members, Primary, Runner,
-    ServerReport, Uuid, Version,
+    ServerReport, StateCopy, Uuid, Version,
 };
 use crate::config::Config;
 use crate::raft::{Entry, EntryId, LogIndex, Node, NodeId, Payload, ProposeError, RoleKind, Term};
@@ -43,6 +44,10 @@ pub struct Context<E: Effects> {
     /// The members that the whole log named when this node started, including entries that were
     /// not applied yet. It tells which peers to dial until more is known.
     pub(super) recorded: ClusterState,
+    /// What the data directory of the server said about its cluster when this node started.
+    pub(super) copy: StateCopy,
+    /// When this node has last reached a majority, or else has started.
+    pub(super) quorum_ns: u64,
     /// The connected nodes.
     pub(super) peers: Peers,
     /// The last report on this node's PostgreSQL server.
@@ -118,10 +123,24 @@ impl<E: Effects> Context<E> {
         self.cluster.uuid.or(self.identity.cluster).or(self.recorded.uuid)
     }
 
+    /// Whether a recovered cluster has replaced that of this node, which takes no further part in
+    /// it.
+    pub(super) fn is_superseded(&self) -> bool {
+        self.identity.superseded.is_some() && self.identity.superseded == self.cluster_uuid()
+    }
+
+    /// Whether this node has lost or discarded the log of a cluster. It must not form another one,
+    /// which would have a second primary, or no settings.
+    pub(super) fn has_had_cluster(&self) -> bool {
+        self.copy.state.uuid.is_some() || self.identity.superseded.is_some()
+    }
+
     /// Whether this node is a member with its current directory, according to the applied log.
     pub(super) fn is_member(&self) -> bool {
         let own = |member: &Member| member.directory.is_none_or(|d| d == self.identity.directory);
-        !self.removed && self.cluster.members.get(&self.identity.node).is_some_and(own)
+        !self.removed
+            && !self.is_superseded()
+            && self.cluster.members.get(&self.identity.node).is_some_and(own)
     }
 
     /// Whether this node leads and has applied an entry of its own term. Before that, the leader
@@ -225,7 +244,7 @@ impl<E: Effects> Context<E> {
     }
 
     /// Whether `node` sent something recently. A frozen server keeps its connections open.
-    fn is_heard(&self, node: NodeId) -> bool {
+    pub(super) fn is_heard(&self, node: NodeId) -> bool {
         let now_us = self.fx.unix_us();
         let silence_us = |contact_us| now_us.saturating_sub(contact_us);
         self.peers
@@ -244,7 +263,7 @@ impl<E: Effects> Context<E> {
     pub(super) fn state(&self) -> NodeState {
         if self.failed.is_some() {
             NodeState::Error
-        } else if self.removed {
+        } else if self.removed || self.is_superseded() {
             NodeState::Removed
         } else if self.is_member() || self.confirmed {
             NodeState::Member
@@ -262,10 +281,25 @@ impl<E: Effects> Context<E> {
         if let Some(failed) = &self.failed {
             return failed.clone();
         }
+        if self.is_superseded() {
+            let node = self.identity.node;
+            let address = self.config.advertise_address.clone().or(self.address_of(node));
+            let address = address.map_or("HOST:PORT".to_owned(), |address| address.to_string());
+            return format!(
+                "{RECOVERED_WITHOUT}; to add it again, which undoes the \
+                 commits that only its server has, run \"pgraftctl join {node} {address}\" or \
+                 pgraft_add_node() on a member"
+            );
+        }
         if let Some((address, refusal)) = self.peers.refusals().next() {
             return format!("{address} refused this node: {}", refusal_text(refusal));
         }
         match self.state() {
+            NodeState::Forming if self.has_had_cluster() => {
+                "this node has lost its log: add it again on a member, or run \
+                 \"pgraftctl recover\" or pgraft_recover() if no majority is left"
+                    .to_owned()
+            }
             NodeState::Forming => {
                 let missing: Vec<String> = self.missing_peers().map(Address::to_string).collect();
                 match missing.is_empty() {
@@ -327,6 +361,7 @@ fn refusal_text(refusal: Refusal) -> &'static str {
              remove the node from the cluster and add it again"
         }
         Refusal::Removed => "the node was removed from the cluster",
+        Refusal::Superseded | Refusal::Rejoin => "the cluster was recovered",
         Refusal::Full => "it has too many connections",
         Refusal::Oneself => "it is this node itself",
         Refusal::Secret => "the two nodes have no secret in common: see authentication_token",

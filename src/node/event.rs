@@ -1,8 +1,8 @@
 //! The events of the consensus thread, and its messages to the worker's main thread.
 
 use crate::cluster::{
-    Address, Answer, NodeRequest, Ping, ServerMessage, ServerReport, SlotReport, WalStatus,
-    WalStatusRequest,
+    Address, Answer, NodeRequest, Ping, ServerMessage, ServerReport, SlotReport, StateCopy,
+    WalStatus, WalStatusRequest,
 };
 use crate::config::Config;
 use crate::net::NetEvent;
@@ -92,6 +92,10 @@ pub enum ToMain {
     PrimarySlots(SlotReport),
     /// The reconciler of another member has sent a message.
     Heard(NodeId, ServerMessage),
+    /// The state to keep in the data directory.
+    Keep(Box<StateCopy>),
+    /// Consensus has to start again, in a recovered cluster.
+    Restart,
     /// A thread panicked. The worker has to end, so that the postmaster starts a new one.
     Panicked(String),
     /// The log could not be written. Consensus has to stop on this node.

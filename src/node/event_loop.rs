@@ -13,20 +13,23 @@ use super::effects::Effects;
 use super::event::{Event, ToMain};
 use super::failover::abdication::{Abdication, rank_voters};
 use super::failover::{Failover, end_pause, server_messages};
+use super::failures::failure;
 use super::host::ticker::{TICK_MS, ticks};
 use super::log_messages::{log_applied, log_note};
 use super::members::connection_policy::{ConnectionPolicy, log_ignored};
 use super::members::formation::{self, Formation, Sighting, names_directory};
 use super::members::peers::Peers;
 use super::members::records::{MemberRecords, promote_learner, raise_version};
+use super::members::recovery::{self, Pending};
 use super::snapshots::{Snapshots, state_of};
 use super::status::Status;
 use super::store::reads::StoreReads;
 use super::store::writes::StoreWrites;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Answer, Applied, ClusterState, Command, Done, Found, LeaderRequest, NoPrimary,
-    NodeRequest, Primary, Problems, Runner, ServerReport, Version, WalPositions,
+    Address, Answer, Applied, ClusterState, Command, Done, FailureKind, Found, LeaderRequest,
+    NoPrimary, NodeRequest, Primary, Problems, Runner, ServerReport, StateCopy, Version,
+    WalPositions,
 };
 use crate::config::Config;
 use crate::net::{ConnId, NetEvent, Proven};
@@ -73,6 +76,9 @@ pub struct EventLoop<E: Effects> {
     trial: Patience,
     /// When a member last refused this node as removed.
     removed_ns: u64,
+    recovery: Option<Pending>,
+    /// Whether the data directory has a copy of the present state.
+    is_copied: bool,
 }
 
 /// What a node starts with.
@@ -85,6 +91,8 @@ pub struct Start<E> {
     pub identity: Identity,
     /// The contents of the log.
     pub recovered: Recovered,
+    /// What the data directory of the server says about its cluster.
+    pub copy: StateCopy,
     /// The positions in the WAL that it remembers.
     pub wal_positions: WalPositions,
     /// The port of this node's PostgreSQL server; 0 if it votes without one.
@@ -163,6 +171,7 @@ impl<E: Effects> EventLoop<E> {
             config,
             mut identity,
             recovered,
+            copy,
             wal_positions,
             pg_port,
             latest,
@@ -213,6 +222,8 @@ impl<E: Effects> EventLoop<E> {
         let connections = ConnectionPolicy::new(cluster.applied);
         let mut cx = Context {
             raft_time_ns: fx.now_ns(),
+            quorum_ns: fx.now_ns(),
+            copy,
             fx,
             file: config.clone(),
             config,
@@ -253,6 +264,8 @@ impl<E: Effects> EventLoop<E> {
             settings_at: LogIndex(0),
             trial: Patience::default(),
             removed_ns: 0,
+            recovery: None,
+            is_copied: false,
         })
     }
 
@@ -316,6 +329,9 @@ impl<E: Effects> EventLoop<E> {
     /// Serves requests and processes the batches of the Raft core until nothing is left to do, then
     /// publishes the status and sends the answers.
     pub fn process_ready(&mut self) {
+        if self.cx.failed.is_some() {
+            return self.answer();
+        }
         loop {
             if self.settings_at != self.cx.cluster.settings.changed_at {
                 self.reconfigure();
@@ -345,6 +361,10 @@ impl<E: Effects> EventLoop<E> {
             cx.lease.confirmed(cx.raft.confirmed_round(), cx.raft.lease_ms());
         }
         self.publish();
+        self.answer();
+    }
+
+    fn answer(&mut self) {
         for (token, answer) in std::mem::take(&mut self.cx.answers) {
             self.cx.fx.to_main(ToMain::Answer { token, answer });
         }
@@ -355,7 +375,8 @@ impl<E: Effects> EventLoop<E> {
     fn may_hold_lease(&self) -> bool {
         let raft = &self.cx.raft;
         let is_transferring = raft.transferring().is_some() && !bugs::on(Bug::LeaseKeptInTransfer);
-        raft.role() == RoleKind::Leader && !is_transferring && self.cx.has_server()
+        let takes_part = self.cx.has_server() && !self.cx.is_superseded();
+        raft.role() == RoleKind::Leader && !is_transferring && takes_part
     }
 
     /// Ends the lease, also in shared memory, before this node sends anything that relies on its
@@ -383,11 +404,20 @@ impl<E: Effects> EventLoop<E> {
 
     /// The log could not be written. From now on, this node promises and sends nothing.
     fn fail(&mut self, error: &StorageError) {
-        let text = error.to_string();
-        self.cx.failed = Some(text.clone());
+        self.end(error.to_string(), ToMain::StorageFailed(error.to_string()));
+    }
+
+    /// The directory belongs to a recovered cluster now, of which the Raft core knows nothing.
+    fn restart(&mut self) {
+        self.end("consensus restarts in the recovered cluster".to_owned(), ToMain::Restart);
+    }
+
+    fn end(&mut self, why: String, message: ToMain) {
+        self.cx.failed = Some(why);
         self.cx.lease.end();
         self.publish();
-        self.cx.fx.to_main(ToMain::StorageFailed(text));
+        self.answer();
+        self.cx.fx.to_main(message);
     }
 }
 
@@ -411,6 +441,27 @@ impl<E: Effects> EventLoop<E> {
         }
         let now_ns = self.cx.fx.now_ns();
         self.cx.fx.beat(now_ns);
+        if recovery::has_quorum(&self.cx) {
+            self.cx.quorum_ns = now_ns;
+        }
+        self.recover();
+    }
+
+    fn recover(&mut self) {
+        let Some(pending) = self.recovery.take().filter(|_| self.cx.failed.is_none()) else {
+            return;
+        };
+        match pending.advance(&mut self.cx) {
+            Ok(None) => self.recovery = Some(pending),
+            Ok(Some(answer)) => {
+                let is_founded = answer.is_ok();
+                self.cx.answers.push((pending.token, answer));
+                if is_founded {
+                    self.restart();
+                }
+            }
+            Err(error) => self.fail(&error),
+        }
     }
 
     fn on_second(&mut self) {
@@ -434,6 +485,10 @@ impl<E: Effects> EventLoop<E> {
             cx.removed = false;
             self.connections.dial(cx);
         }
+        if !recovery::has_quorum(cx) {
+            self.connections.dial(cx);
+        }
+        self.is_copied = self.is_copied || recovery::keep_copy(cx);
         self.records.update(cx);
         raise_version(cx);
         end_pause(cx);
@@ -457,6 +512,18 @@ impl<E: Effects> EventLoop<E> {
             NodeRequest::NextNodeId => cx.answers.push((token, number(cx.cluster.next_node_id()))),
             NodeRequest::LastTimeline => {
                 cx.answers.push((token, number(cx.cluster.last_timeline().into())));
+            }
+            NodeRequest::Survey => {
+                let found =
+                    Found::Survivor(recovery::survey(cx, self.failover.primary_wal()).into());
+                cx.answers.push((token, Ok(Done { found, ..Done::new(true) })));
+            }
+            NodeRequest::Recover(_) if self.recovery.is_some() => {
+                let busy = failure(FailureKind::Busy, "a recovery is in progress", "", "");
+                cx.answers.push((token, Err(busy)));
+            }
+            NodeRequest::Recover(recovery) => {
+                self.recovery = Some(Pending { token, recovery, deadline_ns });
             }
             NodeRequest::ForceElection => {
                 self.admin.add(cx, token, AdminTask::ForceElection, deadline_ns);
@@ -567,6 +634,13 @@ impl<E: Effects> EventLoop<E> {
             log::warn!("this node was removed from cluster \"{}\"", cx.config.cluster_id);
             (cx.removed, self.removed_ns) = (true, cx.fx.now_ns());
         }
+        if matches!(refusal, Refusal::Superseded | Refusal::Rejoin) && !cx.is_unformed() {
+            return match recovery::supersede(cx, refusal == Refusal::Rejoin) {
+                Ok(()) if refusal == Refusal::Rejoin => self.restart(),
+                Ok(()) => {}
+                Err(error) => self.fail(&error),
+            };
+        }
         cx.peers.refused(address, refusal);
         cx.status_changed = true;
         self.connections.dial(cx);
@@ -576,6 +650,9 @@ impl<E: Effects> EventLoop<E> {
         let cx = &mut self.cx;
         let now_unix_us = cx.fx.unix_us();
         let is_accepted = self.connections.accepts(cx, from);
+        if cx.is_superseded() && !matches!(packet, Packet::Report { .. }) {
+            return;
+        }
         // The connection may have closed after the packet arrived.
         let Some(peer) = cx.peers.get_mut(from) else { return };
         peer.last_contact_unix_us = now_unix_us;
@@ -604,7 +681,7 @@ impl<E: Effects> EventLoop<E> {
                     (former.pg_role, former.receiving) != (report.pg_role, report.receiving);
                 cx.status_changed |= peer.no_primary != no_primary;
                 (peer.synchronous, peer.demand) = (synchronous, demand);
-                peer.no_primary = no_primary;
+                (peer.no_primary, peer.applied) = (no_primary, applied);
                 if is_accepted {
                     self.failover.learn_positions(from, positions);
                 }
@@ -809,7 +886,7 @@ impl<E: Effects> EventLoop<E> {
     /// Updates everything that depends on the applied members and on the primary.
     fn on_cluster_changed(&mut self) -> Result<(), StorageError> {
         let cx = &mut self.cx;
-        cx.status_changed = true;
+        (cx.status_changed, self.is_copied) = (true, false);
         if cx.identity.cluster != cx.cluster.uuid && cx.confirmed {
             cx.identity.cluster = cx.cluster.uuid;
             cx.fx.store_identity(&cx.identity)?;

@@ -5,7 +5,8 @@
 //! the component that handles it. A component is a struct with private state; it gets the shared
 //! [`context`] as an argument and does not know the event loop:
 //!
-//! - `members/`: the connected nodes, the formation of a cluster, the records of its members
+//! - `members/`: the connected nodes, the formation of a cluster, its recovery, the records of its
+//! members
 //! - `administration/`: adding and removing nodes, moving leadership, trials of settings
 //! - `store/`: the key/value store
 //! - `failover/`: joins the event loop and [`crate::primary`]; the lease
@@ -34,8 +35,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{
-    Answer, Failure, FailureKind, NodeRequest, ServerMessage, ServerReport, Version, WalPositions,
-    WalStatus, WalStatusRequest,
+    Answer, Failure, FailureKind, NodeRequest, ServerMessage, ServerReport, StateCopy, Version,
+    WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::config::Config;
 use crate::net::{self, Gate, Net, NetCounters, NetEvent};
@@ -78,6 +79,8 @@ pub struct Setup {
     pub identity: Identity,
     /// The lock on `raft_data_dir`, held while consensus runs.
     pub lock: DirLock,
+    /// What the data directory of the server says about its cluster.
+    pub copy: StateCopy,
     /// The port of this PostgreSQL server; 0 if there is none.
     pub pg_port: u16,
     /// The status in shared memory.
@@ -188,6 +191,7 @@ impl NodeHandle {
             effects,
             identity,
             recovered,
+            copy: setup.copy,
             wal_positions: WalPositions::load(&config.data_dir).unwrap_or_default(),
             config,
             pg_port,

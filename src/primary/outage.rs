@@ -119,6 +119,11 @@ impl Outage {
         cause: Cause,
         actions: &mut Vec<Action>,
     ) -> Next {
+        if now.cluster.awaits_primary && self.manual_failover(now).is_none() {
+            let text =
+                format!("no primary: waiting for node {node}, which the recovery has chosen");
+            return Next::Wait(Some(NoPrimary::Other { text }));
+        }
         let waits = self.waits(now, node, cause);
         match cause {
             Cause::Recovering if waits => return Next::Wait(Some(recovering(now, node))),

@@ -4,6 +4,7 @@
 //! - [`policy`]: whether to start, stop, check or repair the server
 //! - [`diagnosis`]: whether a server that does not work needs a repair
 //! - [`next`]: the repair, by a rewind or a copy
+//! - [`recovery`]: which survivor goes on after the loss of a majority
 //! - [`site`]: the changes between the roles of two sites
 //!
 //! A decision is written as a sequence of steps, and does none of them. It takes the answer to each
@@ -14,6 +15,7 @@
 pub mod diagnosis;
 mod facts;
 pub mod policy;
+pub mod recovery;
 mod rejoin;
 pub mod site;
 mod step;

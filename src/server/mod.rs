@@ -14,6 +14,7 @@ pub mod ledger;
 mod own_server;
 pub mod privileges;
 pub mod reconciler;
+pub mod release;
 pub mod settings;
 
 pub use desired::{DesiredRole, DesiredState, FailoverSlots, OwnTrial, SynchronousStandbys};

@@ -185,6 +185,16 @@ pub fn remove_file(path: &Path) -> Result<bool, StorageError> {
     Ok(true)
 }
 
+/// Removes the log, the snapshot and the positions in the WAL, durably.
+pub fn discard_log(data_dir: &Path) -> Result<(), StorageError> {
+    for folder in [LOG, SNAPSHOT].map(|name| data_dir.join(name)) {
+        for file in fs::read_dir(&folder).map_err(StorageError::io("list", &folder))? {
+            remove_file(&file.map_err(StorageError::io("list", &folder))?.path())?;
+        }
+    }
+    remove_file(&data_dir.join("wal")).map(drop)
+}
+
 /// Makes the names in a directory durable.
 pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     fsync(&File::open(dir)?, dir, File::sync_all)

@@ -35,6 +35,10 @@ pub struct Identity {
     pub promise_ms: u32,
     /// Whether consensus is enabled: `pgraft_start()` sets it, `pgraft_stop()` clears it.
     pub started: bool,
+    /// A cluster of this node that a recovered one has replaced.
+    pub superseded: Option<Uuid>,
+    /// Whether the next start discards the log, to join the recovered cluster.
+    pub rejoins: bool,
 }
 
 impl Identity {
@@ -64,6 +68,11 @@ impl Identity {
         replace_file(&dir.join("identity"), self.text(), 0o600)
     }
 
+    /// The identity after the log was discarded.
+    pub fn renewed(self, directory: Uuid) -> Identity {
+        Identity { directory, cluster: None, rejoins: false, ..self }
+    }
+
     fn text(&self) -> String {
         let mut lines = Lines::new("identity of this pgraft directory; do not edit or copy");
         lines.add("node", self.node);
@@ -78,6 +87,10 @@ impl Identity {
         lines.add("boots", self.boots);
         lines.add("promise_ms", self.promise_ms);
         lines.add("started", self.started);
+        if let Some(cluster) = self.superseded {
+            lines.add("superseded", cluster);
+            lines.add("rejoins", self.rejoins);
+        }
         lines.seal()
     }
 
@@ -101,6 +114,8 @@ impl Identity {
                 None => 0,
             },
             started: value("started") == Some("true"),
+            superseded: value("superseded").map(uuid).transpose()?,
+            rejoins: value("rejoins") == Some("true"),
         })
     }
 }

@@ -18,7 +18,7 @@
 //! | `snapshot.rs` | [`Snapshots`]: the snapshot file |
 //! | `disk.rs` | file operations; `testing.rs` has a disk in memory |
 //! | `wal_positions.rs` | the file `wal` |
-//! | `sealed.rs` | the format of `identity` and `wal` |
+//! | `sealed.rs` | the format of `identity`, `wal` and `pgraft.state` |
 //! | `identity.rs` `lock.rs` `location.rs` | checks of the directory |
 //!
 //! The consensus thread writes the log, and a background thread the snapshots that this node takes.
@@ -36,12 +36,13 @@ mod recovery;
 mod sealed;
 mod segment;
 mod snapshot;
+mod state_copy;
 pub mod testing;
 #[cfg(test)]
 mod tests;
 mod wal_positions;
 
-pub use disk::{Disk, FileDisk, remove_file, replace_file};
+pub use disk::{Disk, FileDisk, discard_log, remove_file, replace_file};
 pub use error::StorageError;
 pub use identity::Identity;
 pub use location::{check_location, prepare_location};

@@ -15,9 +15,9 @@ use crate::cluster::site::SERVERS_MAX;
 use crate::cluster::{
     Address, AdminRequest, Change, ClusterState, Command, Done, Failure, FailureKind, Found, Item,
     KEY_BYTES_MAX, LeaderRequest, Member, Members, NodeRequest, OUTCOMES_MAX, Primary, Query, Read,
-    Rejection, Request, RequestId, RoleChange, Roles, Rule, SWITCHES_MAX, Session, Sessions,
-    SharedSettings, Site, SiteRole, Source, Store, Switch, TIMELINES_MAX, Timeline, Trial,
-    VALUE_BYTES_MAX, Version, WalPosition, roles,
+    Recovery, Rejection, Request, RequestId, RoleChange, Roles, Rule, SWITCHES_MAX, Session,
+    Sessions, SharedSettings, Site, SiteRole, Source, Store, Survivor, Switch, TIMELINES_MAX,
+    Timeline, Trial, VALUE_BYTES_MAX, Version, WalPosition, roles,
 };
 use crate::raft::SNAPSHOT_BYTES_MAX;
 use crate::random::Random;
@@ -40,12 +40,18 @@ structs! {
     ClusterState {
         applied, uuid, members, removed, primary, timelines: valid_timelines, paused, pause_ends,
         synchronous, store, sessions, version since V1_1, rule since V1_1, settings since V1_2,
-        site since V1_2,
+        site since V1_2, awaits_primary since V1_3,
     } check valid_state adjust make_valid;
     SharedSettings { common, exceptions, changed_at, trial since V1_3, rejection since V1_3 };
     Trial { node, changes, first, awaited };
     Rejection { trial, node, why };
     Site { role, serial, generation, other: valid_name, servers: valid_servers, streams, end };
+    Recovery { give_up, primary, last_timeline };
+    Survivor {
+        node, has_log, recovered_ms, last_entry, settings_at, members, voters, witnesses, heard,
+        has_quorum, is_superseded, primary, primary_lsn, timelines, other_site, follows_site,
+        position, is_standby, is_replaying,
+    };
     Read { query, consistent };
     Done { value, found, notice, warning };
     Failure { kind, message, detail, hint };
@@ -112,6 +118,8 @@ enums! {
         5 = Settings,
         6 = NextNodeId,
         7 = LastTimeline,
+        8 = Survey,
+        9 = Recover(recovery),
     };
     LeaderRequest "kind of request to the leader" {
         1 = Admin(request),
@@ -139,6 +147,7 @@ enums! {
         2 = Keys(keys: valid_keys),
         3 = Items(items: valid_items),
         4 = Settings(settings),
+        5 = Survivor(survivor),
     };
     FailureKind "kind of failure" {
         1 = InvalidValue,
@@ -248,6 +257,7 @@ fn make_valid(state: &mut ClusterState) {
     }
     if state.version < Version::V1_3 {
         (state.settings.trial, state.settings.rejection) = (None, None);
+        state.awaits_primary = false;
     }
     state.rule.take_if(|_| state.version < Version::V1_1);
 }

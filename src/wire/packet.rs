@@ -144,6 +144,10 @@ pub enum Refusal {
     Certificate,
     /// No authentication is configured, and the dialler is on another machine.
     NotLocal,
+    /// The listener's cluster was recovered, and replaces that of the dialler.
+    Superseded,
+    /// The same, and it expects the dialler to join with a new directory.
+    Rejoin,
 }
 
 impl Refusal {
@@ -277,6 +281,8 @@ enums! {
         9 = Secret,
         10 = Certificate,
         11 = NotLocal,
+        12 = Superseded,
+        13 = Rejoin,
     };
     Packet "kind of packet" {
         1 = Raft(message),

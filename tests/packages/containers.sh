@@ -180,7 +180,7 @@ join=""
 
 # Runs commands on the server dbN, and confirms what they ask: run N COMMANDS
 run() {
-    local commands asks="failover|init|reinit|remove|restart|site promote|stop|switchover"
+    local commands asks="failover|init|leave|reinit|remove|restart|site promote|stop|switchover"
     commands=$(sed -E -e "s/pgraftctl ($asks)/& --yes/" \
         -e "s|'db1:5432/\.\.\.'|${join#*--join }|" <<<"$2")
     on "$1" bash -euxo pipefail -c "cd /root
@@ -209,13 +209,18 @@ comparable() {
     sed -E -e '/^\.\.\.$/d' -e 's/[0-9][0-9.:]*/N/g' -e 's/ +/ /g' -e 's/^ | $//g' -e '/^$/d'
 }
 
-# Fails if the test has used a console block of these pages neither by run_page nor by page.
+# Fails if a console block that is marked as executed by this script was used neither by run_page nor
+# by page: check_all_tried SCRIPT [PAGE ...]. All blocks of the given pages count as marked.
 check_all_tried() {
-    local page
-    for page; do
-        ! grep -nH '```console' "docs/operations/$page" | cut -d : -f 1,2 |
-            grep -vxFf "$WORK/tried" || die "these commands of $page are not tested"
-    done
+    local script=$1
+    shift
+    {
+        awk -v own="<!-- executed by $script -->" '
+            FNR == 1 || /<!-- (not )?executed/ { is_own = index($0, own) }
+            is_own && /```console/ { print FILENAME ":" FNR }' docs/operations/*.md
+        [ $# = 0 ] || grep -nH '```console' "${@/#/docs/operations/}" | cut -d : -f 1,2
+    } >"$WORK/marked"
+    ! grep -vxFf "$WORK/tried" "$WORK/marked" || die "these commands are not tested"
 }
 
 # Creates the cluster on db1, and sets $join.

@@ -1,5 +1,6 @@
-# Runs the commands of cluster.md, haproxy.md, failover.md and troubleshooting.md on the cluster of
-# tests/packages/run. Before and after this, the members are db1, the primary, db2 and db3.
+# Runs the commands of cluster.md, haproxy.md, failover.md, troubleshooting.md and lost.md on the
+# cluster of tests/packages/run. Before and after this, the members are db1, the primary, db2 and
+# db3.
 
 # Starts a new machine with the packages: add_machine N
 add_machine() {
@@ -221,5 +222,27 @@ run_page 3 "Replace raft_data_dir" 1
 sql 1 "SELECT pgraft_add_node('db3:7400', $id)"
 all_healthy
 [ "$(members)" = "db1 db2 db3" ]
+
+step "changing the token and the password"
+PAGE=lost.md
+secrets="NEW_TOKEN=a-new-token-of-the-api NEW_PASSWORD=a-new-password"
+old=$(on 1 cat /etc/pgraft/token)
+for block in 1 2; do
+    for n in 1 2 3; do
+        run "$n" "$secrets; $(page "Change the token" "$block")"
+        on 1 pgraftctl reload --all
+    done
+done
+if on 1 env PGRAFT_CONTEXT=/dev/null PGRAFT_TOKEN="$old" pgraftctl pause; then
+    die "the old token still works"
+fi
+run 1 "$secrets; $(page "Change the password" 1)"
+for n in 1 2 3; do
+    receives_changes 3
+    run "$n" "$secrets; $(page "Change the password" 2)"
+done
+wait_until "the new password works" run_page 2 "Change the password" 3
+PAGE=upgrades.md run_page 1 "Minor versions" 2
+move_primary_to_db1
 write "DROP TABLE changes"
 unset PAGE

@@ -4,6 +4,7 @@
 
 mod all_answers;
 mod policy;
+mod recovery;
 mod server;
 mod sites;
 

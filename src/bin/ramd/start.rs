@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pgraft::cluster::Address;
 use pgraft::config::Config;
+use pgraft::server::release::LEFT_FILE;
 use pgraft::sys::daemon::become_user;
 use pgraft::sys::{effective_uid, libpq};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -51,6 +52,10 @@ pub fn run(options: &Options) -> Result<()> {
     let state = StateFile::open(&settings.state)?;
     // Must come first, because pgraft.conf may be in the data directory.
     interrupted::restore(&settings, &state)?;
+    if settings.data.join(LEFT_FILE).exists() {
+        let hint = "To let it join one, see docs/operations/lost.md.";
+        return Err(Error::Refused(("this server has left its cluster", hint).into()));
+    }
     let pgraft = Config::load(&settings.pgraft_config)?;
     validate::check(&settings, &pgraft)?;
     logging::start(settings.log_level);

@@ -48,12 +48,16 @@ fn run(options: &Witness) -> Result<(), String> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| format!("could not handle signals: {error}"))?;
     prepare_directory(&config)?;
-    let node = Serverless::start(config.clone(), security, page).map_err(explain)?;
+    let mut node = Serverless::start(config.clone(), security, page).map_err(explain)?;
     let mut endpoint = Endpoint::new(page);
     let mut logged = String::new();
     loop {
         endpoint.keep(Listen::of(&config), now_boottime_ns());
-        node.wait(INTERVAL)?;
+        if !node.wait(INTERVAL)? {
+            node.stop();
+            let (_, security) = load(&config.path, page)?;
+            node = Serverless::start(config.clone(), security, page).map_err(explain)?;
+        }
         // There is no `pgraft_status()` that would show it.
         let problem = page.view().map_or(String::new(), |view| view.last_error);
         if problem != logged && !problem.is_empty() {

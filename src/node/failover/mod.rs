@@ -361,6 +361,11 @@ impl Failover {
         self.controller.learn_positions(node, positions);
     }
 
+    /// The latest epoch of whose primary a position is known, and that position.
+    pub(super) fn primary_wal(&self) -> (u64, u64) {
+        self.controller.primary_wal()
+    }
+
     /// A node without a server reports how much WAL the primary had.
     pub(super) fn learn_primary_wal(&mut self, wal: (u64, u64)) {
         self.controller.learn_primary_wal(wal);
@@ -559,7 +564,7 @@ impl Failover {
             node: cx.identity.node,
             enabled: cx.config.integration_enabled,
             has_failed: cx.failed.is_some(),
-            is_removed: cx.removed,
+            is_removed: cx.removed || cx.is_superseded(),
             is_member: cx.confirmed && !voters.is_empty(),
             // Before the log is applied, it is not known whether there is another site.
             is_only_voter: voters.len() == 1

@@ -46,6 +46,7 @@ impl Serverless {
             config,
             identity,
             lock,
+            copy: Default::default(),
             pg_port: 0,
             pages: Pages { in_postgres: page, sysv: None },
             stop_detector: &STOP_DETECTOR,
@@ -56,11 +57,12 @@ impl Serverless {
         Ok(Serverless { node, page, messages, _wake: wake })
     }
 
-    /// Waits for at most this time. Returns the reason if consensus has failed and must be stopped.
-    pub fn wait(&self, time: Duration) -> Result<(), String> {
+    /// Waits for at most this time. Returns `false` if consensus must be started again, or the
+    /// reason if it has failed.
+    pub fn wait(&self, time: Duration) -> Result<bool, String> {
         match self.messages.recv_timeout(time) {
             Ok(ToMain::Panicked(text) | ToMain::StorageFailed(text)) => Err(text),
-            _ => Ok(()),
+            message => Ok(!matches!(message, Ok(ToMain::Restart))),
         }
     }
 

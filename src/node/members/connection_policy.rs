@@ -17,6 +17,9 @@ use crate::raft::{LogIndex, NodeId};
 use crate::storage::Identity;
 use crate::wire::{Directories, Hello, Packet, Versions};
 
+/// After this time without a majority, a member also dials its `raft_peer_addresses`.
+const SEEK_AFTER_NS: u64 = 3_000_000_000;
+
 /// The facts beside the applied members that decide about connections.
 #[derive(Debug, Default)]
 pub struct ConnectionPolicy {
@@ -156,8 +159,8 @@ impl ConnectionPolicy {
     pub(crate) fn dial<E: Effects>(&self, cx: &mut Context<E>) {
         let own = cx.identity.node;
         let is_member = cx.is_member();
-        let members = match is_member {
-            true => &cx.cluster.members,
+        let members = match is_member || cx.is_superseded() {
+            true => cx.known_members(),
             false => &cx.recorded.members,
         };
         let others = members.values().filter(|member| member.id != own);
@@ -165,9 +168,18 @@ impl ConnectionPolicy {
             true => BTreeSet::new(),
             false => others.map(|member| member.raft_address.clone()).collect(),
         };
-        if !is_member && !cx.removed {
+        // Without a leader, the log cannot learn that the members have other addresses now.
+        let seeks = cx.fx.now_ns() >= cx.quorum_ns + SEEK_AFTER_NS;
+        if (!is_member || seeks) && !cx.removed {
             wanted.extend(cx.config.peer_addresses.iter().cloned());
         }
+        let has_moved = |node: NodeId| {
+            let advertised = cx.peers.get(node).and_then(|peer| peer.hello.raft_address.as_ref());
+            let recorded = members.get(&node).map(|member| &member.raft_address);
+            !cx.removed && advertised.zip(recorded).is_some_and(|(now, before)| now != before)
+        };
+        let moved = cx.peers.iter().filter(|(node, _)| has_moved(*node));
+        wanted.extend(moved.filter_map(|(_, peer)| peer.hello.raft_address.clone()));
         // Nodes that dialled this one expect answers: a leader that adds it, or a node that became
         // a member while this one was away. Such a node may have dialled before it was a member.
         let answers_all =

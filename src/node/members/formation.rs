@@ -42,7 +42,8 @@ impl Formation {
         if !cx.is_unformed() || cx.removed {
             return;
         }
-        if cx.config.peer_addresses.iter().all(|peer| cx.peers.is_own_address(peer)) {
+        let is_alone = cx.config.peer_addresses.iter().all(|peer| cx.peers.is_own_address(peer));
+        if is_alone && !cx.has_had_cluster() {
             return write_genesis(cx, BTreeSet::from([cx.identity.node]));
         }
         let sighting = sighting(cx);
@@ -95,7 +96,7 @@ impl Formation {
 fn sighting<E: Effects>(cx: &Context<E>) -> Sighting {
     let peers = cx.config.peer_addresses.iter().filter_map(|peer| cx.peers.node_at(peer));
     let nodes = peers.chain([cx.identity.node]).collect();
-    Sighting { nodes, complete: cx.missing_peers().next().is_none() }
+    Sighting { nodes, complete: cx.missing_peers().next().is_none() && !cx.has_had_cluster() }
 }
 
 /// Sends the genesis entry, now durable here, to the connected nodes that it names.

@@ -5,3 +5,4 @@ pub(super) mod connection_policy;
 pub(super) mod formation;
 pub(super) mod peers;
 pub(super) mod records;
+pub(super) mod recovery;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::{Address, Demand, NoPrimary, ServerReport, Uuid};
 use crate::net::{ConnId, Proven};
-use crate::raft::NodeId;
+use crate::raft::{LogIndex, NodeId};
 use crate::wire::{Hello, Refusal};
 
 /// Another node, while at least one connection to or from it exists.
@@ -26,6 +26,8 @@ pub struct Peer {
     pub last_contact_unix_us: i64,
     /// The last report on its PostgreSQL server.
     pub report: ServerReport,
+    /// The last log entry that it has applied, by that report.
+    pub applied: LogIndex,
     /// If it leads: the reason why there is no primary.
     pub no_primary: Option<NoPrimary>,
     /// Whether `synchronous_mode` is `quorum` in its configuration; `None` if it has not said so.
@@ -121,6 +123,7 @@ impl Peers {
             since_ns: now_ns,
             last_contact_unix_us: now_unix_us,
             report: ServerReport::default(),
+            applied: LogIndex(0),
             no_primary: None,
             synchronous: None,
             demand: Demand::default(),

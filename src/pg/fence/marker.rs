@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use crate::config::Config;
 use crate::pg::guc;
+use crate::server::release::LEFT_FILE;
 use crate::shmem::FenceMode;
 use crate::storage::{Identity, StorageError, remove_file, replace_file};
 
@@ -26,7 +27,7 @@ impl Marker {
     }
 
     /// Whether the file exists, or cannot be looked up.
-    fn exists(&self) -> bool {
+    pub(in crate::pg) fn exists(&self) -> bool {
         self.path.try_exists().unwrap_or(true)
     }
 
@@ -56,9 +57,14 @@ impl Marker {
     }
 }
 
+/// Whether a user has made this a plain server (`pgraftctl leave`).
+pub(in crate::pg) fn has_left() -> bool {
+    guc::data_directory().join(LEFT_FILE).exists()
+}
+
 /// The mode of the fence from the start of the server until its worker runs.
 pub(in crate::pg) fn mode_at_start() -> FenceMode {
-    if Marker::of_server().exists() || is_member_by_directory() {
+    if !has_left() && (Marker::of_server().exists() || is_member_by_directory()) {
         FenceMode::Paused
     } else {
         FenceMode::Off

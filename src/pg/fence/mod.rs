@@ -42,7 +42,7 @@ mod utility;
 mod wait;
 
 pub(super) use label::{Label, allow_start, before_backup};
-pub(super) use marker::{Marker, mode_at_start};
+pub(super) use marker::{Marker, has_left, mode_at_start};
 
 use std::ffi::c_void;
 use std::ptr;

@@ -3,7 +3,7 @@
 use pgrx::datum::TimestampWithTimeZone;
 use pgrx::{pg_extern, pg_getarg, pg_sys};
 
-use crate::cluster::{Address, AdminRequest, NodeRequest, Request};
+use crate::cluster::{Address, AdminRequest, NodeRequest, Recovery, Request};
 use crate::pg::{command, report, shared};
 use crate::raft::NodeId;
 use crate::sys;
@@ -28,6 +28,15 @@ fn pgraft_stop() -> bool {
 #[pg_extern(sql = false)]
 fn pgraft_force_election() -> bool {
     command::run(NodeRequest::ForceElection)
+}
+
+#[pg_extern(sql = false)]
+fn pgraft_recover(give_up: Option<Vec<Option<i32>>>, primary_id: Option<i32>) -> bool {
+    shared::get_or_raise();
+    let give_up = give_up.unwrap_or_else(|| report::raise_null("give_up"));
+    let give_up = give_up.into_iter().map(checked_node).collect();
+    let primary = primary_id.map(|node| checked_node(Some(node)));
+    command::run(NodeRequest::Recover(Recovery { give_up, primary, last_timeline: 0 }))
 }
 
 #[pg_extern(sql = false)]

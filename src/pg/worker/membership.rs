@@ -3,10 +3,10 @@
 
 use pgrx::pg_sys;
 
-use crate::cluster::Version;
+use crate::cluster::{StateCopy, Version};
 use crate::config::Config;
 use crate::pg::fence::Marker;
-use crate::pg::shared;
+use crate::pg::{guc, shared};
 use crate::shmem::{Fence, FenceMode, NodeState};
 use crate::storage::Identity;
 
@@ -16,9 +16,12 @@ impl Worker {
     /// Removes the fence if pgraft.conf turns the integration off. For use while consensus does not
     /// run.
     pub(super) fn lift_fence_if_unwanted(&mut self, config: &Config) {
-        if config.integration_enabled {
-            return;
+        if !config.integration_enabled {
+            self.lift_fence("postgresql_integration_enabled is off");
         }
+    }
+
+    pub(super) fn lift_fence(&mut self, why: &str) {
         let removed = Marker::of_server().remove().unwrap_or_else(|error| {
             log::warn!("{error}; the fence is closed again when the server restarts");
             false
@@ -27,7 +30,7 @@ impl Worker {
         shared::worker_area().need_standbys(0);
         let page = self.shared.page();
         if removed || page.fence().mode != FenceMode::Off {
-            log::info!("postgresql_integration_enabled is off: pgraft blocks no commits");
+            log::info!("{why}: pgraft blocks no commits");
             page.publish_fence(&Fence::default(), 0);
         }
     }
@@ -70,6 +73,15 @@ impl Worker {
         };
         if let Err(error) = shared::worker_area().label.want(needed, core.cluster_version) {
             log::debug!("could not write file \"backup_label\": {error}");
+        }
+    }
+
+    /// Keeps the state in the data directory. After a failure, the next change writes it again.
+    pub(super) fn keep_state(&self, copy: &StateCopy) {
+        if let Some(config) = self.config.as_ref().filter(|config| config.integration_enabled)
+            && let Err(error) = copy.store(&guc::data_directory(), &config.cluster_id)
+        {
+            log::warn!("{error}");
         }
     }
 

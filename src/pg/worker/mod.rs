@@ -11,6 +11,7 @@
 //! - `flush` — flushes all commits to disk
 //! - `membership` — the marker and the fence of a member while consensus does not run
 //! - `recovery` — starts consensus again after an error
+//! - `release` — removes what pgraft has set from a server that is used alone
 //! - `requests` — takes requests from the command slots and answers them
 //! - `sleep` — waits for the latch, the socket and the postmaster's death
 //! - `logging` — passes records of the `log` crate to the server's log
@@ -25,6 +26,7 @@ mod observe;
 mod promotion;
 mod reconcile;
 mod recovery;
+mod release;
 mod requests;
 mod sleep;
 
@@ -50,6 +52,7 @@ use crate::sys;
 
 use super::{facts, memory, shared};
 use reconcile::Reconciliation;
+use release::Release;
 use requests::{LISTS_MAX, List};
 use sleep::Events;
 
@@ -178,6 +181,7 @@ struct Worker {
     reclaimed_ns: u64,
     stopping: Option<Stopping>,
     reconciliation: Reconciliation,
+    release: Option<Release>,
     /// The HTTP server for metrics.
     endpoint: Endpoint,
     /// The data directory has the marker of a member, or needs none.
@@ -218,6 +222,7 @@ impl Worker {
             reclaimed_ns: 0,
             stopping: None,
             reconciliation: Reconciliation::default(),
+            release: None,
             endpoint: Endpoint::new(shared.page()),
             marked: false,
             broken: false,
@@ -250,6 +255,7 @@ impl Worker {
         self.stop_if_overdue();
         self.start_if_due();
         self.reconcile();
+        self.release.take_if(|release| release.run());
         self.keep_endpoint();
         self.warn_of_expiry();
         !self.broken
@@ -283,6 +289,8 @@ impl Worker {
                 }
             }
             ToMain::DesiredState(desired) => self.reconciliation.set_desired_state(*desired),
+            ToMain::Keep(copy) => self.keep_state(&copy),
+            ToMain::Restart => self.restart_consensus(),
             ToMain::Panicked(text) => {
                 log::error!("{text}; the pgraft worker restarts");
                 self.broken = true;
@@ -320,6 +328,7 @@ impl Worker {
         let due_ns = [
             self.retry.due_ns(),
             self.reconciliation.due_ns(),
+            self.release.as_ref().map(Release::due_ns),
             self.endpoint.due_ns(),
             self.expiry.due_ns(),
         ];

@@ -7,10 +7,14 @@ use pgrx::pg_sys;
 use crate::cluster::{Answer, Done, Failure, FailureKind, PgRole};
 use crate::config::{Config, ConfigError, create_token_file};
 use crate::node::failures::failure;
-use crate::node::host::directory::{create_identity, fits, load_identity, locked_identity};
+use crate::node::host::directory::{
+    create_identity, fits, load_identity, locked_identity, state_in,
+};
 use crate::node::{NodeHandle, Setup, storage_failure};
+use crate::pg::fence::has_left;
 use crate::pg::{facts, guc, shared, wait_events};
 use crate::security::Security;
+use crate::server::release::LEFT_FILE;
 use crate::shmem::{ConsensusStatus, Counter, NodeState, Pages, SysvPage, View};
 use crate::storage::{Claim, DirLock, Identity, check_location};
 use crate::sys;
@@ -79,6 +83,13 @@ impl Worker {
 
     /// Reads pgraft.conf and the directory that it names. For use while consensus does not run.
     pub(super) fn read_state(&mut self) -> Outcome<Found> {
+        if has_left() {
+            self.config = None;
+            let hint = format!(
+                "To use pgraft again, remove file \"{LEFT_FILE}\" from the data directory."
+            );
+            return Err(failure(FailureKind::Config, "this server has left its cluster", "", hint));
+        }
         self.load_config().and_then(read_directory)
     }
 
@@ -105,6 +116,7 @@ impl Worker {
         let setup = Setup {
             identity,
             lock,
+            copy: state_in(&guc::data_directory(), &config),
             pg_port: facts::port(),
             pages: self.open_pages(&config),
             stop_detector: &shared::worker_area().stop_detector,
@@ -190,6 +202,7 @@ impl Worker {
         unsafe { pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP) };
         self.reconciliation.check_now();
         self.endpoint.reload();
+        self.stop_if_left();
         if self.runtime.is_none() {
             return self.start_if_wanted();
         }

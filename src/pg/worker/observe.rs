@@ -55,13 +55,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
             is_waived: synchronous::is_waived(),
         },
         settings: settings(config),
-        saved: SavedSettings {
-            primary_conninfo: saved(SavedSetting::PrimaryConninfo),
-            restore_command: saved(SavedSetting::RestoreCommand),
-            apply_delay: saved(SavedSetting::ApplyDelay),
-            own_conninfo: saved(SavedSetting::OwnConninfo),
-            slots: saved(SavedSetting::Slots),
-        },
+        saved: saved_settings(),
         is_being_replaced: guc::data_directory().join(REPLACED_FILE).exists(),
         other_generation: std::fs::read_to_string(guc::data_directory().join(GENERATION_FILE))
             .map_or(0, |text| text.trim().parse().unwrap_or(0)),
@@ -72,6 +66,16 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         configuration_error: files.error.clone(),
         shared: shared_files(),
         admin_worker,
+    }
+}
+
+pub(super) fn saved_settings() -> SavedSettings {
+    SavedSettings {
+        primary_conninfo: saved(SavedSetting::PrimaryConninfo),
+        restore_command: saved(SavedSetting::RestoreCommand),
+        apply_delay: saved(SavedSetting::ApplyDelay),
+        own_conninfo: saved(SavedSetting::OwnConninfo),
+        slots: saved(SavedSetting::Slots),
     }
 }
 

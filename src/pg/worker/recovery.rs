@@ -27,6 +27,7 @@ impl Worker {
     pub(super) fn start_if_wanted(&mut self) {
         let found = self.read_state();
         self.start_found(found);
+        self.release_if_alone();
     }
 
     /// Makes an attempt that is due, with the settings in force. Only a reload or `pgraft_start()`
@@ -67,6 +68,16 @@ impl Worker {
         let pause = self.retry.schedule(sys::now_boottime_ns());
         let message = format!("{}; trying again in {} s", why.message, pause.as_secs());
         self.show_failure(&Failure { message, ..why.clone() });
+    }
+
+    /// `raft_data_dir` belongs to a recovered cluster now.
+    pub(super) fn restart_consensus(&mut self) {
+        // Without a runtime, consensus is stopping already.
+        if self.runtime.is_some() && self.stopping.is_none() {
+            self.stop_runtime("the cluster was recovered meanwhile");
+            self.reconciliation = Default::default();
+            self.start_if_wanted();
+        }
     }
 
     /// The log could not be written. Consensus stops until an attempt has read the log again,

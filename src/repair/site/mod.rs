@@ -9,7 +9,6 @@ use std::time::Duration;
 pub use plan::check_pairing;
 
 use super::{Answers, Known, has_diverged, refuse};
-use crate::bugs::{self, Bug};
 use crate::cluster::ranking::{self, Contender, Occasion};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{Address, Roles, Site, SiteRole, Switch, WalPosition};
@@ -97,8 +96,7 @@ impl SiteView {
 
     /// The highest timeline that a server of its site may have begun.
     fn used_timeline(&self) -> u32 {
-        let last = if bugs::on(Bug::SiteReusesTimeline) { 0 } else { self.last_timeline };
-        self.timeline.max(last)
+        self.timeline.max(self.last_timeline)
     }
 
     /// Whether the other site has a primary on whose timeline this one is not.

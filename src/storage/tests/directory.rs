@@ -42,6 +42,8 @@ fn identity() -> Identity {
         system_identifier: Some(u64::MAX),
         boots: 7,
         promise_ms: 350,
+        superseded: None,
+        rejoins: false,
         started: true,
     }
 }

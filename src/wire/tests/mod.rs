@@ -68,18 +68,18 @@ fn values_survive_encoding_and_parts_of_them_are_refused() {
     // The kind of a Raft message follows its term.
     check_kind::<Message, _>(11, |bytes| bytes[8]);
     check_kind::<Command, _>(19, first);
-    // Four kinds for the worker. Of those for the node: one without a third byte, twelve with one.
-    check_kind::<Request, _>(20, |bytes| {
+    // Four kinds for the worker. Of those for the node: five without a third byte, 15 with one.
+    check_kind::<Request, _>(24, |bytes| {
         bytes[..if bytes[0] == 5 { bytes.len().min(3) } else { 1 }].to_vec()
     });
     check_kind::<LeaderRequest, _>(2, first);
     check_kind::<Change, _>(3, first);
-    // Four kinds of results, and ten kinds of failures.
-    check_kind::<Answer, _>(15, |bytes| (bytes[0], bytes[if bytes[0] == 1 { 2 } else { 1 }]));
+    // Five kinds of results, and ten kinds of failures.
+    check_kind::<Answer, _>(16, |bytes| (bytes[0], bytes[if bytes[0] == 1 { 2 } else { 1 }]));
     check_kind::<Proofs, _>(4, |bytes| bytes[3]);
-    // Accepted with and without a proof, and eleven refusals.
-    check_kind::<ProofAnswer, _>(13, first_two);
-    check_kind::<HelloAnswer, _>(12, first_two);
+    // Accepted with and without a proof, and 13 refusals.
+    check_kind::<ProofAnswer, _>(15, first_two);
+    check_kind::<HelloAnswer, _>(14, first_two);
     check_kind::<Hello, _>(1, first);
     // The kind of an entry follows its id.
     check_kind::<Entry, _>(3, |bytes| bytes[16]);

@@ -28,6 +28,7 @@ pub mod ledger;
 pub mod network;
 mod node;
 mod owner;
+mod page;
 mod ports;
 mod preload;
 mod primary;

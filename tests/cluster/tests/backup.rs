@@ -9,8 +9,6 @@ use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Session, Stop, wai
 const DOC: &str = include_str!("../../../docs/operations/backup.md");
 const FILE: &str = "/backup/pgraft_kv.copy";
 const COPY_OUT: &str = "COPY (SELECT key, value FROM pgraft_kv()) TO '/backup/pgraft_kv.copy';";
-const COPY_OUT_LOCAL: &str =
-    "COPY (SELECT key, value FROM pgraft_kv(consistent => false)) TO '/backup/pgraft_kv.copy';";
 const COPY_IN: [&str; 3] = [
     "CREATE TEMP TABLE kv_copy (key text, value text);",
     "COPY kv_copy FROM '/backup/pgraft_kv.copy';",
@@ -102,6 +100,7 @@ fn the_store_can_be_copied_to_another_cluster() {
     });
 }
 
+/// The steps in the manual of pgraft 1.2, which scripts may follow.
 #[test]
 fn a_survivor_of_a_lost_majority_can_form_a_new_cluster() {
     with(Cluster::form("backup-majority", Options::default()), |cluster| {
@@ -114,8 +113,7 @@ fn a_survivor_of_a_lost_majority_can_form_a_new_cluster() {
         let own = [(FILE, file.as_str())];
         let survivor = cluster.node(1);
         let mut session = survivor.session()?;
-        run(&mut session, COPY_OUT_LOCAL, &own)?;
-        session.run("SELECT applied_index FROM pgraft_status()")?;
+        session.run(&COPY_OUT.replace("kv()", "kv(consistent => false)").replace(FILE, &file))?;
         session.run("SELECT pgraft_stop()")?;
         set_aside(&survivor.raft())?;
         let text = fs::read_to_string(survivor.conf_file());

@@ -43,28 +43,11 @@ fn await_check(node: &Node, path: &str, status: u16) -> Result<()> {
     })
 }
 
-/// Does what the section with this heading says, and waits for the output that it shows.
-fn follow(cluster: &Cluster, page: &str, heading: &str) -> Result<()> {
-    let section = page.split("# ").find(|text| text.starts_with(heading)).expect(heading);
-    for block in section.replace("db", "node").split("```").skip(1).step_by(2) {
-        for example in block.split("$ sudo pgraftctl ").skip(1) {
-            let (command, shown) = example.split_once('\n').expect("a line");
-            let arguments: Vec<&str> = command.split(' ').collect();
-            wait_for(command, SOON, || {
-                let output = cluster.node(3).change(&arguments)?;
-                expect(output.contains(shown.trim_start_matches("...")), || output.clone())
-                    .map(Some)
-            })?;
-        }
-    }
-    Ok(())
-}
-
 #[test]
 fn a_reporting_standby_and_a_delayed_one_are_not_promoted() {
     with(formed("roles-replicas", 4, ""), |cluster| {
         let mut ramds = cluster.start_ramds("")?;
-        follow(cluster, REPLICAS, "A reporting standby")?;
+        cluster.node(3).follow_page(REPLICAS, "A reporting standby")?;
         for (id, status) in [(2, 200), (3, 503), (4, 503)] {
             await_check(cluster.node(id), "/replica", status)?;
         }
@@ -82,10 +65,10 @@ fn a_reporting_standby_and_a_delayed_one_are_not_promoted() {
         await_streams(cluster.node(1), cluster.node(2))?;
         cluster.node(2).await_healthy_cluster()?;
         cluster.node(2).change(&["restart", "node4", "--yes"])?;
-        follow(cluster, REPLICAS, "After a mistake")?;
+        cluster.node(3).follow_page(REPLICAS, "After a mistake")?;
         await_value(cluster.node(4), "SHOW recovery_min_apply_delay", "1d")?;
         await_value(cluster.node(4), ROWS, "0")?;
-        follow(cluster, REPLICAS, "End the delay")?;
+        cluster.node(3).follow_page(REPLICAS, "End the delay")?;
         await_value(cluster.node(4), ROWS, "2")?;
         await_check(cluster.node(4), "/replica", 200)
     });
@@ -95,7 +78,7 @@ fn a_reporting_standby_and_a_delayed_one_are_not_promoted() {
 fn each_commit_is_in_two_sites() {
     with(formed("roles-sites", 5, ""), |cluster| {
         let mut ramds = cluster.start_ramds("")?;
-        follow(cluster, SITES, "Five servers")?;
+        cluster.node(3).follow_page(SITES, "Five servers")?;
         await_check(cluster.node(2), "/async", 200)?;
         await_check(cluster.node(4), "/sync", 200)?;
         for standby in [2, 3, 4] {
@@ -112,7 +95,7 @@ fn each_commit_is_in_two_sites() {
         let mut session = cluster.node(next).session()?;
         let commit = std::thread::spawn(move || session.run(INSERT));
         holds_for("the commit waits", Duration::from_secs(1), || Ok(!commit.is_finished()))?;
-        follow(cluster, SITES, "Go on without the west")?;
+        cluster.node(3).follow_page(SITES, "Go on without the west")?;
         wait_for("the commit ends", Duration::from_secs(5), || {
             Ok(commit.is_finished().then_some(()))
         })?;

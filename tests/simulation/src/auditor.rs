@@ -22,6 +22,8 @@ pub type Commit = (usize, Record);
 /// Checks the commits of all servers together.
 #[derive(Debug, Default)]
 pub struct Auditor {
+    /// After a disaster, `recovery` has the rules.
+    pub is_retired: bool,
     /// The window of each fence, in the world's time, in which commits pass.
     fences: BTreeMap<u32, (u64, u64)>,
     /// The server that was promoted to each timeline.
@@ -74,7 +76,7 @@ pub struct Auditor {
 impl Auditor {
     pub(crate) fn check(&mut self, holds: bool, name: &str, what: impl FnOnce() -> String) {
         self.checks += 1;
-        if !holds {
+        if !holds && !self.is_retired {
             panic!("{name}: {}", what());
         }
     }

@@ -87,6 +87,10 @@ pub enum Deed {
     Probe(Address),
     /// The node could not write its log.
     StorageFailed(String),
+    /// The worker copies the state to the data directory.
+    Keep(Box<pgraft::cluster::StateCopy>),
+    /// Consensus starts again, in a recovered cluster.
+    Restart,
     /// Not an effect. All earlier effects have taken place, and none is in progress.
     Settled,
 }
@@ -446,6 +450,8 @@ impl Effects for Hands {
         self.act(match message {
             ToMain::Answer { token, answer } => Deed::Answer(token, Box::new(answer)),
             ToMain::StorageFailed(text) => Deed::StorageFailed(text),
+            ToMain::Keep(copy) => Deed::Keep(copy),
+            ToMain::Restart => Deed::Restart,
             ToMain::WantReport
             | ToMain::WantWalStatus(_)
             | ToMain::PrimarySlots(_)

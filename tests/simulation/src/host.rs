@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use pgraft::backoff::Backoff;
-use pgraft::cluster::{Address, Runner, Uuid, Version, WalPositions};
+use pgraft::cluster::{Address, Runner, StateCopy, Uuid, Version, WalPositions};
 use pgraft::config::Config;
 use pgraft::net::Gate;
 use pgraft::node::Event;
@@ -42,6 +42,8 @@ pub struct Host {
     pub identity: Identity,
     /// The stored positions in the WAL.
     pub wal_positions: WalPositions,
+    /// The copy of the state in the data directory of its server.
+    pub copy: StateCopy,
     /// The peers in the configuration.
     pub peers: Vec<u32>,
     /// `raft_election_timeout_ms`.
@@ -181,6 +183,8 @@ impl Host {
             started: true,
             boots: 0,
             promise_ms: 0,
+            superseded: None,
+            rejoins: false,
         }
     }
 }

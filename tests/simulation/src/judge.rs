@@ -123,6 +123,8 @@ struct Seen {
 /// Checks the state of all nodes together.
 #[derive(Debug, Default)]
 pub struct Judge {
+    /// A recovery gives up entries and votes, so the rules of Raft end with it.
+    pub is_retired: bool,
     /// The leader of each term.
     leaders: BTreeMap<Term, NodeId>,
     /// The entries that change the membership.
@@ -195,6 +197,9 @@ impl Judge {
 
     /// Checks a write that is complete.
     pub fn saved(&mut self, node: NodeId, before: &Memory, save: &Save) {
+        if self.is_retired {
+            return;
+        }
         let Some(first) = save.entries.first() else { return };
         let prev_index = first.id.index.prev();
         check!(
@@ -270,12 +275,18 @@ impl Judge {
 
     /// Returns the entries that a snapshot replaces, which must be committed.
     pub fn stands_for(&mut self, meta: &SnapshotMeta) -> Vec<EntryId> {
+        if self.is_retired {
+            return vec![meta.last];
+        }
         self.snapshot(meta.last.index, meta);
         self.committed[..meta.last.index.0 as usize].to_vec()
     }
 
     /// Checks a snapshot that a node stores.
     pub fn snapshot(&mut self, by: impl std::fmt::Debug, meta: &SnapshotMeta) {
+        if self.is_retired {
+            return;
+        }
         let committed = self.committed.get(meta.last.index.0 as usize - 1).copied();
         check!(
             self,
@@ -297,6 +308,9 @@ impl Judge {
 
     /// Checks the state that was found on a disk, and returns it.
     pub fn found(&mut self, recovered: &Recovered, own: (NodeId, Uuid)) -> Memory {
+        if self.is_retired {
+            return Memory::default();
+        }
         let mut named = false;
         if let Some((meta, data)) = &recovered.snapshot {
             self.snapshot(own.0, meta);
@@ -324,6 +338,9 @@ impl Judge {
         found: &[Entry],
         begun: impl Iterator<Item = &'a Save>,
     ) {
+        if self.is_retired {
+            return;
+        }
         let begun = begun.flat_map(|save| &save.entries);
         self.begun.extend(begun.map(|entry| (entry.id, checksum(entry))));
         for entry in found {
@@ -349,6 +366,9 @@ impl Judge {
         begun: impl Iterator<Item = Save>,
         found: &Memory,
     ) {
+        if self.is_retired {
+            return;
+        }
         let mut allowed = memory.clone();
         let mut known = allowed.is(found);
         for save in begun {
@@ -378,6 +398,9 @@ impl Judge {
 
     /// Checks a Raft message that a node sends.
     pub fn sent(&mut self, at: &Place<'_>, to: NodeId, message: &Message, holds: &Holds<'_>) {
+        if self.is_retired {
+            return;
+        }
         let (node, term, memory) = (at.node, message.term, at.memory);
         match &message.body {
             Body::AppendEntries { .. } | Body::Heartbeat { .. } => self.leads(node, term),
@@ -430,6 +453,9 @@ impl Judge {
 
     /// Checks the commit index in a leader's message.
     pub fn told(&mut self, node: NodeId, raft: &Node, message: &Message, holds: &Holds<'_>) {
+        if self.is_retired {
+            return;
+        }
         if let Body::AppendEntries { commit, .. } | Body::Heartbeat { commit, .. } = message.body {
             self.commits(node, raft, commit, holds);
         }
@@ -494,6 +520,9 @@ impl Judge {
     /// Records the lease on a status page, and checks that no other node holds one. `until_ns` is 0
     /// if the node has no lease.
     pub fn lease(&mut self, node: NodeId, term: Term, now_ns: u64, until_ns: u64) {
+        if self.is_retired {
+            return;
+        }
         self.leases.insert(node, until_ns);
         if until_ns <= now_ns {
             return;
@@ -524,6 +553,9 @@ impl Judge {
         cluster: &ClusterState,
         holds: &Holds<'_>,
     ) {
+        if self.is_retired {
+            return;
+        }
         let node = at.node;
         if raft.role() == RoleKind::Leader {
             self.leads(node, raft.term());

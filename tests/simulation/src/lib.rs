@@ -29,6 +29,7 @@ mod nemesis;
 mod net;
 mod people;
 mod postgres;
+mod recovery;
 mod repairs;
 mod run;
 mod scenario;

@@ -165,11 +165,17 @@ pub enum Subject {
     Cluster(u32),
     /// The repairs of ramd, and two sites.
     Repairs,
+    /// The loss of a majority, and `pgraftctl recover`.
+    Recovery,
 }
 
 /// Plays a seed. Panics if a guarantee is violated.
 pub fn run(seed: u64, subject: Subject, aloud: bool) -> Outcome {
-    let Subject::Cluster(nodes) = subject else { return crate::repairs::run(seed, aloud) };
+    let nodes = match subject {
+        Subject::Cluster(nodes) => nodes,
+        Subject::Repairs => return crate::repairs::run(seed, aloud),
+        Subject::Recovery => return crate::recovery::run(seed, aloud),
+    };
     let mut random = Random::new(seed);
     let mix = Mix::of_seed(&mut random, nodes);
     if aloud {

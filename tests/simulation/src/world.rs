@@ -159,7 +159,7 @@ pub struct World {
     /// The error with which every node fails to write its own snapshots. `None`: no failure.
     pub snapshot_error: Option<&'static str>,
     /// Whether complete status pages are kept for tests.
-    keep_views: bool,
+    pub(crate) keep_views: bool,
     queue: BinaryHeap<Reverse<Next>>,
     queued: u64,
 }
@@ -286,6 +286,7 @@ impl World {
             disk_speed: DiskSpeed { least_ns, spread_ns },
             identity: Host::fresh_identity(node, 1, self.mix.witness == Some(node)),
             wal_positions: WalPositions::default(),
+            copy: Default::default(),
             peers: peers.to_vec(),
             election_ms: self.mix.election_ms,
             heartbeat_ms: self.mix.heartbeat_ms,
@@ -313,6 +314,9 @@ impl World {
 
     /// Starts a process on the directory of a machine. Returns `false` if it cannot use it.
     pub(crate) fn launch(&mut self, node: u32, runner: Runner) -> bool {
+        if self.hosts[&node].identity.rejoins {
+            self.discard_log(node);
+        }
         let (now_ns, seed, keep_views) = (self.now_ns, self.random.number(), self.keep_views);
         let host = self.hosts.get_mut(&node).expect("an installed machine");
         running(node, now_ns);
@@ -354,9 +358,18 @@ impl World {
             under_way: host.pg.under_way.clone(),
             disk_hangs: host.pg.disk_hangs.clone(),
         };
-        let wal_positions = host.wal_positions;
-        let start =
-            Start { effects, config, identity, recovered, wal_positions, pg_port, latest, seed };
+        let (wal_positions, copy) = (host.wal_positions, host.copy.clone());
+        let start = Start {
+            effects,
+            config,
+            identity,
+            recovered,
+            copy,
+            wal_positions,
+            pg_port,
+            latest,
+            seed,
+        };
         let consensus = match EventLoop::new(start) {
             Ok(consensus) => consensus,
             Err(StartError::TooEarlyForStandIn) => return false,
@@ -601,6 +614,16 @@ impl World {
                 self.stats.writes_failed += 1;
                 self.end_worker(host);
                 self.mend_later(Mend::Start(host));
+            }
+            Deed::Keep(copy) => {
+                self.hosts.get_mut(&host).expect("a running worker").copy = *copy;
+            }
+            Deed::Restart => {
+                let runner = self.runner(host).expect("a running worker");
+                self.end_worker(host);
+                if runner != Runner::StandIn {
+                    self.launch(host, runner);
+                }
             }
             Deed::Settled => self.settled(host),
         }

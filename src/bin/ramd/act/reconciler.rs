@@ -116,6 +116,7 @@ impl Reconciler {
             // If ramd is killed in between, it starts the server later.
             Command::Restart => act(Reconciler::restart_and_prove),
             Command::Reload => act(|this| control::reload(&this.server)),
+            Command::Demote => act(Reconciler::demote),
             Command::Reinit => self.reinitialize(&reason),
         };
         // The requester may have given up.
@@ -150,6 +151,12 @@ impl Reconciler {
 
     fn stop(&self) -> Result<String> {
         control::stop(&self.daemon, &self.server, Shutdown::Fast)
+    }
+
+    fn demote(&self) -> Result<String> {
+        let no_primary = Err(Error::NoPrimary(Vec::new()));
+        Rejoin::new(&self.daemon, &self.server, no_primary, "").run(repair::demote)?;
+        control::start(&self.daemon, &self.server)
     }
 
     /// Replaces the data of this standby by a new copy of the primary.
@@ -227,11 +234,7 @@ impl Reconciler {
             Action::ChangeSettings(reason) => self.restart(&reason, Reconciler::restart_in_order),
             Action::Demote => {
                 self.start_backoff.reset();
-                self.restart("this cluster is a standby site now", |this| {
-                    let no_primary = Err(Error::NoPrimary(Vec::new()));
-                    Rejoin::new(&this.daemon, &this.server, no_primary, "").run(repair::demote)?;
-                    control::start(&this.daemon, &this.server)
-                })
+                self.restart("this cluster is a standby site now", Reconciler::demote)
             }
             Action::Stop(reason) => {
                 // The history has the result.

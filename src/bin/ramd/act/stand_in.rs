@@ -73,12 +73,13 @@ impl StandIn {
                 Err(failure) => return Err(failure.message),
             };
         log::info!("ramd votes for this node until its server does again");
-        let mut outcome = Ok(());
-        while outcome.is_ok() && vacancy.lasts() && config == self.daemon.current_pgraft_conf() {
+        let mut outcome = Ok(true);
+        while outcome == Ok(true) && vacancy.lasts() && config == self.daemon.current_pgraft_conf()
+        {
             outcome = node.wait(POLL_INTERVAL);
         }
         assert!(node.stop(), "only the end of ramd releases raft_data_dir");
-        outcome
+        outcome.map(drop)
     }
 
     fn read_security(&mut self, config: &Config) -> std::result::Result<Security, String> {

@@ -189,7 +189,7 @@ pub fn check_conninfo(settings: &Settings, pgraft: &Config) -> Result<()> {
 
 /// The parameters of this node's standby connection, without the address: from `pgraft.conf`, else
 /// from the previous `primary_conninfo` in `dir`, else from `ramd.conf`.
-fn base_conninfo(daemon: &Daemon, dir: &Path) -> Result<Conninfo> {
+pub fn base_conninfo(daemon: &Daemon, dir: &Path) -> Result<Conninfo> {
     let parse = |text: &str, origin: &'static str| {
         let conninfo = Conninfo::parse(text).map(|conninfo| conninfo.base());
         conninfo.map_err(|error| Error::Conninfo { origin, error })

@@ -1,6 +1,9 @@
 //! WAL that a former primary has not archived. Its repair would remove the segments, and the next
 //! primary does not archive them. So ramd keeps them in its state directory, and runs
 //! `archive_command` until that succeeds.
+//!
+//! The same happens to a file at which the server's archiver is stuck, if lost nodes may have
+//! archived another file with its name. Most commands refuse to replace a file.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -9,6 +12,7 @@ use std::time::Instant;
 
 use pgraft::backoff::Backoff;
 use pgraft::repair::Stage;
+use pgraft::timeline_history::is_placeholder;
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -18,6 +22,7 @@ use crate::base::threads;
 use crate::observe::archive::program;
 use crate::observe::configuration;
 use crate::observe::server::Server;
+use crate::observe::sql::{Target, first_value, query};
 
 /// Programs that archive ahead look for further segments here.
 const STATUS: &str = "archive_status";
@@ -45,17 +50,45 @@ pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
     if names.is_empty() || (is_standby && !may_archive_as_standby(daemon, server)) {
         return Ok(());
     }
-    fs::create_dir_all(kept.join(STATUS)).map_err(Error::file("create", &kept))?;
-    for name in names.iter().filter(|name| !mark(&kept, name).exists()) {
-        let target = kept.join(name);
-        let copied =
-            fs::copy(wal.join(name), &target).and_then(|_| File::open(&target)?.sync_all());
-        if if_exists("write", &target, copied)?.is_some() {
-            sync_dir(&kept)?;
-            replace(&mark(&kept, name), "")?;
-        }
+    names.iter().try_for_each(|name| keep_file(&wal, &kept, name))
+}
+
+fn keep_file(wal: &Path, kept: &Path, name: &str) -> Result<()> {
+    if mark(kept, name).exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(kept.join(STATUS)).map_err(Error::file("create", kept))?;
+    let target = kept.join(name);
+    let copied = fs::copy(wal.join(name), &target).and_then(|_| File::open(&target)?.sync_all());
+    if if_exists("write", &target, copied)?.is_some() {
+        sync_dir(kept)?;
+        replace(&mark(kept, name), "")?;
     }
     Ok(())
+}
+
+/// Whether another file with this name serves as well: the placeholder of an unused timeline, or
+/// the last segment of a timeline, whose WAL is also in the first segment of the next one.
+fn is_dispensable(wal: &Path, name: &str) -> bool {
+    let text = || fs::read_to_string(wal.join(name)).unwrap_or_default();
+    name.ends_with(".partial") || (name.ends_with(".history") && is_placeholder(&text()))
+}
+
+/// A value from `pg_stat_archiver` of the running server.
+fn statistics(daemon: &Daemon, value: &str) -> Option<String> {
+    let sql = format!("SELECT {value} FROM pg_stat_archiver");
+    first_value(query(&Target::local(daemon).ok()?, &sql, daemon.settings.probe_timeout).ok()?)
+}
+
+/// Takes a dispensable file over from the server's archiver, if that fails at it.
+fn unblock(daemon: &Daemon) -> Result<()> {
+    let wal = daemon.settings.data.join("pg_wal");
+    let mut names = waiting(&wal)?;
+    names.retain(|name| is_dispensable(&wal, name));
+    let failed = (!names.is_empty()).then(|| statistics(daemon, "last_failed_wal")).flatten();
+    let Some(name) = failed.filter(|name| names.contains(name)) else { return Ok(()) };
+    keep_file(&wal, &directory(daemon), &name)?;
+    rename(&mark(&wal, &name), &mark(&wal, &name).with_extension("done"))
 }
 
 /// Marks all files in `pg_wal` as archived, because ramd or the source of a rewind archives them.
@@ -89,7 +122,7 @@ pub fn start(daemon: &Daemon) -> Result<()> {
     );
     threads::spawn("ramd archiver", move || {
         while !daemon.is_exiting() {
-            match archive(&daemon) {
+            match unblock(&daemon).and(archive(&daemon)) {
                 Ok(()) => backoff.reset(),
                 Err(error) => {
                     log::warn!(
@@ -121,8 +154,11 @@ fn archive(daemon: &Daemon) -> Result<()> {
     // A command may refuse only some of the files.
     for name in names {
         let (started, path) = (Instant::now(), kept.join(&name));
+        // If the archive takes other files again and refuses this one, it has one of this name.
+        let is_taken = is_dispensable(&kept, &name)
+            && statistics(daemon, "last_archived_time > last_failed_time").as_deref() == Some("t");
         match program(daemon, &command, &path, &name).run(daemon) {
-            Err(error) if !is_archived(daemon, &path, &name) => {
+            Err(error) if !is_taken && !is_archived(daemon, &path, &name) => {
                 result = result.and(Err(Error::NotArchived(format!("{name}: {error}"))));
             }
             _ => {

@@ -46,7 +46,7 @@ impl Token {
                 .hint("Set http_token_file in ramd.conf to a file with a secret token.");
             return Err(error.response());
         };
-        let token = read(path).map_err(|error| {
+        let tokens = read(path).map_err(|error| {
             log::warn!("{error}");
             ApiError::new(403, "no_token", "the token file cannot be used")
                 .hint("See ramd's log.")
@@ -54,7 +54,7 @@ impl Token {
         })?;
         let given = given(request).unwrap_or_default();
         let client = request.from.map(|from| from.ip());
-        if is_same(given.as_bytes(), token.as_bytes()) {
+        if tokens.iter().any(|token| is_same(given.as_bytes(), token.as_bytes())) {
             client.inspect(|client| self.attempts.right(*client));
             return Ok(());
         }
@@ -82,22 +82,22 @@ fn given(request: &Request) -> Option<String> {
     scheme.eq_ignore_ascii_case("bearer").then(|| value.trim().to_owned())
 }
 
-/// Reads the file's only line.
-fn read(path: &Path) -> Result<String> {
+/// Reads the token. While it is being changed, the file has the old and the new one.
+fn read(path: &Path) -> Result<Vec<String>> {
     let invalid = |problem| Error::TokenFile { path: path.to_owned(), problem };
     let meta = fs::metadata(path).map_err(Error::file("read", path))?;
-    if !meta.is_file() || meta.len() > TOKEN_BYTES_MAX as u64 {
+    if !meta.is_file() || meta.len() > 2 * (TOKEN_BYTES_MAX as u64 + 2) {
         return Err(invalid("it is not a file with a token"));
     }
     if meta.mode() & 0o077 != 0 {
         return Err(invalid("other users can read it; its permissions must be 0600 or less"));
     }
     let text = fs::read_to_string(path).map_err(Error::file("read", path))?;
-    let token = text.trim_end_matches(['\n', '\r']);
-    if !is_token(token) {
+    let tokens = Vec::from_iter(text.trim_end_matches(['\n', '\r']).lines().map(str::to_owned));
+    if !(1..=2).contains(&tokens.len()) || !tokens.iter().all(|token| is_token(token)) {
         return Err(invalid("the token must be one line of at least 16 visible ASCII characters"));
     }
-    Ok(token.to_owned())
+    Ok(tokens)
 }
 
 pub fn is_token(text: &str) -> bool {

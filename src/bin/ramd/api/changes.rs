@@ -12,7 +12,7 @@ use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
 
 use super::operations::{Outcome, Running};
-use super::{Api, doctor, envelope, settings};
+use super::{Api, doctor, envelope, forecast, recovery, settings};
 use crate::act::control::check_restart;
 use crate::act::site;
 use crate::base::clock::{iso8601, unix_ms};
@@ -25,7 +25,6 @@ use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
 use crate::report::plan::{Executor, Plan};
-use crate::report::status::Status;
 
 /// Longer than `pgraft.command_timeout` (10 s), because pgraft's own error says more.
 pub const SQL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,7 +54,7 @@ pub fn answer(
     let dry_run = flag(request, "dry_run", false)?;
     let wait = flag(request, "wait", waits)?;
     wait_for_start(api);
-    let mut plan = change.plan(&Status::now(api))?;
+    let mut plan = forecast::plan(api, &change)?;
     if let Executor::Site(change, servers) = &plan.executor {
         plan.text = site::plan(&api.daemon, servers, change)?;
     }
@@ -160,6 +159,9 @@ fn execute(
         Executor::Reconciler(command) => return send_command(api, *command, requester, operation),
         Executor::Schedule(change) => update_schedule(api, |all| *all = vec![change.clone()]),
         Executor::Site(change, servers) => change_site(api, change, servers, operation),
+        Executor::Recover(founder, it) => {
+            recovery::execute(api, *founder, it, requester, operation)
+        }
         Executor::Cancel => update_schedule(api, Vec::clear),
     };
     // The machine may fail before the monitor has seen the pause.
@@ -219,7 +221,7 @@ fn run_planned(api: &Api, planned: &Scheduled) {
         if unix_ms() >= planned.unix_ms + MISSED_AFTER_MS {
             return Err(ApiError::new(409, "missed", "ramd could not do it at that time"));
         }
-        change.plan(&Status::now(api))
+        forecast::plan(api, &change)
     };
     let outcome = match prepare() {
         Ok(plan) => execute(api, &change, &plan, &requester, &operation),
@@ -232,7 +234,7 @@ fn run_planned(api: &Api, planned: &Scheduled) {
     operation.finish(&outcome);
 }
 
-fn send_command(api: &Api, command: Command, requester: &str, operation: &Running) -> Outcome {
+pub fn send_command(api: &Api, command: Command, requester: &str, operation: &Running) -> Outcome {
     let timeout = if command == Command::Reinit { COPY_TIMEOUT } else { COMMAND_TIMEOUT };
     let meanwhile = || operation.set_progress(api.daemon.activity().progress);
     let result = api.commands.execute(command, requester, timeout, meanwhile);

@@ -14,7 +14,7 @@ use pgraft::repair::policy::ServerState;
 use pgraft::size;
 use pgraft::tls::Identity;
 
-use super::{Api, settings};
+use super::{Api, forecast, repairs, settings};
 use crate::act::unarchived;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
@@ -26,7 +26,9 @@ use crate::model::state::KnownMember;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, query};
+use crate::report::forecast::{Severity, of as consequences};
 use crate::report::status::Status;
+use crate::report::successor::obstacle;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Less free space is a finding.
@@ -35,8 +37,8 @@ const NO_PRIVILEGE: &str = "42501";
 const EXPIRY_DAYS: u64 = 30;
 const DAY_SECONDS: u64 = 86_400;
 
-/// Each row is a problem and its solution: unused slots that keep much WAL, errors in pg_hba.conf,
-/// failing archiving, and logical slots that a failover would lose.
+/// Each row is a problem and its solution: unused slots that keep much WAL, what holds back VACUUM,
+/// errors in pg_hba.conf, failing archiving, and copies of logical slots that are not ready.
 const SQL: &str = "\
     SELECT format('replication slot %I is not in use and keeps %s of WAL', slot_name, \
         pg_size_pretty(pg_wal_lsn_diff(lsn, restart_lsn))), \
@@ -54,15 +56,20 @@ const SQL: &str = "\
     SELECT format('the server cannot archive %s', last_failed_wal), 'See the log of the server.' \
     FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') \
     UNION ALL \
-    SELECT format('a failover would lose logical slot %I', slot_name), CASE \
-        WHEN NOT failover THEN 'Give it, or its subscription, the option failover.' \
-        WHEN temporary THEN 'Start its consumer. The copy is ready once that has advanced.' \
-        ELSE 'Run pgraftctl config set hot_standby_feedback=on wal_level=logical. Queries on \
-            standbys then hold back VACUUM.' END \
-    FROM pg_replication_slots WHERE slot_type = 'logical' AND CASE \
-        WHEN pg_is_in_recovery() THEN synced AND temporary \
-        ELSE NOT temporary AND NOT (failover AND current_setting('hot_standby_feedback')::bool \
-            AND current_setting('wal_level') = 'logical') END";
+    SELECT format('replication slot %I is not in use and keeps VACUUM from removing dead rows', \
+        slot_name), \
+      format('Start the standby that uses it. If that takes long, run SELECT \
+        pg_drop_replication_slot(%L); the standby may then need a new copy.', slot_name) \
+    FROM pg_replication_slots WHERE NOT active AND xmin IS NOT NULL AND NOT synced \
+    UNION ALL \
+    SELECT 'this delayed standby keeps VACUUM on the primary from removing dead rows', \
+      'Run pgraftctl config set hot_standby_feedback=off with --node for it.' \
+    WHERE pg_is_in_recovery() AND current_setting('hot_standby_feedback')::bool \
+      AND current_setting('recovery_min_apply_delay') <> '0' \
+    UNION ALL \
+    SELECT format('a failover would lose logical slot %I', slot_name), \
+      'Start its consumer. The copy is ready once that has advanced.' \
+    FROM pg_replication_slots WHERE pg_is_in_recovery() AND synced AND temporary";
 
 /// The versions of the running server and of the library that it has loaded.
 const VERSIONS: &str = "SELECT split_part(current_setting('server_version'), ' ', 1), \
@@ -125,12 +132,14 @@ fn findings(api: &Api) -> Vec<Finding> {
                     SqlError::Server { ref sqlstate, .. } if sqlstate == NO_PRIVILEGE => {
                         "Grant pg_monitor and SELECT on pg_hba_file_rules to its role."
                     }
-                    _ => LOGS,
+                    _ => advice_on_login(&error).unwrap_or(LOGS),
                 },
             )),
         }
     }
     found.extend(connections(api, &status));
+    found.extend(successors(api, &status));
+    found.extend(repairs::findings(daemon, &server));
     found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
     found.extend(certificates(api));
     let kept = unarchived::directory(daemon);
@@ -186,15 +195,42 @@ fn connections(api: &Api, status: &Status) -> Vec<Finding> {
     let others =
         others.filter(|member| !status.page().is_ok_and(|page| page.has_stand_in(member.id)));
     let check = |member: &KnownMember| {
-        let target = Target::member(&api.daemon, &Address::parse(&member.pg_address).ok()?);
-        let error = query(&target, "SELECT 1", TIMEOUT)
-            .and_then(|_| query(&target.for_replication(), "IDENTIFY_SYSTEM", TIMEOUT))
+        let address = Address::parse(&member.pg_address).ok()?;
+        let error = query(&Target::member(&api.daemon, &address), "SELECT 1", TIMEOUT)
+            .and_then(|_| forecast::log_in_as_standby(&api.daemon, &address, TIMEOUT))
             .err()?;
         let problem = format!("this node cannot connect to the server of {}: {error}", member.name);
         let advice = "Start that server, or allow the connection in its pg_hba.conf.";
-        Some(Finding::new(problem, advice))
+        Some(Finding::new(problem, advice_on_login(&error).unwrap_or(advice)))
     };
     others.filter_map(check).collect()
+}
+
+fn advice_on_login(error: &SqlError) -> Option<&'static str> {
+    const PASSWORD: &str =
+        "Correct the password in the passfile of this node, or that of the role.";
+    error.to_string().contains("password").then_some(PASSWORD)
+}
+
+/// On the primary: what would go wrong with any server that may replace it.
+fn successors(api: &Api, status: &Status) -> Vec<Finding> {
+    if status.check_writable().is_err() {
+        return Vec::new();
+    }
+    let cluster = api.cluster();
+    let mut facts = forecast::facts(api, &cluster);
+    // Each node reports its own connections.
+    facts.servers.values_mut().for_each(|server| server.login_error = None);
+    let mut found = Vec::new();
+    let able = cluster.members.iter().filter(|it| obstacle(it).is_none());
+    for next in able.filter(|it| facts.servers.contains_key(&it.id)) {
+        for (severity, finding) in consequences(&cluster, &facts, next) {
+            if severity > Severity::Expected && !found.contains(&finding) {
+                found.push(finding);
+            }
+        }
+    }
+    found
 }
 
 /// A full file system stops PostgreSQL or pgraft. Several directories may share one.

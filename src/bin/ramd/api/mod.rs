@@ -4,7 +4,10 @@
 //!
 //! - `v1`, `envelope`: `/api/v1`
 //! - `changes`, `operations`: the execution of a change, and its progress
-//! - `doctor`, `settings`: what a node finds out about itself on request
+//! - `doctor`, `repairs`, `settings`: what a node finds out about itself on request
+//! - `forecast`: asks the servers what a new primary would mean
+//! - `recovery`: the part of this node in `pgraftctl recover`
+//! - `chart`: the lag of the last hour
 //! - `peers`: asks the other ramds
 //! - `auth`, `attempts`, `hosts`: the token, the limit for wrong ones, and allowed host names
 //! - `traffic`, `metrics`: `/metrics`
@@ -13,14 +16,18 @@
 mod attempts;
 pub mod auth;
 mod changes;
+mod chart;
 mod doctor;
 mod envelope;
+mod forecast;
 mod hosts;
 mod metrics;
 mod node;
 mod operations;
 pub mod patroni;
 mod peers;
+mod recovery;
+mod repairs;
 mod settings;
 mod traffic;
 mod v1;
@@ -79,6 +86,7 @@ struct Api {
     /// For pgraft's log. One request at a time uses the server.
     logs: Client,
     peers: Peers,
+    chart: chart::Chart,
 }
 
 impl Api {
@@ -160,7 +168,10 @@ pub fn start(
         traffic: Mutex::default(),
         logs: Client::default(),
         peers: Peers::new(&daemon.settings),
+        chart: chart::Chart::default(),
     });
+    let sampled = api.clone();
+    threads::spawn("ramd chart", move || chart::run(&sampled))?;
     let planned = api.clone();
     threads::spawn("ramd schedule", move || changes::run_schedule(&planned))?;
     let spawn = Arc::new(|name: String, body: Box<dyn FnOnce() + Send>| {

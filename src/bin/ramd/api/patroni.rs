@@ -22,6 +22,7 @@ use crate::model::cluster::{Cluster, Writes};
 use crate::model::member::State;
 use crate::report::checks::{Check, Query, route};
 use crate::report::status::Status;
+use crate::report::{roles, verdict};
 
 /// The version of Patroni whose API ramd has. Clients choose by it how they read the answers.
 pub const VERSION: &str = "4.0.0";
@@ -94,6 +95,10 @@ pub(super) fn change(api: &Arc<Api>, request: &Request) -> Result<Response, ApiE
 /// timelines wherever the lag is a number.
 pub fn cluster(cluster: &Cluster) -> Value {
     let mut json = json!(cluster);
+    // The web page shows the sentences of `pgraftctl status`.
+    json["mode"] = json!(cluster.mode());
+    json["next_step"] = json!(verdict::next_step(cluster));
+    json["role_summary"] = json!(roles::summary(cluster));
     let primary = cluster.members.iter().find(|member| member.is_primary());
     let has_timeline = primary.is_none_or(|primary| primary.timeline.is_some());
     for (at, member) in cluster.members.iter().enumerate() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgraft::http::{Method, Request, Response};
 use serde_json::{Value, json};
 
-use super::{Api, changes, doctor, envelope, node, settings};
+use super::{Api, changes, doctor, envelope, node, recovery, settings};
 use crate::base::clock::iso8601;
 use crate::model::answer::{ApiError, Events, Log, LogLine, Moments, OneOperation, TimedEvent};
 use crate::model::change::{Change, Command, Empty, ROUTES, parse_body};
@@ -85,6 +85,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ("/api/v1/cluster/health", Read(cluster_health)),
         ("/api/v1/cluster/status", Read(cluster_status)),
         ("/api/v1/cluster/history", Read(timeline)),
+        ("/api/v1/cluster/lag", Read(lag)),
         ("/api/v1/nodes", Read(nodes)),
         ("/api/v1/config", Read(config)),
         ("/api/v1/history", Read(history)),
@@ -93,6 +94,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ("/api/v1/logs", ReadSecret(logs)),
         ("/api/v1/settings", ReadSecret(read_settings)),
         ("/api/v1/doctor", ReadSecret(examine)),
+        ("/api/v1/survivor", ReadSecret(survey)),
     ];
     let changes = ROUTES.map(|(name, path)| (path, Endpoint::Change(name)));
     Some(match path.strip_prefix("/api/v1/")?.split('/').collect::<Vec<_>>()[..] {
@@ -189,6 +191,15 @@ fn timeline(api: &Api, _: &Request) -> Response {
 
 fn examine(api: &Api, _: &Request) -> Response {
     envelope::answer(200, "what would make a failover fail", doctor::examine(api))
+}
+
+fn survey(api: &Api, _: &Request) -> Response {
+    let answer = |survivor| envelope::answer(200, "what a recovery needs to know", survivor);
+    recovery::survey(api).map_or_else(|error| error.response(), answer)
+}
+
+fn lag(api: &Api, _: &Request) -> Response {
+    envelope::answer(200, "the last hour, oldest first", json!({ "samples": api.chart.samples() }))
 }
 
 fn history(api: &Api, request: &Request) -> Response {

@@ -35,6 +35,12 @@ impl LockFile {
             .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
+    /// The process id of the ramd that runs with this state directory.
+    pub fn holder(state_dir: &Path) -> Option<i32> {
+        let text = std::fs::read_to_string(state_dir.join(NAME)).ok()?;
+        text.trim().parse().ok().filter(|pid| *pid > 0 && LockFile::is_locked(state_dir))
+    }
+
     /// Writes the process id. Called once the process has its final id.
     pub fn write_pid(&mut self) -> std::io::Result<()> {
         self.0.set_len(0)?;

@@ -10,7 +10,7 @@ use crate::model::answer::{DryRun, OneOperation};
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::former;
-use crate::model::operation::State;
+use crate::model::operation::{Operation, State};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For the election of a leader, for a former primary that becomes a standby, and for a restarted
@@ -52,9 +52,33 @@ impl How {
             }
             query.extend(plan.map(|id| format!("&plan={id}")));
         }
-        let answer = send(client, &change, &query)?.expect(202)?;
-        let id = answer.data::<OneOperation>()?.operation.map_or(0, |operation| operation.id);
-        follow(&client.only(&answer.url), as_json, id)
+        let operation = follow(client, send(client, &change, &query)?, as_json)?;
+        if as_json {
+            print(&pretty(former::with_names(&operation)));
+            return Ok(exit_of(&operation));
+        }
+        print(&(message_of(operation)? + "\n"));
+        Ok(Exit::Success)
+    }
+}
+
+/// Executes a part of a command that the user has confirmed as a whole.
+pub fn execute(client: &Client, change: &Change) -> Result<String, Failure> {
+    message_of(follow(client, send(client, change, "wait=false")?, false)?)
+}
+
+fn exit_of(operation: &Operation) -> Exit {
+    match operation.state {
+        State::Done => Exit::Success,
+        State::Refused => Exit::Refused,
+        State::Running | State::Unknown => Exit::NoAnswer,
+    }
+}
+
+fn message_of(operation: Operation) -> Result<String, Failure> {
+    match exit_of(&operation) {
+        Exit::Success => Ok(operation.message),
+        exit => Err(Failure::new(exit, operation.message).hint(operation.hint)),
     }
 }
 
@@ -111,7 +135,11 @@ fn repeat_while_refused(
     }
 }
 
-fn follow(client: &Client, as_json: bool, id: u64) -> Result<Exit, Failure> {
+/// Shows the progress of the operation that an answer has begun, until it has ended.
+fn follow(client: &Client, begun: Answer, as_json: bool) -> Result<Operation, Failure> {
+    let begun = begun.expect(202)?;
+    let id = begun.data::<OneOperation>()?.operation.map_or(0, |operation| operation.id);
+    let client = client.only(&begun.url);
     let (mut deadline, mut printed) = (Instant::now() + TIMEOUT, 0);
     let mut progress = ProgressLine::default();
     loop {
@@ -134,25 +162,11 @@ fn follow(client: &Client, as_json: bool, id: u64) -> Result<Exit, Failure> {
             eprintln!("{:>8.3} s  {}", step.after_ms as f64 / 1000.0, step.text);
         }
         progress.show(if as_json { "" } else { &operation.progress });
-        let exit = match operation.state {
-            State::Done => Exit::Success,
-            State::Refused => Exit::Refused,
-            State::Unknown => Exit::NoAnswer,
-            State::Running => {
-                (deadline, printed) = (Instant::now() + TIMEOUT, operation.steps.len());
-                sleep(POLL_INTERVAL);
-                continue;
-            }
-        };
-        if !as_json && exit != Exit::Success {
-            return Err(Failure::new(exit, operation.message).hint(operation.hint));
+        if operation.state != State::Running {
+            return Ok(operation);
         }
-        print(&if as_json {
-            pretty(former::with_names(operation))
-        } else {
-            operation.message + "\n"
-        });
-        return Ok(exit);
+        (deadline, printed) = (Instant::now() + TIMEOUT, operation.steps.len());
+        sleep(POLL_INTERVAL);
     }
 }
 

@@ -84,6 +84,11 @@ impl Client {
     /// The state of the cluster, from the node that knows most. An isolated node may not know that
     /// the others have a new primary.
     pub fn cluster(&self) -> Result<Cluster, Failure> {
+        self.answers().map(best)
+    }
+
+    /// The URLs that answer, in their order, each with its state of the cluster. At least one does.
+    pub fn answers(&self) -> Result<Vec<(String, Cluster)>, Failure> {
         let (sender, receiver) = channel();
         for (at, url) in self.urls.iter().enumerate() {
             let (node, sender) = (self.only(url), sender.clone());
@@ -102,20 +107,23 @@ impl Client {
             answers.push((at, answer));
         }
         answers.sort_by_key(|(at, _)| *at);
-        let answers = answers.into_iter().map(|(_, answer)| answer);
-        let (answers, errors): (Vec<_>, Vec<_>) = answers.partition(Result::is_ok);
-        // The last of several maxima counts, and the first URL is preferred.
-        let known = answers.into_iter().flatten().rev();
-        known.max_by_key(|cluster| (cluster.has_quorum, cluster.term)).ok_or_else(|| {
+        let with_url = |(at, answer): (usize, Result<_, _>)| Ok((self.urls[at].clone(), answer?));
+        let (answers, errors): (Vec<Result<_, Failure>>, Vec<_>) =
+            answers.into_iter().map(with_url).partition(Result::is_ok);
+        if answers.is_empty() {
             let errors = errors.into_iter().filter_map(Result::err).map(|error| error.to_string());
-            Failure::new(Exit::NoAnswer, Vec::from_iter(errors).join("\n"))
-        })
+            return Err(Failure::new(Exit::NoAnswer, Vec::from_iter(errors).join("\n")));
+        }
+        answers.into_iter().collect()
     }
 
-    /// A client that also uses the nodes whose URLs the cluster knows. The given ones come first.
+    /// A client of all nodes that answer. The given ones come first. A ramd that hangs would take a
+    /// change, and leave its outcome unknown.
     pub fn with_members(&self) -> Result<Client, Failure> {
-        let mut client = self.clone();
-        for url in self.cluster()?.members.into_iter().filter_map(|member| member.api_url) {
+        let answers = self.answers()?;
+        let urls = answers.iter().map(|(url, _)| url.clone()).collect();
+        let mut client = Client { urls, ..self.clone() };
+        for url in best(answers).members.into_iter().filter_map(|member| member.api_url) {
             if !client.urls.contains(&url) {
                 client.urls.push(url);
             }
@@ -185,6 +193,12 @@ impl Client {
             || Failure::new(Exit::NoAnswer, format!("no ramd answers: {}", errors.join("; ")));
         unavailable.ok_or_else(|| no_answer().hint(hint))
     }
+}
+
+fn best(answers: Vec<(String, Cluster)>) -> Cluster {
+    // The last of several maxima counts, and the first URL is preferred.
+    let known = answers.into_iter().rev().map(|(_, cluster)| cluster);
+    known.max_by_key(|cluster| (cluster.has_quorum, cluster.term)).unwrap_or_default()
 }
 
 /// The node may have started the change, and another node would repeat it.
@@ -267,7 +281,8 @@ fn token(connection: &Connection) -> Result<Option<String>, Failure> {
         })?),
         None => std::env::var("PGRAFT_TOKEN").ok(),
     };
-    let token = token.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty());
+    // During a change of the token, the file of ramd has two.
+    let token = token.and_then(|text| Some(text.trim().lines().next()?.trim().to_owned()));
     if token.as_ref().is_some_and(|token| !token.bytes().all(|byte| byte.is_ascii_graphic())) {
         return Err(Failure::new(Exit::Usage, "the token contains invalid characters"));
     }

@@ -80,7 +80,7 @@ pub fn run(command: &Command) -> Result<Exit, Failure> {
 }
 
 /// `pgraftctl restart --pending`.
-pub fn restart_pending(how: &How) -> Result<Exit, Failure> {
+pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
     let mut pending = Vec::new();
     for (member, settings) in applied(&Client::new(&how.connection)?)? {
         // A server that is down gets the settings when it starts.
@@ -99,7 +99,7 @@ pub fn restart_pending(how: &How) -> Result<Exit, Failure> {
         eprintln!("No restart is pending.");
         return Ok(Exit::Success);
     }
-    restart::all(how, Some(&pending))
+    restart::all(how, Some(&pending), in_place)
 }
 
 fn read(client: &Client) -> Result<NodeSettings, Failure> {

@@ -12,22 +12,27 @@ use crate::base::state_file::StateFile;
 
 const KEYS: [&str; 6] =
     ["url", "token_file", "ca_file", "cert_file", "key_file", "ramd_config_file"];
-const RAMD_CONF: &str = "/etc/pgraft/ramd.conf";
+pub const RAMD_CONF: &str = "/etc/pgraft/ramd.conf";
 const DEFAULT_URL: &str = "http://127.0.0.1:8008";
 
 /// Adds what neither the options nor the environment say.
 pub fn complete(connection: &Connection) -> Result<Connection, Failure> {
+    with_ramd_conf(connection).map(|(connection, _)| connection)
+}
+
+/// The same, and the path of this machine's `ramd.conf`.
+pub fn with_ramd_conf(connection: &Connection) -> Result<(Connection, PathBuf), Failure> {
     let (mut connection, mut ramd_conf) = (connection.clone(), None);
     if let Some(file) = file() {
         let hint = format!("The keys are {}.", KEYS.join(", "));
         let invalid = |error: ConfigError| Failure::new(Exit::Usage, error.to_string()).hint(hint);
         (connection, ramd_conf) = load(&file, &connection).map_err(invalid)?;
     }
+    let ramd_conf = ramd_conf.unwrap_or_else(|| RAMD_CONF.into());
     if connection.url.is_empty() {
-        let ramd_conf = ramd_conf.unwrap_or_else(|| RAMD_CONF.into());
         connection.url = known_urls(&ramd_conf).unwrap_or_else(|| vec![DEFAULT_URL.to_owned()]);
     }
-    Ok(connection)
+    Ok((connection, ramd_conf))
 }
 
 /// The APIs of the nodes that the ramd of this machine knows, also if it is down. Its own comes

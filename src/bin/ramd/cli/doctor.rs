@@ -33,6 +33,11 @@ pub fn run(connection: &Connection) -> Result<Exit, Failure> {
         let advice = "Unless that is intended, reset it with ALTER DATABASE or ALTER ROLE.";
         Finding::new(text(&problem), advice).on("cluster")
     }));
+    let nodes = cluster.members.iter().chain(&cluster.witnesses);
+    if let voters @ 1..=2 = nodes.filter(|node| node.voter == Some(true)).count() {
+        let problem = format!("surviving the loss of a machine needs 3 voters, not {voters}");
+        found.push(Finding::new(problem, "Add a server or a witness.").on("cluster"));
+    }
     found.extend(differences::of(&reports));
     let named = |own: &Finding| format!("{}: {}", own.node, own.problem);
     let mut of_status = cluster.findings;

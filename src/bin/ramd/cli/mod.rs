@@ -6,6 +6,7 @@
 //! - `change` — requests a change, asks for confirmation, and shows its progress
 //! - `init` — configures this machine's server, and creates a cluster or joins one
 //! - `servers` — starts, stops and restarts the servers of one or all nodes
+//! - `recover`, `leave` — after the loss of a majority; makes a server a plain one
 //! - `config` — the settings of the cluster
 //! - `site` — the second site
 //! - `show`, `logs`, `doctor` — what they print
@@ -20,8 +21,10 @@ mod context;
 mod doctor;
 mod generate;
 mod init;
+mod leave;
 mod logs;
 pub mod options;
+mod recover;
 mod restart;
 mod roles;
 mod servers;
@@ -182,6 +185,10 @@ pub enum Command {
         /// Like --all, but only the servers whose changed settings need it.
         #[arg(long, group = "Target")]
         pending: bool,
+        /// The primary keeps its role, and so its logical slots and unlogged tables. No server
+        /// accepts writes during its restart.
+        #[arg(long)]
+        in_place: bool,
     },
     /// Reload the configuration of PostgreSQL
     Reload(Servers),
@@ -226,6 +233,10 @@ pub enum Command {
         #[command(flatten)]
         how: How,
     },
+    /// Go on without a majority of the nodes that is lost for good
+    Recover(recover::Options),
+    /// Make the server of this machine, or a restored backup, a plain server without a cluster
+    Leave(leave::Options),
     /// Show what happened in the cluster
     History {
         #[command(flatten)]
@@ -371,7 +382,10 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Stop(servers) => servers.run(Stop),
         Command::Site(command) => site::run(command),
         Command::Config(command) => config::run(command),
-        Command::Restart { servers, pending: true } => config::restart_pending(&servers.how),
+        Command::Restart { servers, pending: true, in_place } => {
+            config::restart_pending(&servers.how, *in_place)
+        }
+        Command::Restart { servers, in_place: true, .. } => servers.restart_in_place(),
         Command::Restart { servers, .. } => servers.run(Restart),
         Command::Reload(servers) => servers.run(Reload),
         Command::Reinit { node, how } => servers::one(how, Reinit, node),
@@ -382,6 +396,8 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Remove { node, force, how } => {
             how.request(Change::RemoveNode { node: NodeName(node.clone()), force: *force })
         }
+        Command::Recover(options) => recover::run(options),
+        Command::Leave(options) => leave::run(options),
         Command::History { connection, lines } => logs::history(connection, *lines),
         Command::Logs { connection, node, lines, follow } => {
             logs::run(connection, node.as_deref(), *lines, *follow)

@@ -4,28 +4,36 @@ use std::cmp::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use serde_json::json;
+
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
-use super::{Exit, Failure, How, change};
+use super::{Exit, Failure, How, change, pretty, print};
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, Command, NodeName, Whole};
+use crate::model::cluster::Cluster;
 use crate::model::member::{Member, State};
+use crate::report::successor::{Obstacle, obstacle};
 
 /// How long a restarted server may need until it does its work again.
 const TIMEOUT: Duration = Duration::from_secs(300);
+const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
 
 struct Restart<'a> {
     client: Client,
     how: &'a How,
+    /// A user has paused automatic failover.
+    is_paused: bool,
 }
 
 /// The standbys come first, and then a switchover. But a standby cannot run with a lower
 /// `max_connections` or the like than its primary, so the primary has to lower these first.
-/// `only` names the nodes that need a restart.
-pub fn all(how: &How, only: Option<&[u32]>) -> Result<Exit, Failure> {
-    let restart = Restart { client: Client::new(&how.connection)?, how };
-    let cluster = restart.client.cluster()?;
-    if cluster.pause {
+/// `only` names the nodes that need a restart. `in_place`: there is no switchover.
+pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Failure> {
+    let client = Client::new(&how.connection)?;
+    let cluster = client.cluster()?;
+    let restart = Restart { client, how, is_paused: cluster.pause };
+    if cluster.pause && !in_place {
         // ramd would not make the old primary a standby.
         return Err(Failure::new(Exit::Refused, "automatic failover is paused")
             .hint("First run `pgraftctl resume`."));
@@ -50,10 +58,19 @@ pub fn all(how: &How, only: Option<&[u32]>) -> Result<Exit, Failure> {
             if changes.contains(&Ordering::Greater) {
                 restart_standbys()?;
             }
+            eprintln!(
+                "{} remains the primary, because it has to lower settings first.",
+                primary.name
+            );
             restart.primary_in_place(primary, &standbys)?;
             restart_standbys()?;
         }
+        Some(primary) if in_place => {
+            restart_standbys()?;
+            restart.primary_in_place(primary, &[])?;
+        }
         Some(primary) => {
+            restart.check_switchover(&cluster)?;
             restart_standbys()?;
             restart.primary_by_switchover(primary)?;
         }
@@ -73,6 +90,24 @@ impl Restart<'_> {
         let answer = change::dry_run(&client_of(&self.client, member)?, &restart).map_err(named)?;
         let limits = answer.data::<DryRun>()?.limits.unwrap_or_default();
         Ok(limits.values().map(|limit| limit.configured.cmp(&limit.primary)).collect())
+    }
+
+    /// Says what the switchover at the end would lose, and fails if it is known to fail.
+    fn check_switchover(&self, cluster: &Cluster) -> Result<(), Failure> {
+        // A standby may be impaired by the settings for which it is restarted.
+        if cluster.members.iter().map(obstacle).min() == Some(Some(Obstacle::Impaired)) {
+            return Ok(());
+        }
+        let switchover = Change::Switchover { leader: None, candidate: None, at_unix_ms: None };
+        let answer = change::dry_run(&self.client.with_members()?, &switchover);
+        let would = answer.map_err(|failure| failure.and(IN_PLACE))?.data::<DryRun>()?.would;
+        for warning in would.split("; WARNING: ").skip(1) {
+            eprintln!("WARNING: the restart ends with a switchover, and {warning}.");
+        }
+        if would.contains("; WARNING: ") {
+            eprintln!("{IN_PLACE}");
+        }
+        Ok(())
     }
 
     fn server(&self, member: &Member) -> Result<(), Failure> {
@@ -96,12 +131,18 @@ impl Restart<'_> {
     }
 
     fn primary_in_place(&self, primary: &Member, standbys: &[&Member]) -> Result<(), Failure> {
-        eprintln!("{} remains the primary, because it has to lower settings first.", primary.name);
+        if self.how.mode.dry_run {
+            let message = format!("this would restart {}, which remains the primary", primary.name);
+            let as_json = self.how.connection.json;
+            print(&if as_json { pretty(json!({ "message": message })) } else { message + "\n" });
+            return Ok(());
+        }
+        let change = |change| if self.is_paused { Ok(()) } else { self.change(change) };
         // The pause ends by itself if this command is interrupted.
-        self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
+        change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
         let writes = |now: &Member| now.accepts_writes == Some(true) && now.location.is_some();
         let restarted = self.server(primary).and_then(|()| self.wait_until(primary, writes));
-        restarted.and(self.change(Change::Resume {}))?;
+        restarted.and(change(Change::Resume {}))?;
         // A standby learns the new values from the WAL.
         let end = self.state_of(primary)?.location;
         let has_replayed = |now: &Member| takes_part(now) && (now.location >= end || now.held_back);

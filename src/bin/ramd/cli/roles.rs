@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use jiff::SignedDuration;
 
 use super::client::Client;
 use super::servers::find;
-use super::show::text;
 use super::times::parse_duration;
 use super::{Exit, Failure, How, pretty, print};
 use crate::model::change::{Change, NodeName};
-use crate::model::cluster::Cluster;
-use crate::model::member::{Member, RoleValues};
+use crate::model::member::RoleValues;
+use crate::report::roles::line;
 
 #[derive(Args, Debug, Default, PartialEq)]
 pub struct Options {
@@ -48,7 +46,7 @@ pub fn run(how: &How, node: &str, new: &Options) -> Result<Exit, Failure> {
     if *new == Options::default() {
         let cluster = Client::new(&how.connection)?.cluster()?;
         let member = find(&cluster, node)?;
-        let text = line(member).unwrap_or(format!("{}: default roles\n", member.name));
+        let text = line(member).unwrap_or(format!("{}: default roles", member.name)) + "\n";
         print(&if how.connection.json { pretty(&member.roles) } else { text });
         return Ok(Exit::Success);
     }
@@ -61,42 +59,4 @@ pub fn run(how: &How, node: &str, new: &Options) -> Result<Exit, Failure> {
         replicate_from: new.replicate_from.clone(),
     };
     how.request(Change::SetRoles { node: NodeName(node.to_owned()), roles })
-}
-
-/// The lines of `pgraftctl status` that say where commits are, and who has special roles.
-pub fn summary(cluster: &Cluster) -> String {
-    let confirming = cluster.members.iter().filter(|member| member.confirms_commits == Some(true));
-    let names: Vec<&str> = confirming.map(|member| member.name.as_str()).collect();
-    let rule = cluster.standbys_needed.filter(|needed| *needed > 0).map(|needed| {
-        let some =
-            if needed == names.len() as u64 { String::new() } else { format!("{needed} of ") };
-        let but = match cluster.waivers.join(", ") {
-            waivers if waivers.is_empty() => waivers,
-            waivers => {
-                format!(",\nunless synchronous_commit waives that, as for {}", text(&waivers))
-            }
-        };
-        format!("every commit is on the primary and on {some}{}{but}\n", names.join(", "))
-    });
-    let lines: String = rule.into_iter().chain(cluster.members.iter().filter_map(line)).collect();
-    if lines.is_empty() { lines } else { format!("\n{lines}") }
-}
-
-fn line(member: &Member) -> Option<String> {
-    let roles = &member.roles;
-    let priority = |number| match number {
-        0 => "never primary".to_owned(),
-        number => format!("failover priority {number}"),
-    };
-    let delay = |ms| format!("delayed by {:#}", SignedDuration::from_millis(ms));
-    let parts = [
-        roles.zone.as_ref().map(|zone| format!("zone {zone}")),
-        roles.failover_priority.map(priority),
-        (roles.synchronous == Some(false)).then(|| "never synchronous".to_owned()),
-        (roles.load_balance == Some(false)).then(|| "not for load balancers".to_owned()),
-        roles.apply_delay_ms.map(u64::cast_signed).map(delay),
-        roles.replicate_from.as_ref().map(|source| format!("replicates from {source}")),
-    ];
-    let parts: Vec<String> = parts.into_iter().flatten().collect();
-    (!parts.is_empty()).then(|| format!("{}: {}\n", member.name, parts.join(", ")))
 }

@@ -17,9 +17,15 @@ impl Servers {
     pub(super) fn run(&self, command: Command) -> Result<Exit, Failure> {
         match &self.target.node {
             Some(node) => one(&self.how, command, node),
-            None if command == Command::Restart => restart::all(&self.how, None),
+            None if command == Command::Restart => restart::all(&self.how, None, false),
             None => all(&self.how, command),
         }
+    }
+
+    pub(super) fn restart_in_place(&self) -> Result<Exit, Failure> {
+        let cluster = Client::new(&self.how.connection)?.cluster()?;
+        let only = self.target.node.as_ref().map(|node| find(&cluster, node)).transpose()?;
+        restart::all(&self.how, only.map(|member| std::slice::from_ref(&member.id)), true)
     }
 }
 

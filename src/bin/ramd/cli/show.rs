@@ -4,10 +4,10 @@ use pgraft::lsn::Lsn;
 use pgraft::size;
 
 use super::times::local;
-use crate::model::cluster::{Cluster, Writes};
-use crate::model::finding::Finding;
+use crate::model::cluster::Cluster;
 use crate::model::member::{Member, Role};
-use crate::report::findings::WATCH;
+use crate::report::roles;
+use crate::report::verdict::next_step;
 
 /// Servers are asked once a second.
 const OLD_MS: u64 = 2000;
@@ -24,12 +24,13 @@ pub fn status(cluster: &Cluster) -> String {
             .as_ref()
             .map_or(String::new(), |version| format!(", version {version}")),
         if cluster.pause { "PAUSED" } else { "on" },
-        if cluster.is_synchronous() { "synchronous" } else { "asynchronous" }
+        cluster.mode()
     );
     out += &members(cluster);
     out += &choices(cluster);
     out.extend(super::site::summary(cluster).map(|line| format!("\n{line}")));
-    out += &super::roles::summary(cluster);
+    let roles: String = roles::summary(cluster).iter().map(|line| text(line) + "\n").collect();
+    out.extend((!roles.is_empty()).then(|| format!("\n{roles}")));
     for change in &cluster.scheduled {
         let to = change.candidate.as_ref().map_or(String::new(), |to| format!(" to {to}"));
         out += &format!("\nplanned for {}: {}{to}\n", local(change.unix_ms), text(&change.name));
@@ -49,20 +50,6 @@ pub fn status(cluster: &Cluster) -> String {
         out += &format!("\n! {}\n", problems.join("\n! "));
     }
     out
-}
-
-/// The second line, if anything is wrong.
-fn next_step(cluster: &Cluster) -> Option<String> {
-    let verdict = &cluster.verdict;
-    let first = cluster.findings.iter().find(|finding| !finding.command.is_empty());
-    match verdict.writes {
-        _ if !verdict.command.is_empty() => Some(verdict.command.clone()),
-        _ if cluster.is_standby_site() => first.map(Finding::line),
-        Writes::Ok => first.map(Finding::line),
-        _ => Some(
-            first.filter(|_| !cluster.has_quorum).map_or(WATCH, |first| &first.command).to_owned(),
-        ),
-    }
 }
 
 /// What each standby has, while the primary is lost.

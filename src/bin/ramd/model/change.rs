@@ -9,7 +9,7 @@ use super::answer::ApiError;
 use super::member::RoleValues;
 
 /// The name of each change, which is that of its variant, and its path.
-pub const ROUTES: [(&str, &str); 13] = [
+pub const ROUTES: [(&str, &str); 14] = [
     ("switchover", "/api/v1/cluster/switchover"),
     ("failover", "/api/v1/cluster/failover"),
     ("pause", "/api/v1/cluster/pause"),
@@ -17,6 +17,7 @@ pub const ROUTES: [(&str, &str); 13] = [
     ("cancel", "/api/v1/cluster/cancel"),
     ("add_node", "/api/v1/cluster/add"),
     ("remove_node", "/api/v1/cluster/remove"),
+    ("recover", "/api/v1/cluster/recover"),
     ("set_roles", "/api/v1/cluster/roles"),
     ("set_settings", "/api/v1/cluster/settings"),
     ("promote_site", "/api/v1/site/promote"),
@@ -56,6 +57,13 @@ pub enum Change {
         /// Also if this may lose data or the majority.
         #[serde(default)]
         force: bool,
+    },
+    /// The part of one survivor in a recovery. The founder gets the request last.
+    Recover {
+        give_up: Vec<Whole>,
+        founder: Whole,
+        primary: Whole,
+        last_timeline: Whole,
     },
     SetRoles {
         node: NodeName,
@@ -118,7 +126,7 @@ impl Change {
     pub fn interrupts(&self) -> bool {
         use Change::*;
         match self {
-            Switchover { .. } | Failover { .. } | RemoveNode { .. } => true,
+            Switchover { .. } | Failover { .. } | RemoveNode { .. } | Recover { .. } => true,
             PromoteSite { .. } | DemoteSite { .. } | DetachSite {} => true,
             Pause { .. } | Resume {} | Cancel {} | Reload {} => false,
             AddNode { .. } | SetRoles { .. } | SetSettings { .. } => false,
@@ -159,6 +167,9 @@ pub enum Command {
     Reload,
     /// Replaces the data of a standby by a new copy of the primary.
     Reinit,
+    /// Restarts a primary as a standby, so that a recovery can give it a new timeline. It has no
+    /// path.
+    Demote,
 }
 
 impl Command {
@@ -169,6 +180,7 @@ impl Command {
             Command::Restart => "restart",
             Command::Reload => "reload",
             Command::Reinit => "reinit",
+            Command::Demote => "demote",
         }
     }
 }
@@ -226,6 +238,7 @@ mod tests {
             let body = match name {
                 "switchover" => r#"{"leader": "db1", "candidate": 2.0}"#,
                 "add_node" => r#"{"id": 4, "address": "db4:7400"}"#,
+                "recover" => r#"{"give_up": [1], "founder": 2, "primary": 3, "last_timeline": 1}"#,
                 "remove_node" => r#"{"node": 2}"#,
                 "set_roles" => r#"{"node": 2, "zone": "a", "apply_delay_ms": 1.0}"#,
                 _ => " ",

@@ -65,6 +65,11 @@ impl Cluster {
         }
     }
 
+    /// The mode of replication in a word.
+    pub fn mode(&self) -> &'static str {
+        if self.is_synchronous() { "synchronous" } else { "asynchronous" }
+    }
+
     pub fn is_standby_site(&self) -> bool {
         self.site.as_ref().is_some_and(SiteState::follows)
     }

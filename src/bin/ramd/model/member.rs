@@ -102,7 +102,7 @@ pub struct Member {
     pub failover_slots: u32,
     /// How its ramd repairs it, such as `being rewound (40 %)` or `being started`.
     pub repair: Option<String>,
-    /// Whether its ramd wants to start it, but has failed to do so or has to wait.
+    /// Whether its ramd has failed to start it, or has to wait before it does.
     pub start_is_retried: bool,
 }
 

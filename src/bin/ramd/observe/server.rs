@@ -72,6 +72,11 @@ impl Server {
         Server { data, bin: bin.or_else(ramd_directory) }
     }
 
+    /// A server without a ramd.
+    pub fn in_directory(data: &Path) -> Server {
+        Server { data: data.to_owned(), bin: None }
+    }
+
     pub fn data(&self) -> &Path {
         &self.data
     }

@@ -16,11 +16,9 @@ use super::server::Server;
 use super::sql::{Row, Target, first_value, query};
 use super::{control_data, primary};
 use crate::base::daemon::Daemon;
-use crate::base::error::{Error, Result, SqlError};
+use crate::base::error::{Error, Result, SqlError, UNDEFINED_FUNCTION};
 use crate::base::threads;
 use crate::model::state::KnownSite;
-
-const UNDEFINED_FUNCTION: &str = "42883";
 
 /// The lease is checked before the state is read, so the state has every completed change.
 const SQL: &str = "\

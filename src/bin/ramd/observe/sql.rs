@@ -102,9 +102,10 @@ impl Target {
         Target { parameters: self.parameters.with("require_auth", &methods), ..self }
     }
 
-    /// The same server for a command of the replication protocol.
-    pub fn for_replication(self) -> Target {
-        Target { parameters: self.parameters.with("replication", "true"), ..self }
+    /// A replication connection with the login of a standby.
+    pub fn for_replication(address: &Address, login: Conninfo) -> Target {
+        let parameters = login.with("replication", "true");
+        Target { hosts: vec![address.host().to_owned()], port: address.port(), parameters }
     }
 
     fn connect(&self, timeout: Duration) -> Result<Connection, QueryError> {

@@ -8,7 +8,7 @@ use pgraft::shmem::{NodeState, RaftRole};
 use super::findings;
 use super::status::Status;
 use crate::model::cluster::{Cluster, SiteState, Upgrade, Verdict};
-use crate::model::member::{Member, Role};
+use crate::model::member::{Member, Role, State};
 use crate::model::reporter::Reporter;
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
@@ -85,6 +85,12 @@ impl Cluster {
             }
             let url = urls.iter().find(|(node, _)| *node == member.id);
             member.api_url = url.map(|(_, url)| url.clone());
+        }
+        // A WAL receiver notices a silent primary only after `wal_receiver_timeout`.
+        let is_gone = |it: &Member| matches!(it.state, State::Stopped | State::Unreachable);
+        if merged.members.iter().any(|member| member.is_primary() && is_gone(member)) {
+            let streaming = merged.members.iter_mut().filter(|it| it.state == State::Streaming);
+            streaming.for_each(|member| member.state = State::Running);
         }
         let primary = views.iter().find(|view| Some(view.reported_by.node_id) == merged.primary_id);
         let waivers = primary.map(|view| view.reported_by.postgres.waivers.clone());

@@ -2,6 +2,7 @@
 //! `pgraftctl doctor` and the web page show these sentences.
 
 use pgraft::cluster::SiteRole;
+use pgraft::cluster::recovery::RECOVERED_WITHOUT;
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::repair::AFTER_PROMOTION;
 use pgraft::server::ledger::TAKEN_BACK;
@@ -111,7 +112,12 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     }
     let own = &cluster.reported_by;
     if own.pgraft.state == Some(NodeState::Removed) {
-        add(&format!("{}, which answers, was removed from the cluster", own.name), "");
+        match own.pgraft.last_error.contains(RECOVERED_WITHOUT) {
+            true => add(&format!("{}: {}", own.name, own.pgraft.last_error), ""),
+            false => add(&format!("{}, which answers, was removed from the cluster", own.name), ""),
+        }
+    } else if !cluster.has_quorum && !cluster.members.is_empty() {
+        add("if the majority is lost for good, \"pgraftctl recover\" shows how to go on", "");
     }
     found
 }

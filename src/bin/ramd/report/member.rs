@@ -77,7 +77,9 @@ impl Member {
             ServerState::Rejecting | ServerState::Unknown => is_starting && own.outdated.is_none(),
             ServerState::Hung | ServerState::Running => false,
         };
-        self.start_is_retried = starts && (doing == "wait" || !last_error.is_empty());
+        let has_failed =
+            !last_error.is_empty() && (starts || postgres.state == ServerState::Stopped);
+        self.start_is_retried = has_failed || (starts && doing == "wait");
         let start = (starts && !self.start_is_retried).then(|| "being started".to_owned());
         self.repair = own.activity.repair().or(start);
         // A ramd that cannot read the status page does not know what its server accepts.

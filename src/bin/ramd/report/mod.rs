@@ -5,6 +5,7 @@ pub mod checks;
 pub mod cluster;
 pub mod differences;
 pub mod findings;
+pub mod forecast;
 pub mod member;
 pub mod plan;
 pub mod reporter;

@@ -3,7 +3,8 @@
 
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_setting;
-use pgraft::cluster::{Address, NoPrimary, SettingChanges};
+use pgraft::cluster::{Address, NoPrimary, Recovery, SettingChanges};
+use pgraft::raft::NodeId;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::{MemberView, RaftRole};
@@ -19,6 +20,9 @@ use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::sql::literal;
 
+/// No database cluster has had so many failovers.
+const TIMELINE_MAX: u64 = 100_000;
+
 /// Where a change is executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Executor {
@@ -31,6 +35,8 @@ pub enum Executor {
     Reconciler(Command),
     /// The servers of this cluster. The text of the plan depends on their answers.
     Site(SiteChange, Vec<Address>),
+    /// The part of this node in a recovery, with the id of the founder.
+    Recover(u32, Recovery),
     /// This ramd executes the change later.
     Schedule(Scheduled),
     Cancel,
@@ -126,6 +132,9 @@ impl Change {
                 let remove = format!("SELECT pgraft_remove_node({}, {force})", member.id);
                 Ok(Plan::new(text, sql(&remove)))
             }
+            Change::Recover { give_up, founder, primary, last_timeline } => {
+                recover(status, give_up, [*founder, *primary, *last_timeline])
+            }
             Change::SetRoles { node: NodeName(node), roles } => {
                 let page = usable_page(status)?;
                 let member = find_member(page, node)?;
@@ -171,6 +180,25 @@ impl Change {
 
 fn given(node: &Option<NodeName>) -> Option<&str> {
     node.as_ref().map(|NodeName(name)| name.as_str())
+}
+
+fn recover(status: &Status, give_up: &[Whole], numbers: [Whole; 3]) -> Result<Plan, ApiError> {
+    let [founder, primary, Whole(timeline)] = numbers;
+    let id = |Whole(id)| {
+        NodeId::new(id.cast_signed()).ok_or_else(|| ApiError::malformed("invalid node id"))
+    };
+    // Each timeline below the new one needs a file.
+    let last_timeline = u32::try_from(timeline).ok().filter(|_| timeline <= TIMELINE_MAX);
+    let recovery = Recovery {
+        give_up: give_up.iter().copied().map(id).collect::<Result<_, _>>()?,
+        primary: Some(id(primary)?),
+        last_timeline: last_timeline.ok_or_else(|| ApiError::malformed("invalid timeline"))?,
+    };
+    if status.page.as_ref().is_ok_and(|page| page.is_member() && page.has_quorum) {
+        return Err(ApiError::new(409, "refused", "a majority of the nodes answers"));
+    }
+    let text = format!("recover the cluster with node {} as the primary", primary.0);
+    Ok(Plan::new(text, Executor::Recover(id(founder)?.get(), recovery)))
 }
 
 fn site(status: &Status, change: SiteChange) -> Result<Plan, ApiError> {

@@ -1,11 +1,13 @@
 //! The roles of members in requests and answers.
 
+use jiff::SignedDuration;
 use pgraft::cluster::roles::is_zone;
 use pgraft::cluster::{Roles, Source};
 
 use super::plan::find_member;
 use crate::model::answer::ApiError;
-use crate::model::member::RoleValues;
+use crate::model::cluster::Cluster;
+use crate::model::member::{Member, RoleValues};
 use crate::observe::page::Page;
 use crate::observe::sql::literal;
 
@@ -49,4 +51,41 @@ impl RoleValues {
         let arguments = arguments.map(|value| literal(value.as_deref()));
         Ok(format!("SELECT pgraft_alter_node({node}, {})", arguments.join(", ")))
     }
+}
+
+/// The lines of `pgraftctl status` that say where commits are, and who has special roles.
+pub fn summary(cluster: &Cluster) -> Vec<String> {
+    let confirming = cluster.members.iter().filter(|member| member.confirms_commits == Some(true));
+    let names: Vec<&str> = confirming.map(|member| member.name.as_str()).collect();
+    let rule = cluster.standbys_needed.filter(|needed| *needed > 0).map(|needed| {
+        let some =
+            if needed == names.len() as u64 { String::new() } else { format!("{needed} of ") };
+        let but = match cluster.waivers.join(", ") {
+            waivers if waivers.is_empty() => waivers,
+            waivers => {
+                format!(", unless synchronous_commit waives that, as for {waivers}")
+            }
+        };
+        format!("every commit is on the primary and on {some}{}{but}", names.join(", "))
+    });
+    rule.into_iter().chain(cluster.members.iter().filter_map(line)).collect()
+}
+
+pub fn line(member: &Member) -> Option<String> {
+    let roles = &member.roles;
+    let priority = |number| match number {
+        0 => "never primary".to_owned(),
+        number => format!("failover priority {number}"),
+    };
+    let delay = |ms| format!("delayed by {:#}", SignedDuration::from_millis(ms));
+    let parts = [
+        roles.zone.as_ref().map(|zone| format!("zone {zone}")),
+        roles.failover_priority.map(priority),
+        (roles.synchronous == Some(false)).then(|| "never synchronous".to_owned()),
+        (roles.load_balance == Some(false)).then(|| "not for load balancers".to_owned()),
+        roles.apply_delay_ms.map(u64::cast_signed).map(delay),
+        roles.replicate_from.as_ref().map(|source| format!("replicates from {source}")),
+    ];
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    (!parts.is_empty()).then(|| format!("{}: {}", member.name, parts.join(", ")))
 }

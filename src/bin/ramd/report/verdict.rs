@@ -7,6 +7,7 @@ use pgraft::shmem::NodeState;
 use super::findings;
 use super::successor::{ON_REQUEST, best};
 use crate::model::cluster::{Cluster, Verdict, Writes};
+use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
 use crate::model::reporter::{Help, Pgraft};
 
@@ -35,6 +36,23 @@ impl Verdict {
             false => (Writes::Unknown, "WRITES UNKNOWN"),
         };
         Verdict { writes, node_id: None, text: format!("{prefix}: {why}"), command }
+    }
+}
+
+/// What to do next, if anything is wrong.
+pub fn next_step(cluster: &Cluster) -> Option<String> {
+    let verdict = &cluster.verdict;
+    let first = cluster.findings.iter().find(|finding| !finding.command.is_empty());
+    match verdict.writes {
+        _ if !verdict.command.is_empty() => Some(verdict.command.clone()),
+        _ if cluster.is_standby_site() => first.map(Finding::line),
+        Writes::Ok => first.map(Finding::line),
+        _ => Some(
+            first
+                .filter(|_| !cluster.has_quorum)
+                .map_or(findings::WATCH, |first| &first.command)
+                .to_owned(),
+        ),
     }
 }
 

@@ -36,6 +36,7 @@ fn main() -> ExitCode {
             bugs::choose(Some(bug));
             let (subject, seeds) = match bug >= Bug::FIRST_OF_REPAIRS {
                 true => (Subject::Repairs, seeds * REPAIRS_PER_SEED),
+                false if bug >= Bug::FIRST_OF_RECOVERY => (Subject::Recovery, seeds),
                 false => (Subject::Cluster(NODES), seeds),
             };
             let caught = (0..seeds).find_map(|seed| run_caught(seed, subject, false).err());

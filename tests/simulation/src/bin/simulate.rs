@@ -4,6 +4,7 @@
 //! - `MINUTES=m`: as many seeds as fit that time, from `a` on;
 //! - `NODES=n`: number of initial members of each cluster (5);
 //! - `SUBJECT=repairs`: the repairs of ramd and two sites, in place of one cluster;
+//! - `SUBJECT=recovery`: the loss of a majority, and its recovery;
 //! - `THREADS=t`: number of threads (one per core);
 //! - `SEED=s TRACE=1`: plays one seed and prints a line for each event.
 
@@ -35,6 +36,7 @@ impl Order {
         match self.subject {
             Subject::Cluster(nodes) => format!("NODES={nodes}"),
             Subject::Repairs => "SUBJECT=repairs".to_owned(),
+            Subject::Recovery => "SUBJECT=recovery".to_owned(),
         }
     }
 }
@@ -65,7 +67,8 @@ fn order() -> Order {
         subject: match text("SUBJECT").as_deref() {
             None | Some("cluster") => Subject::Cluster(number("NODES").unwrap_or(5) as u32),
             Some("repairs") => Subject::Repairs,
-            Some(other) => panic!("SUBJECT must be cluster or repairs, not \"{other}\""),
+            Some("recovery") => Subject::Recovery,
+            Some(other) => panic!("SUBJECT must be cluster, repairs or recovery, not \"{other}\""),
         },
         threads: number("THREADS").map_or(cores, |threads| threads as usize),
     }
@@ -100,7 +103,7 @@ fn main() -> ExitCode {
 /// Whether there were too few promotions, commits or repairs for a meaningful result.
 fn is_idle(order: &Order, stats: &Stats) -> bool {
     let few = match order.subject {
-        Subject::Cluster(..3) => false,
+        Subject::Cluster(..3) | Subject::Recovery => false,
         Subject::Cluster(_) => {
             stats.commits < stats.seeds * COMMITS_MIN || stats.hopeless * 20 > stats.seeds
         }

@@ -26,7 +26,7 @@ mod secrets;
 mod server;
 mod service;
 mod start;
-mod systemd;
+pub(super) mod systemd;
 pub mod witness;
 mod witness_service;
 

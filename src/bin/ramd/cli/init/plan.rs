@@ -5,6 +5,7 @@ use std::fs;
 use std::net::{ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 
+use pgraft::server::release::LEFT_FILE;
 use pgraft::sys::libpq::Connection;
 
 use super::cluster::{self, Cluster};
@@ -217,6 +218,7 @@ impl Plan {
         if self.method == Method::Copy {
             self.set_database_aside()?;
         }
+        crate::base::files::remove(&self.server.data.join(LEFT_FILE))?;
         // From now on, the server counts as configured.
         files::pgraft_conf(&self.node)?.apply()
     }

@@ -39,7 +39,7 @@ impl Secrets {
         };
         let token_file = settings.http_token.as_deref().unwrap_or(Path::new(TOKEN));
         let token = read(token_file, "token", |text| {
-            Some(text.trim_end_matches(['\n', '\r']).to_owned()).filter(|token| is_token(token))
+            text.lines().next().filter(|token| is_token(token)).map(str::to_owned)
         })?;
         Ok(Secrets { secret, token, password: read_password(settings, config)? })
     }

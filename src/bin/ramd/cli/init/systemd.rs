@@ -103,6 +103,11 @@ pub fn enable(unit: &str) -> Result<(), Failure> {
     run(Command::new("systemctl").args(["enable", "--now", unit])).map(drop)
 }
 
+/// Stops ramd, now and for later starts of the machine.
+pub fn disable_ramd() -> Result<(), Failure> {
+    run(Command::new("systemctl").args(["disable", "--now", RAMD])).map(drop)
+}
+
 /// How often systemd has started ramd again.
 pub fn restarts() -> u32 {
     let output = run(Command::new("systemctl").args(["show", "--property=NRestarts", RAMD]));

@@ -1,0 +1,138 @@
+//! Asks the servers for the facts of [`crate::report::forecast`], and applies it to plans.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pgraft::cluster::Address;
+use pgraft::cluster::ranking::Occasion;
+
+use super::Api;
+use crate::act::standby;
+use crate::base::daemon::Daemon;
+use crate::base::error::SqlError;
+use crate::base::threads;
+use crate::model::answer::ApiError;
+use crate::model::change::{Change, Command, NodeName};
+use crate::model::cluster::Cluster;
+use crate::model::member::Member;
+use crate::observe::sql::{Target, query};
+use crate::report::forecast::{self, Facts, Outlook, Severity};
+use crate::report::plan::{Executor, Plan};
+use crate::report::status::Status;
+use crate::report::successor::{best, obstacle};
+
+/// For each of two questions to a server. pgraftctl waits 5 s for a plan.
+const TIMEOUT: Duration = Duration::from_millis(1500);
+
+const SQL: &str = "\
+    SELECT current_setting('max_wal_senders')::int - count(*), \
+        current_setting('default_transaction_read_only') \
+    FROM pg_stat_replication \
+    WHERE application_name !~ '^pgraft_[0-9]+$' AND application_name <> 'ramd'; \
+    SELECT slot_name, failover FROM pg_replication_slots \
+    WHERE slot_type = 'logical' AND NOT temporary AND NOT (failover \
+        AND current_setting('hot_standby_feedback')::bool \
+        AND current_setting('wal_level') = 'logical') ORDER BY 1";
+
+/// The plan of a change, with what a new primary would mean.
+pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
+    let status = Status::now(api);
+    let mut plan = change.plan(&status)?;
+    let stops = matches!(plan.executor, Executor::Reconciler(Command::Stop | Command::Restart))
+        && status.page().is_ok_and(|page| page.primary_id == page.node_id && !page.paused);
+    if plan.replaces.is_none() && !stops {
+        return Ok(plan);
+    }
+    // Without a primary, nothing can get worse, and time matters.
+    let cluster = api.cluster();
+    if cluster.verdict.node_id.is_none() {
+        return Ok(plan);
+    }
+    let facts = facts(api, &cluster);
+    let is_outage = |next: &Member| {
+        forecast::of(&cluster, &facts, next).iter().any(|(it, _)| *it == Severity::Outage)
+    };
+    let chosen = plan.candidate.and_then(|id| cluster.member(id));
+    let Some(mut next) = chosen.or(best(&cluster, Occasion::Switchover, None)) else {
+        return Ok(plan);
+    };
+    if let Change::Switchover { leader, candidate: None, at_unix_ms: None } = change
+        && is_outage(next)
+        && let Some(other) =
+            cluster.members.iter().find(|it| obstacle(it).is_none() && !is_outage(it))
+    {
+        let (leader, candidate) = (leader.clone(), Some(NodeName(other.id.to_string())));
+        (plan, next) =
+            (Change::Switchover { leader, candidate, at_unix_ms: None }.plan(&status)?, other);
+    }
+    for (severity, finding) in forecast::of(&cluster, &facts, next) {
+        if severity == Severity::Outage && matches!(change, Change::Switchover { .. }) {
+            let message = format!("no client could commit: {}", finding.problem);
+            return Err(ApiError::new(409, "refused", message).hint(&finding.advice));
+        }
+        plan.text += &format!("; WARNING: {}", finding.problem);
+    }
+    Ok(plan)
+}
+
+/// Asks all servers at once.
+pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
+    let ask = |member: &Member| {
+        let (daemon, id) = (api.daemon.clone(), member.id);
+        let address = Address::new(member.host.as_ref()?, member.port?).ok()?;
+        Some((id, threads::ask("ramd query", move || outlook(&daemon, id, &address)).ok()?))
+    };
+    let asked = Vec::from_iter(cluster.members.iter().filter(|it| it.is_up()).filter_map(ask));
+    let unlogged = unlogged(&api.daemon);
+    let answers = asked.into_iter().filter_map(|(id, answer)| Some((id, answer.recv().ok()??)));
+    Facts { servers: answers.collect(), unlogged }
+}
+
+fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
+    let is_own = node == daemon.pgraft.node_id.get();
+    let target = if is_own { Target::local(daemon).ok()? } else { Target::member(daemon, address) };
+    let rows = query(&target, SQL, TIMEOUT).ok()?;
+    let mut pairs =
+        rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
+    let (free, read_only) = pairs.next()?;
+    let error = (!is_own).then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
+    Some(Outlook {
+        free_senders: free.parse().unwrap_or(0),
+        is_read_only: read_only == "on",
+        own_slots: pairs.map(|(name, failover)| (name, failover == "t")).collect(),
+        login_error: error.filter(|it| *it != SqlError::Timeout).map(|it| it.to_string()),
+    })
+}
+
+/// Connects to another server as this node's WAL receiver would.
+pub fn log_in_as_standby(
+    daemon: &Daemon,
+    address: &Address,
+    timeout: Duration,
+) -> Result<(), SqlError> {
+    let login = standby::base_conninfo(daemon, &daemon.settings.data);
+    let login = login.map_err(|error| SqlError::Local(error.to_string()))?;
+    query(&Target::for_replication(address, login), "IDENTIFY_SYSTEM", timeout).map(drop)
+}
+
+/// The databases with unlogged tables. All servers have the empty files from which these start, and
+/// ramd may not be allowed to connect to each database.
+fn unlogged(daemon: &Daemon) -> Vec<String> {
+    let inside =
+        |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
+    let data = &daemon.settings.data;
+    let tablespaces = inside(data.join("pg_tblspc")).flat_map(inside).chain([data.join("base")]);
+    let is_init = |file: PathBuf| file.as_os_str().as_encoded_bytes().ends_with(b"_init");
+    let oid = |dir: &Path| dir.file_name()?.to_str()?.parse::<u32>().ok();
+    let databases = tablespaces.flat_map(inside).filter(|dir| inside(dir.clone()).any(is_init));
+    let oids = BTreeSet::from_iter(databases.filter_map(|dir| oid(&dir)));
+    let names = |oids: &BTreeSet<u32>| {
+        let sql =
+            format!("SELECT datname FROM pg_database WHERE oid = ANY ('{oids:?}') ORDER BY 1");
+        query(&Target::local(daemon).ok()?, &sql, TIMEOUT).ok()
+    };
+    let rows = Some(&oids).filter(|oids| !oids.is_empty()).and_then(names).unwrap_or_default();
+    rows.into_iter().flatten().flatten().map(|name| format!("database {name}")).collect()
+}

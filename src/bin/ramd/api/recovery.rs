@@ -1,0 +1,123 @@
+//! The part of this node in `pgraftctl recover`: what it knows, and its steps.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use pgraft::cluster::{
+    FailureKind, Found, NodeRequest, Recovery, StateCopy, Survivor, Uuid, Version, WalPosition,
+};
+use pgraft::node::host::directory::state_in;
+use pgraft::node::host::local;
+use pgraft::storage::Identity;
+
+use super::Api;
+use super::changes::{SQL_TIMEOUT, api_error, send_command};
+use super::operations::{Outcome, Running};
+use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
+use crate::model::change::Command;
+use crate::observe::recovery::{Startup, waits_for_wal};
+use crate::observe::server::Server;
+use crate::observe::sql::{Target, query};
+use crate::observe::wal::history_of;
+use crate::report::status::Status;
+
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+/// For the replay of a restarted server, and for the end of all leases.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+fn refused(message: impl ToString) -> ApiError {
+    ApiError::new(409, "refused", message.to_string())
+}
+
+/// `None`: consensus does not run.
+fn ask_pgraft(api: &Api) -> Option<Survivor> {
+    let answer = local::ask(&api.daemon.pgraft.data_dir, &NodeRequest::Survey, SURVEY_TIMEOUT);
+    let Found::Survivor(survivor) = answer.ok()?.ok()?.found else { return None };
+    Some(*survivor)
+}
+
+/// Changes nothing, so a node without its log may have to do without pgraft.
+pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
+    let mut survivor = ask_pgraft(api).map_or_else(|| without_pgraft(api), Ok)?;
+    survivor.position.history = history_of(&api.daemon.settings.data, survivor.position.timeline);
+    Ok(survivor)
+}
+
+fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
+    let (daemon, status) = (&api.daemon, Status::now(api));
+    let data = &daemon.settings.data;
+    let identity = Identity::load(&daemon.pgraft.data_dir);
+    if !identity.is_ok_and(|identity| identity.is_none_or(|known| known.cluster.is_none())) {
+        let why = status.page.as_ref().map_or_else(ToString::to_string, |it| it.last_error.clone());
+        return Err(refused(format!("consensus does not run on this node: {why}")).hint(
+            "Start its server, and run SELECT pgraft_start(). Empty a damaged raft_data_dir.",
+        ));
+    }
+    let mut survivor = Survivor::of(daemon.pgraft.node_id, &state_in(data, &daemon.pgraft));
+    if let Some(server) = status.server().ok().filter(|_| !data.join("recovery.signal").exists()) {
+        // The control file has the timeline of the last restartpoint, which may be older.
+        let replayed = Startup::read(&Server::new(daemon)).map_or(0, |at| at.timeline);
+        let (timeline, lsn) = (server.timeline.max(replayed), server.lsn.max(server.received_lsn));
+        survivor.position = WalPosition { timeline, lsn, history: Vec::new() };
+        survivor.is_standby = server.in_recovery;
+        survivor.is_replaying = server.in_recovery && !waits_for_wal(daemon).unwrap_or(false);
+    }
+    Ok(survivor)
+}
+
+pub fn execute(
+    api: &Api,
+    founder: u32,
+    recovery: &Recovery,
+    requester: &str,
+    operation: &Running,
+) -> Outcome {
+    let own = api.daemon.pgraft.node_id;
+    let is_standby = Server::new(&api.daemon).is_standby().map_err(refused)?;
+    if ask_pgraft(api).is_none() {
+        start_consensus(api)?;
+    }
+    let deadline = Instant::now() + TIMEOUT;
+    if recovery.primary == Some(own) && !is_standby {
+        operation.add_step("restarting the server as a standby, for a new timeline".to_owned());
+        send_command(api, Command::Demote, requester, operation)?;
+    }
+    let is_ready = |now: Survivor| recovery.primary != Some(own) || now.position.timeline != 0;
+    while !ask_pgraft(api).is_some_and(is_ready) {
+        if Instant::now() >= deadline {
+            return Err(refused("the server does not become ready").hint("See `pgraftctl logs`."));
+        }
+        sleep(POLL_INTERVAL);
+    }
+    if founder != own.get() {
+        return Ok(format!("node {own} is ready"));
+    }
+    let request = NodeRequest::Recover(recovery.clone());
+    loop {
+        match local::ask(&api.daemon.pgraft.data_dir, &request, SQL_TIMEOUT) {
+            Ok(Ok(done)) => return Ok(done.notice),
+            Ok(Err(why)) if why.kind == FailureKind::Unavailable && Instant::now() < deadline => {
+                sleep(POLL_INTERVAL);
+            }
+            Ok(Err(why)) => return Err(refused(why.message).hint(&why.hint)),
+            Err(error) => {
+                let error = ApiError::new(504, OUTCOME_UNKNOWN, error.to_string());
+                return Err(error.hint("Repeat the command."));
+            }
+        }
+    }
+}
+
+/// A copy of the state keeps the node from forming a cluster by itself. pgraft 1.2 has left none.
+fn start_consensus(api: &Api) -> Result<(), ApiError> {
+    let (data, config) = (&api.daemon.settings.data, &api.daemon.pgraft);
+    if StateCopy::load(data, &config.cluster_id).is_none() {
+        let mut copy = state_in(data, config);
+        (copy.state.uuid, copy.state.version) = (Some(Uuid::from_bytes([0; 16])), Version::LATEST);
+        copy.store(data, &config.cluster_id).map_err(refused)?;
+    }
+    let started =
+        query(&Target::local(&api.daemon)?, "SELECT pgraft_init(), pgraft_start()", SQL_TIMEOUT);
+    started.map(drop).map_err(|error| api_error(&error))
+}

@@ -1,0 +1,88 @@
+//! The part of the doctor that finds what would make the next start, rewind or copy fail.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::unistd::{AccessFlags, access};
+use pgraft::size;
+
+use crate::base::daemon::Daemon;
+use crate::base::files::is_mount_point;
+use crate::model::finding::Finding;
+use crate::model::reporter::Disk;
+use crate::observe::configuration;
+use crate::observe::server::Server;
+use crate::observe::sql::{Target, first_value, query};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What `pg_rewind` needs, and the role of ramd lacks.
+const MISSING_PRIVILEGES: &str = "\
+    SELECT string_agg(name, ', ') FROM ( \
+        SELECT name FROM unnest(ARRAY['pg_ls_dir(text, boolean, boolean)', \
+            'pg_stat_file(text, boolean)', 'pg_read_file(text)', 'pg_read_binary_file(text)', \
+            'pg_read_binary_file(text, bigint, bigint, boolean)']) name \
+        WHERE NOT has_function_privilege(name, 'EXECUTE') \
+        UNION ALL SELECT 'CHECKPOINT' WHERE NOT pg_has_role('pg_checkpoint', 'USAGE')) missing";
+
+pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
+    let value = |sql| first_value(query(&Target::local(daemon).ok()?, sql, TIMEOUT).ok()?);
+    let privileges = value(MISSING_PRIVILEGES).map(|missing| {
+        let problem =
+            format!("a rewind would fail, because the role of ramd may not use {missing}");
+        Finding::new(problem, "Grant that on the primary, as conf/role.sql does.")
+    });
+    let bytes = value("SELECT pg_tablespace_size('pg_default')").and_then(|it| it.parse().ok());
+    let copy = no_copy(server.data(), bytes.unwrap_or(0)).filter(|_| server.has_data());
+    [privileges, copy, missing_library(daemon, server)].into_iter().flatten().collect()
+}
+
+/// A copy is made beside the data directory, and then renamed.
+fn no_copy(data: &Path, bytes: u64) -> Option<Finding> {
+    let parent = data.parent()?;
+    let (why, advice) = if is_mount_point(data) {
+        ("it is a mount point".to_owned(), "Move the data to a directory below the mount point.")
+    } else if access(parent, AccessFlags::W_OK).is_err() {
+        (format!("ramd cannot write to {parent:?}"), "Give that directory to the server's user.")
+    } else {
+        let free = Disk::of(parent).map(|disk| disk.free_bytes).filter(|free| *free < bytes)?;
+        let why =
+            format!("it has {}, and only {} are free", size::format(bytes), size::format(free));
+        (why, "Enlarge the file system. The old data stays until the copy is complete.")
+    };
+    Some(Finding::new(format!("no new copy could replace the data directory: {why}"), advice))
+}
+
+/// Libraries are where the running server has found pgraft, unless a setting names other places.
+fn missing_library(daemon: &Daemon, server: &Server) -> Option<Finding> {
+    let names = ["shared_preload_libraries", "dynamic_library_path"];
+    let [libraries, path] = configuration::values(&daemon.settings, server, names).map(Result::ok);
+    path.filter(|path| path == "$libdir")?;
+    let maps = fs::read_to_string(format!("/proc/{}/maps", server.postmaster()?.pid)).ok()?;
+    let line = maps.lines().find(|line| line.contains("/pgraft.so"))?;
+    let (dir, libraries) = (Path::new(&line[line.find('/')?..]).parent()?, libraries?);
+    let names = libraries.split(',').map(|name| name.trim_matches([' ', '"']));
+    let mut files =
+        names.filter(|name| !name.is_empty()).map(|name| name.trim_start_matches("$libdir/"));
+    let name =
+        files.find(|name| !dir.join(name).exists() && !dir.join(format!("{name}.so")).exists())?;
+    let problem =
+        format!("the server would not start again, because library \"{name}\" is missing");
+    Some(Finding::new(problem, "Install it, or remove it from shared_preload_libraries."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_needs_room_beside_a_directory_that_can_be_renamed() {
+        let top = tempfile::tempdir().unwrap();
+        let data = top.path().join("data");
+        fs::create_dir(&data).unwrap();
+        assert_eq!(no_copy(&data, 1), None);
+        assert!(no_copy(&data, u64::MAX).unwrap().problem.ends_with("are free"));
+        assert!(no_copy(Path::new("/proc"), 1).unwrap().problem.ends_with("a mount point"));
+    }
+}

@@ -1,0 +1,154 @@
+//! `pgraftctl leave`: makes a member's server, or a restored backup, a plain server. A file in its
+//! data directory tells pgraft, which removes its settings and slots ([`pgraft::server::release`]).
+
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use pgraft::cluster::StateCopy;
+use pgraft::config::Config;
+use pgraft::server::release::LEFT_FILE;
+
+use super::change::{confirm, execute};
+use super::client::Client;
+use super::context::{RAMD_CONF, with_ramd_conf};
+use super::init::systemd;
+use super::servers::POLL_INTERVAL;
+use super::{Exit, Failure, How, print};
+use crate::base::error::Error;
+use crate::base::files::replace;
+use crate::base::lock::{LockFile, lock_data_directory};
+use crate::base::settings::Settings;
+use crate::model::change::{Change, NodeName};
+use crate::observe::server::Server;
+
+/// For the end of ramd, and for the server to do its part.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Args, Debug)]
+pub struct Options {
+    /// The data directory of a restored backup. Default: that of this machine's ramd.
+    #[arg(short = 'D', long, value_name = "DIRECTORY")]
+    pgdata: Option<PathBuf>,
+    /// Also if no majority answers, so that the node cannot be removed from its cluster.
+    #[arg(long, conflicts_with = "pgdata")]
+    force: bool,
+    #[command(flatten)]
+    how: How,
+}
+
+fn refused(message: impl ToString) -> Failure {
+    Failure::new(Exit::Refused, message.to_string())
+}
+
+pub fn run(options: &Options) -> Result<Exit, Failure> {
+    let ramd_conf = with_ramd_conf(&options.how.connection)?.1;
+    let settings = options.pgdata.is_none().then(|| Settings::load(&ramd_conf)).transpose();
+    let settings = settings.map_err(|error| refused(error).hint("For a backup, use --pgdata."))?;
+    let data = settings.as_ref().map(|it| it.data.clone()).or(options.pgdata.clone());
+    let data = data.unwrap_or_default();
+    let server = Server::in_directory(&data);
+    if !server.has_data() {
+        return Err(refused(format!("{data:?} is not a data directory that you can read")));
+    }
+    let removal = match &settings {
+        Some(settings) => options.removal(settings)?,
+        None if lock_data_directory(&data).is_ok() => None,
+        None => return Err(refused("a ramd controls this server").hint("Leave out --pgdata.")),
+    };
+    let what = format!(
+        "{}{}let the server in {data:?} accept writes without a cluster",
+        if removal.is_some() { "remove this node from its cluster, " } else { "" },
+        if settings.is_some() { "stop ramd, and " } else { "" }
+    );
+    if options.how.mode.dry_run {
+        print(&format!("this would {what}\n"));
+        return Ok(Exit::Success);
+    }
+    if !options.how.mode.yes {
+        confirm(&what)?;
+    }
+    if let Some((client, change)) = removal {
+        execute(&client, &change)?;
+    }
+    if let Some(settings) = &settings {
+        stop_ramd(settings, &ramd_conf)?;
+    }
+    release(&server)?;
+    print(
+        "The server belongs to no cluster. Check that it does not write to the \
+         cluster's archive.\n",
+    );
+    if server.is_standby().unwrap_or(false) {
+        print("It is a standby. To let it accept writes, run SELECT pg_promote().\n");
+    }
+    Ok(Exit::Success)
+}
+
+impl Options {
+    /// The request that removes this node, if it is one of several members.
+    fn removal(&self, settings: &Settings) -> Result<Option<(Client, Change)>, Failure> {
+        let own = Config::load(&settings.pgraft_config).map_err(refused)?.node_id.get();
+        if settings.data.join(LEFT_FILE).exists() {
+            return Ok(None);
+        }
+        let client = Client::new(&self.how.connection)?.with_members();
+        let known = client.and_then(|client| Ok((client.cluster()?, client)));
+        let (cluster, client) = match known {
+            Ok((cluster, client)) if cluster.has_quorum => (cluster, client),
+            _ if self.force => return Ok(None),
+            _ => {
+                return Err(refused("no majority of the nodes answers").hint(
+                    "To go on with the cluster, use `pgraftctl recover`. Otherwise, add --force.",
+                ));
+            }
+        };
+        if cluster.member(own).is_none() || cluster.members.len() + cluster.witnesses.len() == 1 {
+            return Ok(None);
+        }
+        if cluster.primary_id == Some(own) {
+            let hint = "First run `pgraftctl switchover`, or remove the other nodes.";
+            return Err(refused("this server is the primary").hint(hint));
+        }
+        Ok(Some((client, Change::RemoveNode { node: NodeName(own.to_string()), force: false })))
+    }
+}
+
+fn wait(what: &str, mut holds: impl FnMut() -> Result<bool, Failure>) -> Result<(), Failure> {
+    let deadline = Instant::now() + TIMEOUT;
+    while !holds()? {
+        if Instant::now() >= deadline {
+            return Err(refused(what).hint("See the log of the server, and repeat the command."));
+        }
+        sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+fn stop_ramd(settings: &Settings, ramd_conf: &Path) -> Result<(), Failure> {
+    if systemd::is_running() && ramd_conf == Path::new(RAMD_CONF) {
+        systemd::disable_ramd()?;
+    }
+    if let Some(pid) = LockFile::holder(&settings.state) {
+        kill(Pid::from_raw(pid), Signal::SIGTERM).map_err(refused)?;
+    }
+    wait("ramd does not end", || Ok(!LockFile::is_locked(&settings.state)))
+}
+
+/// pgraft removes the file while its node is a member, and may not know of the removal yet.
+fn release(server: &Server) -> Result<(), Failure> {
+    let (data, path) = (server.data(), server.data().join(LEFT_FILE));
+    let owner = data.metadata().map_err(Error::file("read", data))?;
+    wait("pgraft does not release the server, which may still be a member", || {
+        replace(&path, "")?;
+        chown(&path, Some(owner.uid()), Some(owner.gid())).map_err(Error::file("write", &path))?;
+        let Some(postmaster) = server.postmaster() else { return Ok(true) };
+        kill(Pid::from_raw(postmaster.pid), Signal::SIGHUP).map_err(refused)?;
+        sleep(POLL_INTERVAL);
+        Ok(["pgraft.member", StateCopy::FILE].iter().all(|name| !data.join(name).exists()))
+    })
+}

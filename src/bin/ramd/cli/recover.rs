@@ -1,0 +1,123 @@
+//! `pgraftctl recover`: goes on without the lost majority of the nodes (docs/operations/lost.md).
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use pgraft::cluster::Survivor;
+use pgraft::repair::recovery::{self, Plan};
+use serde_json::json;
+
+use super::change::{confirm, execute};
+use super::client::Client;
+use super::servers::POLL_INTERVAL;
+use super::show::text;
+use super::{Exit, Failure, How, pretty, print};
+use crate::model::change::{Change, Whole};
+use crate::model::cluster::{Cluster, Writes};
+
+const SURVEY: &str = "/api/v1/survivor";
+/// For the promotion, which may have much WAL to replay.
+const PRIMARY_TIMEOUT: Duration = Duration::from_secs(300);
+/// For the other survivors. A rewind may take longer, and goes on without this command.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Args, Debug)]
+pub struct Options {
+    /// The ids or names of the members that are lost for good. Without them, only the plan is
+    /// shown.
+    #[arg(long, value_name = "NODES", value_delimiter = ',')]
+    give_up: Vec<String>,
+    /// The id or name of the next primary. Default: the server with the most WAL.
+    #[arg(short, long, value_name = "NODE")]
+    to: Option<String>,
+    #[command(flatten)]
+    how: How,
+}
+
+pub fn run(options: &Options) -> Result<Exit, Failure> {
+    let (how, client) = (&options.how, Client::new(&options.how.connection)?.with_members()?);
+    let (plan, nodes) = options.plan(&client)?;
+    if how.connection.json && how.mode.dry_run {
+        print(&pretty(json!({ "dry_run": true, "would": plan.text })));
+    } else if !how.connection.json {
+        print(&plan.text.lines().map(|line| text(line) + "\n").collect::<String>());
+    }
+    if how.mode.dry_run {
+        return Ok(Exit::Success);
+    }
+    if let Some((founder, recovery)) = &plan.founder {
+        if !how.mode.yes {
+            confirm("recover the cluster")?;
+            if options.plan(&client)?.0.founder != plan.founder {
+                return Err(Failure::new(Exit::Refused, "the situation has changed"));
+            }
+        }
+        let change = Change::Recover {
+            give_up: recovery.give_up.iter().map(|node| Whole(node.get().into())).collect(),
+            founder: Whole((*founder).into()),
+            primary: Whole(recovery.primary.map_or(0, |node| node.get().into())),
+            last_timeline: Whole(recovery.last_timeline.into()),
+        };
+        for node in plan.survivors.iter().filter(|node| *node != founder).chain([founder]) {
+            execute(&nodes[node], &change).map_err(|failure| {
+                failure.and("The recovery is not complete. Repeat the command to continue.")
+            })?;
+        }
+    }
+    let cluster = wait(&client, &plan)?;
+    print(&match how.connection.json {
+        true => pretty(&cluster.verdict),
+        false => text(&cluster.verdict.text) + "\n",
+    });
+    Ok(Exit::Success)
+}
+
+impl Options {
+    /// Also returns a client for each node that answers.
+    fn plan(&self, client: &Client) -> Result<(Plan, BTreeMap<u32, Client>), Failure> {
+        let (mut answers, mut nodes) = (BTreeMap::new(), BTreeMap::new());
+        for (url, cluster) in client.answers()? {
+            let (node, name) = (client.only(&url), text(&cluster.reported_by.name));
+            let named = |it: Failure| Failure { message: format!("{name}: {}", it.message), ..it };
+            let survivor: Survivor = node.read(SURVEY).map_err(named)?;
+            nodes.insert(survivor.node, node);
+            answers.insert(survivor.node, survivor);
+        }
+        // A fenced primary still writes WAL, so it would seem to lack what a standby has got since.
+        for (node, survivor) in answers.iter_mut().filter(|(_, it)| !it.is_standby) {
+            *survivor = nodes[node].read(SURVEY)?;
+        }
+        let answers = Vec::from_iter(answers.into_values());
+        let plan = recovery::plan(&answers, &self.give_up, self.to.as_deref());
+        Ok((plan.map_err(|why| Failure::new(Exit::Refused, why.message).hint(why.hint))?, nodes))
+    }
+}
+
+/// Waits until the primary accepts writes, and for a while until the other survivors follow it.
+fn wait(client: &Client, plan: &Plan) -> Result<Cluster, Failure> {
+    let (began, mut served) = (Instant::now(), None);
+    loop {
+        let cluster = client.cluster()?;
+        let follows = |node: &u32| {
+            cluster
+                .member(*node)
+                .is_none_or(|it| it.voter == Some(true) && it.is_up() && it.reason.is_empty())
+        };
+        if cluster.has_quorum && (cluster.verdict.writes == Writes::Ok || cluster.is_standby_site())
+        {
+            let since: &Instant = served.get_or_insert_with(Instant::now);
+            if plan.survivors.iter().all(follows) {
+                return Ok(cluster);
+            } else if since.elapsed() >= FOLLOW_TIMEOUT {
+                eprintln!("Not all survivors follow yet. See `pgraftctl status`.");
+                return Ok(cluster);
+            }
+        } else if began.elapsed() >= PRIMARY_TIMEOUT {
+            return Err(Failure::new(Exit::NoAnswer, text(&cluster.verdict.text))
+                .hint("The recovery goes on without this command. See `pgraftctl status`."));
+        }
+        sleep(POLL_INTERVAL);
+    }
+}

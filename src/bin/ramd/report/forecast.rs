@@ -1,0 +1,135 @@
+//! What would happen if a standby became the primary now. The doctor, dry runs, switchovers and
+//! restarts all ask here, so none overlooks what another knows.
+
+use std::collections::BTreeMap;
+
+use crate::model::cluster::Cluster;
+use crate::model::finding::Finding;
+use crate::model::member::Member;
+
+/// What a server has said about itself.
+#[derive(Clone, Debug, Default)]
+pub struct Outlook {
+    /// The WAL senders that clients other than members leave.
+    pub free_senders: u64,
+    /// `default_transaction_read_only`
+    pub is_read_only: bool,
+    /// The logical slots that no standby gets, each with its option `failover`.
+    pub own_slots: Vec<(String, bool)>,
+    /// Why this node could not connect to it as a standby.
+    pub login_error: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// The servers that have answered, by their nodes.
+    pub servers: BTreeMap<u32, Outlook>,
+    /// The names of the databases with unlogged tables.
+    pub unlogged: Vec<String>,
+}
+
+/// From the least serious one on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Its owner has accepted the loss for each crash.
+    Expected,
+    /// Something is lost, or works no longer.
+    Loss,
+    /// No client can commit.
+    Outage,
+}
+
+/// The consequences, the most serious one first. Their texts have no numbers that change often,
+/// because a user confirms them.
+pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Finding)> {
+    use Severity::{Expected, Loss, Outage};
+    let (name, mut found) = (&next.name, Vec::new());
+    let mut add = |severity, problem: String, advice: &str| {
+        found.push((severity, Finding::new(problem, advice)));
+    };
+    let primary = cluster.primary_id.and_then(|id| facts.servers.get(&id));
+    let needed = cluster.standbys_needed.filter(|_| cluster.is_strict).unwrap_or(0);
+    let followers = cluster.members.iter().filter(|it| it.roles.replicate_from.is_none());
+    let followers = followers.filter(|it| it.id != next.id).count() as u64;
+    match facts.servers.get(&next.id) {
+        None => add(Loss, format!("the server of {name} does not answer"), ""),
+        Some(own) if own.free_senders < followers.max(needed) => add(
+            if own.free_senders < needed { Outage } else { Loss },
+            format!("as the primary, {name} would have too few WAL senders for the standbys"),
+            "End other clients in its pg_stat_replication, or raise max_wal_senders.",
+        ),
+        Some(Outlook { login_error: Some(error), .. }) => add(
+            if needed > 0 { Outage } else { Loss },
+            format!("a standby cannot connect to {name}: {error}"),
+            "Check its pg_hba.conf, and the password for replication.",
+        ),
+        Some(_) => {}
+    }
+    let is_read_only = |server: &Outlook| server.is_read_only;
+    if facts.servers.get(&next.id).is_some_and(is_read_only) && !primary.is_some_and(is_read_only) {
+        add(
+            Outage,
+            format!("as the primary, {name} would be read-only"),
+            "Turn default_transaction_read_only off there. A standby does not need it.",
+        );
+    }
+    if next.is_impaired {
+        add(Loss, format!("{name} is impaired, and may not take over"), "See pgraftctl status.");
+    }
+    for (slot, is_failover) in primary.iter().flat_map(|primary| &primary.own_slots) {
+        let advice = match is_failover {
+            false => "Give it, or its subscription, the option failover.",
+            true => {
+                "Run pgraftctl config set hot_standby_feedback=on wal_level=logical. Queries on \
+                 standbys then hold back VACUUM."
+            }
+        };
+        add(Loss, format!("a failover would lose logical slot {slot}"), advice);
+    }
+    if !facts.unlogged.is_empty() {
+        let databases = facts.unlogged.join(", ");
+        add(Expected, format!("the unlogged tables in {databases} would be empty"), "");
+    }
+    found.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Severity::{Expected, Loss, Outage};
+    use super::*;
+
+    #[test]
+    fn a_consequence_is_an_outage_only_if_no_client_can_commit() {
+        type Change = fn(&mut Outlook, &mut Outlook, &mut Facts);
+        let cases: [(Change, _, _); 8] = [
+            (|_, _, _| {}, None, None),
+            (|_, next, _| next.free_senders = 0, Some(Loss), Some(Outage)),
+            (|_, next, _| next.free_senders = 1, Some(Loss), Some(Loss)),
+            (|_, next, _| next.login_error = Some("no entry".into()), Some(Loss), Some(Outage)),
+            (|_, next, _| next.is_read_only = true, Some(Outage), Some(Outage)),
+            (|old, next, _| (old.is_read_only, next.is_read_only) = (true, true), None, None),
+            (|old, _, _| old.own_slots.push(("cdc".into(), false)), Some(Loss), Some(Loss)),
+            (|_, _, facts| facts.unlogged.push("shop".into()), Some(Expected), Some(Expected)),
+        ];
+        for (at, (change, asynchronous, synchronous)) in cases.into_iter().enumerate() {
+            let healthy = Outlook { free_senders: 10, ..Outlook::default() };
+            let (mut old, mut next, mut facts) = (healthy.clone(), healthy, Facts::default());
+            change(&mut old, &mut next, &mut facts);
+            facts.servers = [(1, old), (2, next)].into();
+            let worst = |standbys_needed| {
+                let members = Vec::from([1, 2, 3].map(|id| Member { id, ..Member::default() }));
+                let (primary_id, is_strict) = (Some(1), true);
+                let cluster = Cluster {
+                    members,
+                    primary_id,
+                    standbys_needed,
+                    is_strict,
+                    ..Cluster::default()
+                };
+                of(&cluster, &facts, &cluster.members[1]).first().map(|(severity, _)| *severity)
+            };
+            assert_eq!((worst(None), worst(Some(1))), (asynchronous, synchronous), "case {at}");
+        }
+    }
+}

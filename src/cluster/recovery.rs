@@ -1,0 +1,155 @@
+//! A new cluster in place of one that has lost its majority for good (docs/decisions/recovery.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{ClusterState, Member, Primary, SiteRole, Uuid, Version, WalPosition};
+use crate::bugs::{self, Bug};
+use crate::raft::{NodeId, Term};
+
+/// The beginning of the error of a node that was given up.
+pub const RECOVERED_WITHOUT: &str = "the cluster was recovered without this node";
+/// The lost nodes may have named further primaries, and epochs must not repeat.
+const SKIPPED_EPOCHS: u64 = 1000;
+
+/// What a user requests.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Recovery {
+    /// The members that are lost.
+    pub give_up: BTreeSet<NodeId>,
+    /// The next primary; `None`: the connected server with the most WAL.
+    pub primary: Option<NodeId>,
+    /// The highest timeline that any survivor knows of; 0 unknown.
+    pub last_timeline: u32,
+}
+
+/// The state without the key/value store, as a member keeps it in the data directory of its server.
+/// So it is in each backup, and outlasts `raft_data_dir`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StateCopy {
+    /// The term of the last applied entry.
+    pub term: Term,
+    /// Without a UUID, it has only the settings that pgraft 1.2 has left in the server's files.
+    pub state: ClusterState,
+}
+
+/// What a node knows after a disaster. It contains no secrets.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize), serde(default))]
+pub struct Survivor {
+    /// Its id.
+    pub node: u32,
+    /// Whether it has its log, and not only a [`StateCopy`].
+    pub has_log: bool,
+    /// [`Uuid::recovered_ms`] of its cluster.
+    pub recovered_ms: u64,
+    /// The term and the index of the last entry that it has.
+    pub last_entry: (u64, u64),
+    /// The entry with the last change of the settings.
+    pub settings_at: u64,
+    /// The members with their names.
+    pub members: BTreeMap<u32, String>,
+    /// Those that vote.
+    pub voters: BTreeSet<u32>,
+    /// Those without a server.
+    pub witnesses: BTreeSet<u32>,
+    /// The other members that are connected.
+    pub heard: BTreeSet<u32>,
+    /// Whether it reaches a majority.
+    pub has_quorum: bool,
+    /// Whether a recovered cluster has replaced its own.
+    pub is_superseded: bool,
+    /// The last primary; 0 if there was none.
+    pub primary: u32,
+    /// The farthest WAL position that this primary reported; 0 unknown.
+    pub primary_lsn: u64,
+    /// The timelines of all primaries, each with its latest epoch.
+    pub timelines: BTreeMap<u32, u64>,
+    /// The name of the other site; empty if there is none.
+    pub other_site: String,
+    /// Whether its cluster is a standby site.
+    pub follows_site: bool,
+    /// The end of its server's WAL. It is unknown unless the server runs as a primary or a standby.
+    pub position: WalPosition,
+    /// Whether the server is a standby.
+    pub is_standby: bool,
+    /// Whether the server is a standby that may have more WAL on its disk.
+    pub is_replaying: bool,
+}
+
+impl Survivor {
+    /// What the state tells.
+    pub fn of(node: NodeId, StateCopy { term, state }: &StateCopy) -> Survivor {
+        let members = || state.members.values();
+        Survivor {
+            node: node.get(),
+            recovered_ms: state.uuid.map_or(0, |uuid| uuid.recovered_ms()),
+            last_entry: (term.0, state.applied.0),
+            settings_at: state.settings.changed_at.0,
+            members: members().map(|member| (member.id.get(), member.name.clone())).collect(),
+            voters: state.members.voters().map(NodeId::get).collect(),
+            witnesses: members().filter(|it| it.is_witness()).map(|it| it.id.get()).collect(),
+            primary: state.primary.map_or(0, |primary| primary.node.get()),
+            timelines: state.timelines.iter().map(|(number, it)| (*number, it.epoch)).collect(),
+            other_site: state.site.other.clone(),
+            follows_site: state.site.follows(),
+            ..Survivor::default()
+        }
+    }
+}
+
+/// The timeline of a recovered primary. The lost nodes may have begun the next ones. The result
+/// differs from that of a forced promotion of a site, and from that of most other survivors.
+pub fn timeline_after(last_timeline: u32, primary: NodeId) -> u32 {
+    let skipped = if bugs::on(Bug::RecoveryOnNextTimeline) { 0 } else { 11 + primary.get() % 9 };
+    last_timeline.saturating_add(skipped + 1)
+}
+
+impl ClusterState {
+    /// All except the key/value store and the requests to it.
+    pub fn without_store(&self) -> ClusterState {
+        ClusterState {
+            members: self.members.clone(),
+            removed: self.removed.clone(),
+            timelines: self.timelines.clone(),
+            rule: self.rule.clone(),
+            settings: self.settings.clone(),
+            site: self.site.clone(),
+            store: Default::default(),
+            sessions: Default::default(),
+            ..*self
+        }
+    }
+
+    /// Makes this the first state of a recovered cluster. The `founder` is its only voter. The
+    /// other survivors join with new directories, so nothing of their logs remains.
+    pub fn recover(
+        &mut self,
+        uuid: Uuid,
+        founder: Member,
+        give_up: &BTreeSet<NodeId>,
+        (node, timeline): (NodeId, u32),
+    ) {
+        let own = self.members.entry(founder.id).or_insert(founder.clone());
+        (own.directory, own.voter) = (founder.directory, true);
+        for other in self.members.values_mut().filter(|member| member.id != founder.id) {
+            (other.directory, other.voter) = (None, false);
+        }
+        self.removed.remove(&founder.id);
+        give_up.iter().for_each(|node| drop(self.remove(*node)));
+        (self.uuid, self.version) = (Some(uuid), Version::LATEST);
+        // The promise begins again when the survivors have confirmed the commits.
+        (self.synchronous, self.rule, self.sessions) = Default::default();
+        (self.settings.trial, self.settings.rejection) = (None, None);
+        self.settings.changed_at = self.applied;
+        if self.site.role == SiteRole::Demoting {
+            // Only its last primary knew where its WAL ends.
+            self.site = self.site.with_role(SiteRole::Standby);
+        }
+        let epoch = self.epoch() + SKIPPED_EPOCHS;
+        self.primary = Some(Primary { node, epoch, timeline });
+        self.awaits_primary = !self.site.follows();
+        if self.awaits_primary {
+            self.timelines = [(timeline, super::Timeline { epoch, fork: None })].into();
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The doctor, switchovers and restarts know beforehand what a new primary would mean.
+
+use std::process::{Child, Stdio};
+
+use pgraft_cluster::check::{await_value, equal, expect};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Result, with};
+
+fn run(node: &Node, sql: &str) -> Result<()> {
+    Ok(node.session()?.run(sql)?)
+}
+
+/// A client of the replication protocol, which ends when its input is dropped.
+fn hold_sender(node: &Node) -> Result<Child> {
+    let (host, port) = node
+        .pg_address()
+        .split_once(':')
+        .map(|(a, b)| (a.to_owned(), b.to_owned()))
+        .expect("an address");
+    let mut psql = node.command("psql");
+    psql.args(["-X", &format!("host={host} port={port} user=postgres replication=true")]);
+    psql.stdin(Stdio::piped()).spawn().map_err(Failure::while_doing("run psql"))
+}
+
+#[test]
+fn a_switchover_avoids_a_server_on_which_no_client_could_commit() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let options = Options { failover: true, pgraft, ..Options::default() };
+    with(Cluster::form("forecast-senders", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        cluster.await_mode(1, pgraft_cluster::check::SOON)?;
+        node.change(&["node", "node2", "--failover-priority", "5"])?;
+        let senders = cluster.node(2).session()?.value("SHOW max_wal_senders")?.unwrap_or_default();
+        let count = senders.parse().unwrap_or(0);
+        let clients =
+            (0..count).map(|_| hold_sender(cluster.node(2))).collect::<Result<Vec<_>>>()?;
+        let problem = "as the primary, node2 would have too few WAL senders";
+        node.await_output(&["doctor"], problem)?;
+        await_value(cluster.node(2), "SELECT count(*) FROM pg_stat_replication", &senders)?;
+        let (code, text) = node.pgraftctl(&["switchover", "--to", "node2", "--yes"])?;
+        expect(code == 1 && text.contains(problem), || text.clone())?;
+        let text = node.change(&["switchover", "--dry-run"])?;
+        expect(text.contains("to node 3") && !text.contains("WARNING"), || text.clone())?;
+        clients.into_iter().for_each(|mut client| drop(client.wait()));
+        node.await_output(&["switchover", "--dry-run"], "to node 2")
+    });
+}
+
+#[test]
+fn a_restart_names_what_a_switchover_loses_and_keeps_it_in_place() {
+    let postgresql =
+        "wal_level = logical\nhot_standby_feedback = on\nwal_receiver_status_interval = 1s"
+            .to_owned();
+    with(
+        Cluster::form(
+            "forecast-restart",
+            Options { failover: true, postgresql, ..Options::default() },
+        ),
+        |cluster| {
+            let mut ramds = cluster.start_healthy("")?;
+            let node = cluster.node(1);
+            run(node, "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')")?;
+            run(node, "CREATE UNLOGGED TABLE sessions AS SELECT 1 AS id")?;
+            node.change(&["config", "set", "max_files_per_process=900"])?;
+            let text = node.change(&["restart", "--pending", "--dry-run"])?;
+            let parts =
+                ["logical slot debezium", "unlogged tables in database postgres", "--in-place"];
+            expect(parts.iter().all(|part| text.contains(part)), || text.clone())?;
+            node.change(&["restart", "--pending", "--in-place", "--yes"])?;
+            equal(cluster.last_named()?.node, 1, "the primary")?;
+            let kept = "SELECT concat_ws(' ', current_setting('max_files_per_process'), id, \
+                slot_name) FROM sessions, pg_replication_slots WHERE slot_type = 'logical'";
+            await_value(node, kept, "900 1 debezium")?;
+
+            await_value(node, "SELECT count(xmin) FROM pg_replication_slots", "2")?;
+            cluster.kill_node(&mut ramds[2]);
+            cluster
+                .node(1)
+                .await_output(&["doctor"], "slot pgraft_3 is not in use and keeps VACUUM")?;
+            cluster.node(1).change(&["remove", "node3", "--yes"])?;
+            cluster.node(1).await_output(&["doctor"], "needs 3 voters, not 2")
+        },
+    );
+}

@@ -1,0 +1,306 @@
+//! The disasters of docs/operations/lost.md.
+
+use std::fs;
+
+use pgraft_cluster::chaos::ARCHIVE;
+use pgraft_cluster::check::{
+    SOON, await_did, await_fenced, await_streams, await_trouble, await_value, await_voters, equal,
+    expect, is_error, pause_sender,
+};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Ramd, Result, Stop, wait_for, with};
+
+const PAGE: &str = include_str!("../../../docs/operations/lost.md");
+const INSERT: &str = "INSERT INTO t VALUES (1)";
+const ROWS: &str = "SELECT count(*) FROM t";
+const QUORUM: &str = "synchronous_mode = quorum\n";
+
+fn run(node: &Node, sql: &str) -> Result<()> {
+    Ok(node.session()?.run(sql)?)
+}
+
+fn options(nodes: u32, pgraft: &str) -> Options {
+    Options { nodes, failover: true, pgraft: pgraft.to_owned(), ..Options::default() }
+}
+
+fn archiving(name: &str) -> Result<Cluster> {
+    let options = Options { postgresql: ARCHIVE.to_owned(), ..options(3, "") };
+    let mut cluster = Cluster::prepare(name, options)?;
+    cluster.make_folder("archive")?;
+    cluster.start_all()?;
+    cluster.init_and_start()?;
+    cluster.settled_primary(SOON)?;
+    run(cluster.node(1), "CREATE TABLE t (a int)").map(|()| cluster)
+}
+
+/// Starts ramd, and gives the cluster what a recovery has to keep.
+fn furnish(cluster: &Cluster) -> Result<Vec<Ramd>> {
+    let (ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+    node.change(&["config", "set", "work_mem=33MB", "permanent_slots=barman"])?;
+    run(
+        node,
+        "SELECT pgraft_kv_put('key', 'value'), pgraft_alter_node(id, zone => 'east') \
+         FROM (VALUES (1), (2), (3)) v (id)",
+    )?;
+    // "east", which is in the last change.
+    let has_copy = |it: &Node| {
+        let text = fs::read_to_string(it.data().join("pgraft.state")).unwrap_or_default();
+        text.matches("65617374").count() == 3
+    };
+    let servers = || cluster.running().filter(|it| it.data().exists());
+    wait_for("all have copied the state", SOON, || Ok(servers().all(has_copy).then_some(())))?;
+    Ok(ramds)
+}
+
+fn check_kept(node: &Node, store: &str) -> Result<()> {
+    let sql = "SELECT concat_ws(' ', current_setting('work_mem'), \
+               (SELECT value FROM pgraft_get_config() WHERE name = 'work_mem'), \
+               (SELECT min(zone) FROM pgraft_get_roles()), \
+               (SELECT slot_name FROM pg_replication_slots WHERE slot_name = 'barman'), \
+               pgraft_kv_get('key'))";
+    await_value(node, sql, format!("33MB 33MB east barman {store}").trim())
+}
+
+fn refuses(node: &Node, arguments: &[&str], why: &str) -> Result<()> {
+    wait_for(why, SOON, || {
+        let (code, text) = node.pgraftctl(arguments)?;
+        expect(code == 1 && text.contains(why), || text.clone()).map(Some)
+    })
+}
+
+fn remove(path: &std::path::Path) -> Result<()> {
+    fs::remove_dir_all(path).map_err(Failure::while_doing("remove a directory"))
+}
+
+#[test]
+fn a_standby_goes_on_alone_and_a_majority_that_returns_cannot_commit() {
+    with(Cluster::form_with_table("lost-majority", options(3, QUORUM)), |cluster| {
+        let mut ramds = furnish(cluster)?;
+        run(cluster.node(1), INSERT)?;
+        await_value(cluster.node(3), ROWS, "1")?;
+        let give_up = ["recover", "--give-up", "node1,node2", "--yes"];
+        refuses(cluster.node(3), &give_up, "a majority of the nodes answers")?;
+        cluster.kill_node(&mut ramds[1]);
+        cluster.kill_node(&mut ramds[0]);
+        let left = cluster.node(3);
+        left.await_output(&["status"], "\"pgraftctl recover\"")?;
+        refuses(left, &["recover", "--give-up", "1,2,3", "--yes"], "node3 answers")?;
+        let page = PAGE.replace("Commits that only other servers have are lost.\n", "...\n");
+        left.follow_page(&page, "A majority is lost")?;
+        run(left, INSERT)?;
+        check_kept(left, "value")?;
+        expect(left.change(&give_up)?.contains("recovered already"), String::new)?;
+
+        for id in [1, 2] {
+            ramds[id as usize - 1] = cluster.node(id).start_ramd()?;
+        }
+        for id in [1, 2] {
+            await_trouble(cluster.node(id), "pgraftctl join")?;
+        }
+        await_fenced(cluster.node(1))?;
+        cluster.node(1).await_output(&["status"], "was recovered without this node")?;
+        let page = PAGE.replace("db1:7400", &cluster.node(1).raft_address());
+        left.follow_page(&page, "A lost node returns")?;
+        left.change(&["join", "2", &cluster.node(2).raft_address()])?;
+        await_voters(cluster, &[1, 2, 3], &[1, 2, 3])?;
+        cluster.await_streaming(3, SOON * 2)?;
+        cluster.await_mode(3, SOON)?;
+        await_value(cluster.node(1), ROWS, "2")
+    });
+}
+
+#[test]
+fn the_wal_and_the_settings_may_come_from_different_survivors() {
+    let options = Options { witness: true, ..options(6, "") };
+    with(Cluster::form_with_table("lost-two", options), |cluster| {
+        let mut ramds = furnish(cluster)?;
+        // Node 2 gets the last row, and node 3 the last key.
+        run(cluster.node(2), "SELECT pgraft_stop()")?;
+        pause_sender(cluster.node(1), 3)?;
+        run(cluster.node(1), &format!("{INSERT}; SELECT pgraft_kv_put('key', 'last')"))?;
+        await_value(cluster.node(2), ROWS, "1")?;
+        await_value(cluster.node(3), "SELECT pgraft_kv_get('key')", "last")?;
+        for id in [6, 5, 4, 1] {
+            cluster.kill_node(&mut ramds[id - 1]);
+        }
+        let (two, three) = (cluster.node(2), cluster.node(3));
+        three.await_output(&["status"], "no majority")?;
+        run(two, "SELECT pgraft_start()")?;
+        three.await_output(&["recover"], "add --give-up node1,node4,node5,node6")?;
+        let text = three.change(&["recover", "--give-up", "1,4,5,6", "--yes"])?;
+        expect(text.contains("Writes OK on node2"), || text.clone())?;
+        check_kept(two, "last")?;
+        await_voters(cluster, &[2, 3, 7], &[2, 3])?;
+        await_value(three, ROWS, "1")?;
+        equal(three.ramd_did("clone", ""), 0, "copies")
+    });
+}
+
+#[test]
+fn a_primary_that_survives_takes_a_timeline_above_those_of_the_lost_nodes() {
+    with(archiving("lost-primary"), |cluster| {
+        let mut ramds = furnish(cluster)?;
+        cluster.kill_node(&mut ramds[0]);
+        let next = cluster.node(cluster.primary_after(1)?);
+        run(next, &format!("{INSERT}; SELECT pg_switch_wal()"))?;
+        let archive = cluster.folder().join("archive");
+        let await_file =
+            |name: &str| wait_for(name, SOON, || Ok(archive.join(name).exists().then_some(())));
+        await_file("00000002.history")?;
+        cluster.kill_node(&mut ramds[1]);
+        cluster.kill_node(&mut ramds[2]);
+
+        ramds[0] = cluster.node(1).start_ramd()?;
+        let node = cluster.node(1);
+        node.await_output(&["recover"], "add --give-up node2,node3")?;
+        node.change(&["recover", "--give-up", "2,3", "--yes"])?;
+        // Each new segment wakes the archiver.
+        let sql = "SELECT last_archived_wal ~ '^0000000E0' FROM pg_stat_archiver";
+        wait_for("the archive gets the new timeline", SOON * 2, || {
+            run(node, &format!("{INSERT}; SELECT pg_switch_wal()"))?;
+            std::thread::sleep(std::time::Duration::from_secs(1));
+            Ok(node.session()?.is_true(sql)?.then_some(()))
+        })?;
+        await_file("0000000E.history")?;
+        await_did(node, "archive", "00000002.history")
+    });
+}
+
+#[test]
+fn a_cluster_without_any_log_keeps_its_settings() {
+    with(Cluster::form_with_table("lost-logs", options(3, QUORUM)), |cluster| {
+        let mut ramds = furnish(cluster)?;
+        run(cluster.node(1), INSERT)?;
+        ramds.iter_mut().for_each(Ramd::kill);
+        cluster.kill_together(&[1, 2, 3]);
+        cluster.nodes().iter().try_for_each(|node| remove(&node.raft()))?;
+        let _ramds = cluster.start_ramds("")?;
+        await_value(cluster.node(3), "SELECT pgraft_init() AND pgraft_start()", "t")?;
+        await_trouble(cluster.node(3), "this node has lost its log")?;
+        for id in [1, 2] {
+            await_value(cluster.node(id), ROWS, "1")?;
+        }
+        cluster.node(2).follow_page(PAGE, "The Raft directories")?;
+        await_voters(cluster, &[1, 2, 3], &[1, 2, 3])?;
+        cluster.await_mode(1, SOON)?;
+        run(cluster.node(1), INSERT)?;
+        cluster.nodes().iter().try_for_each(|node| check_kept(node, ""))
+    });
+}
+
+#[test]
+fn a_restored_backup_becomes_a_cluster_with_the_former_settings() {
+    with(archiving("lost-all"), |cluster| {
+        let mut ramds = furnish(cluster)?;
+        let backup = cluster.add_place()?;
+        cluster.node(backup).base_backup(cluster.node(1))?;
+        run(cluster.node(1), INSERT)?;
+        let segment =
+            cluster.node(1).session()?.value("SELECT pg_walfile_name(pg_switch_wal())")?;
+        let segment = cluster.folder().join("archive").join(segment.unwrap_or_default());
+        wait_for("the row is archived", SOON, || Ok(segment.exists().then_some(())))?;
+        ramds.iter_mut().rev().for_each(|ramd| cluster.kill_node(ramd));
+
+        let (node, data) = (cluster.node(1), cluster.node(1).data());
+        [node.raft(), node.ramd_state(), node.data()].iter().try_for_each(|path| remove(path))?;
+        fs::rename(cluster.node(backup).data(), &data)
+            .and_then(|()| fs::rename(data.join("standby.signal"), data.join("recovery.signal")))
+            .and_then(|()| fs::write(data.join("standby.conf"), ""))
+            .map_err(Failure::while_doing("restore the backup"))?;
+        let _ramd = node.start_ramd()?;
+        node.follow_page(PAGE, "Everything is lost")?;
+        run(node, INSERT)?;
+        await_value(node, ROWS, "2")?;
+        check_kept(node, "")
+    });
+}
+
+#[test]
+fn a_cluster_without_ramd_is_recovered_by_sql() {
+    with(Cluster::form_with_table("lost-sql", options(5, "")), |cluster| {
+        let recover = "SELECT pgraft_recover('{1,2,3}')";
+        is_error(&cluster.node(4).session()?.error(recover)?, "55000", &["a majority"])?;
+        pause_sender(cluster.node(1), 4)?;
+        run(cluster.node(1), INSERT)?;
+        await_value(cluster.node(5), ROWS, "1")?;
+        let known = "SELECT (SELECT wal_lsn FROM pgraft_get_nodes() WHERE node_id = 5) \
+            > pg_last_wal_receive_lsn()";
+        await_value(cluster.node(4), known, "t")?;
+        cluster.kill_together(&[1, 2, 3]);
+        await_value(cluster.node(4), recover, "t")?;
+        equal(cluster.await_primary(SOON)?, 5, "the primary")?;
+        await_value(cluster.node(4), ROWS, "1")
+    });
+}
+
+#[test]
+fn members_find_each_other_after_all_have_moved() {
+    with(Cluster::form_with_table("lost-addresses", options(3, "")), |cluster| {
+        cluster.stop_all(Stop::Immediate)?;
+        let address = |node: &Node| node.raft_address().replace("127.0.0.1", "127.0.0.2");
+        let peers = Vec::from_iter(cluster.nodes().iter().map(address)).join(",");
+        for node in cluster.nodes() {
+            node.configure(true, "listen_addresses = '127.0.0.1, 127.0.0.2'")?;
+            node.write_pgraft_conf(&node.pgraft_conf_with(&[
+                ("raft_bind_address", "127.0.0.2"),
+                ("raft_advertise_address", &address(node)),
+                ("raft_peer_addresses", &peers),
+            ])?)?;
+        }
+        cluster.start_all()?;
+        let primary = cluster.node(cluster.await_primary(SOON)?);
+        let moved = "SELECT count(*) FROM pgraft_get_nodes() WHERE address = '127.0.0.2'";
+        await_value(primary, moved, "3")?;
+        run(primary, INSERT)?;
+        cluster.nodes().iter().try_for_each(|node| await_value(node, ROWS, "1"))
+    });
+}
+
+#[test]
+fn a_member_and_a_backup_become_plain_servers() {
+    with(Cluster::form_with_table("lost-leave", options(4, QUORUM)), |cluster| {
+        let mut ramds = furnish(cluster)?;
+        let context = |node: &Node| {
+            node.write_private(
+                "ctl.conf",
+                &format!("ramd_config_file = {}", node.ramd_conf().display()),
+            )
+        };
+        let leave = |node: &Node| {
+            let context = context(node)?.display().to_string();
+            node.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &["leave", "--yes"])
+        };
+        let (code, text) = leave(cluster.node(1))?;
+        expect(code == 1 && text.contains("is the primary"), || text.clone())?;
+        let (code, text) = leave(cluster.node(4))?;
+        expect(code == 0 && text.contains("pg_promote") && !ramds[3].is_running(), || {
+            text.clone()
+        })?;
+        await_voters(cluster, &[1, 2, 3], &[1, 2, 3])?;
+
+        // Without its ramd, a member is still counted on.
+        ramds[2].kill();
+        let data = cluster.node(3).data().display().to_string();
+        refuses(cluster.node(1), &["leave", "--pgdata", &data, "--yes"], "may still be a member")?;
+        await_streams(cluster.node(3), cluster.node(1))?;
+
+        let copy = cluster.add_place()?;
+        cluster.node(copy).base_backup(cluster.node(1))?;
+        let data = cluster.node(copy).data().display().to_string();
+        let page = PAGE.replace("/srv/staging", &data).replace("$ sudo pgraftctl leave\n", "");
+        cluster.node(1).follow_page(&page, "Use a server alone")?;
+        cluster.node(copy).configure(true, "")?;
+        cluster.node_mut(copy).start()?;
+        for node in [cluster.node(4), cluster.node(copy)] {
+            run(node, "SELECT pg_promote()")?;
+            let traces = "SELECT current_setting('synchronous_standby_names') || count(*) \
+                FROM pg_replication_slots";
+            await_value(node, traces, "0")?;
+            run(node, INSERT)?;
+            await_value(node, "SHOW work_mem", "33MB")?;
+            expect(!node.data().join("pgraft.member").exists(), || {
+                "the marker is left".to_owned()
+            })?;
+        }
+        Ok(())
+    });
+}

@@ -1,0 +1,77 @@
+//! The plan of a recovery. Unless a case says otherwise, nodes 4 and 5 of five have survived, and
+//! the lost node 1 was the primary on timeline 2.
+
+use pgraft::cluster::{Survivor, Switch, WalPosition};
+use pgraft::repair::recovery::plan;
+
+fn survivor(node: u32) -> Survivor {
+    Survivor {
+        node,
+        has_log: true,
+        last_entry: (3, 50),
+        members: (1..=5).map(|id| (id, format!("db{id}"))).collect(),
+        voters: (1..=5).collect(),
+        primary: 1,
+        timelines: [(1, 1), (2, 2)].into(),
+        position: at(2, 500, &[(1, 100)]),
+        ..Survivor::default()
+    }
+}
+
+fn at(timeline: u32, lsn: u64, history: &[(u32, u64)]) -> WalPosition {
+    let history = history.iter().map(|&(timeline, ends)| Switch { timeline, ends }).collect();
+    WalPosition { timeline, lsn, history }
+}
+
+#[test]
+fn the_latest_log_founds_the_cluster_and_the_most_wal_is_promoted() {
+    type Change = fn(&mut Survivor);
+    // What is different about node 4; the founder and the primary, or the refusal.
+    let cases: [(Change, Result<(u32, u32), &str>); 14] = [
+        (|it| it.position.lsn += 1, Ok((4, 4))),
+        (|it| (it.position.lsn, it.last_entry) = (400, (3, 51)), Ok((4, 5))),
+        (|it| (it.position.lsn, it.last_entry) = (600, (2, 90)), Ok((5, 4))),
+        // A former primary.
+        (|it| it.position = at(1, 900, &[]), Ok((5, 5))),
+        // A restored backup.
+        (|it| (it.has_log, it.position) = (false, at(3, 900, &[(1, 100), (2, 400)])), Ok((5, 5))),
+        (|it| (it.has_log, it.position) = (false, at(3, 900, &[(1, 100), (2, 600)])), Ok((5, 4))),
+        // A standby of a primary that no remaining log knows.
+        (|it| (it.is_standby, it.position) = (true, at(3, 450, &[(1, 100), (2, 400)])), Ok((4, 4))),
+        (|it| (it.has_log, it.settings_at, it.position.lsn) = (false, 60, 400), Ok((4, 5))),
+        // The founder of an interrupted recovery.
+        (|it| (it.recovered_ms, it.voters, it.has_log) = (7, [4, 5].into(), true), Ok((4, 4))),
+        (|it| it.has_quorum = true, Err("a majority of the nodes answers")),
+        (|it| it.heard = [2].into(), Err("db2 answers, but its ramd does not")),
+        (|it| it.position.timeline = 0, Err("it is not known yet how much WAL the server of db4")),
+        (|it| it.is_replaying = true, Err("it is not known yet")),
+        (
+            |it| (it.last_entry.1, it.voters) = (51, [1, 4, 5].into()),
+            Err("a majority of the nodes has"),
+        ),
+    ];
+    let lost = ["db1", "2", "db3"].map(str::to_owned);
+    for (number, (change, expected)) in cases.into_iter().enumerate() {
+        let mut answers = [survivor(4), survivor(5)];
+        change(&mut answers[0]);
+        let chosen = plan(&answers, &lost, None).map(|plan| plan.founder.unwrap());
+        let chosen = chosen.map(|(founder, recovery)| (founder, recovery.primary.unwrap().get()));
+        match (chosen, expected) {
+            (Err(fault), Err(start)) => {
+                assert!(fault.message.starts_with(start), "{number}: {fault:?}")
+            }
+            (chosen, expected) => assert_eq!(chosen.ok(), expected.ok(), "case {number}"),
+        }
+    }
+}
+
+#[test]
+fn a_user_names_exactly_the_lost_members() {
+    let refusal = |names: &[&str]| {
+        let names = Vec::from_iter(names.iter().map(|name| (*name).to_owned()));
+        plan(&[survivor(4), survivor(5)], &names, None).unwrap_err()
+    };
+    assert!(refusal(&["db1"]).hint.ends_with("--give-up db1,db2,db3."));
+    assert_eq!(refusal(&["1", "2", "3", "4"]).message, "db4 answers");
+    assert_eq!(refusal(&["db9"]).message, "there is no member \"db9\"");
+}
