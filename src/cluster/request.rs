@@ -114,7 +114,8 @@ pub enum AdminRequest {
         site: Site,
         /// For a promotion of the site, the node of its primary.
         node: Option<NodeId>,
-        /// The lowest timeline that the new primary may begin.
+        /// The lowest timeline that the new primary may begin. Without one, the last timeline of
+        /// the other site.
         timeline: u32,
     },
 }

@@ -38,7 +38,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// The last timeline of a site that follows the other one now.
+    /// A number that no primary of this site has, and that none may take.
     const RESERVED: Timeline = Timeline { epoch: 0, fork: None };
 }
 
@@ -159,6 +159,11 @@ pub enum Command {
         site: Site,
         /// The first primary after a promotion of the site.
         primary: Option<Primary>,
+    },
+    /// The other site has used timelines, or has placeholders for them in its WAL archive.
+    ReserveTimelines {
+        /// No promotion takes this number or a lower one.
+        last: u32,
     },
 }
 
@@ -340,6 +345,12 @@ impl ClusterState {
                 }
             }
             Some(Command::BeginTrial { .. } | Command::Judge { .. }) => Applied::Nothing,
+            Some(Command::ReserveTimelines { last }) => {
+                if self.version >= Version::V1_3 && last > self.last_timeline() {
+                    self.add_timeline(last, Timeline::RESERVED);
+                }
+                Applied::Nothing
+            }
             Some(Command::SetSite { site, primary }) => self.set_site(site, primary),
             Some(Command::SetVersion { version }) if version > self.version => {
                 self.version = version;
@@ -472,13 +483,16 @@ impl ClusterState {
         if self.site.follows() {
             return Applied::Updated(primary.node);
         }
-        let epoch = primary.epoch;
-        let known = self.timelines.entry(primary.timeline);
-        known.or_insert(Timeline { epoch, fork: None }).epoch = epoch;
+        let fork = self.timelines.get(&primary.timeline).and_then(|known| known.fork);
+        self.add_timeline(primary.timeline, Timeline { epoch: primary.epoch, fork });
+        Applied::PrimaryNamed(primary)
+    }
+
+    fn add_timeline(&mut self, number: u32, timeline: Timeline) {
+        self.timelines.insert(number, timeline);
         if self.timelines.len() > TIMELINES_MAX {
             self.timelines.pop_first();
         }
-        Applied::PrimaryNamed(primary)
     }
 
     fn set_fork(&mut self, timeline: u32, fork: Switch) -> Applied {

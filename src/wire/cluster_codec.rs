@@ -78,6 +78,7 @@ enums! {
         17 = SetSite since V1_2 { site, primary },
         18 = BeginTrial since V1_3 { trial },
         19 = Judge since V1_3 { trial, node, why },
+        20 = ReserveTimelines since V1_3 { last },
     };
     SiteRole "role of a site" {
         0 = Primary,
@@ -325,7 +326,9 @@ pub fn encode_command(command: &Command, cluster: Version) -> Vec<u8> {
             Version::V1_1
         }
         Command::SetSettings { .. } | Command::SetSite { .. } => Version::V1_2,
-        Command::BeginTrial { .. } | Command::Judge { .. } => Version::V1_3,
+        Command::BeginTrial { .. } | Command::Judge { .. } | Command::ReserveTimelines { .. } => {
+            Version::V1_3
+        }
         _ => cluster,
     };
     let mut bytes = Vec::new();

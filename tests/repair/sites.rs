@@ -111,9 +111,10 @@ fn describe(step: &Step, gives_up: bool) -> String {
                 format!("Set {}: {}, generation {generation}", server.host(), role.name());
             text += &format!(", other site {other:?}{}", if *streams { "" } else { ", no stream" });
             text.extend((*end == Some(NO_WAL) && gives_up).then_some(", its WAL given up"));
-            text.extend(
-                primary.map(|(node, timeline)| format!(", node {node} on timeline {timeline}")),
-            );
+            text.extend(primary.map(|(node, timeline)| match node {
+                0 => format!(", skipping timelines up to {timeline}"),
+                _ => format!(", node {node} on timeline {timeline}"),
+            }));
             text
         }
     }

@@ -248,17 +248,18 @@ impl<E: Effects> Operator<'_, E> {
                 "See pgraftctl site status.",
             ));
         }
-        // Until its standbys have confirmed them, only the new primary is known to have the commits
-        // of the other site.
-        if node.is_some()
-            && cx.config.synchronous
-            && !cx.cluster.synchronous
-            && cx.cluster.version >= Version::V1_3
-        {
-            let rule = Command::SetRule { rule: Rule::default() };
+        let first = match node {
+            // Until its standbys have confirmed them, only the new primary is known to have the
+            // commits of the other site.
+            Some(_) => (cx.config.synchronous && !cx.cluster.synchronous)
+                .then(|| Command::SetRule { rule: Rule::default() }),
+            None => (!site.follows() && timeline > cx.cluster.last_timeline())
+                .then_some(Command::ReserveTimelines { last: timeline }),
+        };
+        if let Some(command) = first.filter(|_| cx.cluster.version >= Version::V1_3) {
             return self
                 .failover
-                .propose(self.cx, &rule)
+                .propose(self.cx, &command)
                 .map_or_else(retry_or_refuse, |_| Step::Next(Stage::Waiting));
         }
         let reports = cx.cluster.members.keys().filter_map(|node| cx.report_of(*node));

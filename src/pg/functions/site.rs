@@ -65,7 +65,7 @@ fn pgraft_set_site(
             other: other_site.to_owned(),
             servers: servers.take(SERVERS_MAX).collect::<Option<_>>()?,
             streams: streams?,
-            // A timeline without a node gives up the WAL that the site has written itself.
+            // A timeline without a node makes a standby site give up the WAL that it has written.
             end: (node_id? == 0 && timeline? != 0).then_some(NO_WAL),
         };
         let timeline = u32::try_from(timeline?).ok()?;

@@ -48,7 +48,10 @@ impl Sites {
                 generation: site.generation,
                 ..other.site.with_role(other.site.role)
             };
-            facts.set(other, paired)?;
+            // The archive of this site would hide a history file of the other one with its own.
+            let used = Some(own.used_timeline()).filter(|used| *used > other.used_timeline());
+            let skipped = used.filter(|_| !other.site.follows()).map(|last| (0, last));
+            facts.run(Step::Set(other.address.clone(), paired.into(), skipped))?;
             (site.other, site.servers) = (other.name.clone(), other.servers.clone());
         }
         let role = match site.role {

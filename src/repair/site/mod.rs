@@ -176,6 +176,7 @@ pub enum Step {
     /// Run `CHECKPOINT`.
     Checkpoint(Address),
     /// Write to the log of the site that has this server, perhaps with a primary and its timeline.
+    /// With node 0, the primary site skips the timelines up to that one.
     Set(Address, Box<Site>, Option<(u32, u32)>),
     /// Copy the settings of this server's site, unless this site has some.
     Inherit(Address),

@@ -309,6 +309,8 @@ fn after_a_drill_the_site_follows_the_next_timeline() {
         west.cluster.nodes().iter().try_for_each(|node| await_value(node, histories, "0"))?;
         east.first().change(&["switchover", "--yes"])?;
         east.write(2)?;
+        // An archive of west would have placeholders for the timelines below that of the drill.
+        await_value(east.first(), "SELECT pgraft_last_timeline() > 30", "t")?;
         west.has("1 2")
     });
 }

@@ -153,6 +153,8 @@ impl World {
             }
             Step::Compare(_) => facts.differences.add(heard.map(|()| Vec::new())),
             Step::Set(server, next, primary) => {
+                // The model has no placeholders, for whose sake a site skips timelines.
+                let primary = primary.filter(|(node, _)| *node != 0);
                 let to = machine_at(&server);
                 let arrives = self.reaches(at, to) && (heard.is_ok() || self.random.coin());
                 let done =
