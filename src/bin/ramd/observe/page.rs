@@ -54,8 +54,12 @@ impl Page {
 
     /// Whether a stop of this node's server ends the majority with which another server commits.
     pub fn is_needed_for_majority(&self, settings: &Settings) -> bool {
+        // In a switchover, the log names the primary a moment before that leads.
+        let is_heard = self.member(self.primary_id).is_some_and(|it| it.reachable == Some(true));
+        let will_lead =
+            is_heard && self.primary_id != self.node_id && self.reachable > self.voters / 2;
         !self.keeps_vote(settings)
-            && self.leader == self.primary_id
+            && (self.leader == self.primary_id || will_lead)
             && self.reachable <= self.voters / 2 + 1
             && !self.lacks_standbys()
     }
