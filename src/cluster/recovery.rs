@@ -74,6 +74,12 @@ pub struct Survivor {
     pub is_standby: bool,
     /// Whether the server is a standby that may have more WAL on its disk.
     pub is_replaying: bool,
+    /// Whether the node is a delayed standby.
+    pub is_delayed: bool,
+    /// `default_transaction_read_only`
+    pub is_read_only: bool,
+    /// The latest timeline in the WAL archive, if it is later than that of the server.
+    pub archived: WalPosition,
 }
 
 impl Survivor {
@@ -92,6 +98,7 @@ impl Survivor {
             timelines: state.timelines.iter().map(|(number, it)| (*number, it.epoch)).collect(),
             other_site: state.site.other.clone(),
             follows_site: state.site.follows(),
+            is_delayed: state.members.get(&node).is_some_and(|it| it.roles.delay_ms > 0),
             ..Survivor::default()
         }
     }

@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Known;
+use super::{Known, has_diverged};
 use crate::bugs::{self, Bug};
 use crate::cluster::{Recovery, Survivor, WalPosition};
 use crate::lsn::Lsn;
@@ -17,6 +17,8 @@ pub struct Plan {
     pub founder: Option<(u32, Recovery)>,
     /// The members that answer.
     pub survivors: Vec<u32>,
+    /// The later timeline in the archive that the next primary could replay.
+    pub archived: Option<u32>,
     /// For the user, a sentence a line.
     pub text: String,
 }
@@ -38,7 +40,7 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
             return refuse("a majority of the nodes answers".to_owned(), hint);
         }
         let text = "The cluster is recovered already.\n".to_owned();
-        return Ok(Plan { founder: None, survivors: ids, text });
+        return Ok(Plan { founder: None, survivors: ids, archived: None, text });
     }
     let lost = lost_members(best, &survivors)?;
     // An interrupted recovery has given up some of them already.
@@ -61,7 +63,18 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
     };
     // Without a reason, the log and the WAL come from one node.
     let founder = if rank(primary) == rank(best) { primary } else { best };
-    let text = describe(founder, primary, &survivors, &lost);
+    let mut text = describe(founder, primary, &survivors, &lost);
+    let is_later =
+        |it: &&WalPosition| survivors.iter().all(|of| it.timeline > of.position.timeline);
+    let later = Some(&primary.archived).filter(is_later).filter(|_| !best.follows_site);
+    let archived = later.filter(|it| !has_diverged(&primary.position, it)).map(|it| it.timeline);
+    if let Some(WalPosition { timeline, .. }) = later {
+        let advice = match archived {
+            Some(_) => "If the lost nodes have written it, --from-archive replays it first",
+            None => "Only a restored backup could replay it",
+        };
+        text += &format!("WARNING: the WAL archive has timeline {timeline}. {advice}.\n");
+    }
     if given_up != lost {
         let message =
             format!("all lost members must be named; this is the plan:\n{}", text.trim_end());
@@ -69,14 +82,15 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
         return refuse(message, &format!("If they are lost for good, add --give-up {list}."));
     }
     let id = |node: u32| NodeId::new(node.into());
-    let timelines =
-        answers.iter().flat_map(|it| it.timelines.keys().chain([&it.position.timeline]));
+    let timelines = answers
+        .iter()
+        .flat_map(|it| it.timelines.keys().chain([&it.position.timeline, &it.archived.timeline]));
     let recovery = Recovery {
         give_up: lost.into_iter().filter_map(id).collect(),
         primary: id(primary.node),
         last_timeline: timelines.copied().max().unwrap_or(0),
     };
-    Ok(Plan { founder: Some((founder.node, recovery)), survivors: ids, text })
+    Ok(Plan { founder: Some((founder.node, recovery)), survivors: ids, archived, text })
 }
 
 /// Of two logs, the one with the later last entry has all committed entries of the other (Raft
@@ -178,12 +192,14 @@ fn describe(
             format!("{} has an unknown amount of WAL.", members.of(it.node))
         }
         WalPosition { timeline, lsn, .. } => {
-            format!("{} has WAL up to {} on timeline {timeline}.", members.of(it.node), Lsn(*lsn))
+            let (name, more) =
+                (members.of(it.node), if it.is_replaying { ", or more" } else { "" });
+            format!("{name} has WAL up to {} on timeline {timeline}{more}.", Lsn(*lsn))
         }
     }));
     let of_primary = all.iter().filter(|it| it.timelines == founder.timelines);
     let lacks = of_primary.map(|it| it.primary_lsn).max().unwrap_or(0).saturating_sub(end.lsn);
-    lines.push(match lacks {
+    lines.push(match if primary.is_replaying { 0 } else { lacks } {
         _ if founder.follows_site => "This site remains a standby site.".to_owned(),
         0 => format!("{name} becomes the primary. Commits that only other servers have are lost."),
         bytes => format!("{name} becomes the primary. At least {bytes} bytes of WAL are lost."),
@@ -201,6 +217,12 @@ fn describe(
     if !lost.is_empty() {
         let names = members.list(lost);
         lines.push(format!("Given up: {names}. Make sure that no client can reach them."));
+    }
+    if primary.is_delayed && !founder.follows_site {
+        lines.push(format!("WARNING: {name} is delayed, and replays all of its WAL now."));
+    }
+    if primary.is_read_only && !founder.follows_site {
+        lines.push(format!("WARNING: default_transaction_read_only is on at {name}."));
     }
     if founder.is_superseded {
         let why = "the cluster was recovered before without these nodes";

@@ -112,7 +112,12 @@ impl Pending {
             return refuse(format!("node {node} is not a member of the cluster"), "");
         }
         let others = || cx.peers.iter().filter(|(node, _)| members.contains_key(node));
-        // Whoever names the primary has compared the logs, too.
+        // Whoever names the primary has asked all servers, and has compared their logs.
+        let is_missing = |it: &NodeId| *it != own && !cx.is_heard(*it) && !give_up.contains(it);
+        if let Some(node) = members.data_nodes().find(is_missing).filter(|_| primary.is_none()) {
+            let hint = "It may have the last commits. Start it, or name it as lost.";
+            return refuse(format!("node {node} does not answer"), hint);
+        }
         let mut ahead = others().filter(|(_, peer)| peer.applied > cx.raft.last().index);
         if let Some((node, _)) =
             ahead.find(|(node, _)| primary.is_none() && !cx.is_serverless(*node))

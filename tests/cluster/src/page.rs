@@ -11,7 +11,7 @@ impl Node {
     pub fn follow_page(&self, page: &str, heading: &str) -> Result<()> {
         let section = page.split("# ").find(|text| text.starts_with(heading)).expect(heading);
         let named = |text: String, id| text.replace(&format!("db{id}"), &format!("node{id}"));
-        let section = (1..=3).fold(section.replace("$ sudo ", "$ "), named);
+        let section = (1..=9).fold(section.replace("$ sudo ", "$ "), named);
         let blocks = section.split("```").skip(1).step_by(2);
         for example in blocks.flat_map(|block| block.split("$ pgraftctl ").skip(1)) {
             let (command, shown) = example.split_once('\n').expect("a line");

@@ -32,6 +32,12 @@ fn archiving(name: &str) -> Result<Cluster> {
     run(cluster.node(1), "CREATE TABLE t (a int)").map(|()| cluster)
 }
 
+fn await_archived(cluster: &Cluster, primary: &Node) -> Result<()> {
+    let segment = primary.session()?.value("SELECT pg_walfile_name(pg_switch_wal())")?;
+    let segment = cluster.folder().join("archive").join(segment.unwrap_or_default());
+    wait_for("the last commit is archived", SOON, || Ok(segment.exists().then_some(())))
+}
+
 /// Starts ramd, and gives the cluster what a recovery has to keep.
 fn furnish(cluster: &Cluster) -> Result<Vec<Ramd>> {
     let (ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
@@ -154,14 +160,52 @@ fn a_primary_that_survives_takes_a_timeline_above_those_of_the_lost_nodes() {
         node.await_output(&["recover"], "add --give-up node2,node3")?;
         node.change(&["recover", "--give-up", "2,3", "--yes"])?;
         // Each new segment wakes the archiver.
-        let sql = "SELECT last_archived_wal ~ '^0000000E0' FROM pg_stat_archiver";
+        let sql = "SELECT last_archived_wal ~ '^0000000F0' FROM pg_stat_archiver";
         wait_for("the archive gets the new timeline", SOON * 2, || {
             run(node, &format!("{INSERT}; SELECT pg_switch_wal()"))?;
             std::thread::sleep(std::time::Duration::from_secs(1));
             Ok(node.session()?.is_true(sql)?.then_some(()))
         })?;
-        await_file("0000000E.history")?;
+        await_file("0000000F.history")?;
         await_did(node, "archive", "00000002.history")
+    });
+}
+
+#[test]
+fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
+    with(archiving("lost-archive"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[2]);
+        cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
+        run(cluster.node(2), INSERT)?;
+        await_archived(cluster, cluster.node(2))?;
+        ramds[..2].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        let (node, _ramd) = (cluster.node(3), cluster.node(3).start_ramd()?);
+        refuses(node, &["recover"], "the WAL archive has timeline 2")?;
+        node.change(&["recover", "--give-up", "1,2", "--from-archive", "--yes"])?;
+        run(node, INSERT)?;
+        await_value(node, ROWS, "2")
+    });
+}
+
+#[test]
+fn a_delayed_standby_counts_with_the_wal_on_its_disk() {
+    with(Cluster::form_with_table("lost-delayed", options(4, "")), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["node", "4", "--apply-delay", "1h"])?;
+        await_value(cluster.node(4), "SHOW recovery_min_apply_delay", "1h")?;
+        run(cluster.node(1), INSERT)?;
+        await_value(cluster.node(3), ROWS, "1")?;
+        cluster.kill_node(&mut ramds[2]);
+        run(cluster.node(1), INSERT)?;
+        let end = cluster.node(1).session()?.value("SELECT pg_current_wal_flush_lsn()")?;
+        let has_all = format!("SELECT pg_last_wal_receive_lsn() >= '{}'", end.unwrap_or_default());
+        await_value(cluster.node(4), &has_all, "t")?;
+        [3, 1, 0].into_iter().for_each(|at| cluster.kill_node(&mut ramds[at]));
+        let _ramds = [cluster.node(3).start_ramd()?, cluster.node(4).start_ramd()?];
+        refuses(cluster.node(3), &["recover"], "WARNING: node4 is delayed")?;
+        cluster.node(3).change(&["recover", "--give-up", "1,2", "--yes"])?;
+        await_value(cluster.node(3), ROWS, "2")
     });
 }
 
@@ -194,10 +238,7 @@ fn a_restored_backup_becomes_a_cluster_with_the_former_settings() {
         let backup = cluster.add_place()?;
         cluster.node(backup).base_backup(cluster.node(1))?;
         run(cluster.node(1), INSERT)?;
-        let segment =
-            cluster.node(1).session()?.value("SELECT pg_walfile_name(pg_switch_wal())")?;
-        let segment = cluster.folder().join("archive").join(segment.unwrap_or_default());
-        wait_for("the row is archived", SOON, || Ok(segment.exists().then_some(())))?;
+        await_archived(cluster, cluster.node(1))?;
         ramds.iter_mut().rev().for_each(|ramd| cluster.kill_node(ramd));
 
         let (node, data) = (cluster.node(1), cluster.node(1).data());
@@ -226,6 +267,10 @@ fn a_cluster_without_ramd_is_recovered_by_sql() {
             > pg_last_wal_receive_lsn()";
         await_value(cluster.node(4), known, "t")?;
         cluster.kill_together(&[1, 2, 3]);
+        wait_for("all lost servers must be named", SOON, || {
+            let error = cluster.node(4).session()?.error("SELECT pgraft_recover('{}')")?;
+            is_error(&error, "55000", &["node 1 does not answer"]).map(Some)
+        })?;
         await_value(cluster.node(4), recover, "t")?;
         equal(cluster.await_primary(SOON)?, 5, "the primary")?;
         await_value(cluster.node(4), ROWS, "1")

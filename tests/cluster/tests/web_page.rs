@@ -159,7 +159,7 @@ fn the_page_describes_and_changes_the_cluster_in_every_state() {
         describes_the_cluster(page, cluster)?;
         pauses_failover(page, cluster)?;
         cluster.node_mut(1).kill_all();
-        shows(page, "paused-dead-primary", &["NO WRITES: node1", "Run pgraftctl start node1"])?;
+        shows(page, "paused-dead-primary", &["NO WRITES: node1", "Next: pgraftctl start node1"])?;
         // The command can be copied: new data does not remove the selection.
         page.click("#verdict code")?;
         await_refresh(page)?;

@@ -2,6 +2,7 @@
 //! on the command line, so the administrator's files stay as they are.
 
 use std::fs;
+use std::sync::atomic::Ordering::Relaxed;
 
 use pgraft::cluster::WalPosition;
 use pgraft::repair::{Control, has_diverged};
@@ -27,7 +28,9 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
             options.push(format!("-c {name}={}", limit.primary));
         }
     }
-    if let Some(timeline) = target_timeline(daemon, server, &control) {
+    if !daemon.follows_archive.load(Relaxed)
+        && let Some(timeline) = target_timeline(daemon, server, &control)
+    {
         log::warn!(
             "starting on timeline {timeline}, because the latest one may not be the primary's"
         );

@@ -159,9 +159,7 @@ fn execute(
         Executor::Reconciler(command) => return send_command(api, *command, requester, operation),
         Executor::Schedule(change) => update_schedule(api, |all| *all = vec![change.clone()]),
         Executor::Site(change, servers) => change_site(api, change, servers, operation),
-        Executor::Recover(founder, it) => {
-            recovery::execute(api, *founder, it, requester, operation)
-        }
+        Executor::Recover(part) => recovery::execute(api, part, requester, operation),
         Executor::Cancel => update_schedule(api, Vec::clear),
     };
     // The machine may fail before the monitor has seen the pause.

@@ -25,7 +25,7 @@ impl Operations {
         if let Some(other) = all.back().filter(|other| other.state == State::Running) {
             let message = format!("operation {} ({}) is running", other.id, other.name);
             return Err(ApiError::new(409, "busy", message)
-                .hint("GET /api/v1/operations shows its progress."));
+                .hint("It ends by itself. GET /api/v1/operations shows its progress."));
         }
         let id = all.back().map_or(1, |last| last.id + 1);
         all.push_back(Operation {

@@ -1,11 +1,13 @@
 //! The part of this node in `pgraftctl recover`: what it knows, and its steps.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::{
-    FailureKind, Found, NodeRequest, Recovery, StateCopy, Survivor, Uuid, Version, WalPosition,
+    FailureKind, Found, NodeRequest, StateCopy, Survivor, Uuid, Version, WalPosition,
 };
+use pgraft::lsn::Lsn;
 use pgraft::node::host::directory::state_in;
 use pgraft::node::host::local;
 use pgraft::storage::Identity;
@@ -15,10 +17,12 @@ use super::changes::{SQL_TIMEOUT, api_error, send_command};
 use super::operations::{Outcome, Running};
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
 use crate::model::change::Command;
-use crate::observe::recovery::{Startup, waits_for_wal};
+use crate::observe::recovery::{Startup, local_value, waits_for_wal};
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, query};
 use crate::observe::wal::history_of;
+use crate::observe::{archive, waldump};
+use crate::report::plan::RecoveryPart;
 use crate::report::status::Status;
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,8 +44,57 @@ fn ask_pgraft(api: &Api) -> Option<Survivor> {
 /// Changes nothing, so a node without its log may have to do without pgraft.
 pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     let mut survivor = ask_pgraft(api).map_or_else(|| without_pgraft(api), Ok)?;
-    survivor.position.history = history_of(&api.daemon.settings.data, survivor.position.timeline);
+    let (daemon, server) = (&api.daemon, Server::new(&api.daemon));
+    let timeline = survivor.position.timeline;
+    if timeline == 0 {
+        return Ok(survivor);
+    }
+    survivor.position.history = history_of(server.data(), timeline);
+    // An older position would seem to lack WAL that its standbys have got since.
+    if let Ok(end) =
+        local_value(daemon, "SELECT pg_current_wal_flush_lsn() WHERE NOT pg_is_in_recovery()")
+    {
+        survivor.position.lsn = Lsn::parse(&end).map_or(survivor.position.lsn, |Lsn(end)| end);
+    }
+    // After a restart, it would read the rest of its WAL only when the delay has passed.
+    if survivor.is_delayed
+        && survivor.is_replaying
+        && let Some(end) = waldump::last_commit(daemon, &server, timeline)
+    {
+        (survivor.position.lsn, survivor.is_replaying) = (survivor.position.lsn.max(end), false);
+    }
+    let read_only = local_value(daemon, "SHOW default_transaction_read_only");
+    survivor.is_read_only = read_only.is_ok_and(|value| value == "on");
+    let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);
+    let archived = archive::later_timelines(daemon, &server, timeline).into_iter().rfind(is_real);
+    survivor.archived = archived.unwrap_or_default();
     Ok(survivor)
+}
+
+/// Restarts the server so that it follows the latest timeline of the archive, up to its end.
+fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(), ApiError> {
+    let timeline = survey(api)?.archived.timeline;
+    operation.add_step(format!("replaying timeline {timeline} from the WAL archive"));
+    api.daemon.follows_archive.store(true, Relaxed);
+    let restarted = send_command(api, Command::Demote, requester, operation);
+    api.daemon.follows_archive.store(false, Relaxed);
+    restarted?;
+    let (server, mut last) = (Server::new(&api.daemon), (0, Instant::now()));
+    loop {
+        let now = ask_pgraft(api).or_else(|| without_pgraft(api).ok()).unwrap_or_default();
+        let replayed = Startup::read(&server).map_or(0, |at| at.timeline);
+        if replayed.max(now.position.timeline) >= timeline
+            && waits_for_wal(&api.daemon).is_ok_and(|it| it)
+        {
+            return Ok(());
+        } else if now.position.lsn != last.0 {
+            last = (now.position.lsn, Instant::now());
+        } else if last.1.elapsed() >= TIMEOUT {
+            let message = format!("the server does not reach the end of timeline {timeline}");
+            return Err(refused(message).hint("See `pgraftctl logs`."));
+        }
+        sleep(POLL_INTERVAL);
+    }
 }
 
 fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
@@ -68,8 +121,7 @@ fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
 
 pub fn execute(
     api: &Api,
-    founder: u32,
-    recovery: &Recovery,
+    RecoveryPart { founder, recovery, from_archive }: &RecoveryPart,
     requester: &str,
     operation: &Running,
 ) -> Outcome {
@@ -78,11 +130,13 @@ pub fn execute(
     if ask_pgraft(api).is_none() {
         start_consensus(api)?;
     }
-    let deadline = Instant::now() + TIMEOUT;
-    if recovery.primary == Some(own) && !is_standby {
+    if recovery.primary == Some(own) && *from_archive {
+        replay_archive(api, requester, operation)?;
+    } else if recovery.primary == Some(own) && !is_standby {
         operation.add_step("restarting the server as a standby, for a new timeline".to_owned());
         send_command(api, Command::Demote, requester, operation)?;
     }
+    let deadline = Instant::now() + TIMEOUT;
     let is_ready = |now: Survivor| recovery.primary != Some(own) || now.position.timeline != 0;
     while !ask_pgraft(api).is_some_and(is_ready) {
         if Instant::now() >= deadline {
@@ -90,7 +144,7 @@ pub fn execute(
         }
         sleep(POLL_INTERVAL);
     }
-    if founder != own.get() {
+    if *founder != own.get() {
         return Ok(format!("node {own} is ready"));
     }
     let request = NodeRequest::Recover(recovery.clone());

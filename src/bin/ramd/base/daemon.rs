@@ -26,6 +26,8 @@ pub struct Daemon {
     pub pgraft: Arc<Config>,
     pub state: Arc<StateFile>,
     pub history: Arc<History>,
+    /// Whether a standby starts on the latest timeline of the archive, whoever has begun it.
+    pub follows_archive: Arc<AtomicBool>,
     pgraft_conf: Arc<PgraftConf>,
     activity: Arc<Mutex<Activity>>,
     site_link: Arc<Mutex<SiteLink>>,
@@ -42,6 +44,7 @@ impl Daemon {
             pgraft,
             state: Arc::new(state),
             history: Arc::new(history),
+            follows_archive: Arc::default(),
             activity: Arc::default(),
             site_link: Arc::default(),
             exiting: Arc::default(),

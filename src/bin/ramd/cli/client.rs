@@ -247,10 +247,12 @@ impl Answer {
 
     /// Whether another node may be able to execute the request.
     fn is_unavailable(&self) -> bool {
-        matches!(
-            (self.status, self.refusal().reason.as_str()),
-            (503, "unknown" | "no_server" | "busy") | (_, "no_quorum" | "not_a_member")
-        )
+        match (self.status, self.refusal().reason.as_str()) {
+            (503, "unknown" | "no_server" | "busy") | (_, "no_quorum" | "not_a_member") => true,
+            // A copy takes hours, and concerns only that node.
+            (409, "busy") => self.message().contains("(reinit)"),
+            _ => false,
+        }
     }
 
     /// Whether the change was refused because there is no leader or no primary, or because the next

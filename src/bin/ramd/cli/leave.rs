@@ -55,9 +55,14 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if !server.has_data() {
         return Err(refused(format!("{data:?} is not a data directory that you can read")));
     }
+    let is_own = |own: Settings| own.data.canonicalize().ok() == data.canonicalize().ok();
     let removal = match &settings {
         Some(settings) => options.removal(settings)?,
-        None if lock_data_directory(&data).is_ok() => None,
+        None if !Settings::load(&ramd_conf).is_ok_and(is_own)
+            && lock_data_directory(&data).is_ok() =>
+        {
+            None
+        }
         None => return Err(refused("a ramd controls this server").hint("Leave out --pgdata.")),
     };
     let what = format!(
@@ -83,6 +88,9 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         "The server belongs to no cluster. Check that it does not write to the \
          cluster's archive.\n",
     );
+    if settings.is_none() {
+        print("If it was a member, run `pgraftctl remove` in its cluster.\n");
+    }
     if server.is_standby().unwrap_or(false) {
         print("It is a standby. To let it accept writes, run SELECT pg_promote().\n");
     }

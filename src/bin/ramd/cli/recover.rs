@@ -32,6 +32,9 @@ pub struct Options {
     /// The id or name of the next primary. Default: the server with the most WAL.
     #[arg(short, long, value_name = "NODE")]
     to: Option<String>,
+    /// First replay a later timeline from the WAL archive, if the plan names one.
+    #[arg(long)]
+    from_archive: bool,
     #[command(flatten)]
     how: How,
 }
@@ -59,6 +62,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
             founder: Whole((*founder).into()),
             primary: Whole(recovery.primary.map_or(0, |node| node.get().into())),
             last_timeline: Whole(recovery.last_timeline.into()),
+            from_archive: options.from_archive && plan.archived.is_some(),
         };
         for node in plan.survivors.iter().filter(|node| *node != founder).chain([founder]) {
             execute(&nodes[node], &change).map_err(|failure| {

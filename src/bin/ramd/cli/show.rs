@@ -71,7 +71,10 @@ fn choices(cluster: &Cluster) -> String {
         Some(format!("{name} has {wal} up to {end}; a failover to it loses {loss}\n"))
     };
     let lines: String = standbys().filter_map(line).collect();
-    let down = cluster.members.iter().filter(|member| !member.is_primary() && !member.is_up());
+    // A delayed standby that was restarted does not know the end of its WAL.
+    let is_unknown =
+        |it: &&Member| !it.is_up() || (it.roles.apply_delay_ms > Some(0) && it.wal_end < most);
+    let down = cluster.members.iter().filter(|member| !member.is_primary()).filter(is_unknown);
     let down: String =
         down.map(|member| format!("{} may have more\n", text(&member.name))).collect();
     if lines.is_empty() { lines } else { format!("\n{lines}{down}") }

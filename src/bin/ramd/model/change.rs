@@ -64,6 +64,8 @@ pub enum Change {
         founder: Whole,
         primary: Whole,
         last_timeline: Whole,
+        #[serde(default)]
+        from_archive: bool,
     },
     SetRoles {
         node: NodeName,

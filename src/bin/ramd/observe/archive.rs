@@ -1,6 +1,7 @@
 //! Runs the commands for the WAL archive as PostgreSQL does.
 
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use pgraft::cluster::WalPosition;
@@ -29,6 +30,8 @@ pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<W
     let Some(command) = command.ok().filter(|command| !command.is_empty()) else { return vec![] };
     let path = daemon.settings.state.join("restored.history");
     let restore = |timeline: u32| {
+        static PATH_IN_USE: Mutex<()> = Mutex::new(());
+        let _held = PATH_IN_USE.lock();
         remove(&path).ok()?;
         let program = program(daemon, &command, &path, &timeline_history::file_name(timeline));
         program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?.status.success().then_some(())?;

@@ -34,7 +34,7 @@ pub fn ends_at(daemon: &Daemon, timeline: u32, lsn: Lsn) -> Result<bool> {
     Ok(local_value(daemon, &sql)? == "t")
 }
 
-fn local_value(daemon: &Daemon, sql: &str) -> Result<String> {
+pub fn local_value(daemon: &Daemon, sql: &str) -> Result<String> {
     let rows = query(&Target::local(daemon)?, sql, daemon.settings.probe_timeout);
     Ok(first_value(rows.map_err(Error::query("local server"))?).unwrap_or_default())
 }

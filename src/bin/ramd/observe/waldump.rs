@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use pgraft::lsn::Lsn;
 
 use super::server::Server;
+use super::wal::{first_lsn, is_segment_name, segment_start};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
@@ -77,6 +78,20 @@ pub fn committed(
         false => Err(ended.error()),
     };
     (committed, result)
+}
+
+/// A position in `pg_wal` after which no commit begins, if the last segment is on this timeline.
+pub fn last_commit(daemon: &Daemon, server: &Server, timeline: u32) -> Option<u64> {
+    let wal = server.data().join("pg_wal");
+    let segments = std::fs::read_dir(&wal).ok()?.flatten().filter_map(|file| {
+        let name = file.file_name().into_string().ok().filter(|name| is_segment_name(name))?;
+        let start = segment_start(&name[8..], file.metadata().ok()?.len().max(1))?;
+        (first_lsn(&file.path()) == Some(start)).then_some((name, start))
+    });
+    let last = segments.max().filter(|(name, _)| name.starts_with(&format!("{timeline:08X}")));
+    let (name, start) = last?;
+    let (found, result) = committed(daemon, server, &wal, &[name], start);
+    result.ok().map(|()| Lsn::parse(&found.last_lsn).map_or(start, |Lsn(lsn)| lsn))
 }
 
 impl Committed {

@@ -116,6 +116,12 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             true => add(&format!("{}: {}", own.name, own.pgraft.last_error), ""),
             false => add(&format!("{}, which answers, was removed from the cluster", own.name), ""),
         }
+    } else if own.pgraft.state.is_none()
+        && cluster.has_quorum
+        && cluster.members.iter().chain(&cluster.witnesses).all(|it| it.id != own.node_id)
+    {
+        let problem = format!("{}, which answers, is not a member of the cluster", own.name);
+        add(&problem, &format!("pgraftctl join {} HOST:PORT", own.node_id));
     } else if !cluster.has_quorum && !cluster.members.is_empty() {
         add("if the majority is lost for good, \"pgraftctl recover\" shows how to go on", "");
     }

@@ -35,11 +35,18 @@ pub enum Executor {
     Reconciler(Command),
     /// The servers of this cluster. The text of the plan depends on their answers.
     Site(SiteChange, Vec<Address>),
-    /// The part of this node in a recovery, with the id of the founder.
-    Recover(u32, Recovery),
+    Recover(RecoveryPart),
     /// This ramd executes the change later.
     Schedule(Scheduled),
     Cancel,
+}
+
+/// The part of this node in a recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveryPart {
+    pub founder: u32,
+    pub recovery: Recovery,
+    pub from_archive: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,8 +139,8 @@ impl Change {
                 let remove = format!("SELECT pgraft_remove_node({}, {force})", member.id);
                 Ok(Plan::new(text, sql(&remove)))
             }
-            Change::Recover { give_up, founder, primary, last_timeline } => {
-                recover(status, give_up, [*founder, *primary, *last_timeline])
+            Change::Recover { give_up, founder, primary, last_timeline, from_archive } => {
+                recover(status, give_up, [*founder, *primary, *last_timeline], *from_archive)
             }
             Change::SetRoles { node: NodeName(node), roles } => {
                 let page = usable_page(status)?;
@@ -182,7 +189,12 @@ fn given(node: &Option<NodeName>) -> Option<&str> {
     node.as_ref().map(|NodeName(name)| name.as_str())
 }
 
-fn recover(status: &Status, give_up: &[Whole], numbers: [Whole; 3]) -> Result<Plan, ApiError> {
+fn recover(
+    status: &Status,
+    give_up: &[Whole],
+    numbers: [Whole; 3],
+    from_archive: bool,
+) -> Result<Plan, ApiError> {
     let [founder, primary, Whole(timeline)] = numbers;
     let id = |Whole(id)| {
         NodeId::new(id.cast_signed()).ok_or_else(|| ApiError::malformed("invalid node id"))
@@ -198,7 +210,8 @@ fn recover(status: &Status, give_up: &[Whole], numbers: [Whole; 3]) -> Result<Pl
         return Err(ApiError::new(409, "refused", "a majority of the nodes answers"));
     }
     let text = format!("recover the cluster with node {} as the primary", primary.0);
-    Ok(Plan::new(text, Executor::Recover(id(founder)?.get(), recovery)))
+    let part = RecoveryPart { founder: id(founder)?.get(), recovery, from_archive };
+    Ok(Plan::new(text, Executor::Recover(part)))
 }
 
 fn site(status: &Status, change: SiteChange) -> Result<Plan, ApiError> {
