@@ -199,19 +199,18 @@ impl OwnServer {
             })
         };
         let roles = members.roles(now.node);
+        // The log of a standby site does not have the timelines that the other site begins.
+        let followed = now.cluster.site.follows().then(|| now.report_of(primary.node).timeline);
+        let timeline = primary.timeline.max(followed.unwrap_or(0));
         let role = match (self.pause, roles.source) {
             // The next timeline is not known yet, and the cluster waits for this server.
             (Some(ReplicationPause { source: Some(node), .. }), _) => follow(node, u32::MAX, true),
             (Some(pause), _) => pause.stops_receiver.then_some(DesiredRole::PausedStandby),
-            (None, Source::Archive) => {
-                Some(DesiredRole::ArchiveStandby { timeline: primary.timeline })
-            }
-            (None, Source::Node(node)) if passes_wal_on(now, node) => {
-                follow(node, primary.timeline, false)
-            }
+            (None, Source::Archive) => Some(DesiredRole::ArchiveStandby { timeline }),
+            (None, Source::Node(node)) if passes_wal_on(now, node) => follow(node, timeline, false),
             (None, _) => {
                 let is_synchronous = now.cluster.synchronous && roles.confirms(primary.node);
-                follow(primary.node, primary.timeline, is_synchronous)
+                follow(primary.node, timeline, is_synchronous)
             }
         };
         role.unwrap_or_default()

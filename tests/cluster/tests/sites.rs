@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::api::Api;
+use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{SOON, await_did, await_value, await_version, equal, expect};
 use pgraft_cluster::check::{await_trouble, others, pause_sender};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
@@ -311,6 +312,28 @@ fn after_a_drill_the_site_follows_the_next_timeline() {
         east.write(2)?;
         // An archive of west would have placeholders for the timelines below that of the drill.
         await_value(east.first(), "SELECT pgraft_last_timeline() > 30", "t")?;
+        west.has("1 2")
+    });
+}
+
+#[test]
+fn the_archive_of_a_drill_does_not_keep_the_site_from_following() {
+    let options = Options { nodes: 2, postgresql: ARCHIVE.to_owned(), ..Options::default() };
+    with_sites("drill-archive", options, |east, west| {
+        for site in [&*west, &*east] {
+            site.cluster.make_folder("archive")?;
+            site.first().change(&["site", "detach", "--yes"])?;
+        }
+        west.first().change(FORCE)?;
+        west.write(9)?;
+        let placeholder = west.cluster.folder().join("archive/00000002.history");
+        wait_for("the drill is archived", SOON, || Ok(placeholder.exists().then_some(())))?;
+        east.write(1)?;
+        let server = east.first().pg_address();
+        west.first().change(&["site", "demote", "--follow", &server, "--force", "--yes"])?;
+        west.has("1")?;
+        east.first().change(&["switchover", "--yes"])?;
+        east.write(2)?;
         west.has("1 2")
     });
 }
