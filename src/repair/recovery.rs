@@ -17,8 +17,8 @@ pub struct Plan {
     pub founder: Option<(u32, Recovery)>,
     /// The members that answer.
     pub survivors: Vec<u32>,
-    /// The later timeline in the archive that the next primary could replay.
-    pub archived: Option<u32>,
+    /// If the archive has a later timeline: whether the next primary could replay it.
+    pub can_replay: Option<bool>,
     /// For the user, a sentence a line.
     pub text: String,
 }
@@ -40,7 +40,7 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
             return refuse("a majority of the nodes answers".to_owned(), hint);
         }
         let text = "The cluster is recovered already.\n".to_owned();
-        return Ok(Plan { founder: None, survivors: ids, archived: None, text });
+        return Ok(Plan { founder: None, survivors: ids, can_replay: None, text });
     }
     let lost = lost_members(best, &survivors)?;
     // An interrupted recovery has given up some of them already.
@@ -67,11 +67,14 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
     let is_later =
         |it: &&WalPosition| survivors.iter().all(|of| it.timeline > of.position.timeline);
     let later = Some(&primary.archived).filter(is_later).filter(|_| !best.follows_site);
-    let archived = later.filter(|it| !has_diverged(&primary.position, it)).map(|it| it.timeline);
+    let is_able = |it: &Survivor| later.is_some_and(|later| !has_diverged(&it.position, later));
+    let can_replay = later.map(|_| is_able(primary));
     if let Some(WalPosition { timeline, .. }) = later {
-        let advice = match archived {
-            Some(_) => "If the lost nodes have written it, --from-archive replays it first",
-            None => "Only a restored backup could replay it",
+        let other = survivors.iter().find(|it| is_able(it)).filter(|_| !is_able(primary));
+        let to = other.map_or(String::new(), |it| format!(" --to {}", members.of(it.node)));
+        let advice = match is_able(primary) || other.is_some() {
+            true => format!("If the lost nodes have written it, add --from-archive{to}"),
+            false => "Only a restored backup could replay it".to_owned(),
         };
         text += &format!("WARNING: the WAL archive has timeline {timeline}. {advice}.\n");
     }
@@ -90,7 +93,7 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
         primary: id(primary.node),
         last_timeline: timelines.copied().max().unwrap_or(0),
     };
-    Ok(Plan { founder: Some((founder.node, recovery)), survivors: ids, archived, text })
+    Ok(Plan { founder: Some((founder.node, recovery)), survivors: ids, can_replay, text })
 }
 
 /// Of two logs, the one with the later last entry has all committed entries of the other (Raft
@@ -219,7 +222,7 @@ fn describe(
         lines.push(format!("Given up: {names}. Make sure that no client can reach them."));
     }
     if primary.is_delayed && !founder.follows_site {
-        lines.push(format!("WARNING: {name} is delayed, and replays all of its WAL now."));
+        lines.push(format!("WARNING: {name} replays its delayed WAL now, and keeps that role."));
     }
     if primary.is_read_only && !founder.follows_site {
         lines.push(format!("WARNING: default_transaction_read_only is on at {name}."));

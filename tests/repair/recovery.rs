@@ -75,3 +75,16 @@ fn a_user_names_exactly_the_lost_members() {
     assert_eq!(refusal(&["1", "2", "3", "4"]).message, "db4 answers");
     assert_eq!(refusal(&["db9"]).message, "there is no member \"db9\"");
 }
+
+#[test]
+fn the_plan_names_the_server_that_can_replay_the_archive() {
+    let lost = ["1", "2", "3"].map(str::to_owned);
+    // The end of the WAL of node 5. Node 4 has more, and the archived timeline begins at 450.
+    for (lsn, advice) in [(400, "add --from-archive --to db5."), (460, "Only a restored backup")] {
+        let mut answers = [survivor(4), survivor(5)];
+        answers[0].archived = at(3, 0, &[(1, 100), (2, 450)]);
+        answers[1].position.lsn = lsn;
+        let plan = plan(&answers, &lost, None).unwrap();
+        assert!(plan.can_replay == Some(false) && plan.text.contains(advice), "{plan:?}");
+    }
+}

@@ -203,7 +203,7 @@ fn a_delayed_standby_counts_with_the_wal_on_its_disk() {
         await_value(cluster.node(4), &has_all, "t")?;
         [3, 1, 0].into_iter().for_each(|at| cluster.kill_node(&mut ramds[at]));
         let _ramds = [cluster.node(3).start_ramd()?, cluster.node(4).start_ramd()?];
-        refuses(cluster.node(3), &["recover"], "WARNING: node4 is delayed")?;
+        refuses(cluster.node(3), &["recover"], "WARNING: node4 replays its delayed WAL")?;
         cluster.node(3).change(&["recover", "--give-up", "1,2", "--yes"])?;
         await_value(cluster.node(3), ROWS, "2")
     });

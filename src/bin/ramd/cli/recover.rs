@@ -47,6 +47,11 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     } else if !how.connection.json {
         print(&plan.text.lines().map(|line| text(line) + "\n").collect::<String>());
     }
+    if options.from_archive && plan.can_replay == Some(false) {
+        let message = "the next primary has WAL that is not in the timeline of the archive";
+        return Err(Failure::new(Exit::Refused, message)
+            .hint("Choose another one with --to, restore a backup, or leave out --from-archive."));
+    }
     if how.mode.dry_run {
         return Ok(Exit::Success);
     }
@@ -62,7 +67,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
             founder: Whole((*founder).into()),
             primary: Whole(recovery.primary.map_or(0, |node| node.get().into())),
             last_timeline: Whole(recovery.last_timeline.into()),
-            from_archive: options.from_archive && plan.archived.is_some(),
+            from_archive: options.from_archive && plan.can_replay.is_some(),
         };
         for node in plan.survivors.iter().filter(|node| *node != founder).chain([founder]) {
             execute(&nodes[node], &change).map_err(|failure| {
