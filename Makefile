@@ -155,7 +155,7 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 	StaleRead TruncateCommitted ApplyTwice SnapshotWithoutMembership WipedVotes VoteForShorterLog \
 	FenceBeforeFormerLease FenceWithoutLease FenceOpenInSwitchover NoSecondLook \
 	RuleNotWeakened RuleOffByOne StrictIgnored RolesIgnored HandOverForgetsVote ServerlessForgetsLease \
-	TwoOnOneDirectory SenderOutlivesMember TrialOnAll FailedValueStays \
+	TwoOnOneDirectory TrialOnAll FailedValueStays \
 	RecoveryByLog RecoveryOnNextTimeline GivenUpGoesOn \
 	RewindNotRecorded RewindFromAnySource OwnFilesNotRestored LaterCommitsUndone SourceNotConfirmed \
 	PromotionWithoutWal LastOfSiteRewound UnarchivedDropped OtherSiteNotRead LeaderAlwaysTrusted RewindForEver

@@ -219,6 +219,22 @@ mod tests {
     }
 
     #[test]
+    fn the_sender_of_a_removed_node_is_ended_and_forgotten() {
+        let sender = Some(WalSender { pid: 7, mark: 70, serves_standby: true });
+        let slots = vec![Slot { name: "pgraft_3".to_owned(), sender, ..Slot::default() }];
+        let server = Server { slots, ..primary() };
+        let member = DesiredState { slots: [node(3)].into(), ..DesiredState::default() };
+        let removed = DesiredState { removed: [node(3)].into(), ..DesiredState::default() };
+        let (mut senders, mut to_do) = (Senders::default(), Changes::default());
+        senders.plan(&member, &server, &mut Changes::default());
+        assert_eq!(senders.watched.len(), 1);
+        senders.retain(&removed);
+        assert!(senders.watched.is_empty());
+        senders.plan(&removed, &server, &mut to_do);
+        assert!(matches!(to_do.actions.last(), Some(Action::EndSender(7, _))));
+    }
+
+    #[test]
     fn a_sender_is_ended_only_when_it_cannot_be_that_of_its_member() {
         for (claim, serves_standby, age_ms, is_ended) in [
             (Claim::Needed, true, 199, false),
