@@ -6,7 +6,7 @@
 //! [`context`] as an argument and does not know the event loop:
 //!
 //! - `members/`: the connected nodes, the formation of a cluster, its recovery, the records of its
-//! members
+//!   members
 //! - `administration/`: adding and removing nodes, moving leadership, trials of settings
 //! - `store/`: the key/value store
 //! - `failover/`: joins the event loop and [`crate::primary`]; the lease

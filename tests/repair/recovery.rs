@@ -27,7 +27,7 @@ fn at(timeline: u32, lsn: u64, history: &[(u32, u64)]) -> WalPosition {
 fn the_latest_log_founds_the_cluster_and_the_most_wal_is_promoted() {
     type Change = fn(&mut Survivor);
     // What is different about node 4; the founder and the primary, or the refusal.
-    let cases: [(Change, Result<(u32, u32), &str>); 14] = [
+    let cases: [(Change, Result<_, &str>); 14] = [
         (|it| it.position.lsn += 1, Ok((4, 4))),
         (|it| (it.position.lsn, it.last_entry) = (400, (3, 51)), Ok((4, 5))),
         (|it| (it.position.lsn, it.last_entry) = (600, (2, 90)), Ok((5, 4))),

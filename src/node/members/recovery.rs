@@ -185,7 +185,7 @@ pub(crate) fn supersede<E: Effects>(
     cx: &mut Context<E>,
     rejoins: bool,
 ) -> Result<(), StorageError> {
-    if (cx.is_superseded() && !rejoins) || (!rejoins && bugs::on(Bug::GivenUpGoesOn)) {
+    if !rejoins && (cx.is_superseded() || bugs::on(Bug::GivenUpGoesOn)) {
         return Ok(());
     }
     (cx.identity.superseded, cx.identity.rejoins) = (cx.cluster_uuid(), rejoins);
