@@ -80,15 +80,20 @@ fn statistics(daemon: &Daemon, value: &str) -> Option<String> {
     first_value(query(&Target::local(daemon).ok()?, &sql, daemon.settings.probe_timeout).ok()?)
 }
 
-/// Takes a dispensable file over from the server's archiver, if that fails at it.
+/// Takes all dispensable files over from the server's archiver, if that fails at one. It would
+/// otherwise pause at each of many placeholders.
 fn unblock(daemon: &Daemon) -> Result<()> {
     let wal = daemon.settings.data.join("pg_wal");
     let mut names = waiting(&wal)?;
     names.retain(|name| is_dispensable(&wal, name));
     let failed = (!names.is_empty()).then(|| statistics(daemon, "last_failed_wal")).flatten();
-    let Some(name) = failed.filter(|name| names.contains(name)) else { return Ok(()) };
-    keep_file(&wal, &directory(daemon), &name)?;
-    rename(&mark(&wal, &name), &mark(&wal, &name).with_extension("done"))
+    if !failed.is_some_and(|name| names.contains(&name)) {
+        return Ok(());
+    }
+    names.iter().try_for_each(|name| {
+        keep_file(&wal, &directory(daemon), name)?;
+        rename(&mark(&wal, name), &mark(&wal, name).with_extension("done"))
+    })
 }
 
 /// Marks all files in `pg_wal` as archived, because ramd or the source of a rewind archives them.
