@@ -50,7 +50,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if options.from_archive && plan.can_replay == Some(false) {
         let message = "the next primary has WAL that is not in the timeline of the archive";
         return Err(Failure::new(Exit::Refused, message)
-            .hint("Choose another one with --to, restore a backup, or leave out --from-archive."));
+            .hint("Follow the warning of the plan, or leave out --from-archive."));
     }
     if how.mode.dry_run {
         return Ok(Exit::Success);
