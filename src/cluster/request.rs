@@ -114,7 +114,7 @@ pub enum AdminRequest {
         site: Site,
         /// For a promotion of the site, the node of its primary.
         node: Option<NodeId>,
-        /// The lowest timeline that the new primary may begin. Without one, the last timeline of
+        /// The lowest timeline that the new primary may begin. Without `node`, the last one of
         /// the other site.
         timeline: u32,
     },

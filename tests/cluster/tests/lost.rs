@@ -322,7 +322,7 @@ fn a_member_and_a_backup_become_plain_servers() {
         })?;
         await_voters(cluster, &[1, 2, 3], &[1, 2, 3])?;
 
-        // Without its ramd, a member is still counted on.
+        // A member whose ramd is down cannot leave by --pgdata.
         ramds[2].kill();
         let data = cluster.node(3).data().display().to_string();
         refuses(cluster.node(1), &["leave", "--pgdata", &data, "--yes"], "may still be a member")?;

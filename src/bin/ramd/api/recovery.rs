@@ -50,7 +50,7 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
         return Ok(survivor);
     }
     survivor.position.history = history_of(server.data(), timeline);
-    // An older position would seem to lack WAL that its standbys have got since.
+    // The last report of a primary may be older than the positions of its standbys.
     if let Ok(end) =
         local_value(daemon, "SELECT pg_current_wal_flush_lsn() WHERE NOT pg_is_in_recovery()")
     {

@@ -94,7 +94,7 @@ impl Options {
             nodes.insert(survivor.node, node);
             answers.insert(survivor.node, survivor);
         }
-        // A fenced primary still writes WAL, so it would seem to lack what a standby has got since.
+        // Ask primaries again: a fenced one still writes WAL, and a standby may have received it.
         for (node, survivor) in answers.iter_mut().filter(|(_, it)| !it.is_standby) {
             *survivor = nodes[node].read(SURVEY)?;
         }

@@ -41,7 +41,7 @@ pub enum Executor {
     Cancel,
 }
 
-/// The part of this node in a recovery.
+/// What this node does in a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryPart {
     pub founder: u32,
