@@ -349,3 +349,20 @@ fn a_member_and_a_backup_become_plain_servers() {
         Ok(())
     });
 }
+
+#[test]
+fn the_smaller_of_two_sites_goes_on_with_all_commits() {
+    with(Cluster::form_with_table("lost-site", options(5, QUORUM)), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let zones = "SELECT pgraft_alter_node(id, zone => CASE WHEN id < 4 THEN 'east' \
+                     ELSE 'west' END) FROM generate_series(1, 5) id";
+        run(cluster.node(1), zones)?;
+        run(cluster.node(1), INSERT)?;
+        await_value(cluster.node(5), ROWS, "1")?;
+        ramds[..3].iter_mut().rev().for_each(|ramd| cluster.kill_node(ramd));
+        refuses(cluster.node(4), &["recover"], "add --give-up node1,node2,node3")?;
+        cluster.node(4).change(&["recover", "--give-up", "1,2,3", "--yes"])?;
+        run(cluster.node(cluster.await_primary(SOON)?), INSERT)?;
+        [4, 5].into_iter().try_for_each(|id| await_value(cluster.node(id), ROWS, "2"))
+    });
+}
