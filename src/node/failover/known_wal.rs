@@ -10,7 +10,7 @@ use crate::cluster::{ClusterState, PgRole, ServerReport, WalPositions};
 
 /// Why a standby with an older copy of its data does not count.
 pub const LACKS_CONFIRMED_WAL: &str =
-    "its data directory was replaced by an older copy, which lacks WAL that it has confirmed";
+    "its data directory was rewound or is an older copy, and lacks WAL that it has confirmed";
 
 /// The positions, and whether the own server has everything that it ever had.
 #[derive(Debug, Default)]

@@ -208,14 +208,6 @@ impl Sites {
         } else {
             ""
         };
-        let mut text = format!("make site {name} follow site {theirs}{warning}");
-        let is_ancestor = own.history.iter().any(|switch| switch.timeline == other.timeline);
-        if (2..own.timeline).contains(&other.timeline) && !is_ancestor && !other.site.follows() {
-            text += &format!(
-                "; WARNING: if this site has a WAL archive, it follows only after the next \
-                 switchover at site {theirs}"
-            );
-        }
-        Ok(text)
+        Ok(format!("make site {name} follow site {theirs}{warning}"))
     }
 }

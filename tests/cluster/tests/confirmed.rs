@@ -80,7 +80,7 @@ fn a_standby_with_an_older_copy_of_its_data_does_not_count() {
         holds_for("no server without the commit is promoted", Duration::from_secs(4), || {
             Ok([2, 3].iter().all(|id| !cluster.node(*id).is_open_primary()))
         })?;
-        await_log(cluster.node(2), "was replaced by an older copy")?;
+        await_log(cluster.node(2), "is an older copy")?;
 
         cluster.node_mut(1).start()?;
         equal(cluster.await_primary(SOON)?, 1, "the primary")?;

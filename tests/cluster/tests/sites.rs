@@ -328,13 +328,20 @@ fn the_archive_of_a_drill_does_not_keep_the_site_from_following() {
         west.write(9)?;
         let placeholder = west.cluster.folder().join("archive/00000002.history");
         wait_for("the drill is archived", SOON, || Ok(placeholder.exists().then_some(())))?;
+        // East begins the timeline of the placeholder.
+        east.first().change(&["switchover", "--yes"])?;
         east.write(1)?;
         let server = east.first().pg_address();
         west.first().change(&["site", "demote", "--follow", &server, "--force", "--yes"])?;
         west.has("1")?;
-        east.first().change(&["switchover", "--yes"])?;
+        west.kill(2);
+        west.start(2)?;
         east.write(2)?;
-        west.has("1 2")
+        west.has("1 2")?;
+        east.first().change(&["switchover", "--yes"])?;
+        east.write(3)?;
+        west.has("1 2 3")?;
+        equal(west.cluster.nodes().iter().flat_map(Node::old_data).count(), 0, "copies")
     });
 }
 

@@ -29,19 +29,37 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
         }
     }
     if !daemon.follows_archive.load(Relaxed)
-        && let Some(timeline) = target_timeline(daemon, server, &control)
+        && let Some(Timelines { target, named }) = timelines(daemon, server, &control)
     {
         log::warn!(
-            "starting on timeline {timeline}, because the latest one may not be the primary's"
+            "starting on timeline {target}, because the latest one may not be the primary's"
         );
-        options.push(format!("-c recovery_target_timeline={timeline}"));
+        options.push(format!("-c recovery_target_timeline={target}"));
+        // PostgreSQL prefers the archive to `pg_wal`, also after a crash. An archive with such a
+        // placeholder is that of a drill, and has no WAL of the timeline.
+        if let Some(hidden) =
+            [target, named].into_iter().find(|it| archive::hides(daemon, server, *it))
+        {
+            log::warn!(
+                "starting without restore_command, because the WAL archive has a placeholder for \
+                 timeline {hidden}"
+            );
+            options.push("-c restore_command=".to_owned());
+        }
     }
     Ok(options)
 }
 
+struct Timelines {
+    /// The latest one that this server is known to be able to follow.
+    target: u32,
+    /// That of the primary.
+    named: u32,
+}
+
 /// The timeline to follow, if the latest one may come from a manual promotion, a test restore or a
 /// drill. pgraft lets the server go on to later timelines when the log names one.
-fn target_timeline(daemon: &Daemon, server: &Server, control: &Control) -> Option<u32> {
+fn timelines(daemon: &Daemon, server: &Server, control: &Control) -> Option<Timelines> {
     let (own, data) = (control.position(), &daemon.settings.data);
     let files = fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten();
     let names = Vec::from_iter(files.filter_map(|file| file.file_name().into_string().ok()));
@@ -62,5 +80,5 @@ fn target_timeline(daemon: &Daemon, server: &Server, control: &Control) -> Optio
     let named = named.ok().or(received).unwrap_or(own.timeline);
     let usable = later.iter().filter(|later| later.timeline <= named && !has_diverged(&own, later));
     let target = usable.map(|later| later.timeline).max().unwrap_or(own.timeline);
-    (target != latest).then_some(target)
+    (target != latest).then_some(Timelines { target, named })
 }

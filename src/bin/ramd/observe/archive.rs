@@ -26,19 +26,34 @@ pub fn program(daemon: &Daemon, command: &str, path: &Path, name: &str) -> Progr
 
 /// The timelines after `timeline` that recovery would find in the archive, with their histories.
 pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<WalPosition> {
-    let command = configuration::value(&daemon.settings, server, "restore_command");
-    let Some(command) = command.ok().filter(|command| !command.is_empty()) else { return vec![] };
-    let path = daemon.settings.state.join("restored.history");
+    let Some(command) = restore_command(daemon, server) else { return vec![] };
     let restore = |timeline: u32| {
-        static PATH_IN_USE: Mutex<()> = Mutex::new(());
-        let _held = PATH_IN_USE.lock();
-        remove(&path).ok()?;
-        let program = program(daemon, &command, &path, &timeline_history::file_name(timeline));
-        program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?.status.success().then_some(())?;
-        let history = timeline_history::parse(&read_text(&path).ok()??)?;
+        let history = timeline_history::parse(&history_file(daemon, &command, timeline)?)?;
         Some(WalPosition { timeline, lsn: 0, history })
     };
     (timeline + 1..).take(TIMELINES_MAX).map_while(restore).collect()
+}
+
+/// Whether the archive has a placeholder for this timeline, which hides its real history file.
+pub fn hides(daemon: &Daemon, server: &Server, timeline: u32) -> bool {
+    let command = restore_command(daemon, server).filter(|_| timeline > 1);
+    let text = command.and_then(|command| history_file(daemon, &command, timeline));
+    text.is_some_and(|text| timeline_history::is_placeholder(&text))
+}
+
+fn restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
+    let command = configuration::value(&daemon.settings, server, "restore_command");
+    command.ok().filter(|command| !command.is_empty())
+}
+
+fn history_file(daemon: &Daemon, command: &str, timeline: u32) -> Option<String> {
+    static PATH_IN_USE: Mutex<()> = Mutex::new(());
+    let _held = PATH_IN_USE.lock();
+    let path = daemon.settings.state.join("restored.history");
+    remove(&path).ok()?;
+    let program = program(daemon, command, &path, &timeline_history::file_name(timeline));
+    program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?.status.success().then_some(())?;
+    read_text(&path).ok()?
 }
 
 /// Replaces `%p`, `%f` and `%%`.
