@@ -23,7 +23,7 @@ NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 .PHONY: all install uninstall deb cluster cluster-status cluster-stop cluster-clean
 .PHONY: test test-all test-release test-fast test-units test-simulation test-seeds test-promises
 .PHONY: test-cluster test-versions test-sql test-packages test-pgrx test-migration test-images
-.PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos bench bench-patroni bench-drivers
+.PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos soak bench bench-patroni bench-drivers
 .PHONY: lint clean help
 
 # pgrx declares Rust 1.96, but also builds with 1.95.
@@ -319,11 +319,26 @@ demo:
 #   make chaos MINUTES=20 MODE=quorum  with synchronous replication; the default is MODE=async
 #   make chaos SEED=17 ROUNDS=3        repeats the faults of a seed
 #   make chaos MODE=stalls             stops servers for a moment, which must not move the primary
-#   make chaos SHAPE=witness           with ramd, and a restore from the archive; also SHAPE=sites
+#   make chaos SHAPE=witness           the same as make soak SHAPE=witness; also SHAPE=sites
 export MODE ROUNDS SHAPE
 chaos:
 	@[ -x /usr/sbin/ip ] || [ -x /sbin/ip ] || .ci/need-packages iproute2
-	@$(WITH_PGRAFT) cargo run --quiet --locked -p pgraft-cluster --bin chaos
+	@$(if $(SHAPE),$(MAKE) soak,$(WITH_PGRAFT) cargo run --quiet --locked -p pgraft-cluster --bin chaos)
+
+# A random administrator at random clusters (docs/testing.md). Needs root:
+#   make soak MINUTES=120              new seeds, until one finds a fault
+#   make soak SEED=17 ONLY=3,12        repeats some parts of a seed
+#   make soak BUILD=d7f967c KEEP_GOING=1    counts the faults of an earlier commit
+MAJORS = 17 18 19
+soak:
+	@.ci/need-test-tools
+	@installs=; for major in $(if $(BUILD),,$(MAJORS)); do \
+		pg_config="$$(.ci/fetch-postgres $$major)"; installs="$$installs $$pg_config"; \
+		$(MAKE) install PG_CONFIG="$$pg_config" $(QUICKLY) >&2; \
+	done; \
+	release="$$(.ci/install-released $(or $(BUILD),$(FROM)) '$(TARGET)')"; \
+	$(if $(BUILD),installs="$$release";,RELEASE_PG_CONFIG="$$release") \
+	cargo run --quiet --locked -p pgraft-cluster --bin soak -- $$installs
 
 bench:
 	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
@@ -380,7 +395,8 @@ help:
 	@echo "make corpus           write the fuzz corpus anew after a format has changed"
 	@echo "make site             build the documentation as a site with mdBook"
 	@echo "make demo             kill a primary while a client writes, and show a timeline"
-	@echo "make chaos            inject faults into servers; MINUTES=20 MODE=quorum SHAPE=sites"
+	@echo "make chaos            inject faults into servers; MINUTES=20 MODE=quorum"
+	@echo "make soak             let a random administrator work on random clusters; MINUTES=120"
 	@echo "make bench            measure the figures of docs/performance.md; FIGURES='kills moves=5'"
 	@echo "make bench-patroni    measure the failovers of pgraft and Patroni in one run"
 	@echo "make bench-drivers    measure how long clients of a silent primary cannot write"

@@ -45,6 +45,10 @@ pub struct Options {
     pub postgresql: String,
     /// Lines added to each node's pgraft.conf.
     pub pgraft: String,
+    /// More options of initdb, separated by spaces.
+    pub initdb: String,
+    /// Another installation than that of `PG_CONFIG`.
+    pub pg_config: Option<PathBuf>,
 }
 
 impl Default for Options {
@@ -59,6 +63,8 @@ impl Default for Options {
             witness: false,
             postgresql: String::new(),
             pgraft: String::new(),
+            initdb: String::new(),
+            pg_config: None,
         }
     }
 }
@@ -91,7 +97,7 @@ impl Cluster {
     /// Creates servers in a folder with this name and does not start them.
     pub fn prepare(name: &str, options: Options) -> Result<Cluster> {
         let home = Home::open("cluster-tests")?;
-        let install = Install::find(&home.account)?;
+        let install = Install::find_at(options.pg_config.as_deref(), &home.account)?;
         if options.preload {
             install.require_extension()?;
         }
@@ -449,14 +455,16 @@ impl Cluster {
     /// A data directory that all nodes copy, because initdb takes a second.
     fn template(&self) -> Result<PathBuf> {
         let name = format!("template-{}", self.install.version.replace(['/', ' '], "-"));
-        let folder = self.home.folder.join(&name);
+        let is_shared = self.options.initdb.is_empty();
+        let folder = if is_shared { &self.home.folder } else { &self.folder }.join(&name);
         let doing = "lock the template of data directories";
         let lock = File::create(self.home.folder.join(format!("{name}.lock")))
             .map_err(Failure::while_doing(doing))?;
         lock.lock().map_err(Failure::while_doing(doing))?;
         if !folder.join("complete").exists() {
             remove_folder(&folder)?;
-            Node::new(Place::of_files(&folder), &self.install, &self.home.account).init()?;
+            let node = Node::new(Place::of_files(&folder), &self.install, &self.home.account);
+            node.init_with(&self.options.initdb)?;
             self.home.account.write_file(&folder.join("complete"), "")?;
         }
         Ok(folder.join("data"))

@@ -25,8 +25,14 @@ pub struct Install {
 impl Install {
     /// The installation of `$PG_CONFIG`, which make sets, or the one in `.pg/18`.
     pub fn find(account: &Account) -> Result<Install> {
-        let pg_config = std::env::var_os("PG_CONFIG")
-            .map_or_else(|| checkout().join(".pg/18/bin/pg_config"), PathBuf::from);
+        Install::find_at(None, account)
+    }
+
+    /// The same, unless `pg_config` names another one.
+    pub fn find_at(pg_config: Option<&Path>, account: &Account) -> Result<Install> {
+        let pg_config = pg_config.map(PathBuf::from);
+        let pg_config = pg_config.or(std::env::var_os("PG_CONFIG").map(PathBuf::from));
+        let pg_config = pg_config.unwrap_or_else(|| checkout().join(".pg/18/bin/pg_config"));
         let found = Install::of(&pg_config)?;
         if account.can_enter(&found.bin) {
             return Ok(found);

@@ -108,6 +108,11 @@ impl Ledger {
         later.min_by_key(|ack| ack.acked_ns).copied()
     }
 
+    /// The last acknowledged commit.
+    pub fn last(&self) -> Option<Ack> {
+        self.book().acks.last().copied()
+    }
+
     /// The last commit that this node acknowledged.
     pub fn last_of(&self, node: u32) -> Option<Ack> {
         let book = self.book();

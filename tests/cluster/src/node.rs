@@ -184,14 +184,16 @@ impl Node {
 
     /// Creates the data directory of a primary.
     pub fn init(&self) -> Result<()> {
+        self.init_with("")
+    }
+
+    /// The same with more options of initdb, separated by spaces.
+    pub(crate) fn init_with(&self, options: &str) -> Result<()> {
         self.account.make_folder(&self.place.folder)?;
         let data = self.data();
-        let data = text(&data)?;
-        self.account.run(
-            self.install.program("initdb"),
-            &["-D", data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "-N"],
-        )?;
-        Ok(())
+        let usual = format!("-U postgres -A trust -E UTF8 --no-locale -N {options} -D");
+        let arguments = Vec::from_iter(usual.split_whitespace().chain([text(&data)?]));
+        self.run_program("initdb", &arguments).map(drop)
     }
 
     /// Copies the data directory from that of a stopped server.

@@ -25,6 +25,7 @@ pub struct Ramd {
     pub id: u32,
     child: Option<Child>,
     log: PathBuf,
+    is_quiet: bool,
 }
 
 impl Node {
@@ -140,7 +141,7 @@ impl Node {
         command.args(options).stdin(Stdio::null()).stdout(file).stderr(again);
         let child =
             self.in_namespace(|| command.spawn())?.map_err(Failure::while_doing("start ramd"))?;
-        Ok(Ramd { id: self.id(), child: Some(child), log })
+        Ok(Ramd { id: self.id(), child: Some(child), log, is_quiet: false })
     }
 
     fn ramd_pid_file(&self) -> PathBuf {
@@ -274,6 +275,12 @@ impl Ramd {
         self.child.as_ref().expect("a ramd that was not killed").id()
     }
 
+    /// Does not print the log at the end.
+    pub(crate) fn quiet(mut self) -> Ramd {
+        self.is_quiet = true;
+        self
+    }
+
     /// SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
@@ -306,6 +313,9 @@ impl Ramd {
 impl Drop for Ramd {
     fn drop(&mut self) {
         self.kill();
+        if self.is_quiet {
+            return;
+        }
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
         let end = lines[lines.len().saturating_sub(30)..].join("\n");

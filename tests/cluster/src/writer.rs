@@ -62,6 +62,8 @@ impl Default for Pace {
 pub struct Writers {
     ledger: Arc<Ledger>,
     stop: Arc<AtomicBool>,
+    /// A bit for each node on which nobody writes.
+    avoided: Arc<AtomicU32>,
     supervisors: Vec<JoinHandle<()>>,
     /// The highest number of earlier writers, whose rows still exist.
     others: u32,
@@ -77,6 +79,7 @@ impl Writers {
         let mut writers = Writers {
             ledger: Arc::default(),
             stop: Arc::default(),
+            avoided: Arc::default(),
             supervisors: Vec::new(),
             others,
         };
@@ -100,8 +103,14 @@ impl Writers {
             next: AtomicU64::new(1),
             ledger: self.ledger.clone(),
             stop: self.stop.clone(),
+            avoided: self.avoided.clone(),
         };
         self.supervisors.push(spawn(move || supervise(&Arc::new(writer))));
+    }
+
+    /// Lets the writers of these nodes pause, and all others write.
+    pub fn avoid(&self, nodes: &[u32]) {
+        self.avoided.store(nodes.iter().map(|id| 1 << id).sum(), Ordering::Relaxed);
     }
 
     /// The results.
@@ -137,6 +146,7 @@ struct Writer {
     next: AtomicU64,
     ledger: Arc<Ledger>,
     stop: Arc<AtomicBool>,
+    avoided: Arc<AtomicU32>,
 }
 
 /// The state of a thread for its supervisor.
@@ -189,7 +199,7 @@ impl Writer {
         let is_over = || hand.relieved.load(Ordering::Relaxed) || self.stop.load(Ordering::Relaxed);
         while !is_over() {
             if let Ok(mut session) = self.connect() {
-                while !is_over() {
+                while !is_over() && self.avoided.load(Ordering::Relaxed) & (1 << self.node) == 0 {
                     let goes_on = self.write(&mut session);
                     hand.moved_ns.store(now_ns(), Ordering::Relaxed);
                     match goes_on {

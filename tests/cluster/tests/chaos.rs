@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pgraft_cluster::chaos::supervised::{Event, Plan, Shape, Supervised};
 use pgraft_cluster::chaos::{Activity, Chaos, Condition, Fault, Mode, Round, Target};
 use pgraft_cluster::{Failure, Result, repetitions};
 
@@ -92,15 +91,4 @@ fn quorum_replication_loses_no_commit() {
 #[test]
 fn a_power_cut_and_a_reset_of_all_settings_lose_no_commit() {
     play("chaos-of-all", Mode::Quorum, single(&OF_ALL));
-}
-
-#[test]
-fn the_archive_restores_all_commits_after_ramd_has_repaired_a_lost_primary() -> Result<()> {
-    let shapes = [(Shape::Witness, Event::KillMachine), (Shape::Sites, Event::LoseSite)];
-    shapes.into_iter().take(repetitions(1, 2)).try_for_each(|(shape, event)| {
-        let mut chaos = Supervised::begin("chaos-ramd", shape, Mode::Quorum, SEED)?;
-        let outcome = chaos.play(&Plan::of(event, LONG))?;
-        assert_ne!(outcome.before, outcome.after, "{outcome}");
-        chaos.end().map(drop)
-    })
 }

@@ -126,7 +126,7 @@ pub(super) const FAULTS: [Fault; 44] = [
 
 impl Fault {
     /// Whether the fault is a planned operation, which never loses commits.
-    pub(super) fn is_planned(self) -> bool {
+    pub(crate) fn is_planned(self) -> bool {
         self.replaces_data()
             || matches!(self, Fault::ResetNames | Fault::ResetAll | Fault::OtherMode)
             || matches!(

@@ -6,9 +6,8 @@ mod data;
 mod fault;
 mod plan;
 mod settings;
-mod strike;
-pub mod supervised;
-mod verdict;
+pub(crate) mod strike;
+pub(crate) mod verdict;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -52,7 +51,7 @@ pub enum Mode {
     Quorum,
 }
 
-fn options(nodes: u32, mode: Mode, archive: bool) -> Options {
+pub(crate) fn options(nodes: u32, mode: Mode, archive: bool) -> Options {
     let pgraft = if mode == Mode::Quorum { "synchronous_mode = quorum\n" } else { "" }.to_owned();
     let postgresql =
         format!("max_prepared_transactions = 50\n{}", if archive { ARCHIVE } else { "" });

@@ -28,7 +28,7 @@ const HANGING_ARCHIVE: &str = "hangs";
 const AN_ENTRY: &str = "SELECT pgraft_kv_put('chaos', 'a disk is not well')";
 
 /// Starts the fault on node `id`. `random` determines details.
-pub(super) fn strike(
+pub(crate) fn strike(
     cluster: &mut Cluster,
     fault: Fault,
     id: u32,
@@ -164,7 +164,7 @@ pub(super) fn begin_start(node: &mut Node) -> Result<()> {
 }
 
 /// Runs statements one after the other and does not wait, because a fault may block them.
-pub(super) fn begin(node: &Node, statements: &[&str]) {
+pub(crate) fn begin(node: &Node, statements: &[&str]) {
     let asked = node.session();
     let statements: Vec<String> = statements.iter().map(|sql| (*sql).to_owned()).collect();
     spawn(move || {
@@ -173,7 +173,7 @@ pub(super) fn begin(node: &Node, statements: &[&str]) {
 }
 
 /// Ends all faults. Stopped servers stay stopped.
-pub(super) fn undo(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn undo(cluster: &mut Cluster) -> Result<()> {
     cluster.heal()?;
     remove_folder(&cluster.folder().join(HANGING_ARCHIVE))?;
     for node in cluster.nodes() {

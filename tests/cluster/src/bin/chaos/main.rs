@@ -5,14 +5,13 @@
 
 mod stalls;
 
-use std::fmt::Display;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::chaos::supervised::{Shape, Supervised};
-use pgraft_cluster::chaos::{Chaos, Mode, Outcome};
+use pgraft_cluster::chaos::{Chaos, Mode};
 use pgraft_cluster::random::{Random, seed};
-use pgraft_cluster::{Failure, Result, Verdict};
+use pgraft_cluster::variables::{number, variable};
+use pgraft_cluster::{Failure, Result};
 
 /// Enough plans to find the rarest pair of faults.
 const PLANS_MAX: u32 = 100_000;
@@ -25,16 +24,6 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// The value of an environment variable, which make may set to an empty string.
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-fn number<T: std::str::FromStr>(name: &str, default: T) -> Result<T> {
-    let Some(text) = variable(name) else { return Ok(default) };
-    text.parse().map_err(|_| Failure::new(format!("{name} must be a number, not \"{text}\"")))
 }
 
 fn run() -> Result<()> {
@@ -58,70 +47,34 @@ fn run() -> Result<()> {
             return Err(Failure::new(message));
         }
     };
-    let shape = match variable("SHAPE").as_deref() {
-        None => None,
-        Some("witness") => Some(Shape::Witness),
-        Some("sites") => Some(Shape::Sites),
-        Some(other) => {
-            return Err(Failure::new(format!("SHAPE is witness or sites, not \"{other}\"")));
-        }
-    };
-    let order = Order { until, rounds, seed, fault: variable("FAULT").unwrap_or_default() };
-    if let Some(shape) = shape {
-        println!("chaos: {shape:?}, {mode:?}, {minutes} minutes, SEED={seed}");
-        let chaos = Supervised::begin("chaos", shape, mode, seed)?;
-        order.play(chaos, Supervised::draw, Supervised::play, Supervised::end)?;
-        println!("chaos: a backup from before the faults and the archive restore all rows");
-        return Ok(());
-    }
+    let fault = variable("FAULT").unwrap_or_default();
     let archive = Random::new(seed).below(2) == 0;
     let with = if archive { "a shared WAL archive" } else { "no WAL archive" };
     println!("chaos: {nodes} nodes, {mode:?}, {with}, {minutes} minutes, SEED={seed}");
     let mut chaos = Chaos::begin("chaos", nodes, mode, archive, seed)?;
     chaos.use_own_disks()?;
-    order.play(chaos, Chaos::draw, Chaos::play, Chaos::end)
-}
-
-/// Which rounds are played, and how many.
-struct Order {
-    until: Instant,
-    rounds: u32,
-    seed: u64,
-    fault: String,
-}
-
-impl Order {
-    fn play<C, P: Display>(
-        &self,
-        mut chaos: C,
-        draw: fn(&mut C) -> P,
-        play: fn(&mut C, &P) -> Result<Outcome>,
-        end: fn(C) -> Result<Verdict>,
-    ) -> Result<()> {
-        let Order { seed, fault, .. } = self;
-        let (mut played, mut moves, mut lost, mut longest_ms) = (0, 0, 0, 0.0_f64);
-        while Instant::now() < self.until && played < self.rounds {
-            played += 1;
-            let mut plans = (0..PLANS_MAX).map(|_| draw(&mut chaos));
-            let plan = plans.find(|plan| plan.to_string().contains(fault));
-            let plan = plan.ok_or_else(|| Failure::new(format!("no round has \"{fault}\"")))?;
-            println!("{played:4}  {plan}");
-            let outcome = play(&mut chaos, &plan).map_err(|failure| {
-                Failure::new(format!("round {played}: {failure}\n(SEED={seed})"))
-            })?;
-            println!("      {outcome}");
-            moves += u32::from(outcome.before != outcome.after);
-            lost += outcome.verdict.lost.len();
-            longest_ms = longest_ms.max(outcome.gap_ms);
-        }
-        let verdict = end(chaos)?;
-        lost += verdict.lost.len();
-        println!(
-            "chaos: {played} rounds, the primary moved {moves} times; {} commits acknowledged, \
-             {lost} lost, {} double; longest time without a commit {longest_ms:.0} ms; SEED={seed}",
-            verdict.acked,
-            verdict.double.len(),
-        );
-        Ok(())
+    let (mut played, mut moves, mut lost, mut longest_ms) = (0, 0, 0, 0.0_f64);
+    while Instant::now() < until && played < rounds {
+        played += 1;
+        let mut plans = (0..PLANS_MAX).map(|_| chaos.draw());
+        let plan = plans.find(|plan| plan.to_string().contains(&fault));
+        let plan = plan.ok_or_else(|| Failure::new(format!("no round has \"{fault}\"")))?;
+        println!("{played:4}  {plan}");
+        let outcome = chaos
+            .play(&plan)
+            .map_err(|failure| Failure::new(format!("round {played}: {failure}\n(SEED={seed})")))?;
+        println!("      {outcome}");
+        moves += u32::from(outcome.before != outcome.after);
+        lost += outcome.verdict.lost.len();
+        longest_ms = longest_ms.max(outcome.gap_ms);
     }
+    let verdict = chaos.end()?;
+    lost += verdict.lost.len();
+    println!(
+        "chaos: {played} rounds, the primary moved {moves} times; {} commits acknowledged, \
+             {lost} lost, {} double; longest time without a commit {longest_ms:.0} ms; SEED={seed}",
+        verdict.acked,
+        verdict.double.len(),
+    );
+    Ok(())
 }

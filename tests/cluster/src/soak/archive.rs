@@ -4,15 +4,13 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use crate::chaos::Mode;
-use crate::chaos::options;
 use crate::check::equal;
 use crate::{Cluster, Failure, Result, wait_for};
 
 const BACKUP: &str = "backup";
 const ROWS: &str = "SELECT count(*) || ' rows, ' || sum(hashtext(w::text)) FROM written w";
 /// ramd repeats `archive_command` every few seconds, and the restore replays all rounds.
-const AT_MOST: Duration = Duration::from_secs(180);
+const AT_MOST: Duration = Duration::from_secs(90);
 
 /// Makes the archive refuse or accept new files.
 pub fn set_refusing(cluster: &Cluster, refuses: bool) -> Result<()> {
@@ -25,11 +23,15 @@ pub fn back_up(cluster: &Cluster, primary: u32) -> Result<()> {
     let (node, folder) = (cluster.node(primary), cluster.folder().join(BACKUP));
     let arguments = ["-d", &node.conninfo_to(node), "-X", "none", "-c", "fast", "--no-sync", "-D"];
     let folder = folder.display().to_string();
-    node.run_program("pg_basebackup", &[&arguments[..], &[&folder]].concat()).map(drop)
+    let sql = "SELECT max(pg_tablespace_location(oid)) FROM pg_tablespace";
+    let location = node.session()?.value(sql)?.filter(|location| !location.is_empty());
+    let mapping = location.map(|location| format!("-T{location}={folder}-ts"));
+    let arguments = arguments.into_iter().chain([folder.as_str()]).chain(mapping.as_deref());
+    node.run_program("pg_basebackup", &Vec::from_iter(arguments)).map(drop)
 }
 
 /// Fails unless the restored server has the rows of the primary, on which nobody writes any more.
-pub fn check_restore(cluster: &mut Cluster, primary: u32) -> Result<()> {
+pub fn check_restore(cluster: &mut Cluster, primary: u32, settings: &str) -> Result<()> {
     let mut session = cluster.node(primary).session()?;
     let rows = session.value(ROWS)?;
     session.run("SELECT pg_logical_emit_message(true, 'test', 'the last commit')")?;
@@ -44,10 +46,17 @@ pub fn check_restore(cluster: &mut Cluster, primary: u32) -> Result<()> {
     let (id, backup) = (cluster.add_place()?, cluster.folder().join(BACKUP));
     let node = cluster.node_mut(id);
     node.copy_of(&backup)?;
-    let settings = options(1, Mode::Async, true).postgresql;
+    // A backup has no links, and no files from outside the data directory.
+    node.account.write_file(&node.data().join("postgresql.conf"), "")?;
+    node.account.write_file(&node.data().join("pg_hba.conf"), "host all all all trust")?;
     let target = format!("archive_mode = off\nrecovery_target_timeline = '0x{}'", &last[..8]);
-    node.configure(false, &format!("{settings}\nfsync = off\nhot_standby = off\n{target}"))?;
-    for file in ["postgresql.auto.conf", "standby.conf", "recovery.signal"] {
+    node.configure(
+        false,
+        &format!(
+            "{settings}\nfsync = off\nhot_standby = off\nshared_preload_libraries = ''\n{target}"
+        ),
+    )?;
+    for file in ["postgresql.auto.conf", "pg_ident.conf", "standby.conf", "recovery.signal"] {
         node.account.write_file(&node.data().join(file), "")?;
     }
     node.spawn()?;

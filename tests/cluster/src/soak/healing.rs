@@ -1,0 +1,125 @@
+//! Ends the faults, and waits until the cluster is healthy. The administrator takes back the own
+//! commands and types what `status` advises, but repairs nothing.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::{Soak, archive, fault};
+use crate::chaos::strike;
+use crate::clock::now_ns;
+use crate::{Failure, Result, wait_for};
+
+/// A site may wait 90 s for its last primary, and then repairs one server after another.
+const HEALTHY_AT_MOST: [Duration; 2] = [Duration::from_secs(100), Duration::from_secs(180)];
+/// The administrator types a command that `status` has advised for so long.
+const PATIENCE: Duration = Duration::from_secs(5);
+const REPLAYED_AT_MOST: Duration = Duration::from_secs(3);
+const ONLY_SHOW: [&str; 5] = ["status", "logs", "doctor", "history", "site status"];
+
+/// The first command in the output of `status` that changes something.
+fn advice(status: &str) -> Option<&str> {
+    let commands = status.lines().filter_map(|line| line.rsplit_once(": pgraftctl "));
+    let mut commands = commands.filter_map(|(_, rest)| rest.split(['#', ',', ';']).next());
+    commands.find(|it| !ONLY_SHOW.iter().any(|shows| it.starts_with(shows))).map(str::trim)
+}
+
+impl Soak<'_> {
+    /// Starts the machines that the story has stopped.
+    pub(super) fn start_machines(&mut self) -> Result<()> {
+        self.story.layout.witness.iter().try_for_each(|id| self.node(*id).start_witness())?;
+        for id in self.servers() {
+            if !self.ramds.contains_key(&id) {
+                self.ramds.insert(id, self.node(id).start_ramd()?.quiet());
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn end_faults(&mut self) -> Result<()> {
+        self.note("the faults end, and all machines run");
+        strike::undo(self.cluster)?;
+        archive::set_refusing(self.cluster, false)?;
+        self.start_machines()
+    }
+
+    pub(super) fn heal(&mut self) -> Result<()> {
+        while let Some(typed) = self.round.running.pop() {
+            self.finish(typed)?;
+        }
+        let began = Instant::now();
+        let (mut advised, mut since) = (String::new(), began);
+        loop {
+            if let Some((id, _)) =
+                self.ramds.iter_mut().find_map(|(id, it)| (!it.is_running()).then_some((id, ())))
+            {
+                return fault("ramd has ended", format!("node {id}"));
+            }
+            self.take_back()?;
+            let Some((at, status)) = self.problem()? else { return Ok(()) };
+            if began.elapsed() > HEALTHY_AT_MOST[self.story.layout.sites.len() - 1] {
+                return fault("the cluster does not heal", format!("node {at}:\n{status}"));
+            }
+            match advice(&status) {
+                Some(command) if command != advised => {
+                    (advised, since) = (command.to_owned(), Instant::now());
+                }
+                Some(command) if since.elapsed() > PATIENCE => {
+                    self.note("status advises this");
+                    self.change(at, command)?;
+                    since = Instant::now();
+                }
+                _ => sleep(Duration::from_millis(400)),
+            }
+        }
+    }
+
+    fn take_back(&mut self) -> Result<()> {
+        if let Some(at) = self.round.drill {
+            let (loss, server) = (self.round.loss, self.node(self.other_site(at)[0]).pg_address());
+            let (code, _) = self.change(at, &format!("site demote --follow {server} --force"))?;
+            (self.round.loss, self.round.drill) = (loss, Some(at).filter(|_| code != 0));
+        }
+        for (at, on, command) in std::mem::take(&mut self.round.undo).into_iter().rev() {
+            if !self.undo(at, on, command)? {
+                self.round.undo.insert(0, (at, on, command));
+                sleep(Duration::from_secs(1));
+            }
+        }
+        Ok(())
+    }
+
+    /// A node and its status, unless all are healthy and a new commit reaches them.
+    fn problem(&self) -> Result<Option<(u32, String)>> {
+        let mut problems = Vec::new();
+        for id in self.servers() {
+            match self.ask(id, "status")? {
+                (0, status) if !status.contains("PAUSED") => {}
+                (_, status) if advice(&status).is_some() => return Ok(Some((id, status))),
+                (_, status) => problems.push((id, status)),
+            }
+        }
+        if !self.round.undo.is_empty() || self.round.drill.is_some() {
+            problems.push((1, format!("these commands fail: {:?}", self.round.undo)));
+        }
+        if problems.is_empty()
+            && let Err(failure) = self.all_follow()
+        {
+            problems.push((1, format!("{failure}\n{}", self.ask(self.primary(), "status")?.1)));
+        }
+        Ok(problems.into_iter().next())
+    }
+
+    fn all_follow(&self) -> Result<()> {
+        let since_ns = now_ns();
+        let ack = wait_for("a client commits", REPLAYED_AT_MOST, || {
+            Ok(self.ledger().last().filter(|ack| ack.sent_ns > since_ns))
+        })?;
+        let sql =
+            format!("SELECT EXISTS (SELECT FROM written WHERE (client, seq) = {:?})", ack.key);
+        self.servers().into_iter().try_for_each(|id| {
+            let has_it = || Ok(self.node(id).session()?.is_true(&sql)?.then_some(()));
+            wait_for(&format!("node {id} has a new commit"), REPLAYED_AT_MOST, has_it)
+                .map_err(|failure| Failure::new(format!("status finds no problem, but {failure}")))
+        })
+    }
+}

@@ -1,0 +1,126 @@
+//! What the manual promises, apart from the effects of commands.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::layout::shell;
+use super::{Loss, Soak, fault};
+use crate::chaos::{Mode, verdict};
+use crate::check::SOON;
+use crate::clock::now_ns;
+use crate::{Result, wait_for};
+
+/// `status` may be wrong while pgraft waits for a server that hangs.
+const WRONG_AT_MOST: Duration = Duration::from_secs(15);
+/// The settings from the files, without those that pgraft manages.
+const SETTINGS: &str = "SELECT name, reset_val FROM pg_settings WHERE source = 'configuration file' \
+    AND name !~ '^(primary_|sync|recovery_min|pgraft)' AND name !~ '(timeout|search_path)$'";
+
+impl Soak<'_> {
+    /// The modes, targets and contents of the files that the node keeps.
+    fn own_files(&self, id: u32) -> String {
+        let files = self.story.lines("keeps").join(" ");
+        let list = format!(
+            "find PG_VERSION {files} ! -type d -printf '%p %y %m %l\\n' | sort; \
+             find -L PG_VERSION {files} -type f -exec cksum {{}} + | sort"
+        );
+        let list = shell(self.node(id), &list).unwrap_or_else(|failure| failure.to_string());
+        list.lines().filter(|line| !line.contains("PG_VERSION")).flat_map(|it| [it, "\n"]).collect()
+    }
+
+    /// Takes note of what has to stay as it is.
+    pub(super) fn remember(&mut self) -> Result<()> {
+        for id in self.servers() {
+            self.files.insert(id, self.own_files(id));
+            for row in self.node(id).session()?.rows(SETTINGS)? {
+                let [name, value] = [0, 1].map(|at| row[at].clone().unwrap_or_default());
+                self.settings.insert((id, name), value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether `status` says that commits wait for standbys.
+    pub(super) fn mode(&self) -> Result<Mode> {
+        let status = self.ask(self.primary(), "status")?.1;
+        let is_off =
+            status.lines().any(|it| it.starts_with("cluster ") && it.contains("asynchronous"));
+        Ok(if is_off { Mode::Async } else { Mode::Quorum })
+    }
+
+    /// Compares the first line of `status` with what the clients can do.
+    pub(super) fn check_verdict(&self, at: u32) -> Result<()> {
+        let (began, site) = (Instant::now(), self.site(at));
+        // No client writes at the site of a drill.
+        while self.round.drill.is_none_or(|id| !site.contains(&id)) {
+            let since_ns = now_ns();
+            let status = self.ask(at, "status")?.1;
+            sleep(Duration::from_millis(200));
+            let writes =
+                |id: &u32| self.ledger().last_of(*id).is_some_and(|it| it.sent_ns > since_ns);
+            let writer = site.iter().copied().find(writes);
+            let is_right = match status.lines().next().unwrap_or_default() {
+                line if line.starts_with("NO WRITES") => writer.is_none(),
+                line if line.starts_with("Writes OK") => {
+                    writer.is_some_and(|id| line.starts_with(&format!("Writes OK on node{id}")))
+                }
+                _ => true,
+            };
+            if is_right {
+                break;
+            } else if began.elapsed() > WRONG_AT_MOST {
+                let what = format!("clients write on {writer:?}, and node {at} says:\n{status}");
+                return fault("the first line of status is wrong", what);
+            }
+        }
+        Ok(())
+    }
+
+    /// The checks of a cluster that has healed. Returns whether commits are lost.
+    pub(super) fn judge(&mut self) -> Result<bool> {
+        let found = self.ledger().compare(self.node(self.primary()))?;
+        self.note(&format!("healthy; node{} is the primary; {found}", self.primary()));
+        verdict::check_one_history(&found)?;
+        if self.round.loss != Loss::Any {
+            let mode = if self.round.changes_mode { Mode::Async } else { self.round.mode };
+            verdict::check_loss(&found, mode, self.round.loss == Loss::OfCrash, true)?;
+        }
+        verdict::check_logs(self.cluster).or_else(|it| fault("a server has crashed", it))?;
+        let copies = self.servers().iter().map(|id| self.node(*id).ramd_did("clone", "")).sum();
+        let may_rewind = !["socket-in-data-directory", "fifo"].iter().any(|it| self.story.has(it));
+        if copies > self.copies && may_rewind && self.round.steps == 1 && !self.round.replaces_data
+        {
+            return fault("a server was copied without need", "see the history of ramd");
+        }
+        self.copies = copies;
+        self.servers().into_iter().try_for_each(|id| self.check_node(id))?;
+        Ok(!found.lost.is_empty())
+    }
+
+    fn check_node(&self, id: u32) -> Result<()> {
+        let (files, before) = (self.own_files(id), &self.files[&id]);
+        if files != *before {
+            return fault(
+                "a node has lost own files",
+                format!("node {id}:\n{before}is now\n{files}"),
+            );
+        }
+        let wrong = || -> Result<Option<String>> {
+            let mut session = self.node(id).session()?;
+            let rows = session.rows("SELECT name, reset_val FROM pg_settings")?;
+            for ((_, name), value) in self.settings.iter().filter(|((node, _), _)| *node == id) {
+                let now = rows.iter().find(|row| row[0].as_ref() == Some(name));
+                let now = now.and_then(|row| row[1].as_ref());
+                if now != Some(value) {
+                    return Ok(Some(format!("{name} is {now:?}, and not {value:?}")));
+                }
+            }
+            let mut holds = self.story.lines("holds").into_iter();
+            Ok(holds.find(|sql| !session.is_true(sql).unwrap_or(false)).map(str::to_owned))
+        };
+        match wait_for("", SOON / 2, || Ok(wrong()?.is_none().then_some(()))) {
+            Ok(()) => Ok(()),
+            Err(_) => fault("a setting or an object is lost", format!("node {id}: {:?}", wrong())),
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! The steps besides commands of `pgraftctl`: faults, other programs, and procedures of the manual.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use super::layout::shell;
+use super::story::{Action, Step};
+use super::{Loss, Soak, archive, fault};
+use crate::chaos::{Fault, strike};
+use crate::clock::now_ns;
+use crate::random::Random;
+use crate::{Install, Result, Stop, wait_for};
+
+/// How long an interruption waits for a repair.
+const REPAIR_AT_MOST: Duration = Duration::from_secs(3);
+const FAILOVER_AT_MOST: Duration = Duration::from_secs(20);
+
+/// Commands in the data directory, and whether they may lose commits in asynchronous mode.
+pub(super) const BEHIND_ITS_BACK: [(&str, bool); 7] = [
+    ("pg_ctl -D . -t 10 stop -m fast", false),
+    ("pg_ctl -D . -t 10 stop -m immediate", true),
+    ("pg_ctl -D \"$PWD\" -t 10 -l ../postgres.log restart", false),
+    ("pg_ctl -D \"$PWD\" -t 10 -l ../postgres.log start", false),
+    ("pg_ctl -D . reload", false),
+    ("pg_ctl -D . -t 5 promote", false),
+    ("pg_ctl -D . logrotate", false),
+];
+
+/// The faults of `make chaos` that need no test to start a server.
+pub(super) const FAULTS: [(Fault, &str); 28] = [
+    (Fault::KillPostmaster, "kill -KILL $POSTMASTER"),
+    (Fault::KillWorker, "kill -KILL $PGRAFT_WORKER"),
+    (Fault::KillAll, "pkill -KILL postgres"),
+    (Fault::KillAll, "pkill -KILL postgres"),
+    (Fault::StopPostmaster, "kill -STOP $POSTMASTER"),
+    (Fault::StopWorker, "kill -STOP $PGRAFT_WORKER"),
+    (Fault::StopBackends, "kill -STOP $SOME_BACKENDS"),
+    (Fault::StopAll, "pkill -STOP postgres"),
+    (Fault::PauseMachine, "# the hypervisor pauses the machine"),
+    (Fault::Isolate, "iptables -A INPUT -s $NODES -j DROP; iptables -A OUTPUT -d $NODES -j DROP"),
+    (Fault::Isolate, "iptables -A INPUT -s $NODES -j DROP; iptables -A OUTPUT -d $NODES -j DROP"),
+    (Fault::CutOut, "iptables -A OUTPUT -d $NODES -j DROP"),
+    (Fault::CutIn, "iptables -A INPUT -s $NODES -j DROP"),
+    (Fault::CutFromOne, "iptables -A INPUT -s $ONE -j DROP; iptables -A OUTPUT -d $ONE -j DROP"),
+    (Fault::Flap, "# the network fails five times for 150 ms"),
+    (Fault::DiskFull, "# the disk of raft_data_dir is full"),
+    (Fault::DiskHangs, "# the disk of raft_data_dir hangs"),
+    (Fault::WalFull, "# the disk of pg_wal is full"),
+    (Fault::WalHangs, "# the disk of pg_wal hangs"),
+    (Fault::ReplayHangs, "kill -STOP $STARTUP_PROCESS"),
+    (Fault::PauseReplay, "psql -c 'SELECT pg_wal_replay_pause()'"),
+    (Fault::ArchiveHangs, "# the WAL archive hangs"),
+    (Fault::StopHangs, "kill -STOP $AN_AUXILIARY_PROCESS; pg_ctl stop -W"),
+    (Fault::StopSmart, "pg_ctl stop -W -m smart"),
+    (Fault::StopFast, "pg_ctl stop -W"),
+    (Fault::ResetNames, "psql -c 'ALTER SYSTEM RESET synchronous_standby_names'; pg_ctl reload"),
+    (Fault::ResetAll, "psql -c 'ALTER SYSTEM RESET ALL'; pg_ctl reload"),
+    (Fault::Transfer, "psql -c \"SELECT pgraft_transfer_leadership($ID)\""),
+];
+
+impl Soak<'_> {
+    pub(super) fn take(&mut self, step: &Step) -> Result<()> {
+        let (id, random) = (self.resolve(step.on), &mut Random::new(step.details));
+        match step.action {
+            Action::Command(command, manner, at) => {
+                return self.type_command(command, manner, [self.resolve(at), id], random);
+            }
+            Action::AlterSystem => return self.alter_system(id, random),
+            Action::Drill => return self.drill(random),
+            Action::Upgrade => return self.upgrade(),
+            Action::Disaster => self.disaster(id)?,
+            Action::TrustDoctor => self.trust_doctor()?,
+            Action::Shell(command, may_lose) => {
+                self.say(id, command);
+                self.allow_loss(may_lose);
+                // A server that pg_ctl starts needs the network of its machine.
+                let node = self.node(id);
+                let output = node.in_namespace(|| shell(node, &format!("{command} || true")))?;
+                self.note(output.unwrap_or_default().lines().last().unwrap_or_default());
+            }
+            Action::Fault(fault, command) => {
+                self.say(id, command);
+                self.allow_loss(!fault.is_planned());
+                if fault == Fault::ResetAll {
+                    self.settings.retain(|(node, _), _| *node != id);
+                }
+                let primary = self.primary();
+                // The processes of the fault may have ended.
+                let _ = strike::strike(self.cluster, fault, id, primary, random);
+            }
+            Action::Shutdown => {
+                self.say(id, "shutdown now");
+                self.allow_loss(!self.round.is_calm);
+                self.ramds.remove(&id).map(|mut ramd| ramd.terminate()).transpose()?;
+                let node = self.cluster.node_mut(id);
+                node.begin_stop(Stop::Fast);
+                let _ = wait_for("", REPAIR_AT_MOST * 3, || Ok((!node.is_running()).then_some(())));
+                let is_killed = node.is_running();
+                node.kill_all();
+                self.allow_loss(is_killed);
+            }
+            Action::KillMachine => self.kill_machines(&[id]),
+            Action::PowerCut => self.kill_machines(&self.servers()),
+            Action::KillRamd => self.kill_ramd(id),
+            Action::InterruptRepair => self.interrupt_repair(id, random)?,
+            Action::LoseLink => self.lose_link()?,
+            Action::ArchiveRefuses => {
+                self.say(id, "chmod a-w $ARCHIVE; psql -c 'SELECT pg_switch_wal()'");
+                archive::set_refusing(self.cluster, true)?;
+                strike::begin(self.node(self.primary()), &["SELECT pg_switch_wal()"]);
+            }
+        }
+        self.round.is_calm = false;
+        Ok(())
+    }
+
+    fn allow_loss(&mut self, may_lose: bool) {
+        self.round.loss = self.round.loss.max(if may_lose { Loss::OfCrash } else { Loss::None });
+    }
+
+    fn kill_ramd(&mut self, id: u32) {
+        self.say(id, "pkill -KILL ramd");
+        self.ramds.remove(&id);
+    }
+
+    fn kill_machines(&mut self, ids: &[u32]) {
+        self.allow_loss(true);
+        for id in ids {
+            self.say(*id, "poweroff --force");
+            self.ramds.remove(id);
+            self.round.running.retain(|typed| typed.at != *id);
+        }
+        self.cluster.kill_together(ids);
+    }
+
+    fn lose_link(&mut self) -> Result<()> {
+        if let Some(witness) = self.story.layout.witness {
+            self.say(witness, "poweroff --force");
+            self.cluster.node_mut(witness).kill_all();
+        }
+        for id in self.other_site(self.primary()) {
+            self.say(id, "# the link to the other site is cut");
+            self.other_site(id).into_iter().try_for_each(|it| self.cluster.cut_both(id, it))?;
+        }
+        Ok(())
+    }
+
+    fn interrupt_repair(&mut self, any: u32, random: &mut Random) -> Result<()> {
+        self.end_faults()?;
+        let is_repaired = |id: &u32| {
+            let text = self.node(*id).ramd_state_file();
+            ["rewinding", "configuring", "replacing", "basebackup"]
+                .iter()
+                .any(|it| text.contains(it))
+        };
+        let found =
+            wait_for("", REPAIR_AT_MOST, || Ok(self.servers().into_iter().find(is_repaired)));
+        sleep(Duration::from_millis(random.scaled(0, 500)));
+        self.kill_ramd(found.unwrap_or(any));
+        Ok(())
+    }
+
+    fn alter_system(&mut self, id: u32, random: &mut Random) -> Result<()> {
+        let (name, value) = random.pick(&[
+            ("cpu_tuple_cost", "0.02"),
+            ("log_min_duration_statement", "9000"),
+            ("syslog_ident", "a''b \\ c # d"),
+        ]);
+        let sql = format!("ALTER SYSTEM SET {name} = '{value}'");
+        self.say(id, &format!("psql -c \"{sql}\"; pg_ctl reload"));
+        let key = (id, name.to_owned());
+        self.settings.remove(&key);
+        // A fault may block it, or a repair may have read the file already.
+        if !self.round.is_calm || self.round.steps > 0 {
+            strike::begin(self.node(id), &[&sql, "SELECT pg_reload_conf()"]);
+        } else if self.node(id).session()?.run(&sql).is_ok() {
+            self.node(id).reload();
+            self.settings.insert(key, value.replace("''", "'"));
+        }
+        Ok(())
+    }
+
+    fn trust_doctor(&mut self) -> Result<()> {
+        let primary = self.primary();
+        self.say(primary, "pgraftctl doctor");
+        let (code, text) = self.ask(primary, "doctor")?;
+        self.note(&format!("{code} from doctor: {:.200}", text.replace('\n', " ")));
+        self.kill_machines(&[primary]);
+        let since_ns = now_ns();
+        let next = || Ok(self.ledger().first_elsewhere(since_ns, primary));
+        if code == 0 && wait_for("", FAILOVER_AT_MOST, next).is_err() {
+            let status = self.ask(
+                self.site(primary).into_iter().find(|id| *id != primary).unwrap_or(primary),
+                "status",
+            )?;
+            return fault("doctor has overlooked why a failover fails", status.1);
+        }
+        Ok(())
+    }
+
+    /// "The primary site is lost" in second-site.md, or "A majority is lost" in lost.md.
+    fn disaster(&mut self, survivor: u32) -> Result<()> {
+        let (own, other) = (self.site(self.primary()), self.other_site(self.primary()));
+        self.round.replaces_data = true;
+        if let Some(&at) = other.first() {
+            self.kill_machines(&own);
+            return self.insist(at, "site promote --force");
+        }
+        let mut lost = Vec::from_iter(own.into_iter().filter(|id| *id != survivor));
+        self.kill_machines(&lost);
+        self.lose_link()?;
+        lost.extend(self.story.layout.witness);
+        let ids = Vec::from_iter(lost.iter().map(u32::to_string)).join(",");
+        self.round.undo.extend(lost.iter().map(|id| (survivor, *id, "join ID ADDRESS")));
+        self.insist(survivor, &format!("recover --give-up {ids} --to {survivor}"))
+    }
+
+    /// "A drill" in second-site.md. The next steps of the round happen during the drill.
+    fn drill(&mut self, random: &mut Random) -> Result<()> {
+        let (own, other) = (self.primary(), self.other_site(self.primary()));
+        self.writers.iter().for_each(|writers| writers.avoid(&other));
+        let at = random.pick(&other);
+        self.insist(at, "site detach")?;
+        self.insist(own, "site detach")?;
+        let loss = self.round.loss;
+        self.insist(at, "site promote --force")?;
+        (self.round.loss, self.round.drill, self.round.replaces_data) = (loss, Some(at), true);
+        Ok(())
+    }
+
+    /// "pgraft" in upgrades.md. Each machine gets the programs of the new installation.
+    fn upgrade(&mut self) -> Result<()> {
+        let install =
+            Install::find_at(self.story.layout.install.as_deref(), &self.node(1).account)?;
+        for id in self.servers().into_iter().rev().chain(self.story.layout.witness) {
+            self.say(id, "apt install ./*pgraft*.deb");
+            self.cluster.node_mut(id).install = install.clone();
+            if let Some(mut ramd) = self.ramds.remove(&id) {
+                ramd.terminate()?;
+                self.configure_ramd(id)?;
+            } else {
+                self.cluster.node_mut(id).kill_all();
+            }
+            self.start_machines()?;
+        }
+        for site in &self.story.layout.sites {
+            self.node(site[0]).await_healthy_cluster()?;
+            self.insist(site[0], "restart --all")?;
+        }
+        self.heal()?;
+        self.say(self.primary(), "psql -c 'ALTER EXTENSION pgraft UPDATE'");
+        Ok(self.node(self.primary()).session()?.run("ALTER EXTENSION pgraft UPDATE")?)
+    }
+}
