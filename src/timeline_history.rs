@@ -36,9 +36,9 @@ pub fn of_file_name(name: &str) -> Option<u32> {
 }
 
 /// The content of a placeholder. Barman refuses a file without a switch. This one lies before all
-/// WAL, so no server follows it.
-pub fn placeholder(timeline: u32, taken: u32) -> String {
-    format!("{MARK}\n1\t0/1\ttimeline {timeline} was never used; a promotion took {taken}\n")
+/// WAL, so no server follows it. An archive may get it again, and accepts only the same content.
+pub fn placeholder(timeline: u32) -> String {
+    format!("{MARK}\n1\t0/1\ttimeline {timeline} was never used\n")
 }
 
 /// Whether this is the content of a placeholder.
@@ -113,7 +113,7 @@ mod tests {
         let want = want.map(|(timeline, ends)| Switch { timeline, ends });
         assert_eq!(parse(text), Some(want.to_vec()));
         assert_eq!(parse(""), Some(vec![]));
-        assert_eq!(parse(&placeholder(2, 5)), Some(vec![Switch { timeline: 1, ends: 1 }]));
+        assert_eq!(parse(&placeholder(2)), Some(vec![Switch { timeline: 1, ends: 1 }]));
     }
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn placeholders_above_the_newest_timeline_are_stray() {
-        assert!(is_placeholder(&placeholder(2, 3)));
+        assert!(is_placeholder(&placeholder(2)));
         assert!(!is_placeholder("1\t0/1\tx"));
         assert_eq!(stray(&[(2, true), (3, true)], 1), [2, 3]);
         assert_eq!(stray(&[(2, true), (3, false), (4, true)], 1), [4]);

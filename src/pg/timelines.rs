@@ -37,7 +37,7 @@ pub(super) fn prepare_promotion(current: u32, wanted: u32) -> Result<(), String>
         fs::remove_file(&path)
             .map_err(|error| format!("could not remove file \"{}\": {error}", path.display()))?;
     }
-    create_placeholders(&timeline_history::gaps(&files, current, wanted), wanted)
+    create_placeholders(&timeline_history::gaps(&files, current, wanted))
 }
 
 /// Creates the missing placeholders between `timeline` and its parent, and returns all placeholders
@@ -47,14 +47,17 @@ pub(super) fn complete(timeline: u32) -> Result<Vec<u32>, String> {
     let parent = history(timeline).and_then(|history| Some(history.last()?.timeline));
     let mut files = files(&folder()).map_err(|error| error.to_string())?;
     let gaps = timeline_history::gaps(&files, parent.unwrap_or(timeline), timeline);
-    create_placeholders(&gaps, timeline)?;
+    create_placeholders(&gaps)?;
     files.retain(|&(number, is_placeholder)| is_placeholder && number < timeline);
     Ok(files.into_iter().map(|(number, _)| number).chain(gaps).collect())
 }
 
-fn create_placeholders(timelines: &[u32], taken: u32) -> Result<(), String> {
+fn create_placeholders(timelines: &[u32]) -> Result<(), String> {
     timelines.iter().try_for_each(|&timeline| {
-        let text = timeline_history::placeholder(timeline, taken);
+        // A rewind leaves the mark of a drill's placeholder, which another archive may have got.
+        let done = format!("archive_status/{}.done", timeline_history::file_name(timeline));
+        let _ = fs::remove_file(folder().join(done)); // it does not exist otherwise
+        let text = timeline_history::placeholder(timeline);
         replace_file(&path(timeline), &text, 0o600).map_err(|error| error.to_string())
     })
 }

@@ -346,6 +346,38 @@ fn the_archive_of_a_drill_does_not_keep_the_site_from_following() {
 }
 
 #[test]
+fn a_move_after_a_drill_gives_a_new_archive_all_timelines() {
+    with_sites(
+        "drill-move",
+        Options { postgresql: ARCHIVE.to_owned(), ..alone() },
+        |east, west| {
+            let archive = west.cluster.make_folder("archive")?;
+            east.cluster.make_folder("archive")?;
+            let placeholder = archive.join("00000002.history");
+            let is_archived = || Ok(placeholder.exists().then_some(()));
+            west.first().change(&["site", "detach", "--yes"])?;
+            east.first().change(&["site", "detach", "--yes"])?;
+            west.first().change(FORCE)?;
+            wait_for("the drill is archived", SOON, is_archived)?;
+            await_value(
+                west.first(),
+                "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name ~ 'ready'",
+                "0",
+            )?;
+            let server = east.first().pg_address();
+            west.first().change(&["site", "demote", "--follow", &server, "--force", "--yes"])?;
+            east.write(1)?;
+            west.has("1")?;
+            std::fs::rename(&archive, archive.with_extension("drill")).expect("a new archive");
+            west.cluster.make_folder("archive")?;
+            west.first().await_healthy_cluster()?;
+            west.first().change(PROMOTE)?;
+            wait_for("a restore finds the new timeline", SOON, is_archived)
+        },
+    );
+}
+
+#[test]
 fn of_two_promotions_at_once_at_most_one_succeeds() {
     with_sites("race", alone(), |east, west| {
         let own = east.first().pg_address();

@@ -271,6 +271,11 @@ impl Reconciler {
         if self.trends.is_working() {
             (self.unusable_data, self.last_method) = (None, None);
         }
+        // The repair after a switchover is no repetition of the last one.
+        let is_primary = self.trends.is_working() && snapshot.primary_id() == snapshot.node_id;
+        if is_primary {
+            self.rejoin_backoff.reset();
+        }
         if self.trends.is_stable(snapshot) {
             self.start_backoff.reset();
             self.rejoin_backoff.reset();

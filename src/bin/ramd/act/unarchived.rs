@@ -69,7 +69,7 @@ fn keep_file(wal: &Path, kept: &Path, name: &str) -> Result<()> {
 
 /// Whether another file with this name serves as well: the placeholder of an unused timeline, or
 /// the last segment of a timeline, whose WAL is also in the first segment of the next one.
-fn is_dispensable(wal: &Path, name: &str) -> bool {
+pub fn is_dispensable(wal: &Path, name: &str) -> bool {
     let text = || fs::read_to_string(wal.join(name)).unwrap_or_default();
     name.ends_with(".partial") || (name.ends_with(".history") && is_placeholder(&text()))
 }

@@ -143,7 +143,8 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
     found.extend(certificates(api));
     let kept = unarchived::directory(daemon);
-    if let Ok([first, ..]) = unarchived::waiting(&kept).as_deref() {
+    let mut waiting = unarchived::waiting(&kept).into_iter().flatten();
+    if let Some(first) = waiting.find(|name| !unarchived::is_dispensable(&kept, name)) {
         let problem =
             format!("the archive may lack WAL from {first} on, which ramd keeps in {kept:?}");
         let advice =

@@ -1,6 +1,7 @@
 //! The part of the doctor that finds what would make the next start, rewind or copy fail.
 
 use std::fs;
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,6 +27,10 @@ const MISSING_PRIVILEGES: &str = "\
         WHERE NOT has_function_privilege(name, 'EXECUTE') \
         UNION ALL SELECT 'CHECKPOINT' WHERE NOT pg_has_role('pg_checkpoint', 'USAGE')) missing";
 
+/// The tar format has 99 bytes for the target of a link. A copy adds a directory to the location.
+const LONG_LOCATION: &str = "SELECT location FROM pg_tablespace, pg_tablespace_location(oid) location \
+    WHERE octet_length(location) > 99";
+
 pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
     let value = |sql| first_value(query(&Target::local(daemon).ok()?, sql, TIMEOUT).ok()?);
     let privileges = value(MISSING_PRIVILEGES).map(|missing| {
@@ -35,7 +40,26 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
     });
     let bytes = value("SELECT pg_tablespace_size('pg_default')").and_then(|it| it.parse().ok());
     let copy = no_copy(server.data(), bytes.unwrap_or(0)).filter(|_| server.has_data());
-    [privileges, copy, missing_library(daemon, server)].into_iter().flatten().collect()
+    let tablespace = value(LONG_LOCATION).map(|location| {
+        let problem = format!("pg_basebackup cannot copy this server: {location:?} is too long");
+        Finding::new(problem, "Move the tablespace to a path of at most 70 bytes.")
+    });
+    let library = missing_library(daemon, server);
+    [privileges, copy, tablespace, special_file(server.data()), library]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// `pg_rewind` takes a socket or a pipe of its source for a file, and cannot read it.
+fn special_file(data: &Path) -> Option<Finding> {
+    let is_special = |kind: fs::FileType| kind.is_socket() || kind.is_fifo();
+    let mut entries = fs::read_dir(data).ok()?.flatten();
+    let path = entries.find(|entry| entry.file_type().is_ok_and(is_special))?.path();
+    Some(Finding::new(
+        format!("a former primary would need a copy, because pg_rewind cannot read {path:?}"),
+        "Keep sockets and pipes outside the data directory.",
+    ))
 }
 
 /// A copy is made beside the data directory, and then renamed.
@@ -84,5 +108,13 @@ mod tests {
         assert_eq!(no_copy(&data, 1), None);
         assert!(no_copy(&data, u64::MAX).unwrap().problem.ends_with("are free"));
         assert!(no_copy(Path::new("/proc"), 1).unwrap().problem.ends_with("a mount point"));
+    }
+
+    #[test]
+    fn a_socket_in_the_data_directory_is_found() {
+        let data = tempfile::tempdir().unwrap();
+        assert_eq!(special_file(data.path()), None);
+        let _socket = std::os::unix::net::UnixListener::bind(data.path().join(".s")).unwrap();
+        assert!(special_file(data.path()).unwrap().problem.ends_with("/.s\""));
     }
 }

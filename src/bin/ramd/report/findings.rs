@@ -73,10 +73,15 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             add(&problem, &command(member));
         } else if member.failover_slots < slots && obstacle(member).is_none() {
             let Member { name, failover_slots, .. } = member;
-            add(
-                &format!("{name} has only {failover_slots} of {slots} failover slots ready"),
-                "pgraftctl doctor",
-            );
+            let problem =
+                format!("{name} has only {failover_slots} of {slots} failover slots ready");
+            match member.roles.replicate_from.as_deref().unwrap_or("primary") {
+                "primary" => add(&problem, "pgraftctl doctor"),
+                _ => add(
+                    &format!("{problem}, because they are not copied to a cascading standby"),
+                    &format!("pgraftctl node {name} --failover-priority 0"),
+                ),
+            }
         }
     }
     for member in &cluster.members {
