@@ -42,7 +42,7 @@ pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &m
     }
     let (present, names) =
         (&server.settings.synchronous_standby_names, synchronous_standby_names(wanted));
-    if *present == names || (wanted.needed == 0 && !present.contains("pgraft_")) {
+    if *present == names || are_of_operator(wanted, present) {
         return;
     }
     if server.synchronous.may_change {
@@ -51,6 +51,10 @@ pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &m
     } else {
         to_do.check_soon = true;
     }
+}
+
+fn are_of_operator(wanted: &SynchronousStandbys, names: &str) -> bool {
+    wanted.needed == 0 && !names.is_empty() && !names.contains("pgraft_")
 }
 
 /// The last change of the setting. Until a WAL sender has applied it, a standby that the log does
@@ -100,9 +104,10 @@ impl Confirmation {
             to_do.actions.push(Action::RequireStandbys(0));
         }
         let is_changing = is_changing && !bugs::on(Bug::NamesStillChanging);
-        let is_set = server.settings.synchronous_standby_names == synchronous_standby_names(wanted)
-            && !is_changing;
-        if !is_set || server.synchronous.is_active != (needed > 0) {
+        let names = &server.settings.synchronous_standby_names;
+        let stay = are_of_operator(wanted, names);
+        let is_set = (stay || *names == synchronous_standby_names(wanted)) && !is_changing;
+        if !is_set || !(stay || server.synchronous.is_active == (needed > 0)) {
             (self.in_force_since_ns, self.lsn, self.is_confirmed) = (None, None, false);
             // The checkpointer is about to activate it.
             to_do.check_now |= is_set || is_changing;

@@ -26,7 +26,7 @@ use crate::model::state::KnownMember;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, query};
-use crate::report::forecast::{Severity, of as consequences};
+use crate::report::forecast::{Severity, of as consequences, without_primary};
 use crate::report::status::Status;
 use crate::report::successor::obstacle;
 
@@ -225,6 +225,7 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
     let mut found = Vec::new();
     let able = cluster.members.iter().filter(|it| obstacle(it).is_none());
     for next in able.filter(|it| facts.servers.contains_key(&it.id)) {
+        found.extend(without_primary(&cluster, next, api.daemon.pgraft_in_force().spans_zones));
         for (severity, finding) in consequences(&cluster, &facts, next) {
             if severity > Severity::Expected && !found.contains(&finding) {
                 found.push(finding);

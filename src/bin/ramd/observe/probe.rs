@@ -34,8 +34,12 @@ const SQL: &str = "\
       (SELECT 'database ' || quote_ident(datname) FROM pg_database WHERE oid = setdatabase), \
       CASE WHEN setrole = 0 AND setdatabase = 0 THEN 'all roles' END) \
       ORDER BY setdatabase, setrole) FROM pg_db_role_setting, unnest(setconfig) AS setting \
-      WHERE setting ~* '^synchronous_commit=(off|local|false|no|0)$') \
-    FROM (SELECT pg_is_in_recovery() AS r, EXISTS \
+      WHERE setting ~* '^synchronous_commit=(off|local|false|no|0)$'), \
+    NOT r AND names !~ '^$|pgraft_' AND current_setting('synchronous_commit') !~ 'off|local' \
+      AND coalesce(substring(names FROM '([0-9]+) *[(]')::numeric, 1) > \
+        (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')) \
+    FROM (SELECT current_setting('synchronous_standby_names') AS names, \
+      pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
     SELECT application_name, state, sync_state, replay_lsn, \
       pid IN (SELECT active_pid FROM pg_replication_slots WHERE slot_name = application_name) \
@@ -76,6 +80,7 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         pending_restart: text(10)? == "t",
         lacks_pgraft: text(11)? == "t",
         waivers: text(12).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default(),
+        lacks_own_standbys: text(13) == Some("t"),
         standbys: standbys.iter().filter_map(standby).collect(),
     })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
-use crate::model::member::Member;
+use crate::model::member::{Member, RoleValues};
 
 /// What a server has said about itself.
 #[derive(Clone, Debug, Default)]
@@ -94,10 +94,57 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
     found
 }
 
+/// Whether commits on `next` would wait for the present primary, if that is lost. `spans_zones`:
+/// only standbys in other zones confirm commits.
+pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> Option<Finding> {
+    let needed = cluster.standbys_needed.filter(|_| cluster.is_strict)? as usize;
+    let confirms = |it: &&Member| {
+        let RoleValues { synchronous, apply_delay_ms, replicate_from, zone, .. } = &it.roles;
+        (it.id != next.id && *synchronous != Some(false))
+            && (apply_delay_ms.is_none() && replicate_from.is_none())
+            && (!spans_zones || zone.is_some() && *zone != next.roles.zone)
+    };
+    let able = Vec::from_iter(cluster.members.iter().filter(confirms));
+    let primary = able.iter().find(|it| Some(it.id) == cluster.primary_id)?;
+    (able.len() <= needed).then(|| {
+        Finding::new(
+            format!("after a failover to {}, commits would wait for {}", next.name, primary.name),
+            "Let another standby confirm commits, or set synchronous_mode_strict = false.",
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::Severity::{Expected, Loss, Outage};
     use super::*;
+
+    #[test]
+    fn a_failover_needs_a_standby_that_confirms_besides_the_lost_primary() {
+        type Change = fn(&mut RoleValues);
+        let cases: [(Change, _, _); 5] = [
+            (|_| {}, false, false),
+            (|roles| roles.synchronous = Some(false), false, true),
+            (|roles| roles.apply_delay_ms = Some(1), false, true),
+            (|roles| roles.zone = Some("1".into()), true, false),
+            (|roles| roles.zone = Some("2".into()), true, true),
+        ];
+        for (at, (change, spans_zones, waits)) in cases.into_iter().enumerate() {
+            let mut members = [1, 2, 3].map(|id| Member { id, ..Member::default() });
+            members.iter_mut().for_each(|it| it.roles.zone = Some(it.id.to_string()));
+            change(&mut members[2].roles);
+            let (members, primary_id, standbys_needed) = (members.into(), Some(1), Some(1));
+            let cluster = Cluster {
+                members,
+                primary_id,
+                standbys_needed,
+                is_strict: true,
+                ..Cluster::default()
+            };
+            let found = without_primary(&cluster, &cluster.members[1], spans_zones);
+            assert_eq!(found.is_some(), waits, "case {at}");
+        }
+    }
 
     #[test]
     fn a_consequence_is_an_outage_only_if_no_client_can_commit() {

@@ -225,7 +225,10 @@ fn site(status: &Status, change: SiteChange) -> Result<Plan, ApiError> {
 fn usable_page(status: &Status) -> Result<&Page, ApiError> {
     const HINT: &str = "Send the request to the ramd of another node.";
     let page = status.page();
-    let page = page.map_err(|why| ApiError::new(503, "unknown", why.to_string()).hint(HINT))?;
+    // A server that is down has no page, and says more than that.
+    let page = page.map_err(|why| {
+        ApiError::new(503, "unknown", status.server().err().unwrap_or(why).to_string()).hint(HINT)
+    })?;
     if !page.is_member() {
         let message = format!("this node is not a member of a cluster ({})", page.state.name());
         return Err(ApiError::new(409, "not_a_member", message));

@@ -35,10 +35,13 @@ impl RoleValues {
             return Err(ApiError::malformed("\"zone\" is too long, or has control characters"));
         }
         let source = match self.replicate_from.as_deref() {
-            Some(name) if Source::parse(name).is_none() => {
-                Some(find_member(page, name)?.id.to_string())
+            None => None,
+            Some(name)
+                if matches!(Source::parse(name), Some(Source::Primary | Source::Archive)) =>
+            {
+                Some(name.to_owned())
             }
-            other => other.map(str::to_owned),
+            Some(name) => Some(upstream(page, node, name)?.to_string()),
         };
         let arguments = [
             self.failover_priority.map(|priority| priority.to_string()),
@@ -51,6 +54,21 @@ impl RoleValues {
         let arguments = arguments.map(|value| literal(value.as_deref()));
         Ok(format!("SELECT pgraft_alter_node({node}, {})", arguments.join(", ")))
     }
+}
+
+/// The id of the member with this name, unless it gets its WAL through `node`.
+fn upstream(page: &Page, node: u32, name: &str) -> Result<u32, ApiError> {
+    let source = find_member(page, name)?.id;
+    let chain =
+        std::iter::successors(Some(source), |link| match page.standing(*link)?.roles.source {
+            Source::Node(next) => Some(next.get()),
+            Source::Primary | Source::Archive => None,
+        });
+    if chain.take(page.members.len()).all(|link| link != node) {
+        return Ok(source);
+    }
+    Err(ApiError::new(409, "refused", format!("node {node} cannot replicate from node {source}"))
+        .hint("Choose another server, which does not get its WAL through this one."))
 }
 
 /// The lines of `pgraftctl status` that say where commits are, and who has special roles.

@@ -23,6 +23,15 @@ impl Verdict {
                     command: findings::command(standby),
                 };
             }
+            if cluster.lacks_own_standbys {
+                let text = format!(
+                    "NO WRITES: commits on {} wait for the standbys in its \
+                     synchronous_standby_names",
+                    member.name
+                );
+                let node_id = Some(member.id);
+                return Verdict { writes: Writes::None, node_id, text, command: String::new() };
+            }
             return Verdict {
                 writes: Writes::Ok,
                 node_id: Some(member.id),
@@ -148,9 +157,13 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     }
     let failover = best(cluster, Occasion::Failover, ON_REQUEST).map(|standby| &standby.name);
     let failover = failover.map_or(String::new(), |to| format!("pgraftctl failover --to {to}"));
+    let is_all_down = cluster.members.iter().all(|member| !member.is_up());
     let why = match reason {
         _ if cluster.pause => {
             format!("{name}, the primary, is {}, and automatic failover is paused", primary.state)
+        }
+        "" if is_all_down => {
+            format!("{name}, the primary, is {}, and no standby runs", primary.state)
         }
         "" => format!("{name}, the primary, is {}; a standby takes over", primary.state),
         reason => reason.to_owned(),
@@ -158,6 +171,10 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     let awaited = pgraft.awaited_id.and_then(|id| cluster.member(id)).filter(is_stopped);
     let command = match (cluster.pause, primary.state, help) {
         _ if let Some(awaited) = awaited => findings::command(awaited),
+        (_, State::Stopped, _) if is_all_down && !primary.start_is_retried => {
+            findings::command(primary)
+        }
+        _ if is_all_down && stopped.is_some() => start(),
         (true, State::Stopped, _) | (_, State::Stopped, Help::Start) => findings::command(primary),
         // A stopped standby may have the commits that a failover would lose.
         (false, _, Help::Start) if stopped.is_some() => start(),
@@ -235,6 +252,19 @@ mod tests {
         assert_eq!(verdict(&dead, "").2, "pgraftctl failover --to db2");
         dead.members[0].state = State::Rejecting;
         assert_eq!(verdict(&dead, "").2, "", "it may restore a backup");
+    }
+
+    #[test]
+    fn no_standby_takes_over_if_all_servers_are_stopped() {
+        let (_, text, command) = verdict(&cluster([State::Stopped; 3]), "");
+        assert_eq!(text, "NO WRITES: db1, the primary, is stopped, and no standby runs");
+        assert_eq!(command, "pgraftctl start db1");
+    }
+
+    #[test]
+    fn commits_may_wait_for_standbys_that_the_administrator_has_named() {
+        let alone = Cluster { lacks_own_standbys: true, ..cluster([State::Running; 3]) };
+        assert_eq!(verdict(&alone, "").0, Writes::None);
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub fn back_up(cluster: &Cluster, primary: u32) -> Result<()> {
     let arguments = ["-d", &node.conninfo_to(node), "-X", "none", "-c", "fast", "--no-sync", "-D"];
     let folder = folder.display().to_string();
     let sql = "SELECT max(pg_tablespace_location(oid)) FROM pg_tablespace";
-    let location = node.session()?.value(sql)?.filter(|location| !location.is_empty());
+    let location = node.session()?.value(sql)?.filter(|location| location.starts_with('/'));
     let mapping = location.map(|location| format!("-T{location}={folder}-ts"));
     let arguments = arguments.into_iter().chain([folder.as_str()]).chain(mapping.as_deref());
     node.run_program("pg_basebackup", &Vec::from_iter(arguments)).map(drop)

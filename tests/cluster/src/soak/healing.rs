@@ -18,7 +18,7 @@ const ONLY_SHOW: [&str; 5] = ["status", "logs", "doctor", "history", "site statu
 
 /// The first command in the output of `status` that changes something.
 fn advice(status: &str) -> Option<&str> {
-    let commands = status.lines().filter_map(|line| line.rsplit_once(": pgraftctl "));
+    let commands = status.lines().filter_map(|line| line.rsplit_once(" pgraftctl "));
     let mut commands = commands.filter_map(|(_, rest)| rest.split(['#', ',', ';']).next());
     commands.find(|it| !ONLY_SHOW.iter().any(|shows| it.starts_with(shows))).map(str::trim)
 }

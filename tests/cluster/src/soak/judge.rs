@@ -87,7 +87,7 @@ impl Soak<'_> {
         }
         verdict::check_logs(self.cluster).or_else(|it| fault("a server has crashed", it))?;
         let copies = self.servers().iter().map(|id| self.node(*id).ramd_did("clone", "")).sum();
-        let may_rewind = !["socket-in-data-directory", "fifo"].iter().any(|it| self.story.has(it));
+        let may_rewind = !self.story.has("socket-in-data-directory");
         if copies > self.copies && may_rewind && self.round.steps == 1 && !self.round.replaces_data
         {
             return fault("a server was copied without need", "see the history of ramd");

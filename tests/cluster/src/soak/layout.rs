@@ -66,7 +66,8 @@ impl Layout {
         };
         let mut sites = vec![Vec::from_iter(1..=own), Vec::from_iter(own + 1..=own + other)];
         sites.retain(|site| !site.is_empty());
-        let major = random.pick(&[17, 18, 18, 19]);
+        // With 19, ramd has the libpq of Debian 12, which is too old for the proof of a site.
+        let major = random.pick(&[17, 18, 18, 19]).min(if other > 0 { 18 } else { 19 });
         let install = wishes.installs.iter().min_by_key(|(known, _)| known.abs_diff(major));
         let roles: &[&str] = match own {
             2 => &["", "node node2 --failover-priority 2"],

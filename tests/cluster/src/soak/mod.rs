@@ -31,7 +31,7 @@ use outside::Outside;
 use typing::Typed;
 
 const PACE: Pace =
-    Pace { pause: Duration::from_millis(20), pause_after_failure: Duration::from_millis(100) };
+    Pace { pause: Duration::from_millis(30), pause_after_failure: Duration::from_millis(100) };
 
 /// A broken promise. Its kind is the text before the first colon.
 fn fault<T>(kind: &str, details: impl Display) -> Result<T> {

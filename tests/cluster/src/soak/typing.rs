@@ -19,6 +19,7 @@ use crate::{Failure, Result, wait_for};
 
 /// A site may wait 120 s for its last primary.
 const COMMAND_AT_MOST: Duration = Duration::from_secs(150);
+const PATIENCE: Duration = Duration::from_secs(8);
 /// What a plan says if commits may be lost.
 const LOSES: [&str; 4] = ["replace node", " is lost", " are lost", "undone"];
 
@@ -117,7 +118,7 @@ impl Soak<'_> {
         loop {
             match self.change(at, line)? {
                 (0, _) => return Ok(()),
-                (_, text) if began.elapsed() > 2 * SOON => {
+                (_, text) if began.elapsed() > SOON => {
                     return fault("a command of the manual fails", format!("{line}: {text}"));
                 }
                 _ => sleep(Duration::from_secs(2)),
@@ -167,7 +168,7 @@ impl Soak<'_> {
                 let time = Duration::from_millis(random.scaled(20, 3000));
                 let typed = self.begin(at, &yes, &format!("  # Ctrl-C after {time:?}"))?;
                 sleep(time);
-                let _ = kill_process(Pid::from_child(&typed.child), Signal::INT); // it may have ended
+                let _ = kill_process(Pid::from_child(&typed.child), Signal::TERM); // it may have ended
                 self.finish(typed)?;
             }
             _ => {
@@ -211,6 +212,16 @@ impl Soak<'_> {
             let typed = self.begin(at, line, "")?;
             return self.finish(typed).map(drop);
         }
+        // A command may wait for the end of a fault.
+        if !self.round.is_calm {
+            let mut typed = self.begin(at, &format!("{line} --yes"), "")?;
+            let has_ended = || Ok(typed.child.try_wait().ok().flatten());
+            if wait_for("", PATIENCE, has_ended).is_ok() {
+                return self.finish(typed).map(drop);
+            }
+            self.round.running.push(typed);
+            return Ok(());
+        }
         let node = self.node(on);
         let inode = |path: PathBuf| fs::metadata(path).map(|it| it.ino()).ok();
         let (primary, postmaster, data) = (self.primary(), node.postmaster(), inode(node.data()));
@@ -218,13 +229,13 @@ impl Soak<'_> {
         let (code, text) = self.change(at, line)?;
         // The manual says that only the change itself tries a setting on a server.
         let is_on_trial = text.contains("taken back");
-        if self.round.is_calm && planned == 0 && code != 0 && !is_on_trial {
+        if planned == 0 && code != 0 && !is_on_trial {
             // The steps before it may have caused repairs, which a second dry run has to notice.
             if self.round.steps == 0 || self.ask(at, &format!("{line} --dry-run"))?.0 == 0 {
                 return fault("a command fails after its dry run", format!("{plan}\n{text}"));
             }
         }
-        if code != 0 || !self.round.is_calm {
+        if code != 0 {
             self.round.is_calm &= code != 3;
             return Ok(());
         }
