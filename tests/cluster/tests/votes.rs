@@ -104,7 +104,10 @@ fn a_witness_is_shown_and_has_neither_a_slot_nor_a_role() {
             }
             primary
                 .await_output(&["stop", "node2", "--dry-run"], "commits wait until it is back")?;
-            primary.await_output(&["doctor"], "No problems found.")?;
+            let waits = "after a failover to node2, commits would wait for node1";
+            primary.await_output(&["doctor"], waits)?;
+            let (_, findings) = primary.pgraftctl(&["doctor"])?;
+            expect(!findings.contains("node3"), || findings.clone())?;
 
             let metrics = http::get(
                 &format!("127.0.0.1:{}", witness.place.metrics_port.unwrap()),

@@ -28,8 +28,8 @@ const MISSING_PRIVILEGES: &str = "\
         UNION ALL SELECT 'CHECKPOINT' WHERE NOT pg_has_role('pg_checkpoint', 'USAGE')) missing";
 
 /// The tar format has 99 bytes for the target of a link. A copy adds a directory to the location.
-const LONG_LOCATION: &str = "SELECT location FROM pg_tablespace, pg_tablespace_location(oid) location \
-    WHERE octet_length(location) > 99";
+const LONG_LOCATION: &str = "SELECT location \
+    FROM pg_tablespace, pg_tablespace_location(oid) location WHERE octet_length(location) > 99";
 
 pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
     let value = |sql| first_value(query(&Target::local(daemon).ok()?, sql, TIMEOUT).ok()?);

@@ -140,11 +140,20 @@ impl Restart<'_> {
         let change = |change| if self.is_paused { Ok(()) } else { self.change(change) };
         // The pause ends by itself if this command is interrupted.
         change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
-        let writes = |now: &Member| now.accepts_writes == Some(true) && now.location.is_some();
-        let restarted = self.server(primary).and_then(|()| self.wait_until(primary, writes));
-        restarted.and(change(Change::Resume {}))?;
+        let restarted = self
+            .server(primary)
+            .and_then(|()| self.wait_for(primary, |cluster| is_back_or_replaced(cluster, primary)));
+        let resumed = change(Change::Resume {});
+        let cluster = restarted?;
+        resumed?;
+        if cluster.primary_id != Some(primary.id) {
+            let message = format!("{} is no longer the primary", primary.name);
+            return Err(Failure::new(Exit::Refused, message).hint(
+                "Another command has moved the primary. Repeat this one if it is still due.",
+            ));
+        }
         // A standby learns the new values from the WAL.
-        let end = self.state_of(primary)?.location;
+        let end = cluster.member(primary.id).and_then(|now| now.location);
         let has_replayed = |now: &Member| takes_part(now) && (now.location >= end || now.held_back);
         standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
     }
@@ -153,14 +162,22 @@ impl Restart<'_> {
         expect(self.how.request(change)?)
     }
 
-    fn state_of(&self, member: &Member) -> Result<Member, Failure> {
-        Ok(self.client.cluster()?.member(member.id).cloned().unwrap_or_default())
+    fn wait_until(&self, member: &Member, holds: impl Fn(&Member) -> bool) -> Result<(), Failure> {
+        self.wait_for(member, |cluster| cluster.member(member.id).is_some_and(&holds)).map(drop)
     }
 
-    fn wait_until(&self, member: &Member, holds: impl Fn(&Member) -> bool) -> Result<(), Failure> {
+    /// Returns the first state that is as expected after the restart of `member`.
+    fn wait_for(
+        &self,
+        member: &Member,
+        is_expected: impl Fn(&Cluster) -> bool,
+    ) -> Result<Cluster, Failure> {
         let deadline = Instant::now() + TIMEOUT;
-        while !self.how.mode.dry_run && !holds(&self.state_of(member)?) {
-            if Instant::now() >= deadline {
+        loop {
+            let cluster = self.client.cluster()?;
+            if self.how.mode.dry_run || is_expected(&cluster) {
+                return Ok(cluster);
+            } else if Instant::now() >= deadline {
                 let message = format!(
                     "{} does not take part in the cluster again; the other nodes were not changed",
                     member.name
@@ -170,8 +187,14 @@ impl Restart<'_> {
             }
             sleep(POLL_INTERVAL);
         }
-        Ok(())
     }
+}
+
+/// A pause does not prevent a switchover, but ramd repairs no former primary until it ends.
+fn is_back_or_replaced(cluster: &Cluster, primary: &Member) -> bool {
+    let writes = |now: &Member| now.accepts_writes == Some(true) && now.location.is_some();
+    cluster.primary_id.is_some_and(|id| id != primary.id)
+        || cluster.member(primary.id).is_some_and(writes)
 }
 
 /// Whether the standby streams, and its node answers the leader.
@@ -179,4 +202,19 @@ fn takes_part(member: &Member) -> bool {
     (member.state == State::Streaming || member.is_up() && member.held_back)
         && member.reachable == Some(true)
         && member.reason.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_in_place_does_not_wait_for_a_primary_that_was_replaced() {
+        let fenced = Member { id: 1, accepts_writes: Some(false), ..Member::default() };
+        for (primary_id, has_ended) in [(None, false), (Some(1), false), (Some(2), true)] {
+            let members = vec![fenced.clone()];
+            let cluster = Cluster { members, primary_id, ..Cluster::default() };
+            assert_eq!(is_back_or_replaced(&cluster, &fenced), has_ended, "{primary_id:?}");
+        }
+    }
 }

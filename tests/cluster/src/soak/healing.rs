@@ -23,6 +23,12 @@ fn advice(status: &str) -> Option<&str> {
     commands.find(|it| !ONLY_SHOW.iter().any(|shows| it.starts_with(shows))).map(str::trim)
 }
 
+/// A server that is alone cannot do what quorum mode asks for.
+fn only_lacks_standbys(status: &str) -> bool {
+    let mut problems = status.lines().filter(|line| line.starts_with("! ")).peekable();
+    problems.peek().is_some() && problems.all(|line| line.ends_with("has only one server"))
+}
+
 impl Soak<'_> {
     /// Starts the machines that the story has stopped.
     pub(super) fn start_machines(&mut self) -> Result<()> {
@@ -83,6 +89,11 @@ impl Soak<'_> {
             if !self.undo(at, on, command)? {
                 self.round.undo.insert(0, (at, on, command));
                 sleep(Duration::from_secs(1));
+            } else if command.starts_with("join") {
+                // A node that leaves loses its roles.
+                let roles = self.story.layout.roles.split_terminator("; ");
+                let own = roles.filter(|role| role.starts_with(&format!("node node{on} --zone")));
+                self.round.undo.extend(own.map(|role| (at, on, role)));
             }
         }
         Ok(())
@@ -94,6 +105,7 @@ impl Soak<'_> {
         for id in self.servers() {
             match self.ask(id, "status")? {
                 (0, status) if !status.contains("PAUSED") => {}
+                (_, status) if self.site(id) == [id] && only_lacks_standbys(&status) => {}
                 (_, status) if advice(&status).is_some() => return Ok(Some((id, status))),
                 (_, status) => problems.push((id, status)),
             }

@@ -52,7 +52,7 @@ pub struct Layout {
     pub(super) release: Option<PathBuf>,
     mode: Mode,
     /// Commands of `pgraftctl`, separated by semicolons.
-    roles: &'static str,
+    pub(super) roles: &'static str,
 }
 
 impl Layout {

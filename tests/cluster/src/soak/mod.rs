@@ -140,14 +140,13 @@ impl<'a> Soak<'a> {
         self.set_up().or_else(|failure| fault("the cluster cannot be set up", failure))?;
         self.heal()?;
         self.remember()?;
-        let is_restored = story.has("archive") && story.layout.shares_archive;
-        if is_restored {
+        if story.is_restored() {
             archive::back_up(self.cluster, self.primary())?;
         }
         story.rounds.iter().try_for_each(|round| self.play_round(round))?;
         let primary = self.primary();
         self.writers.take().map(Writers::stop).transpose()?;
-        if is_restored {
+        if story.is_restored() {
             archive::check_restore(self.cluster, primary, &story.postgresql_conf())
                 .or_else(|failure| fault("the archive does not restore all rows", failure))?;
         }

@@ -163,6 +163,11 @@ impl Story {
         self.only(&parts)
     }
 
+    /// Whether it ends with a restore from the WAL archive.
+    pub fn is_restored(&self) -> bool {
+        self.has("archive") && self.layout.shares_archive
+    }
+
     pub(super) fn is_upgraded(&self) -> bool {
         let mut steps = self.rounds.iter().flat_map(|round| &round.steps);
         steps.any(|(_, step)| matches!(step.action, Action::Upgrade))
