@@ -17,6 +17,7 @@ use crate::report::successor::{Obstacle, obstacle};
 
 /// How long a restarted server may need until it does its work again.
 const TIMEOUT: Duration = Duration::from_secs(300);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
 
 struct Restart<'a> {
@@ -137,15 +138,21 @@ impl Restart<'_> {
             print(&if as_json { pretty(json!({ "message": message })) } else { message + "\n" });
             return Ok(());
         }
-        let change = |change| if self.is_paused { Ok(()) } else { self.change(change) };
-        // The pause ends by itself if this command is interrupted.
-        change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
-        let restarted = self
-            .server(primary)
+        if !self.is_paused {
+            // The pause ends by itself if this command is interrupted.
+            self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
+        }
+        let restarted = match self.server(primary) {
+            // A ramd that was restarted meanwhile starts no server during the pause.
+            Err(failure) if failure.exit == Exit::NoAnswer => self.server(primary),
+            restarted => restarted,
+        };
+        let restarted = restarted
             .and_then(|()| self.wait_for(primary, |cluster| is_back_or_replaced(cluster, primary)));
-        let resumed = change(Change::Resume {});
+        if !self.is_paused {
+            self.resume()?;
+        }
         let cluster = restarted?;
-        resumed?;
         if cluster.primary_id != Some(primary.id) {
             let message = format!("{} is no longer the primary", primary.name);
             return Err(Failure::new(Exit::Refused, message).hint(
@@ -156,6 +163,20 @@ impl Restart<'_> {
         let end = cluster.member(primary.id).and_then(|now| now.location);
         let has_replayed = |now: &Member| takes_part(now) && (now.location >= end || now.held_back);
         standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
+    }
+
+    /// ramd refuses changes while it executes another one.
+    fn resume(&self) -> Result<(), Failure> {
+        let deadline = Instant::now() + RESUME_TIMEOUT;
+        while let Err(failure) = self.change(Change::Resume {}) {
+            if Instant::now() >= deadline {
+                return Err(
+                    failure.and("Automatic failover is still paused; run `pgraftctl resume`.")
+                );
+            }
+            sleep(POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     fn change(&self, change: Change) -> Result<(), Failure> {

@@ -131,6 +131,11 @@ impl Change {
             Change::RemoveNode { node: NodeName(node), force } => {
                 let page = usable_page(status)?;
                 let member = find_member(page, node)?;
+                if member.id == page.primary_id && !force {
+                    let message = format!("node {} is the primary", member.id);
+                    return Err(ApiError::new(409, "refused", message)
+                        .hint("First run `pgraftctl switchover`. --force may lose commits."));
+                }
                 let mut text =
                     format!("remove {} from the cluster; its data remains", name(member));
                 text.extend(
@@ -392,7 +397,9 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
         }
         _ => {}
     }
-    let consequence = match status.snapshot.orders.paused {
+    // The orders follow the page after a moment.
+    let is_paused = status.page.as_ref().is_ok_and(|page| page.view.paused);
+    let consequence = match is_paused || status.snapshot.orders.paused {
         _ if command == Command::Reload => "",
         _ if status.page.as_ref().map_or(0, |page| page.primary_id) != own => "",
         true => "; it remains the primary",
@@ -621,6 +628,13 @@ mod tests {
         assert!(plan.text.ends_with("without data loss at 1970-01-01T00:00:00.000Z"));
         let Executor::Schedule(planned) = plan.executor else { panic!("{:?}", plan.executor) };
         assert_eq!(planned.leader, Some(1), "another primary at that time is not replaced");
+    }
+
+    #[test]
+    fn the_primary_is_removed_only_by_force() {
+        let remove = |force| Change::RemoveNode { node: NodeName("1".into()), force };
+        assert_eq!(remove(false).plan(&primary()).unwrap_err().message, "node 1 is the primary");
+        assert!(remove(true).plan(&primary()).unwrap().text.ends_with("it is the primary"));
     }
 
     #[test]
