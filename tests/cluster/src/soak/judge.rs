@@ -13,7 +13,8 @@ use crate::{Result, wait_for};
 /// `status` may be wrong while pgraft waits for a server that hangs.
 const WRONG_AT_MOST: Duration = Duration::from_secs(15);
 /// The settings from the files, without those that pgraft manages.
-const SETTINGS: &str = "SELECT name, reset_val FROM pg_settings WHERE source = 'configuration file' \
+const SETTINGS: &str = "SELECT name, reset_val FROM pg_settings \
+    WHERE source = 'configuration file' \
     AND name !~ '^(primary_|sync|recovery_min|pgraft)' AND name !~ '(timeout|search_path)$'";
 
 impl Soak<'_> {

@@ -1,7 +1,7 @@
 //! `make soak`: a random administrator at a random cluster, and a judge that knows only the manual.
 //!
-//! A [`Story`] has rounds of commands and faults. After each round, the cluster has to heal, and the
-//! judge compares it with what was promised.
+//! A [`Story`] has rounds of commands and faults. After each round, the cluster has to heal, and
+//! the judge compares it with what was promised.
 
 mod archive;
 mod commands;

@@ -168,7 +168,8 @@ impl Soak<'_> {
                 let time = Duration::from_millis(random.scaled(20, 3000));
                 let typed = self.begin(at, &yes, &format!("  # Ctrl-C after {time:?}"))?;
                 sleep(time);
-                let _ = kill_process(Pid::from_child(&typed.child), Signal::TERM); // it may have ended
+                // It may have ended.
+                let _ = kill_process(Pid::from_child(&typed.child), Signal::TERM);
                 self.finish(typed)?;
             }
             _ => {
