@@ -201,6 +201,14 @@ impl Sites {
                 "If you want that, add --force.",
             );
         }
+        // A repaired server would stream the wrong WAL from one that is not repaired yet.
+        let is_known = !own.history.is_empty() && !other.history.is_empty();
+        if is_new && is_known && own.timeline == other.timeline && own.history != other.history {
+            return refuse(
+                format!("each site has begun a timeline {} of its own", own.timeline),
+                "First run `pgraftctl switchover` at the other site.",
+            );
+        }
         let warning = if other.site.follows() {
             "; WARNING: no site accepts writes until one is promoted"
         } else if force {

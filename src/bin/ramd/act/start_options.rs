@@ -1,11 +1,12 @@
 //! The settings without which a standby would not start, or would not follow its primary. They are
 //! on the command line, so the administrator's files stay as they are.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pgraft::cluster::WalPosition;
-use pgraft::repair::{Control, has_diverged};
+use pgraft::repair::has_diverged;
 use pgraft::timeline_history;
 
 use crate::base::daemon::Daemon;
@@ -28,24 +29,29 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
             options.push(format!("-c {name}={}", limit.primary));
         }
     }
-    if !daemon.follows_archive.load(Relaxed)
-        && let Some(Timelines { target, named }) = timelines(daemon, server, &control)
-    {
+    if daemon.follows_archive.load(Relaxed) {
+        return Ok(options);
+    }
+    let own = control.position();
+    let Timelines { target, named, latest } = timelines(daemon, server, &own);
+    if target != latest {
         log::warn!(
             "starting on timeline {target}, because the latest one may not be the primary's"
         );
         options.push(format!("-c recovery_target_timeline={target}"));
-        // PostgreSQL prefers the archive to `pg_wal`, also after a crash. An archive with such a
-        // placeholder is that of a drill, and has no WAL of the timeline.
-        if let Some(hidden) =
-            [target, named].into_iter().find(|it| archive::hides(daemon, server, *it))
-        {
-            log::warn!(
-                "starting without restore_command, because the WAL archive has a placeholder for \
-                 timeline {hidden}"
-            );
-            options.push("-c restore_command=".to_owned());
-        }
+    }
+    // PostgreSQL prefers the archive to `pg_wal`, also after a crash. An archive that hides a
+    // timeline is that of a drill, and has none of its WAL.
+    let mut needed = BTreeSet::from([own.timeline, target, named]);
+    if daemon.settings.data.join("backup_label").exists() {
+        // After a rewind, replay begins on an earlier timeline.
+        needed.extend(own.history.last().map(|parent| parent.timeline));
+    }
+    if let Some(hidden) = needed.into_iter().find(|it| archive::hides(daemon, server, *it)) {
+        log::warn!(
+            "starting without restore_command, because the archive has another timeline {hidden}"
+        );
+        options.push("-c restore_command=".to_owned());
     }
     Ok(options)
 }
@@ -55,12 +61,14 @@ struct Timelines {
     target: u32,
     /// That of the primary.
     named: u32,
+    /// The one that PostgreSQL would follow.
+    latest: u32,
 }
 
 /// The timeline to follow, if the latest one may come from a manual promotion, a test restore or a
 /// drill. pgraft lets the server go on to later timelines when the log names one.
-fn timelines(daemon: &Daemon, server: &Server, control: &Control) -> Option<Timelines> {
-    let (own, data) = (control.position(), &daemon.settings.data);
+fn timelines(daemon: &Daemon, server: &Server, own: &WalPosition) -> Timelines {
+    let data = &daemon.settings.data;
     let files = fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten();
     let names = Vec::from_iter(files.filter_map(|file| file.file_name().into_string().ok()));
     let mut later: Vec<WalPosition> = names
@@ -72,13 +80,15 @@ fn timelines(daemon: &Daemon, server: &Server, control: &Control) -> Option<Time
         .collect();
     let known = later.iter().map(|later| later.timeline).max().unwrap_or(own.timeline);
     later.extend(archive::later_timelines(daemon, server, known));
-    let latest = later.iter().map(|later| later.timeline).max()?;
+    let Some(latest) = later.iter().map(|later| later.timeline).max() else {
+        return Timelines { target: own.timeline, named: own.timeline, latest: own.timeline };
+    };
     // The primary may need the vote of this server before it is one.
     let named = PrimarySearch::default().find(daemon, 0).map(|primary| primary.timeline);
     let segments = names.iter().filter(|name| is_segment_name(name));
     let received = segments.filter_map(|name| u32::from_str_radix(&name[..8], 16).ok()).max();
     let named = named.ok().or(received).unwrap_or(own.timeline);
-    let usable = later.iter().filter(|later| later.timeline <= named && !has_diverged(&own, later));
+    let usable = later.iter().filter(|later| later.timeline <= named && !has_diverged(own, later));
     let target = usable.map(|later| later.timeline).max().unwrap_or(own.timeline);
-    (target != latest).then_some(Timelines { target, named })
+    Timelines { target, named, latest }
 }

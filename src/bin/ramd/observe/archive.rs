@@ -4,11 +4,12 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use pgraft::cluster::WalPosition;
+use pgraft::cluster::{Switch, WalPosition};
 use pgraft::timeline_history;
 
 use super::configuration;
 use super::server::Server;
+use super::wal::history_of;
 use crate::base::daemon::Daemon;
 use crate::base::files::{read_text, remove};
 use crate::base::program::{Program, last_part};
@@ -34,11 +35,17 @@ pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<W
     (timeline + 1..).take(TIMELINES_MAX).map_while(restore).collect()
 }
 
-/// Whether the archive has a placeholder for this timeline, which hides its real history file.
+/// Whether the archive has a placeholder or another timeline under the number of this one.
 pub fn hides(daemon: &Daemon, server: &Server, timeline: u32) -> bool {
     let command = restore_command(daemon, server).filter(|_| timeline > 1);
     let text = command.and_then(|command| history_file(daemon, &command, timeline));
-    text.is_some_and(|text| timeline_history::is_placeholder(&text))
+    text.is_some_and(|text| is_other_timeline(&text, &history_of(&daemon.settings.data, timeline)))
+}
+
+/// `own` is empty if `pg_wal` lacks the history file.
+fn is_other_timeline(archived: &str, own: &[Switch]) -> bool {
+    timeline_history::is_placeholder(archived)
+        || (!own.is_empty() && timeline_history::parse(archived).is_some_and(|it| it != own))
 }
 
 fn restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
@@ -72,5 +79,14 @@ mod tests {
             expand("cp %p /a/%f.$(date +%%f) %%%f", "/s/1", "1"),
             "cp /s/1 /a/1.$(date +%f) %1"
         );
+    }
+
+    #[test]
+    fn the_timeline_of_a_drill_hides_one_with_the_same_number() {
+        let (real, drill) = ("1\t0/3000000\tswitchover\n", "1\t0/2000000\tdrill\n");
+        let own = timeline_history::parse(real).unwrap();
+        assert!(is_other_timeline(drill, &own));
+        assert!(is_other_timeline(&timeline_history::placeholder(2), &[]));
+        assert!(!is_other_timeline(real, &own) && !is_other_timeline(real, &[]));
     }
 }
