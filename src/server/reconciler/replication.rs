@@ -342,7 +342,11 @@ pub(super) fn enable_restore(server: &Server, to_do: &mut Changes) {
     let is_off = server.settings.restore_command.is_empty()
         && server.settings.restore_command_source == Source::AlterSystem;
     if !is_off {
-        return to_do.actions.push(Action::ForgetSetting(SavedSetting::RestoreCommand));
+        // A command in progress may still turn it off.
+        if server.admin_worker == AdminWorker::Idle {
+            to_do.actions.push(Action::ForgetSetting(SavedSetting::RestoreCommand));
+        }
+        return;
     }
     match saved.is_empty() {
         true => to_do.commands.push(AdminCommand::Reset { name: RESTORE_COMMAND.to_owned() }),

@@ -620,6 +620,16 @@ fn a_standby_ends_an_incomplete_record_before_it_follows_a_new_primary() {
 }
 
 #[test]
+fn a_restore_command_stays_saved_while_it_is_being_disabled() {
+    let mut server = standby();
+    server.settings.restore_command = "cp a b".to_owned();
+    server.saved.restore_command = Some(String::new());
+    server.admin_worker = AdminWorker::Running;
+    let plan = reconciler(follow("db1", 3)).plan(&server);
+    assert!(!plan.actions.contains(&Action::ForgetSetting(SavedSetting::RestoreCommand)));
+}
+
+#[test]
 fn only_a_restore_command_that_pgraft_has_disabled_is_enabled() {
     let plan = |command: &str, source, saved: Option<&str>| {
         let mut server = standby();
