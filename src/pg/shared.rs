@@ -13,6 +13,7 @@ use crate::shmem::{Fence, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
 use super::sender::MemberSenders;
+use super::startup::PromotionGuard;
 use super::synchronous::{self, Reached};
 use super::{fence, guc, report, timelines};
 
@@ -66,6 +67,8 @@ pub(super) struct WorkerArea {
     pub(super) senders: MemberSenders,
     /// Whether the server may start without pgraft.
     pub(super) label: fence::Label,
+    /// Whether the startup process ignores a manual promotion.
+    pub(super) promotion: PromotionGuard,
     /// Notices that the machine was stopped.
     pub(super) stop_detector: StopDetector,
     /// The commands and the outcome of the admin worker in each lane.

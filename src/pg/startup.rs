@@ -4,15 +4,48 @@
 
 use std::ffi::{c_int, c_void};
 use std::ptr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use pgrx::pg_sys::RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_LATEST;
 use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_RESTORE_COMMAND};
 
-use super::wait_events;
+use super::{shared, wait_events};
 use crate::sys;
 
-/// The request to follow the latest timeline. Any other value is the pid of a child to end.
+/// The request to follow the latest timeline. A positive value is the pid of a child to end.
 const FOLLOW_LATEST: i32 = 0;
+/// The request to pass the signal for a promotion through the [`PromotionGuard`].
+const GUARD_PROMOTION: i32 = -1;
+
+/// In the startup process, PostgreSQL's handler of the signal for a promotion.
+static PROMOTE: AtomicUsize = AtomicUsize::new(0);
+
+/// Keeps `pg_ctl promote` and `pg_promote()` from a standby of the cluster. The server would be
+/// fenced, but it would archive a timeline whose number the next primary may choose, too.
+#[repr(C)]
+pub(super) struct PromotionGuard {
+    is_installed: AtomicBool,
+    forbids: AtomicBool,
+    has_ignored: AtomicBool,
+}
+
+impl PromotionGuard {
+    /// Forbids or allows promotions. The worker repeats this, because the startup process may not
+    /// exist yet.
+    pub(super) fn set(&self, forbids: bool) {
+        self.forbids.store(forbids, SeqCst);
+        // SAFETY: reads a flag in shared memory.
+        if forbids && !self.is_installed.load(SeqCst) && unsafe { pg_sys::RecoveryInProgress() } {
+            pids(|_| true).for_each(|pid| send(pid, GUARD_PROMOTION));
+        }
+        if self.has_ignored.swap(false, SeqCst) {
+            log::warn!(
+                "ignored a request to promote this server, because the cluster chooses its primary; \
+                 use pgraftctl switchover, failover or site promote, or run pgraft_stop() first"
+            );
+        }
+    }
+}
 
 /// PostgreSQL uses no real-time signals.
 fn signal() -> c_int {
@@ -40,6 +73,15 @@ extern "C" fn handle(_: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
         let errno = *libc::__errno_location();
         match (*info).si_value().sival_ptr as i32 {
             FOLLOW_LATEST => pg_sys::recoveryTargetTimeLineGoal = RECOVERY_TARGET_TIMELINE_LATEST,
+            GUARD_PROMOTION => {
+                if !shared::worker_area().promotion.is_installed.swap(true, SeqCst) {
+                    let mut action: libc::sigaction = std::mem::zeroed();
+                    libc::sigaction(libc::SIGUSR2, ptr::null(), &mut action);
+                    PROMOTE.store(action.sa_sigaction, SeqCst);
+                    action.sa_sigaction = guard_promotion as *const () as usize;
+                    libc::sigaction(libc::SIGUSR2, &action, ptr::null_mut());
+                }
+            }
             // If `system()` saw that a signal has ended the command, the server would end, too.
             // Without the status it returns -1, which is an ordinary failure.
             child if child > 0 && libc::waitpid(child, ptr::null_mut(), libc::WNOHANG) == 0 => {
@@ -48,6 +90,24 @@ extern "C" fn handle(_: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
             }
             _ => {}
         }
+        *libc::__errno_location() = errno;
+    }
+}
+
+/// The last two arguments are valid only if PostgreSQL's handler has asked for them.
+extern "C" fn guard_promotion(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
+    type Handler = extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void);
+    let guard = &shared::worker_area().promotion;
+    // SAFETY: all calls are async-signal-safe. `PROMOTE` was a handler of this signal, and the
+    // working directory is the data directory.
+    unsafe {
+        if !guard.forbids.load(SeqCst) {
+            let promote = std::mem::transmute::<usize, Handler>(PROMOTE.load(SeqCst));
+            return promote(signal, info, context);
+        }
+        let errno = *libc::__errno_location();
+        libc::unlink(c"promote".as_ptr());
+        guard.has_ignored.store(true, SeqCst);
         *libc::__errno_location() = errno;
     }
 }

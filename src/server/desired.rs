@@ -40,6 +40,17 @@ pub struct DesiredState {
     pub synchronous_standbys: Option<SynchronousStandbys>,
 }
 
+impl DesiredState {
+    /// Whether the log makes this server a standby, so that nobody may promote it manually.
+    pub fn forbids_promotion(&self) -> bool {
+        match self.role {
+            DesiredRole::Primary { .. } | DesiredRole::Removed => false,
+            DesiredRole::Unchanged => self.leads_site,
+            _ => true,
+        }
+    }
+}
+
 /// The part of a server in a trial of settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnTrial {

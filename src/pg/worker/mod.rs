@@ -303,7 +303,10 @@ impl Worker {
     fn reconcile(&mut self) {
         match (&self.runtime, &self.config) {
             (Some(runtime), Some(config)) => self.reconciliation.run(config, runtime),
-            _ => self.reconciliation = Reconciliation::default(),
+            _ => {
+                shared::worker_area().promotion.set(false);
+                self.reconciliation = Reconciliation::default();
+            }
         }
     }
 

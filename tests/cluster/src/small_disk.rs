@@ -92,6 +92,11 @@ impl Drop for SmallDisk {
     }
 }
 
+/// Whether `loop_disk` works on this machine.
+pub fn has_loop_devices() -> bool {
+    Path::new("/dev/loop-control").exists()
+}
+
 /// Lets all writes to a folder of `loop_disk` wait for some seconds. Does nothing for another
 /// folder, which is on a file system of the machine.
 pub fn freeze(mount: &Path, seconds: u64) -> Result<()> {

@@ -218,7 +218,9 @@ fn a_rewind_that_fails_for_a_moment_is_repeated_instead_of_a_copy() {
 fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
     with(formed("setups-promoted", ARCHIVE), |cluster| {
         let history = cluster.make_folder("archive")?.join("00000002.history");
-        cluster.node(2).session()?.run("SELECT pg_promote()")?;
+        for function in ["pgraft_stop", "pg_promote", "pgraft_start"] {
+            cluster.node(2).session()?.run(&format!("SELECT {function}()"))?;
+        }
         wait_for("the history is archived", SOON, || Ok(history.exists().then_some(())))?;
         cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
         await_value(cluster.node(3), "TABLE t", "1")?;

@@ -100,6 +100,26 @@ fn alone() -> Options {
 }
 
 #[test]
+fn a_manual_promotion_is_ignored_at_both_sites() {
+    with_sites("ignored", Options::default(), |east, west| {
+        let leader = west.leader()?;
+        for node in
+            [east.cluster.node(2), west.cluster.node(leader), west.cluster.node(leader % 3 + 1)]
+        {
+            let is_promoted = node.session()?.is_true("SELECT pg_promote(true, 1)")?;
+            equal(is_promoted, false, "the result of pg_promote()")?;
+            let is_logged = || Ok(node.log_tail(50).contains("ignored a request").then_some(()));
+            wait_for("the log has the reason", SOON, is_logged)?;
+        }
+        east.write(1)?;
+        west.has("1")?;
+        west.first().change(PROMOTE)?;
+        west.write(2)?;
+        east.has("1 2")
+    });
+}
+
+#[test]
 fn each_site_fails_over_by_itself_and_one_server_follows_the_other() {
     with_sites("follows", Options::default(), |east, west| {
         let senders = "SELECT string_agg(application_name, ' ' ORDER BY application_name) \

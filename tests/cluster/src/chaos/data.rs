@@ -12,8 +12,6 @@ use crate::api::Api;
 use crate::random::Random;
 use crate::{Cluster, Failure, Node, Result, wait_for};
 
-use super::strike::begin_start;
-
 /// A copy of a small database takes a second, if the primary answers.
 const COPIED_AT_MOST: Duration = Duration::from_secs(20);
 /// ramd may have to wait for a primary, and then makes another copy.
@@ -56,8 +54,8 @@ pub(super) fn end_ramd(node: &mut Node) -> Result<()> {
 }
 
 /// Restores the data from some seconds ago, as from a snapshot of the disk. `raft_data_dir` is not
-/// part of it.
-pub(super) fn restore(cluster: &mut Cluster, id: u32, random: &mut Random) -> Result<()> {
+/// part of it. The server stays down.
+pub(crate) fn restore(cluster: &mut Cluster, id: u32, random: &mut Random) -> Result<()> {
     let node = cluster.node_mut(id);
     let (data, snapshot) = (node.data(), node.place.folder.join("snapshot"));
     remove_folder(&snapshot)?;
@@ -69,6 +67,5 @@ pub(super) fn restore(cluster: &mut Cluster, id: u32, random: &mut Random) -> Re
     sleep(Duration::from_millis(random.between(AGE_MS[0], AGE_MS[1])));
     node.kill_all();
     remove_folder(&data)?;
-    fs::rename(&snapshot, &data).map_err(Failure::while_doing("restore the data"))?;
-    begin_start(node)
+    fs::rename(&snapshot, &data).map_err(Failure::while_doing("restore the data"))
 }

@@ -2,10 +2,10 @@
 //! repaired, and the acknowledged commits are compared with the rows on the primary.
 
 mod condition;
-mod data;
+pub(crate) mod data;
 mod fault;
 mod plan;
-mod settings;
+pub(crate) mod settings;
 pub(crate) mod strike;
 pub(crate) mod verdict;
 
@@ -105,7 +105,7 @@ impl Chaos {
     /// Moves each node to a file system of its own, which can be frozen, if the machine has loop
     /// devices.
     pub fn use_own_disks(&mut self) -> Result<()> {
-        if !std::path::Path::new("/dev/loop-control").exists() {
+        if !crate::small_disk::has_loop_devices() {
             return Ok(());
         }
         for id in (1..=self.cluster.nodes().len() as u32).rev() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::random::Random;
 use crate::{Cluster, Failure, Node, Result, wait_for};
 
-use super::strike::{begin, begin_start};
+use super::strike::begin;
 
 const RESET_NAMES: [&str; 2] = [
     "ALTER SYSTEM RESET synchronous_standby_names",
@@ -44,12 +44,12 @@ pub(super) fn move_to_other_mode(cluster: &Cluster, id: u32, primary: u32) -> Re
     Ok(())
 }
 
-/// Kills the server, and starts it with a shorter election timeout than the other nodes have.
-pub(super) fn shorten_timeout(node: &mut Node, random: &mut Random) -> Result<()> {
+/// Kills the server, which will start with a shorter election timeout than the other nodes have.
+pub(crate) fn shorten_timeout(node: &mut Node, random: &mut Random) -> Result<()> {
     let timeout_ms = random.between(SHORT_TIMEOUT_MS[0], SHORT_TIMEOUT_MS[1]);
     change(node, "raft_election_timeout_ms", &timeout_ms.to_string())?;
     node.kill_all();
-    begin_start(node)
+    Ok(())
 }
 
 /// The file that keeps the former pgraft.conf.

@@ -117,11 +117,16 @@ pub(crate) fn strike(
             cluster.node(id).postmaster().inspect(|postmaster| postmaster.signal(Signal::TERM));
         }
         Fault::Reinitialize => data::reinitialize(cluster, id)?,
-        Fault::Restore => data::restore(cluster, id, random)?,
+        Fault::Restore => {
+            data::restore(cluster, id, random).and_then(|()| begin_start(cluster.node_mut(id)))?;
+        }
         Fault::ResetNames => settings::reset_names(cluster.node(id), random),
         Fault::ResetAll => settings::reset_all(cluster.node(id)),
         Fault::OtherMode => settings::move_to_other_mode(cluster, id, primary)?,
-        Fault::ShortTimeout => settings::shorten_timeout(cluster.node_mut(id), random)?,
+        Fault::ShortTimeout => {
+            let node = cluster.node_mut(id);
+            settings::shorten_timeout(node, random).and_then(|()| begin_start(node))?;
+        }
         Fault::StopFast => cluster.node(id).begin_stop(crate::Stop::Fast),
         Fault::Transfer => {
             let to = if id == primary { other } else { id };
@@ -156,7 +161,7 @@ fn cut_power(cluster: &mut Cluster, mut ids: Vec<u32>, random: &mut Random) -> R
 }
 
 /// Starts a server, and waits only until it is found by its postmaster.
-pub(super) fn begin_start(node: &mut Node) -> Result<()> {
+fn begin_start(node: &mut Node) -> Result<()> {
     node.spawn()?;
     // Another fault may end the postmaster at once.
     let _ = wait_for("a postmaster", POSTMASTER_AT_MOST, || Ok(node.is_running().then_some(())));

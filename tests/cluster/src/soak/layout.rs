@@ -9,7 +9,7 @@ use super::story::Story;
 use crate::chaos::{self, ARCHIVE, Mode};
 use crate::check::{SOON, await_version, expect};
 use crate::random::Random;
-use crate::{Cluster, Failure, Node, Options, Result, Stop, wait_for};
+use crate::{Cluster, Failure, Node, Options, Result, Stop, small_disk, wait_for};
 
 /// The role that `pgraftctl init` creates.
 const ROLE: &str = include_str!("../../../../conf/role.sql");
@@ -150,6 +150,10 @@ impl Soak<'_> {
     /// Copies the standbys from a server with the habits, and forms the clusters.
     pub(super) fn set_up(&mut self) -> Result<()> {
         let (story, cluster) = (self.story, &mut *self.cluster);
+        if story.has("own-file-system") && small_disk::has_loop_devices() {
+            let ids = story.layout.sites.concat().into_iter();
+            self.disks = ids.map(|id| cluster.loop_disk(id)).collect::<Result<_>>()?;
+        }
         cluster.prepare_disk_faults()?;
         cluster.prepare_machine_pauses()?;
         cluster.make_folder("archive")?;

@@ -4,9 +4,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::layout::shell;
-use super::story::{Action, Step};
+use super::story::{Action, Step, Who};
 use super::{Loss, Soak, archive, fault};
-use crate::chaos::{Fault, strike};
+use crate::chaos::{Fault, data, settings, strike};
 use crate::clock::now_ns;
 use crate::random::Random;
 use crate::{Install, Result, Stop, wait_for};
@@ -26,8 +26,8 @@ pub(super) const BEHIND_ITS_BACK: [(&str, bool); 7] = [
     ("pg_ctl -D . logrotate", false),
 ];
 
-/// The faults of `make chaos` that need no test to start a server.
-pub(super) const FAULTS: [(Fault, &str); 28] = [
+/// The faults of `make chaos`, apart from those that are actions or commands here.
+pub(super) const FAULTS: [(Fault, &str); 32] = [
     (Fault::KillPostmaster, "kill -KILL $POSTMASTER"),
     (Fault::KillWorker, "kill -KILL $PGRAFT_WORKER"),
     (Fault::KillAll, "pkill -KILL postgres"),
@@ -55,6 +55,16 @@ pub(super) const FAULTS: [(Fault, &str); 28] = [
     (Fault::StopFast, "pg_ctl stop -W"),
     (Fault::ResetNames, "psql -c 'ALTER SYSTEM RESET synchronous_standby_names'; pg_ctl reload"),
     (Fault::ResetAll, "psql -c 'ALTER SYSTEM RESET ALL'; pg_ctl reload"),
+    (Fault::FreezeDisk, "fsfreeze --freeze $OWN_FILE_SYSTEM; sleep $SOME; fsfreeze --unfreeze …"),
+    (Fault::RestartStorm, "repeat 4 { kill -KILL $POSTMASTER; sleep $A_MOMENT }"),
+    (
+        Fault::ShortTimeout,
+        "echo raft_election_timeout_ms = 400 >>pgraft.conf; pkill -KILL postgres",
+    ),
+    (
+        Fault::OtherMode,
+        "# pgraft.conf gets the other synchronous_mode, and a switchover leads here",
+    ),
     (Fault::Transfer, "psql -c \"SELECT pgraft_transfer_leadership($ID)\""),
 ];
 
@@ -84,10 +94,11 @@ impl Soak<'_> {
                 if fault == Fault::ResetAll {
                     self.settings.retain(|(node, _), _| *node != id);
                 }
-                let primary = self.primary();
+                self.round.changes_mode |= fault == Fault::OtherMode;
                 // The processes of the fault may have ended.
-                let _ = strike::strike(self.cluster, fault, id, primary, random);
+                let _ = self.strike(fault, id, random);
             }
+            Action::RestoreSnapshot => self.restore_snapshot(random)?,
             Action::Shutdown => {
                 self.say(id, "shutdown now");
                 self.allow_loss(!self.round.is_calm);
@@ -112,6 +123,36 @@ impl Soak<'_> {
         }
         self.round.is_calm = false;
         Ok(())
+    }
+
+    /// Unlike in `make chaos`, ramd starts the servers.
+    fn strike(&mut self, fault: Fault, id: u32, random: &mut Random) -> Result<()> {
+        let primary = self.primary();
+        match fault {
+            Fault::ShortTimeout => settings::shorten_timeout(self.cluster.node_mut(id), random),
+            Fault::RestartStorm => (0..4).try_for_each(|_| {
+                let node = self.cluster.node_mut(id);
+                node.kill();
+                wait_for("", REPAIR_AT_MOST, || Ok(node.is_running().then_some(())))?;
+                sleep(Duration::from_millis(random.below(400)));
+                Ok(())
+            }),
+            _ => strike::strike(self.cluster, fault, id, primary, random),
+        }
+    }
+
+    /// A standby gets its data directory from some seconds ago.
+    fn restore_snapshot(&mut self, random: &mut Random) -> Result<()> {
+        let id = self.resolve(Who::Standby(random.index(12)));
+        let has_other_disks = self.story.has("tablespace") || self.story.has("wal-on-own-disk");
+        if id == self.primary() || has_other_disks {
+            return Ok(());
+        }
+        self.say(id, "# the data directory is restored from a snapshot");
+        self.ramds.remove(&id);
+        self.round.replaces_data = true;
+        data::restore(self.cluster, id, random)?;
+        self.start_machines()
     }
 
     fn allow_loss(&mut self, may_lose: bool) {

@@ -57,6 +57,8 @@ pub enum Action {
     KillRamd,
     /// The faults end, and a ramd is killed in its repair.
     InterruptRepair,
+    /// A standby gets an earlier snapshot of its data directory.
+    RestoreSnapshot,
     /// The witness is killed, or the link between the sites is cut.
     LoseLink,
     /// The WAL archive refuses all files.
@@ -180,6 +182,7 @@ fn actions(random: &mut Random, layout: &Layout) -> Vec<Action> {
         0 | 1 => Some(Action::TrustDoctor),
         2 => return vec![Action::Disaster],
         3 | 4 if layout.sites.len() > 1 && !layout.shares_archive => Some(Action::Drill),
+        5 => Some(Action::RestoreSnapshot),
         _ => None,
     };
     let count = random.between(1, 4) - u64::from(first.is_some());
