@@ -40,8 +40,8 @@ impl PromotionGuard {
         }
         if self.has_ignored.swap(false, SeqCst) {
             log::warn!(
-                "ignored a request to promote this server, because the cluster chooses its primary; \
-                 use pgraftctl switchover, failover or site promote, or run pgraft_stop() first"
+                "ignored a request to promote this server, because the cluster chooses its \
+                 primary; use pgraftctl switchover, failover or site promote"
             );
         }
     }

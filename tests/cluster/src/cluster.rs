@@ -91,6 +91,8 @@ pub struct Cluster {
     network: Option<Network>,
     /// Whether the logs must be kept.
     failed: bool,
+    /// File systems that are unmounted when the servers have ended.
+    pub(crate) disks: Vec<crate::SmallDisk>,
 }
 
 impl Cluster {
@@ -119,6 +121,7 @@ impl Cluster {
             ports,
             network,
             failed: false,
+            disks: Vec::new(),
         };
         let template = cluster.template()?;
         for id in 1..=cluster.options.nodes {
@@ -501,6 +504,7 @@ impl Drop for Cluster {
             }
             node.end();
         }
+        self.disks.clear();
         if failed {
             for node in &self.nodes {
                 let _ = remove_folder(&node.data()); // large, and not needed for the analysis

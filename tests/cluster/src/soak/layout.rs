@@ -152,7 +152,7 @@ impl Soak<'_> {
         let (story, cluster) = (self.story, &mut *self.cluster);
         if story.has("own-file-system") && small_disk::has_loop_devices() {
             let ids = story.layout.sites.concat().into_iter();
-            self.disks = ids.map(|id| cluster.loop_disk(id)).collect::<Result<_>>()?;
+            cluster.disks = ids.map(|id| cluster.loop_disk(id)).collect::<Result<_>>()?;
         }
         cluster.prepare_disk_faults()?;
         cluster.prepare_machine_pauses()?;

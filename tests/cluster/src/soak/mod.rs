@@ -26,7 +26,7 @@ pub use story::{Action, Manner, Round, Step, Story, Who};
 
 use crate::chaos::{Mode, strike};
 use crate::writer::{Kind, Pace, Writers};
-use crate::{Cluster, Failure, Ledger, Node, Ramd, Result, SmallDisk};
+use crate::{Cluster, Failure, Ledger, Node, Ramd, Result};
 use outside::Outside;
 use typing::Typed;
 
@@ -90,7 +90,6 @@ struct Soak<'a> {
     ramds: BTreeMap<u32, Ramd>,
     writers: Option<Writers>,
     outside: Option<Outside>,
-    disks: Vec<SmallDisk>,
     /// The nodes that have left for good.
     gone: Vec<u32>,
     round: Happened,
@@ -124,7 +123,6 @@ impl<'a> Soak<'a> {
             ramds: BTreeMap::new(),
             writers: None,
             outside: None,
-            disks: Vec::new(),
             gone: Vec::new(),
             round: Happened::nothing(Mode::Async),
             settings: BTreeMap::new(),

@@ -37,7 +37,8 @@ impl Outside {
         let mut own = Cluster::prepare(&format!("soak-{}-outside", story.seed), options)?;
         own.node(1).trust(&format!("{host}/24"))?;
         own.start_all()?;
-        let source = subscribes.then(|| cluster.conninfo() + " connect_timeout=2");
+        let source =
+            subscribes.then(|| cluster.conninfo() + " connect_timeout=2 options=-clock_timeout=0");
         let (outside, primary) = (Outside { cluster: own, source, publishes }, cluster.node(1));
         if publishes {
             let table = "CREATE TABLE incoming (a serial PRIMARY KEY)";
