@@ -29,8 +29,9 @@ impl Verdict {
                      synchronous_standby_names",
                     member.name
                 );
-                let node_id = Some(member.id);
-                return Verdict { writes: Writes::None, node_id, text, command: String::new() };
+                let stopped = cluster.members.iter().find(|it| it.state == State::Stopped);
+                let command = stopped.map(findings::command).unwrap_or_default();
+                return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
             }
             return Verdict {
                 writes: Writes::Ok,
@@ -265,6 +266,9 @@ mod tests {
     fn commits_may_wait_for_standbys_that_the_administrator_has_named() {
         let alone = Cluster { lacks_own_standbys: true, ..cluster([State::Running; 3]) };
         assert_eq!(verdict(&alone, "").0, Writes::None);
+        let states = [State::Running, State::Stopped, State::Stopped];
+        let stopped = Cluster { lacks_own_standbys: true, ..cluster(states) };
+        assert_eq!(verdict(&stopped, "").2, "pgraftctl start db2");
     }
 
     #[test]
