@@ -73,14 +73,12 @@ extern "C" fn handle(_: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
         let errno = *libc::__errno_location();
         match (*info).si_value().sival_ptr as i32 {
             FOLLOW_LATEST => pg_sys::recoveryTargetTimeLineGoal = RECOVERY_TARGET_TIMELINE_LATEST,
-            GUARD_PROMOTION => {
-                if !shared::worker_area().promotion.is_installed.swap(true, SeqCst) {
-                    let mut action: libc::sigaction = std::mem::zeroed();
-                    libc::sigaction(libc::SIGUSR2, ptr::null(), &mut action);
-                    PROMOTE.store(action.sa_sigaction, SeqCst);
-                    action.sa_sigaction = guard_promotion as *const () as usize;
-                    libc::sigaction(libc::SIGUSR2, &action, ptr::null_mut());
-                }
+            GUARD_PROMOTION if !shared::worker_area().promotion.is_installed.swap(true, SeqCst) => {
+                let mut action: libc::sigaction = std::mem::zeroed();
+                libc::sigaction(libc::SIGUSR2, ptr::null(), &mut action);
+                PROMOTE.store(action.sa_sigaction, SeqCst);
+                action.sa_sigaction = guard_promotion as *const () as usize;
+                libc::sigaction(libc::SIGUSR2, &action, ptr::null_mut());
             }
             // If `system()` saw that a signal has ended the command, the server would end, too.
             // Without the status it returns -1, which is an ordinary failure.
