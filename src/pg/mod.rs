@@ -14,7 +14,7 @@
 //! - `facts` — the state of this PostgreSQL server; `receiver`, `slots`, `synchronous`,
 //!   `timelines`, `configuration` and `wait_events` have one part each
 //! - `reload_errors` — the errors that the postmaster logs during a reload
-//! - `startup` — requests to the startup process
+//! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `wal_segment` — the files of WAL segments
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in

@@ -14,14 +14,14 @@ use crate::sys;
 
 /// The request to follow the latest timeline. A positive value is the pid of a child to end.
 const FOLLOW_LATEST: i32 = 0;
-/// The request to pass the signal for a promotion through the [`PromotionGuard`].
+/// The request to install `guard_promotion` as the handler of SIGUSR2, which starts a promotion.
 const GUARD_PROMOTION: i32 = -1;
 
-/// In the startup process, PostgreSQL's handler of the signal for a promotion.
+/// In the startup process, PostgreSQL's own handler of SIGUSR2.
 static PROMOTE: AtomicUsize = AtomicUsize::new(0);
 
-/// Keeps `pg_ctl promote` and `pg_promote()` from a standby of the cluster. The server would be
-/// fenced, but it would archive a timeline whose number the next primary may choose, too.
+/// Makes a standby of the cluster ignore `pg_ctl promote` and `pg_promote()`. The promoted server
+/// would be fenced, but would archive a timeline whose number the next primary may choose, too.
 #[repr(C)]
 pub(super) struct PromotionGuard {
     is_installed: AtomicBool,
@@ -92,7 +92,8 @@ extern "C" fn handle(_: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
     }
 }
 
-/// The last two arguments are valid only if PostgreSQL's handler has asked for them.
+/// Handles SIGUSR2: removes the file `promote` if a promotion is forbidden, and otherwise calls
+/// PostgreSQL's handler. That one uses `info` and `context` only if it has set `SA_SIGINFO`.
 extern "C" fn guard_promotion(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
     type Handler = extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void);
     let guard = &shared::worker_area().promotion;

@@ -26,7 +26,7 @@ pub(super) const BEHIND_ITS_BACK: [(&str, bool); 7] = [
     ("pg_ctl -D . logrotate", false),
 ];
 
-/// The faults of `make chaos`, apart from those that are actions or commands here.
+/// The faults of `make chaos`. A power cut, a restore and a new copy have their own steps.
 pub(super) const FAULTS: [(Fault, &str); 32] = [
     (Fault::KillPostmaster, "kill -KILL $POSTMASTER"),
     (Fault::KillWorker, "kill -KILL $PGRAFT_WORKER"),
@@ -141,7 +141,7 @@ impl Soak<'_> {
         }
     }
 
-    /// A standby gets its data directory from some seconds ago.
+    /// Replaces the data directory of a standby by a copy that is some seconds old.
     fn restore_snapshot(&mut self, random: &mut Random) -> Result<()> {
         let id = self.resolve(Who::Standby(random.index(12)));
         let has_other_disks = self.story.has("tablespace") || self.story.has("wal-on-own-disk");
