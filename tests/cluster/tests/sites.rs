@@ -351,7 +351,8 @@ fn the_archive_of_a_drill_does_not_keep_the_site_from_following() {
         // East begins the timeline of the placeholder.
         east.first().change(&["switchover", "--yes"])?;
         east.write(1)?;
-        let server = east.first().pg_address();
+        // The former primary is restarting.
+        let server = east.cluster.node(2).pg_address();
         west.first().change(&["site", "demote", "--follow", &server, "--force", "--yes"])?;
         west.has("1")?;
         west.kill(2);
