@@ -36,9 +36,9 @@ pub struct Cluster {
     pub is_strict: bool,
     /// Whether too few of them receive WAL, by pgraft's reports.
     pub lacks_standbys: bool,
-    /// The same for the standbys that an administrator has named on the primary.
+    /// The same by `synchronous_standby_names`, which may ask for more than the log.
     #[serde(skip)]
-    pub lacks_own_standbys: bool,
+    pub lacks_named_standbys: bool,
     /// The last known end of the primary's WAL.
     pub primary_location: Option<u64>,
     pub term: Option<u64>,

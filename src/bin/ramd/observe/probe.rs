@@ -35,7 +35,7 @@ const SQL: &str = "\
       CASE WHEN setrole = 0 AND setdatabase = 0 THEN 'all roles' END) \
       ORDER BY setdatabase, setrole) FROM pg_db_role_setting, unnest(setconfig) AS setting \
       WHERE setting ~* '^synchronous_commit=(off|local|false|no|0)$'), \
-    NOT r AND names !~ '^$|pgraft_' AND current_setting('synchronous_commit') !~ 'off|local' \
+    NOT r AND names <> '' AND current_setting('synchronous_commit') !~ 'off|local' \
       AND coalesce(substring(names FROM '([0-9]+) *[(]')::numeric, 1) > \
         (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')) \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
@@ -80,7 +80,7 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         pending_restart: text(10)? == "t",
         lacks_pgraft: text(11)? == "t",
         waivers: text(12).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default(),
-        lacks_own_standbys: text(13) == Some("t"),
+        lacks_named_standbys: text(13) == Some("t"),
         standbys: standbys.iter().filter_map(standby).collect(),
     })
 }

@@ -125,9 +125,8 @@ pub struct ServerInfo {
     pub lacks_pgraft: bool,
     /// The databases and roles for which `synchronous_commit` is `off` or `local`.
     pub waivers: Vec<String>,
-    /// Whether too few of the standbys stream that an administrator has named in
-    /// `synchronous_standby_names`.
-    pub lacks_own_standbys: bool,
+    /// Whether too few of the standbys in `synchronous_standby_names` stream.
+    pub lacks_named_standbys: bool,
 }
 
 /// A row of `pg_stat_replication`.

@@ -93,8 +93,8 @@ impl Cluster {
             streaming.for_each(|member| member.state = State::Running);
         }
         let primary = views.iter().find(|view| Some(view.reported_by.node_id) == merged.primary_id);
-        merged.lacks_own_standbys =
-            primary.is_some_and(|it| it.reported_by.postgres.lacks_own_standbys);
+        merged.lacks_named_standbys =
+            primary.is_some_and(|it| it.reported_by.postgres.lacks_named_standbys);
         let waivers = primary.map(|view| view.reported_by.postgres.waivers.clone());
         merged.waivers = waivers.filter(|_| merged.synchronous_mode).unwrap_or_default();
         merged.cluster_version.clone_from(&pgraft.cluster_version);

@@ -94,7 +94,7 @@ impl Postgres {
             lag: status.lag_bytes().ok(),
             streaming: info.is_some_and(|info| info.in_recovery && info.streaming),
             pending_restart: info.map(|info| info.pending_restart),
-            lacks_own_standbys: info.is_some_and(|info| info.lacks_own_standbys),
+            lacks_named_standbys: info.is_some_and(|info| info.lacks_named_standbys),
             waivers: info.map(|info| info.waivers.clone()).unwrap_or_default(),
         }
     }

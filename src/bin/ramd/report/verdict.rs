@@ -23,7 +23,7 @@ impl Verdict {
                     command: findings::command(standby),
                 };
             }
-            if cluster.lacks_own_standbys {
+            if cluster.lacks_named_standbys && cluster.standbys_needed.unwrap_or(0) == 0 {
                 let text = format!(
                     "NO WRITES: commits on {} wait for the standbys in its \
                      synchronous_standby_names",
@@ -90,7 +90,9 @@ fn awaited_standby<'a>(cluster: &'a Cluster, pgraft: &Pgraft) -> Option<&'a Memb
         member.state == State::Streaming
             && !pgraft.server_problems.contains(&not_vouched(member.id))
     });
-    let waits = cluster.lacks_standbys && Some(streaming.len() as u64) < cluster.standbys_needed;
+    let are_too_few = Some(streaming.len() as u64) < cluster.standbys_needed;
+    let waits = cluster.lacks_standbys && are_too_few
+        || cluster.lacks_named_standbys && cluster.standbys_needed > Some(0);
     missing.into_iter().min_by_key(|member| member.state != State::Stopped).filter(|_| waits)
 }
 
@@ -264,11 +266,23 @@ mod tests {
 
     #[test]
     fn commits_may_wait_for_standbys_that_the_administrator_has_named() {
-        let alone = Cluster { lacks_own_standbys: true, ..cluster([State::Running; 3]) };
+        let alone = Cluster { lacks_named_standbys: true, ..cluster([State::Running; 3]) };
         assert_eq!(verdict(&alone, "").0, Writes::None);
         let states = [State::Running, State::Stopped, State::Stopped];
-        let stopped = Cluster { lacks_own_standbys: true, ..cluster(states) };
+        let stopped = Cluster { lacks_named_standbys: true, ..cluster(states) };
         assert_eq!(verdict(&stopped, "").2, "pgraftctl start db2");
+    }
+
+    #[test]
+    fn commits_may_wait_for_more_standbys_than_the_log_names() {
+        let mut cluster = cluster([State::Running, State::Streaming, State::Stopped]);
+        cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+        cluster.standbys_needed = Some(1);
+        assert_eq!(verdict(&cluster, "").0, Writes::Ok);
+        cluster.lacks_named_standbys = true;
+        let (_, text, command) = verdict(&cluster, "");
+        assert_eq!(text, "NO WRITES: commits on db1 wait for a standby");
+        assert_eq!(command, "pgraftctl start db3");
     }
 
     #[test]
