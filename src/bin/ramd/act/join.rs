@@ -129,7 +129,7 @@ fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
     };
     let members = rows.into_iter().filter_map(known).collect();
     daemon.state.update(|state| state.members = members)?;
-    PrimarySearch::default().find(daemon, 0)
+    PrimarySearch::default().find(daemon, None)
 }
 
 /// Starts pgraft on the new server and returns its state.

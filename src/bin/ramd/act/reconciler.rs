@@ -161,7 +161,7 @@ impl Reconciler {
 
     /// Replaces the data of this standby by a new copy of the primary.
     fn reinitialize(&mut self, reason: &str) -> Result<String> {
-        let primary = self.search.find(&self.daemon, self.monitor.latest().primary_id())?;
+        let primary = self.search.find(&self.daemon, Some(&self.monitor.latest()))?;
         let (from, request) =
             (primary.to_string(), rejoin::request(&self.daemon.settings, Goal::Reinit));
         self.repair(Ok(primary), reason, &request)?;
@@ -364,7 +364,7 @@ impl Reconciler {
         self.start_backoff.schedule(now_boottime_ns());
         if let Err(Error::StartFailed { .. }) = result {
             let (primary, progress) =
-                (self.search.find(&self.daemon, 0), self.daemon.state.get().progress);
+                (self.search.find(&self.daemon, None), self.daemon.state.get().progress);
             let mut examination = Rejoin::new(&self.daemon, &self.server, primary, reason);
             let found = examination.run(|facts| diagnosis::of_failed_start(facts, &progress));
             self.unusable_data = found.ok().flatten();
@@ -464,7 +464,7 @@ impl Reconciler {
     fn find_primary(&mut self, snapshot: &Snapshot) -> Option<Result<Primary>> {
         (self.rejoin_backoff.allows(now_boottime_ns()) && is_due(self.next_search)).then(|| {
             self.next_search = Some(Instant::now() + self.daemon.settings.retry_interval);
-            self.search.find(&self.daemon, snapshot.primary_id())
+            self.search.find(&self.daemon, Some(snapshot))
         })
     }
 

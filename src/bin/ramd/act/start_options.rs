@@ -84,7 +84,7 @@ fn timelines(daemon: &Daemon, server: &Server, own: &WalPosition) -> Timelines {
         return Timelines { target: own.timeline, named: own.timeline, latest: own.timeline };
     };
     // The primary may need the vote of this server before it is one.
-    let named = PrimarySearch::default().find(daemon, 0).map(|primary| primary.timeline);
+    let named = PrimarySearch::default().find(daemon, None).map(|primary| primary.timeline);
     let segments = names.iter().filter(|name| is_segment_name(name));
     let received = segments.filter_map(|name| u32::from_str_radix(&name[..8], 16).ok()).max();
     let named = named.ok().or(received).unwrap_or(own.timeline);

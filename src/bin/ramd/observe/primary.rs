@@ -18,6 +18,7 @@ use pgraft::timeline_history;
 use super::control_data;
 use super::server::Server;
 use super::site::ask_other;
+use super::snapshot::Snapshot;
 use super::sql::{Client, Row, Target, first_value, query};
 use super::wal::segment_of;
 use crate::base::daemon::Daemon;
@@ -45,8 +46,9 @@ pub struct PrimarySearch {
 }
 
 impl PrimarySearch {
-    /// Finds the primary if it is another node. The node `expected` is asked first.
-    pub fn find(&mut self, daemon: &Daemon, expected: u32) -> Result<Primary> {
+    /// Finds the primary if it is another node. The one that the snapshot names is asked first.
+    pub fn find(&mut self, daemon: &Daemon, snapshot: Option<&Snapshot>) -> Result<Primary> {
+        let expected = snapshot.map_or(0, Snapshot::primary_id);
         let own = daemon.pgraft.node_id.get();
         let mut members = daemon.state.get().members;
         members.retain(|member| member.id != own);
@@ -71,6 +73,9 @@ impl PrimarySearch {
         let is_trusted = |leader: &Primary| {
             let own =
                 control_data::read(&Server::new(daemon)).map_or(0, |it| it.position().timeline);
+            // The control file has an older timeline until the standby writes a page.
+            let info = snapshot.and_then(|it| it.server.info.as_ref());
+            let own = own.max(info.map_or(0, |info| info.timeline));
             let theirs = other.as_ref().and_then(|other| timeline(daemon, other).ok());
             timeline(daemon, leader).is_ok_and(|it| trusts_leader(own, &it, theirs.as_ref()))
         };
