@@ -63,7 +63,8 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
                 "{} remains the primary, because it has to lower settings first.",
                 primary.name
             );
-            restart.primary_in_place(primary, &standbys)?;
+            let next = standbys.iter().filter(|it| is_due(it) && it.is_up());
+            restart.primary_in_place(primary, &Vec::from_iter(next.copied()))?;
             restart_standbys()?;
         }
         Some(primary) if in_place => {
