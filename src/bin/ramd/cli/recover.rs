@@ -114,18 +114,22 @@ fn wait(client: &Client, plan: &Plan) -> Result<Cluster, Failure> {
                 .member(*node)
                 .is_none_or(|it| it.voter == Some(true) && it.is_up() && it.reason.is_empty())
         };
-        if cluster.has_quorum && (cluster.verdict.writes == Writes::Ok || cluster.is_standby_site())
-        {
+        let serves = cluster.verdict.writes == Writes::Ok || cluster.is_standby_site();
+        let fails =
+            |hint| Err(Failure::new(Exit::NoAnswer, text(&cluster.verdict.text)).hint(hint));
+        if cluster.has_quorum && (serves || cluster.verdict.node_id.is_some()) {
             let since: &Instant = served.get_or_insert_with(Instant::now);
-            if plan.survivors.iter().all(follows) {
-                return Ok(cluster);
-            } else if since.elapsed() >= FOLLOW_TIMEOUT {
-                eprintln!("Not all survivors follow yet. See `pgraftctl status`.");
-                return Ok(cluster);
+            match (serves, since.elapsed() >= FOLLOW_TIMEOUT) {
+                (true, _) if plan.survivors.iter().all(follows) => return Ok(cluster),
+                (true, true) => {
+                    eprintln!("Not all survivors follow yet. See `pgraftctl status`.");
+                    return Ok(cluster);
+                }
+                (false, true) => return fails("The recovery is complete. See `pgraftctl status`."),
+                (_, false) => {}
             }
         } else if began.elapsed() >= PRIMARY_TIMEOUT {
-            return Err(Failure::new(Exit::NoAnswer, text(&cluster.verdict.text))
-                .hint("The recovery goes on without this command. See `pgraftctl status`."));
+            return fails("The recovery goes on without this command. See `pgraftctl status`.");
         }
         sleep(POLL_INTERVAL);
     }
