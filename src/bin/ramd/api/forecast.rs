@@ -31,6 +31,10 @@ const SQL: &str = "\
         current_setting('default_transaction_read_only') \
     FROM pg_stat_replication \
     WHERE application_name !~ '^pgraft_[0-9]+$' AND application_name <> 'ramd'; \
+    SELECT CASE WHEN names ~ '^$|pgraft_' OR commit ~ 'off|local' THEN '0' \
+        ELSE coalesce(substring(names FROM '([0-9]+) *[(]'), '1') END, '' \
+    FROM current_setting('synchronous_standby_names') AS names, \
+        current_setting('synchronous_commit') AS commit; \
     SELECT slot_name, failover FROM pg_replication_slots \
     WHERE slot_type = 'logical' AND NOT temporary AND NOT (failover \
         AND current_setting('hot_standby_feedback')::bool \
@@ -96,11 +100,12 @@ fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
     let rows = query(&target, SQL, TIMEOUT).ok()?;
     let mut pairs =
         rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
-    let (free, read_only) = pairs.next()?;
+    let ((free, read_only), (own_standbys, _)) = (pairs.next()?, pairs.next()?);
     let error = (!is_own).then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
     Some(Outlook {
         free_senders: free.parse().unwrap_or(0),
         is_read_only: read_only == "on",
+        own_standbys: own_standbys.parse::<u16>().unwrap_or(0).into(),
         own_slots: pairs.map(|(name, failover)| (name, failover == "t")).collect(),
         login_error: error.filter(|it| *it != SqlError::Timeout).map(|it| it.to_string()),
     })

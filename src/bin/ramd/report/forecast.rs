@@ -14,6 +14,8 @@ pub struct Outlook {
     pub free_senders: u64,
     /// `default_transaction_read_only`
     pub is_read_only: bool,
+    /// For how many standbys an administrator's own `synchronous_standby_names` lets commits wait.
+    pub own_standbys: usize,
     /// The logical slots that no standby gets, each with its option `failover`.
     pub own_slots: Vec<(String, bool)>,
     /// Why this node could not connect to it as a standby.
@@ -96,7 +98,25 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
 
 /// Whether commits on `next` would wait for the present primary, if that is lost. `spans_zones`:
 /// only standbys in other zones confirm commits.
-pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> Option<Finding> {
+pub fn without_primary(
+    cluster: &Cluster,
+    facts: &Facts,
+    next: &Member,
+    spans_zones: bool,
+) -> Option<Finding> {
+    let waits = |primary: &Member, advice| {
+        let (next, primary) = (&next.name, &primary.name);
+        Finding::new(
+            format!("after a failover to {next}, commits would wait for {primary}"),
+            advice,
+        )
+    };
+    if cluster.standbys_needed.is_none() {
+        let needed = facts.servers.get(&next.id)?.own_standbys;
+        let advice = "Remove synchronous_standby_names there, and set synchronous_mode instead.";
+        let primary = cluster.member(cluster.primary_id?)?;
+        return (needed + 2 > cluster.members.len()).then(|| waits(primary, advice));
+    }
     let needed = cluster.standbys_needed.filter(|_| cluster.is_strict)? as usize;
     let confirms = |it: &&Member| {
         let RoleValues { synchronous, apply_delay_ms, replicate_from, zone, .. } = &it.roles;
@@ -106,12 +126,8 @@ pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> O
     };
     let able = Vec::from_iter(cluster.members.iter().filter(confirms));
     let primary = able.iter().find(|it| Some(it.id) == cluster.primary_id)?;
-    (able.len() <= needed).then(|| {
-        Finding::new(
-            format!("after a failover to {}, commits would wait for {}", next.name, primary.name),
-            "Let another standby confirm commits, or set synchronous_mode_strict = false.",
-        )
-    })
+    let advice = "Let another standby confirm commits, or set synchronous_mode_strict = false.";
+    (able.len() <= needed).then(|| waits(primary, advice))
 }
 
 #[cfg(test)]
@@ -141,8 +157,22 @@ mod tests {
                 is_strict: true,
                 ..Cluster::default()
             };
-            let found = without_primary(&cluster, &cluster.members[1], spans_zones);
+            let found =
+                without_primary(&cluster, &Facts::default(), &cluster.members[1], spans_zones);
             assert_eq!(found.is_some(), waits, "case {at}");
+        }
+    }
+
+    #[test]
+    fn the_standbys_that_an_administrator_has_named_must_remain_after_a_failover() {
+        for (servers, own_standbys, waits) in [(2, 0, false), (2, 1, true), (3, 1, false)] {
+            let members =
+                Vec::from_iter((1..=servers).map(|id| Member { id, ..Member::default() }));
+            let cluster = Cluster { members, primary_id: Some(1), ..Cluster::default() };
+            let servers = [(2, Outlook { own_standbys, ..Outlook::default() })].into();
+            let facts = Facts { servers, ..Facts::default() };
+            let found = without_primary(&cluster, &facts, &cluster.members[1], false);
+            assert_eq!(found.is_some(), waits, "{own_standbys} of {:?}", cluster.members.len());
         }
     }
 
