@@ -52,7 +52,7 @@ impl Soak<'_> {
         while let Some(typed) = self.round.running.pop() {
             self.finish(typed)?;
         }
-        let began = Instant::now();
+        let mut began = Instant::now();
         let (mut advised, mut since) = (String::new(), began);
         loop {
             if let Some((id, _)) =
@@ -71,7 +71,9 @@ impl Soak<'_> {
                 }
                 Some(command) if since.elapsed() > PATIENCE => {
                     self.note("status advises this");
+                    let typed = Instant::now();
                     self.change(at, command)?;
+                    began += typed.elapsed();
                     since = Instant::now();
                 }
                 _ => sleep(Duration::from_millis(400)),

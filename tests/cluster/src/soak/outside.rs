@@ -74,6 +74,8 @@ impl Outside {
         wait_for("the slot is free", SOON, || Ok(Some(primary.session()?.run(drop)?)))?;
         own.run("TRUNCATE written")?;
         let create = format!("CREATE SUBSCRIPTION outside CONNECTION '{source}' PUBLICATION p");
+        // The new slot waits for all transactions, also for prepared ones.
+        own.run("SET statement_timeout = '60s'")?;
         own.run(&format!("{create} WITH (failover)"))?;
         let is_copied = "SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel";
         wait_for("the table is copied", APPLIED_AT_MOST, || {
