@@ -3,8 +3,11 @@
 
 #[cfg(feature = "ramd")]
 pub mod daemon;
+pub mod futex;
 #[cfg(feature = "ramd")]
 pub mod libpq;
+#[cfg(feature = "ramd")]
+pub mod sockets;
 
 use std::ffi::c_int;
 use std::fs::{self, File};

@@ -47,6 +47,11 @@ pub enum NodeRequest {
     Survey,
     /// `pgraft_recover()`
     Recover(Recovery),
+    /// ramd is about to stop the server. It repeats this until the value of the answer says that
+    /// the clients are drained.
+    Drain,
+    /// ramd has a new value for [`super::ServerReport::followers`], or confirms it.
+    Followers(Option<u32>),
     /// The consensus thread forwards this to the leader.
     Admin(AdminRequest),
 }

@@ -86,6 +86,11 @@ pub struct ServerReport {
     pub unawaited_lsn: u64,
     /// In the last report before a shutdown, how far a successor must have the WAL; otherwise 0.
     pub stop_lsn: u64,
+    /// On a primary that is about to leave, the number of that announcement; otherwise 0.
+    pub leaving: u32,
+    /// If followers watch this node, the announcement for which all of them have paused their
+    /// clients; 0: none.
+    pub followers: Option<u32>,
 }
 
 /// The replication slots of a server that outlast a failover (docs/operations/slots.md).

@@ -17,9 +17,10 @@ pub const AUTH_FILE_BYTES_MAX: usize = 16_000;
 pub const AUTH_FILES: [(&str, &str); 2] = [("pg_hba", "hba_file"), ("pg_ident", "ident_file")];
 
 /// The keys of `pgraft.conf` that should be the same on all nodes.
-pub const SHARED_KEYS: [&str; 14] = [
+pub const SHARED_KEYS: [&str; 15] = [
     "auto_failover_enabled",
     "crash_recovery_timeout_ms",
+    "drain_timeout_ms",
     "failover_grace_ms",
     "failover_max_lag",
     "kv_max_key_bytes",

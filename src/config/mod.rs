@@ -58,7 +58,7 @@ pub const STORE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2;
 pub const FAILOVER_MAX_LAG_DEFAULT: u64 = 1 << 20;
 
 /// All keys.
-pub const KEYS: [&str; 40] = [
+pub const KEYS: [&str; 41] = [
     NODE_ID,
     CLUSTER_ID,
     DATA_DIR,
@@ -85,6 +85,7 @@ pub const KEYS: [&str; 40] = [
     FAILOVER_GRACE,
     CRASH_RECOVERY_TIMEOUT,
     STALL_TIMEOUT,
+    DRAIN_TIMEOUT,
     REPLICATION_CONNINFO,
     SHMEM_KEY,
     SHMEM_SIZE,
@@ -127,6 +128,7 @@ const FAILOVER_MAX_LAG: &str = "failover_max_lag";
 const FAILOVER_GRACE: &str = "failover_grace_ms";
 const CRASH_RECOVERY_TIMEOUT: &str = "crash_recovery_timeout_ms";
 const STALL_TIMEOUT: &str = "stall_timeout_ms";
+const DRAIN_TIMEOUT: &str = "drain_timeout_ms";
 const REPLICATION_CONNINFO: &str = "replication_conninfo";
 const SHMEM_KEY: &str = "postgresql_shmem_key";
 const SHMEM_SIZE: &str = "postgresql_shmem_size";
@@ -200,6 +202,9 @@ pub struct Config {
     /// `stall_timeout_ms`: how long this node's server may make no progress as the primary, or in
     /// its promotion.
     pub stall_timeout_ms: u32,
+    /// `drain_timeout_ms`: how long a primary that is about to leave waits for its followers, and
+    /// then for its transactions; 0: it leaves its clients alone.
+    pub drain_timeout_ms: u32,
     /// `replication_conninfo`: parameters of a standby's connection to its primary, without host
     /// and port. Empty: those in `primary_conninfo`.
     pub replication_conninfo: String,
@@ -361,6 +366,7 @@ impl Keys {
             failover_grace_ms: 5000,
             crash_recovery_timeout_ms: 60_000,
             stall_timeout_ms: 5000,
+            drain_timeout_ms: 1000,
             replication_conninfo: if conninfo_error.is_none() { conninfo } else { String::new() },
             conninfo_error,
             shmem_key: self

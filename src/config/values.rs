@@ -35,6 +35,7 @@ impl Config {
             (FAILOVER_GRACE, &self.failover_grace_ms),
             (CRASH_RECOVERY_TIMEOUT, &self.crash_recovery_timeout_ms),
             (STALL_TIMEOUT, &self.stall_timeout_ms),
+            (DRAIN_TIMEOUT, &self.drain_timeout_ms),
             (SHMEM_KEY, &self.shmem_key),
             (SHMEM_SIZE, &self.shmem_size),
             (METRICS_ENABLED, &self.metrics_enabled),

@@ -92,6 +92,8 @@ pub trait Effects {
     fn fence_mode(&self) -> FenceMode;
     /// The number of backends that have passed the fence and not ended their commit.
     fn commits_in_progress(&self) -> u32;
+    /// Whether new transactions of clients wait at their beginning, and no others run.
+    fn is_drained(&self) -> bool;
     /// Whether a process of this server waits for WAL to be written.
     fn waits_for_wal(&self) -> bool;
     /// Checks whether a PostgreSQL server answers at `address`. The outcome comes as

@@ -86,6 +86,8 @@ pub enum ToMain {
     WantWalStatus(WalStatusRequest),
     /// Requests a flush of the WAL of all completed commits. `NodeHandle::flushed` answers.
     WantFlush,
+    /// This is a former primary now, which ends its idle sessions.
+    EndSessions,
     /// The new desired state of the server.
     DesiredState(Box<DesiredState>),
     /// The slots of the primary, another server, have changed.

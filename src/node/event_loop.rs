@@ -392,7 +392,8 @@ impl<E: Effects> EventLoop<E> {
         self.failover.show_fence(&mut self.cx);
         let (connections, snapshots) = (&self.connections, &self.snapshots);
         let has_diverged = self.failover.has_diverged(&self.cx);
-        self.status.publish(&mut self.cx, has_diverged, |cx| {
+        let admission = self.failover.admission(&self.cx);
+        self.status.publish(&mut self.cx, has_diverged, admission, |cx| {
             let problems = [cx.problem(), connections.problem(), snapshots.problem()];
             Problems {
                 no_primary: self.failover.no_primary(cx),
@@ -524,6 +525,14 @@ impl<E: Effects> EventLoop<E> {
             }
             NodeRequest::Recover(recovery) => {
                 self.recovery = Some(Pending { token, recovery, deadline_ns });
+            }
+            NodeRequest::Drain => {
+                let is_done = self.failover.drain(cx);
+                cx.answers.push((token, Ok(Done::new(is_done))));
+            }
+            NodeRequest::Followers(paused_for) => {
+                self.failover.on_followers(cx, paused_for);
+                cx.answers.push((token, Ok(Done::new(true))));
             }
             NodeRequest::ForceElection => {
                 self.admin.add(cx, token, AdminTask::ForceElection, deadline_ns);
@@ -677,8 +686,8 @@ impl<E: Effects> EventLoop<E> {
                     (!no_primary.is_empty()).then_some(NoPrimary::Other { text: no_primary });
                 let no_primary = reason.or(sentence);
                 let former = std::mem::replace(&mut peer.report, report);
-                cx.status_changed |=
-                    (former.pg_role, former.receiving) != (report.pg_role, report.receiving);
+                cx.status_changed |= (former.pg_role, former.receiving, former.leaving)
+                    != (report.pg_role, report.receiving, report.leaving);
                 cx.status_changed |= peer.no_primary != no_primary;
                 (peer.synchronous, peer.demand) = (synchronous, demand);
                 (peer.no_primary, peer.applied) = (no_primary, applied);

@@ -89,6 +89,8 @@ pub struct Setup {
     pub stop_detector: &'static StopDetector,
     /// Whether a process of the server waits for WAL to be written.
     pub waits_for_wal: fn() -> bool,
+    /// Whether new transactions of its clients wait, and no others run.
+    pub is_drained: fn() -> bool,
     /// The queue to the worker's main thread.
     pub main: MainQueue,
     /// How connections between nodes are secured.
@@ -169,6 +171,7 @@ impl NodeHandle {
         let effects = Real {
             local_answers,
             waits_for_wal: setup.waits_for_wal,
+            is_drained: setup.is_drained,
             storage,
             data_dir,
             net: net.clone(),

@@ -2,6 +2,7 @@
 
 use crate::cluster::{Member, Problems, Rule, Runner};
 use crate::net::Proven;
+use crate::primary::Admission;
 use crate::raft::{NodeId, RoleKind};
 use crate::security::{Authentication, Proof};
 use crate::shmem::{ConsensusStatus, MemberView, Presence, RaftRole, Replication, Standing, View};
@@ -32,6 +33,7 @@ impl Status {
         &mut self,
         cx: &mut Context<E>,
         has_diverged: bool,
+        admission: Admission,
         problems: impl FnOnce(&Context<E>) -> Problems,
     ) {
         let consensus = consensus_status(cx);
@@ -52,7 +54,7 @@ impl Status {
             cx.status_changed = false;
             self.positions_changed = false;
             let view = view(cx, consensus, has_diverged, problems(cx));
-            cx.fx.publish(&view);
+            cx.fx.publish(&View { admission, ..view });
         }
     }
 }
@@ -145,6 +147,9 @@ fn view<E: Effects>(
         site: cx.cluster.site.clone(),
         pgraft_settings: cx.cluster.settings.pgraft(),
         settings_changed_at: cx.cluster.settings.changed_at.0,
+        epoch: cx.cluster.epoch(),
+        leaving: cx.cluster.primary.and_then(|it| cx.report_of(it.node)).map_or(0, |it| it.leaving),
+        admission: Admission::Open,
         node_id: cx.identity.node.get(),
         node_name: cx.config.node_name.clone(),
         cluster_id: cx.config.cluster_id.clone(),

@@ -136,7 +136,9 @@ unsafe extern "C-unwind" fn request_memory() {
     let bytes = Shared::bytes_needed(wanted);
     AREA_BYTES.store(bytes, Ordering::Relaxed);
     // SAFETY: extensions may request shared memory in this hook.
-    unsafe { pg_sys::RequestAddinShmemSpace(bytes + size_of::<WorkerArea>()) };
+    unsafe {
+        pg_sys::RequestAddinShmemSpace(bytes + size_of::<WorkerArea>() + fence::session_bytes())
+    };
 }
 
 #[pgrx::pg_guard]
@@ -164,6 +166,7 @@ unsafe extern "C-unwind" fn create_areas() {
     worker_area().procno.store(-1, Ordering::Relaxed);
     worker_area().stop_detector.reset();
     worker_area().senders.init();
+    fence::set_session_area(named_memory(c"pgraft sessions", fence::session_bytes()).0);
     // PostgreSQL creates shared memory before each recovery, also after a crash.
     fence::allow_start();
     if let Err(text) = timelines::remove_stray() {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use log::Level;
 
+use super::drain::{Admission, Clients};
 use super::observed::Observed;
 use super::outage::{Cause, ManualFailover, Next, Outage, ServerProbe};
 use super::search::{Replacement, Search, SearchResult};
@@ -147,6 +148,7 @@ pub struct Controller {
     replacement: Option<Replacement>,
     /// The standby that a requested switchover waits for, and since when.
     pub(super) awaited_standby: Option<(NodeId, u64)>,
+    clients: Clients,
 }
 
 impl Controller {
@@ -160,6 +162,7 @@ impl Controller {
         match event {
             Event::Observed => {
                 self.decide(now, &mut actions);
+                self.clients.update(now, self.is_switching_over());
                 self.standbys_paused |= actions.iter().any(Action::pauses_standby);
             }
             Event::Reported { node, report } => self.on_report(now, node, report),
@@ -241,6 +244,22 @@ impl Controller {
     /// Whether a switchover is in progress.
     pub fn is_switching_over(&self) -> bool {
         matches!(self.phase, Phase::SwitchingOver(_))
+    }
+
+    /// Prepares the clients for the end of this primary, and returns whether that is done. They go
+    /// on a second after the last call.
+    pub fn drain(&mut self, now: &Observed<'_>) -> bool {
+        self.clients.drain(now)
+    }
+
+    /// Whether clients wait for something that no event reports.
+    pub fn is_polling(&self) -> bool {
+        self.is_switching_over() || self.clients.is_draining()
+    }
+
+    /// What happens to new transactions, and [`ServerReport::leaving`].
+    pub fn clients(&self) -> (Admission, u32) {
+        (self.clients.admission, self.clients.announcement)
     }
 
     /// Whether new commits have to wait for the end of a switchover.
@@ -371,7 +390,7 @@ impl Controller {
         mut switchover: Switchover,
         actions: &mut Vec<Action>,
     ) {
-        self.phase = match switchover.step(now, actions) {
+        self.phase = match switchover.step(now, &mut self.clients, actions) {
             Ok(()) => Phase::SwitchingOver(switchover),
             Err(reason) => {
                 let to = switchover.to;

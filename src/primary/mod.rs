@@ -26,6 +26,7 @@
 //!
 //! A `switchover` moves the role from a primary that serves. It names the next primary only after
 //! that server has received all WAL. Administrators start it, or a manual failover (`operation`).
+//! Before the fence closes, a `drain` lets the transactions of clients end.
 //!
 //! A cluster that follows another `site` has no primary, and none of this applies.
 //!
@@ -43,6 +44,7 @@ mod absent;
 mod candidates;
 mod controller;
 mod decoding;
+mod drain;
 mod fence;
 pub mod goal;
 mod health;
@@ -59,6 +61,7 @@ mod tests;
 
 pub use controller::{Action, Controller, Event};
 pub use decoding::Decoding;
+pub use drain::Admission;
 pub use fence::{Fence, FenceInput, FenceMode, fence};
 pub use health::Health;
 pub use observed::{NodeStatus, Observed, Settings};

@@ -57,6 +57,8 @@ pub struct Observed<'a> {
     pub fence_is_open: bool,
     /// Commits on this server that have passed the fence and are not complete.
     pub commits_in_progress: u32,
+    /// Whether new transactions wait on this server, and no others run.
+    pub is_drained: bool,
     /// Whether something keeps this node's server from its role.
     pub role_is_blocked: bool,
     /// Whether this node's server is known to have all commits that it has confirmed. Only then may
@@ -87,6 +89,8 @@ pub struct Settings {
     pub crash_recovery_timeout_ms: u32,
     /// `stall_timeout_ms`.
     pub stall_timeout_ms: u32,
+    /// `drain_timeout_ms`.
+    pub drain_ms: u32,
 }
 
 /// What this node knows about a node.

@@ -3,7 +3,8 @@
 //!
 //! 1. The standbys other than the next primary pause replication. A standby with more WAL than the
 //!    next primary would have to be rewound.
-//! 2. The fence is closed, so that new commits wait, and commits in progress end.
+//! 2. The clients are drained (`drain`). Then the fence is closed, so that new commits wait, and
+//!    commits in progress end.
 //! 3. Their WAL is flushed, and the next primary receives all of it.
 //! 4. The log names the next primary. Until then, the switchover can be cancelled, and the commits
 //!    that wait continue.
@@ -17,6 +18,7 @@ use log::Level;
 
 use super::candidates::next_timeline;
 use super::controller::{Action, name};
+use super::drain::Clients;
 use super::observed::Observed;
 use super::search::cannot_acknowledge;
 use crate::bugs::{self, Bug};
@@ -61,6 +63,8 @@ enum Step {
     AwaitingSlots,
     /// The other standbys pause replication. Commits go on.
     PausingOthers,
+    /// The transactions of clients end. Commits go on.
+    Draining,
     /// New commits wait, and commits in progress end.
     WaitingForCommits,
     /// Their WAL is being flushed.
@@ -97,7 +101,7 @@ impl Switchover {
             to,
             timeline: now.own_report().timeline,
             until_ns: now.now_ns + SWITCHOVER_NS_MAX,
-            step: if needs_others { Step::WaitingForCommits } else { Step::PausingOthers },
+            step: if needs_others { Step::Draining } else { Step::PausingOthers },
             round: 0,
             requested_ns: 0,
             others: others.map(|node| (node, None)).collect(),
@@ -116,7 +120,7 @@ impl Switchover {
 
     /// Whether new commits have to wait.
     pub(super) fn holds_commits(&self) -> bool {
-        !matches!(self.step, Step::AwaitingSlots | Step::PausingOthers)
+        !matches!(self.step, Step::AwaitingSlots | Step::PausingOthers | Step::Draining)
     }
 
     /// The next primary, once the switchover can no longer be cancelled.
@@ -167,6 +171,7 @@ impl Switchover {
     pub(super) fn step(
         &mut self,
         now: &Observed<'_>,
+        clients: &mut Clients,
         actions: &mut Vec<Action>,
     ) -> Result<(), String> {
         // The proposal is applied and has changed nothing.
@@ -193,18 +198,23 @@ impl Switchover {
         }
         if now.now_ns >= self.until_ns {
             return Err(match self.step {
-                Step::AwaitingSlots | Step::PausingOthers | Step::WaitingForCommits => {
-                    "commits in progress did not end in time".to_owned()
-                }
+                Step::AwaitingSlots
+                | Step::PausingOthers
+                | Step::Draining
+                | Step::WaitingForCommits => "commits in progress did not end in time".to_owned(),
                 Step::Flushing => "WAL was not flushed in time".to_owned(),
                 Step::CatchingUp { .. } | Step::Naming { .. } => {
                     format!("node {} did not receive all WAL in time", self.to)
                 }
             });
         }
+        if matches!(self.step, Step::PausingOthers) && self.others_have_paused(now.now_ns) {
+            self.step = Step::Draining;
+        }
         match self.step {
-            Step::PausingOthers if self.others_have_paused(now.now_ns) => {
-                self.step = Step::WaitingForCommits;
+            Step::Draining if clients.drain_for_switchover(now) => {
+                (self.step, self.until_ns) =
+                    (Step::WaitingForCommits, now.now_ns + SWITCHOVER_NS_MAX);
             }
             Step::PausingOthers => self.pause_others(now, actions),
             Step::WaitingForCommits if commits_have_ended(now) => {

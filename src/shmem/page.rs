@@ -6,6 +6,7 @@
 //! is not fresh describes the past.
 
 use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
 use super::cells::{Cell, Encoded};
 use super::counters::COUNTERS_MAX;
@@ -14,6 +15,8 @@ use super::view::{
     ConsensusCells, ConsensusStatus, MemberCells, PresenceCells, StandingCells, View,
 };
 use crate::cluster::Version;
+use crate::numbered::Numbered;
+use crate::primary::Admission;
 use crate::sys;
 
 /// The first eight bytes.
@@ -116,6 +119,13 @@ pub struct StatusPage {
     pgraft_settings: Encoded<256>,
     settings_changed_at: AtomicU64,
     site: Encoded<288>,
+    // The segment of pgraft 1.2 ends here.
+    epoch: AtomicU64,
+    leaving: AtomicU32,
+    /// An `Admission`, valid by itself.
+    admission: AtomicU32,
+    /// Counts the calls of `publish`. Readers wait for it as a futex.
+    changes: AtomicU32,
 }
 
 /// The offset of each field.
@@ -233,11 +243,36 @@ impl StatusPage {
             self.presences.iter().zip(&view.presences).for_each(|(cell, value)| cell.set(value));
             self.problems.set(&view.problems);
             self.site.set(&view.site);
+            self.epoch.set(&view.epoch);
+            self.leaving.set(&view.leaving);
             self.pgraft_settings.set(&view.pgraft_settings);
             self.settings_changed_at.set(&view.settings_changed_at);
             self.standing_count.set(&(view.standings.len() as u64));
             self.standings.iter().zip(&view.standings).for_each(|(cell, value)| cell.set(value));
         });
+        self.admission.store(view.admission.code(), Ordering::SeqCst);
+        self.changes.fetch_add(1, Ordering::Release);
+    }
+
+    /// What happens to a transaction that begins now. Check `is_fresh` before you hold it.
+    #[inline]
+    pub fn admission(&self) -> Admission {
+        Admission::from_code(self.admission.load(Ordering::SeqCst)).unwrap_or_default()
+    }
+
+    /// A number that each `publish` changes.
+    pub fn changes(&self) -> u32 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    /// Waits until `wake_readers` is called, unless `changes` has another value than `seen`.
+    pub fn await_change(&self, seen: u32, timeout: Duration) {
+        sys::futex::wait(&self.changes, seen, timeout);
+    }
+
+    /// Ends `await_change` in all processes.
+    pub(super) fn wake_readers(&self) {
+        sys::futex::wake(&self.changes);
     }
 
     /// Publishes the state of consensus only, for example after an index or the lease changed. For
@@ -285,6 +320,9 @@ impl StatusPage {
                     .collect(),
                 problems: self.problems.get(),
                 site: self.site.get(),
+                epoch: self.epoch.get(),
+                leaving: self.leaving.get(),
+                admission: self.admission(),
                 pgraft_settings: self.pgraft_settings.get(),
                 settings_changed_at: self.settings_changed_at.get(),
                 ..View::default()

@@ -29,6 +29,7 @@ impl Pages {
         self.each(|page| page.publish(view));
         if let Some(sysv) = &self.sysv {
             sysv.page().copy_unguarded(self.in_postgres);
+            sysv.page().wake_readers();
         }
     }
 

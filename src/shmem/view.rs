@@ -10,6 +10,7 @@ use crate::cluster::{
     Impairment, PgRole, Problems, Roles, Runner, SettingValues, Site, Source, Version,
 };
 use crate::numbered::numbered;
+use crate::primary::Admission;
 use crate::raft::NodeId;
 use crate::security::Proof;
 
@@ -145,6 +146,12 @@ pub struct View {
     pub settings_changed_at: u64,
     /// The role of the cluster among two sites.
     pub site: Site,
+    /// The epoch of the primary that the log names. Pages before pgraft 1.3 have 0.
+    pub epoch: u64,
+    /// [`crate::cluster::ServerReport::leaving`] of that primary.
+    pub leaving: u32,
+    /// What happens to transactions that begin on this server.
+    pub admission: Admission,
 }
 
 impl View {

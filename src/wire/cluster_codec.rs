@@ -121,6 +121,8 @@ enums! {
         7 = LastTimeline,
         8 = Survey,
         9 = Recover(recovery),
+        10 = Drain,
+        11 = Followers(paused_for),
     };
     LeaderRequest "kind of request to the leader" {
         1 = Admin(request),

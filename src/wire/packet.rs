@@ -244,6 +244,7 @@ structs! {
         names_in_force, names_confirmed, at_end_of_wal since V1_1, impairment since V1_1,
         resigns_in since V1_1, is_delayed since V1_1, slots since V1_2,
         other_generation since V1_2, unawaited_lsn since V1_3, stop_lsn since V1_3,
+        leaving since V1_3, followers since V1_3,
     };
     WalPositions {
         epoch, primary_lsn, primary_unawaited_lsn, primary_stop_lsn, own_timeline, own_lsn,

@@ -197,6 +197,9 @@ impl<E: Effects> Operator<'_, E> {
             {
                 Err("pg_hba and pg_ident need all nodes to run pgraft 1.3".to_owned())
             }
+            _ if cluster.version < Version::V1_3 && changes.contains_key("drain_timeout_ms") => {
+                Err("drain_timeout_ms needs all nodes to run pgraft 1.3".to_owned())
+            }
             (None, _) => Err(format!("a cluster can have at most {SETTINGS_MAX} settings")),
             (Some(new), _) => self.cx.file.check_shared(&new.pgraft()),
         };
@@ -247,6 +250,9 @@ impl<E: Effects> Operator<'_, E> {
                 "",
                 "See pgraftctl site status.",
             ));
+        }
+        if site.follows() && !cx.cluster.site.follows() && !self.failover.drain(cx) {
+            return Step::Next(Stage::Waiting);
         }
         let first = match node {
             // Until its standbys have confirmed them, only the new primary is known to have the

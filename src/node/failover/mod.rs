@@ -20,8 +20,8 @@ use crate::cluster::{
 };
 use crate::primary::goal::{self, Goal};
 use crate::primary::{
-    Action, Controller, Event, FenceInput, Health, NodeStatus, Observed, Operation, Outcome,
-    Replacement, Settings, Started, fence,
+    Action, Admission, Controller, Event, FenceInput, Health, NodeStatus, Observed, Operation,
+    Outcome, Replacement, Settings, Started, fence,
 };
 use crate::raft::{EntryId, LogIndex, NodeId, ProposeError, RoleKind, Term};
 use crate::server::reconciler::Blocker;
@@ -29,6 +29,9 @@ use crate::server::{DIVERGED, OwnServer};
 use crate::shmem::{Fence, FenceMode};
 use crate::wire::Packet;
 use known_wal::{KnownWal, LACKS_CONFIRMED_WAL};
+
+/// ramd tells of its followers every second.
+const FOLLOWERS_NS_MAX: u64 = 3_000_000_000;
 
 /// On the leader: resumes automatic failover when the time of a pause has passed.
 pub(super) fn end_pause<E: Effects>(cx: &mut Context<E>) {
@@ -61,6 +64,8 @@ pub struct Failover {
     opened: Option<(Term, u64)>,
     /// The fence and the primary in shared memory.
     shown: Option<(Fence, u32)>,
+    /// What ramd has last said of its followers, and when.
+    followers: (Option<u32>, u64),
 }
 
 impl Failover {
@@ -78,6 +83,7 @@ impl Failover {
             proposed: EntryId { term: Term(0), index: LogIndex(0) },
             opened: None,
             shown: None,
+            followers: (None, 0),
         }
     }
 
@@ -94,7 +100,39 @@ impl Failover {
     /// Whether to call `run` again after a moment: clients wait for the end of a switchover, and
     /// nothing reports the end of their commits.
     pub(super) fn is_polling(&self) -> bool {
-        self.controller.is_switching_over()
+        self.controller.is_polling()
+    }
+
+    /// What happens to transactions that begin on this node's server.
+    pub(super) fn admission<E: Effects>(&self, cx: &Context<E>) -> Admission {
+        match cx.config.integration_enabled && cx.failed.is_none() {
+            true => self.controller.clients().0,
+            false => Admission::Open,
+        }
+    }
+
+    /// See [`Controller::drain`].
+    pub(super) fn drain<E: Effects>(&mut self, cx: &Context<E>) -> bool {
+        !cx.config.integration_enabled
+            || !cx.has_server()
+            || self.controller.drain(&self.observe(cx))
+    }
+
+    /// ramd tells of the followers that watch this node.
+    pub(super) fn on_followers<E: Effects>(&mut self, cx: &Context<E>, paused_for: Option<u32>) {
+        self.followers = (paused_for, cx.fx.now_ns());
+    }
+
+    /// Tells the other nodes and this server what has changed for its clients.
+    fn show_clients<E: Effects>(&self, cx: &mut Context<E>, before: Admission) {
+        let ((admission, leaving), (followers, told_ns)) =
+            (self.controller.clients(), self.followers);
+        let followers = followers.filter(|_| cx.fx.now_ns() < told_ns + FOLLOWERS_NS_MAX);
+        self.set_report(cx, ServerReport { leaving, followers, ..cx.report });
+        cx.status_changed |= admission != before;
+        if admission != before && admission == Admission::End {
+            cx.fx.to_main(ToMain::EndSessions);
+        }
     }
 
     /// Decides and acts on what has changed.
@@ -117,6 +155,7 @@ impl Failover {
             (self.goal, cx.status_changed) = (goal, true);
             now = self.observe(cx);
         }
+        let (admission, _) = self.controller.clients();
         let actions = self.controller.step(&now, Event::Observed);
         if !actions.is_empty() {
             actions.into_iter().for_each(|action| self.execute(cx, action));
@@ -127,6 +166,7 @@ impl Failover {
         if let Some(desired) = desired {
             cx.fx.to_main(ToMain::DesiredState(Box::new(desired)));
         }
+        self.show_clients(cx, admission);
     }
 
     /// So many milliseconds have passed.
@@ -203,6 +243,7 @@ impl Failover {
                 failover_grace_ms: config.failover_grace_ms,
                 crash_recovery_timeout_ms: config.crash_recovery_timeout_ms,
                 stall_timeout_ms: config.stall_timeout_ms,
+                drain_ms: config.drain_timeout_ms,
             },
             cluster: &cx.cluster,
             is_up_to_date: cx.cluster.applied == cx.raft.commit(),
@@ -230,6 +271,7 @@ impl Failover {
             lease_ends_ns,
             fence_is_open: self.shown.is_none_or(|(fence, _)| fence.mode == FenceMode::Open),
             commits_in_progress: cx.fx.commits_in_progress(),
+            is_drained: self.controller.is_polling() && cx.fx.is_drained(),
             role_is_blocked: self.own_server.blocker.is_final
                 || (cx.cluster.synchronous && self.known_wal.lacks_confirmed()),
             has_confirmed_wal: !cx.cluster.synchronous || self.known_wal.has_confirmed(),
@@ -314,8 +356,8 @@ impl Failover {
     pub(super) fn on_own_report<E: Effects>(&mut self, cx: &mut Context<E>, report: ServerReport) {
         self.observed_impairment = report.impairment;
         self.known_wal.hear_own(&report);
-        let ServerReport { impairment, resigns_in, .. } = cx.report;
-        self.set_report(cx, ServerReport { impairment, resigns_in, ..report });
+        let ServerReport { impairment, resigns_in, leaving, followers, .. } = cx.report;
+        self.set_report(cx, ServerReport { impairment, resigns_in, leaving, followers, ..report });
         self.on_report(cx, cx.identity.node, report);
         self.remember_wal(cx);
     }

@@ -82,6 +82,8 @@ pub struct Real {
     pub stop_check: StopCheck,
     /// Whether a process of the server waits for WAL to be written.
     pub waits_for_wal: fn() -> bool,
+    /// See [`Effects::is_drained`].
+    pub is_drained: fn() -> bool,
     /// The main thread.
     pub main: MainQueue,
     /// Starts the threads that write snapshots and probe servers.
@@ -290,6 +292,10 @@ impl Effects for Real {
 
     fn commits_in_progress(&self) -> u32 {
         self.pages.in_postgres.commits_in_progress()
+    }
+
+    fn is_drained(&self) -> bool {
+        (self.is_drained)()
     }
 
     fn waits_for_wal(&self) -> bool {

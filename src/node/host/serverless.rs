@@ -51,6 +51,7 @@ impl Serverless {
             pages: Pages { in_postgres: page, sysv: None },
             stop_detector: &STOP_DETECTOR,
             waits_for_wal: || false,
+            is_drained: || true,
             main: MainQueue { sender, waker, answer_at_once: |_, _| true },
             security,
         })?;

@@ -17,6 +17,7 @@
 //! logged before, and the work of `VACUUM`. So do writes of an extension that was preloaded before
 //! pgraft, in its own callback.
 //!
+//! - `admission` — transactions that begin during a switchover, and sessions after it
 //! - `commit` — the commit that this process executes
 //! - `lost_lease` — the end of a wait for standbys on a primary that is cut off
 //! - `wait` — the wait of a commit that may not pass yet
@@ -29,6 +30,7 @@
 //! - `marker` — the file that closes the fence at the start of the server
 //! - `label` — the file that keeps the server from starting without pgraft
 
+mod admission;
 mod commit;
 mod foreign;
 mod label;
@@ -41,6 +43,9 @@ mod subscription;
 mod utility;
 mod wait;
 
+pub(super) use admission::{
+    end_idle_sessions, exempt_session, is_drained, session_bytes, set_session_area,
+};
 pub(super) use label::{Label, allow_start, before_backup};
 pub(super) use marker::{Marker, has_left, mode_at_start};
 
@@ -61,6 +66,7 @@ unsafe extern "C-unwind" {
 pub(super) fn install() {
     // SAFETY: this is the postmaster's only thread. The callback stays loaded and has no argument.
     unsafe { pg_sys::RegisterXactCallback(Some(on_event), ptr::null_mut()) };
+    admission::install();
     utility::install();
     foreign::install();
     session::install();
@@ -81,6 +87,9 @@ unsafe extern "C-unwind" fn on_event(event: pg_sys::XactEvent::Type, _arg: *mut 
     if matches!(event, XACT_EVENT_COMMIT | XACT_EVENT_ABORT) {
         subscription::after_transaction();
         label::after_transaction();
+    }
+    if matches!(event, XACT_EVENT_COMMIT | XACT_EVENT_ABORT | XACT_EVENT_PREPARE) {
+        admission::after_transaction(event == XACT_EVENT_ABORT);
     }
     if event == XACT_EVENT_ABORT {
         session::after_abort();

@@ -54,7 +54,7 @@ pub(super) fn warn_that_fence_is_off(shared: &Shared, verdict: Verdict) {
 }
 
 /// The reason why this node is not the primary, and a detail with the primary's address.
-fn primary(shared: &Shared) -> (String, String) {
+pub(super) fn primary(shared: &Shared) -> (String, String) {
     let id = shared.page().primary_id();
     let View { site, members, .. } = shared.page().view().unwrap_or_default();
     if site.follows() {

@@ -13,7 +13,7 @@ use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys};
 use crate::pg::{sender, shared};
 use crate::shmem::FenceMode;
 
-use super::refusal;
+use super::{admission, refusal};
 
 /// The level ERROR as a number in C.
 const ERROR: c_int = PgLogLevel::ERROR as c_int;
@@ -61,6 +61,7 @@ unsafe extern "C-unwind" fn on_authentication(port: *mut c_void, status: c_int) 
 
 #[pgrx::pg_guard]
 extern "C-unwind" fn begin_session() {
+    admission::begin_session();
     // SAFETY: set when the process read its startup packet.
     if unsafe { pg_sys::am_walsender } {
         sender::wrap_output();
@@ -85,6 +86,7 @@ extern "C-unwind" fn begin_session() {
         );
     }
     READ_ONLY.store(true, Ordering::Relaxed);
+    admission::exempt_session();
 }
 
 /// Ends a read-only session after a failed transaction, if this server is no longer a former

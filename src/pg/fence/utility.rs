@@ -5,7 +5,7 @@ use std::ffi::c_char;
 
 use pgrx::pg_sys;
 
-use super::{commit, foreign};
+use super::{admission, commit, foreign};
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
 
@@ -59,6 +59,7 @@ unsafe extern "C-unwind" fn process_utility(
     dest: *mut pg_sys::DestReceiver,
     completion: *mut pg_sys::QueryCompletion,
 ) {
+    admission::before_statement();
     // SAFETY: PostgreSQL calls this on the main thread. `PREVIOUS` was written before any process
     // was forked, and the next function gets the arguments unchanged.
     unsafe {

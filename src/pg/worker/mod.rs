@@ -50,7 +50,7 @@ use crate::shmem::{Limiter, RequestServer, Shared};
 use crate::storage::Claim;
 use crate::sys;
 
-use super::{facts, memory, shared};
+use super::{facts, fence, memory, shared};
 use reconcile::Reconciliation;
 use release::Release;
 use requests::{LISTS_MAX, List};
@@ -288,6 +288,7 @@ impl Worker {
                     runtime.flushed(lsn);
                 }
             }
+            ToMain::EndSessions => fence::end_idle_sessions(),
             ToMain::DesiredState(desired) => self.reconciliation.set_desired_state(*desired),
             ToMain::Keep(copy) => self.keep_state(&copy),
             ToMain::Restart => self.restart_consensus(),

@@ -122,6 +122,7 @@ impl Worker {
             stop_detector: &shared::worker_area().stop_detector,
             main: self.queue.clone(),
             waits_for_wal: wait_events::waits_for_wal,
+            is_drained: crate::pg::fence::is_drained,
             security,
             config,
         };

@@ -1,6 +1,7 @@
 //! The controller's decisions: what the leader observes, what happens, and what it does.
 
 mod absent;
+mod drain;
 mod fence;
 mod health;
 mod operation;
@@ -93,6 +94,7 @@ impl Cluster {
                 failover_grace_ms: 5000,
                 crash_recovery_timeout_ms: 60_000,
                 stall_timeout_ms: 5000,
+                drain_ms: 0,
             },
             now_ns: 1000 * MS,
             leads: true,
@@ -148,6 +150,7 @@ impl Cluster {
             lease_ends_ns: u64::MAX,
             fence_is_open: false,
             commits_in_progress: 0,
+            is_drained: false,
             role_is_blocked: false,
             has_confirmed_wal: true,
             goal: None,

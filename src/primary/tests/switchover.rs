@@ -43,7 +43,7 @@ fn standbys_for_which_commits_wait_pause_after_the_last_commit() {
     cluster.voters = (1..=5).map(id).collect();
     cluster.after(0);
     cluster.start_transfer(2);
-    assert!(cluster.controller.holds_commits());
+    assert_eq!((cluster.after(0), cluster.controller.holds_commits()), (vec![], true));
     wait_for_commits(&mut cluster);
     cluster.step_with(Event::WalFlushed { lsn: 110 }, |_| {});
     let requests = cluster.after(50);

@@ -63,6 +63,9 @@ fn view_of(n: u64) -> View {
         },
     };
     View {
+        epoch: 0,
+        leaving: 0,
+        admission: Default::default(),
         record_lsn: 9,
         standbys_needed: Some(n),
         presences: Vec::new(),

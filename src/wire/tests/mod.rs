@@ -69,7 +69,7 @@ fn values_survive_encoding_and_parts_of_them_are_refused() {
     check_kind::<Message, _>(11, |bytes| bytes[8]);
     check_kind::<Command, _>(20, first);
     // Four kinds for the worker. Of those for the node: five without a third byte, 15 with one.
-    check_kind::<Request, _>(24, |bytes| {
+    check_kind::<Request, _>(25, |bytes| {
         bytes[..if bytes[0] == 5 { bytes.len().min(3) } else { 1 }].to_vec()
     });
     check_kind::<LeaderRequest, _>(2, first);

@@ -307,6 +307,7 @@ fn a_smart_shutdown_causes_a_switchover_although_clients_stay() {
     with(Cluster::form("failover-smart", options_for_load("")), |cluster| {
         let (writers, old) = load(cluster)?;
         let mut idle = cluster.node(old).session()?;
+        idle.run("BEGIN")?;
         cluster.node(old).postmaster().expect("a postmaster").signal(rustix::process::Signal::TERM);
         let new = cluster.primary_after_within(old, Duration::from_secs(10))?;
         idle.run("SELECT 1")?;

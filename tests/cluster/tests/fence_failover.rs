@@ -79,7 +79,8 @@ fn none_is_reported(running: Vec<(&'static str, Running)>) -> Result<()> {
 
 #[test]
 fn a_backend_stopped_during_a_commit_does_not_confirm_it_after_a_failover() {
-    let options = Options { network: true, ..Options::default() };
+    let pgraft = "drain_timeout_ms = 0".to_owned();
+    let options = Options { network: true, pgraft, ..Options::default() };
     with(prepare("fence-stopped", options), |cluster| {
         let old = form(cluster)?;
         let mut open = cluster.node(old).session()?;

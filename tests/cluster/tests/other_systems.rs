@@ -161,7 +161,7 @@ fn a_lost_lease_does_not_disable_a_subscription() {
 
 #[test]
 fn a_former_primary_changes_nothing_on_other_servers_and_decides_no_prepared_transaction() {
-    with(formed("others-former", ""), |cluster| {
+    with(formed("others-former", "drain_timeout_ms = 0"), |cluster| {
         let (other, conninfo) = other_server("others-former")?;
         let (old, port) = (cluster.node(1), other.node(1).place.pg_port);
         let mut there = other.node(1).session()?;

@@ -368,10 +368,12 @@ fn a_switchover_has_an_unknown_outcome_if_its_backend_is_terminated() {
         receiver.pause();
         cluster.node(1).session()?.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
         let node = api(cluster, 1);
+        // A switchover does not hold a session that has administered the cluster.
+        let mut session = cluster.node(1).session()?;
+        session.run("SELECT pgraft_resume()")?;
         let answer = std::thread::scope(|scope| {
             let body = r#"{"candidate": 3}"#;
             let asked = scope.spawn(|| node.post("/api/v1/cluster/switchover", body));
-            let mut session = cluster.node(1).session()?;
             let ended = wait_for("the backend is ended", SOON, || {
                 let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                            WHERE application_name = 'ramd' \

@@ -423,6 +423,11 @@ impl Effects for Hands {
         self.under_way.get() + u32::from(ahead)
     }
 
+    // A simulated transaction consists of its commit, for which a switchover waits anyway.
+    fn is_drained(&self) -> bool {
+        true
+    }
+
     fn waits_for_wal(&self) -> bool {
         self.disk_hangs.get() && self.under_way.get() > 0
     }
@@ -457,6 +462,7 @@ impl Effects for Hands {
             | ToMain::PrimarySlots(_)
             | ToMain::Heard(..)
             | ToMain::WantFlush
+            | ToMain::EndSessions
             | ToMain::DesiredState(_) => Deed::Main(Box::new(message)),
             ToMain::Panicked(text) => panic!("a thread panicked: {text}"),
         });

@@ -103,6 +103,7 @@ impl World {
                 ToMain::PrimarySlots(slots) => up.main.reconciler.set_primary_slots(slots),
                 ToMain::Heard(from, message) => up.main.reconciler.hear(from, message),
                 ToMain::WantFlush => flushes = true,
+                ToMain::EndSessions => {}
                 other => panic!("not a message for the main thread: {other:?}"),
             }
         }

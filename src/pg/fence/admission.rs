@@ -1,0 +1,188 @@
+//! Holds the transactions that begin while the primary is about to leave, and ends the sessions of
+//! a former primary (`primary::drain`). Their clients get SQLSTATE 57P01 before any work is done.
+//!
+//! PostgreSQL has no callback for the beginning of a transaction, so its first statement waits.
+
+use std::ffi::c_int;
+use std::ptr;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, Ordering::Relaxed, Ordering::SeqCst};
+
+use pgrx::pg_sys::{self, panic::ErrorReport};
+use pgrx::{PgLogLevel, PgSqlErrorCode};
+
+use super::refusal;
+use crate::pg::{guc, latch, shared, wait_events};
+use crate::primary::Admission;
+use crate::shmem::Shared;
+use crate::sys;
+
+/// The pause between two checks.
+const PAUSE_NS: u64 = 10_000_000;
+/// Longer than a switchover may take. After this time, the fence decides.
+const HOLD_NS_MAX: u64 = 20_000_000_000;
+
+// The states of a session.
+const ORDINARY: u8 = 0;
+const HELD: u8 = 1;
+/// It is never held or ended: it administers the cluster, or has begun on a former primary.
+const EXEMPT: u8 = 2;
+
+/// In shared memory, the state of each of the `max_connections` sessions.
+static STATES: AtomicPtr<AtomicU8> = AtomicPtr::new(ptr::null_mut());
+/// Whether the present transaction of this process has passed.
+static IS_ADMITTED: AtomicBool = AtomicBool::new(false);
+static HAS_RUN_A_STATEMENT: AtomicBool = AtomicBool::new(false);
+
+static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
+
+// pgrx's bindings set a jump buffer at each call, and convert each ERROR to a panic and back.
+unsafe extern "C-unwind" {
+    fn standard_ExecutorStart(query: *mut pg_sys::QueryDesc, flags: c_int);
+    fn IsTransactionState() -> bool;
+}
+
+/// Installs the hook. Must run while PostgreSQL preloads libraries.
+pub(super) fn install() {
+    // SAFETY: this is the postmaster's only thread, and nothing calls the hook yet.
+    unsafe {
+        PREVIOUS = pg_sys::ExecutorStart_hook;
+        pg_sys::ExecutorStart_hook = Some(start_executor);
+    }
+}
+
+/// The size of the states in shared memory.
+pub(in crate::pg) fn session_bytes() -> usize {
+    // SAFETY: a setting that only a restart changes.
+    unsafe { pg_sys::MaxConnections as usize }
+}
+
+/// Sets the place of the states, which has `session_bytes` and stays mapped.
+pub(in crate::pg) fn set_session_area(area: *mut u8) {
+    STATES.store(area.cast(), Relaxed);
+}
+
+/// The state of the process with this number, if it serves a client. These come first.
+fn state(number: usize) -> Option<&'static AtomicU8> {
+    let states = STATES.load(Relaxed);
+    // SAFETY: see `set_session_area`; any byte is a valid atomic.
+    (!states.is_null() && number < session_bytes()).then(|| unsafe { &*states.add(number) })
+}
+
+fn own_state() -> Option<&'static AtomicU8> {
+    // SAFETY: set when the process starts; negative if it has no number.
+    state(usize::try_from(unsafe { pg_sys::MyProcNumber }).ok()?)
+}
+
+pub(super) fn begin_session() {
+    own_state().inspect(|state| state.store(ORDINARY, Relaxed));
+}
+
+/// From now on, this session is neither held nor ended, and no switchover waits for it.
+pub(in crate::pg) fn exempt_session() {
+    own_state().inspect(|state| state.store(EXEMPT, SeqCst));
+}
+
+/// The hook. It has no guard, for the same reason as `process_utility`.
+unsafe extern "C-unwind" fn start_executor(query: *mut pg_sys::QueryDesc, flags: c_int) {
+    before_statement();
+    // SAFETY: `PREVIOUS` was written before any process was forked, and gets the arguments
+    // unchanged.
+    unsafe { PREVIOUS.unwrap_or(standard_ExecutorStart)(query, flags) }
+}
+
+#[inline]
+pub(super) fn before_statement() {
+    // SAFETY: reads a variable of this process. It is false for the ROLLBACK after an error.
+    if IS_ADMITTED.load(Relaxed) || !unsafe { IsTransactionState() } {
+        return;
+    }
+    IS_ADMITTED.store(true, Relaxed);
+    let is_open = shared::get().is_none_or(|shared| shared.page().admission() == Admission::Open);
+    if !is_open || !HAS_RUN_A_STATEMENT.load(Relaxed) {
+        admit();
+    }
+}
+
+/// After a failure on a former primary, the session ends, so that the client sees only one error.
+pub(super) fn after_transaction(has_failed: bool) {
+    IS_ADMITTED.store(false, Relaxed);
+    if let Some(state) = own_state().filter(|_| has_failed) {
+        // The wait may have been canceled.
+        let _ = state.compare_exchange(HELD, ORDINARY, SeqCst, SeqCst);
+        if shared::get().is_some_and(|shared| admission(shared, state) == Admission::End) {
+            // SAFETY: PostgreSQL's handler of the signal only sets flags.
+            unsafe { libc::raise(libc::SIGTERM) };
+        }
+    }
+}
+
+fn admission(shared: &Shared, state: &AtomicU8) -> Admission {
+    let page = shared.page();
+    match page.admission() {
+        Admission::Open => Admission::Open,
+        _ if state.load(Relaxed) == EXEMPT || !guc::fence() => Admission::Open,
+        _ if !page.is_fresh(sys::now_boottime_ns()) => Admission::Open,
+        admission => admission,
+    }
+}
+
+#[cold]
+#[pgrx::pg_guard]
+extern "C-unwind" fn admit() {
+    // SAFETY: a setting of this process, which is never null.
+    let is_ramd = || unsafe { std::ffi::CStr::from_ptr(pg_sys::application_name) } == c"ramd";
+    if !HAS_RUN_A_STATEMENT.swap(true, Relaxed) && is_ramd() {
+        exempt_session();
+    }
+    let (Some(shared), Some(state)) = (shared::get(), own_state()) else { return };
+    let deadline_ns = sys::now_boottime_ns() + HOLD_NS_MAX;
+    while admission(shared, state) == Admission::Hold && sys::now_boottime_ns() < deadline_ns {
+        state.store(HELD, SeqCst);
+        latch::wait(PAUSE_NS, wait_event());
+    }
+    let _ = state.compare_exchange(HELD, ORDINARY, SeqCst, SeqCst);
+    if admission(shared, state) == Admission::End {
+        let (reason, detail) = refusal::primary(shared);
+        let message = format!("terminating connection because {reason}");
+        ErrorReport::new(PgSqlErrorCode::ERRCODE_ADMIN_SHUTDOWN, message, "pgraft")
+            .set_detail(format!("The transaction has not begun. {detail}").trim_end())
+            .set_hint("Connect again, and repeat it.")
+            .report(PgLogLevel::FATAL);
+    }
+}
+
+/// The wait event Extension / PgraftDrain in pg_stat_activity.
+fn wait_event() -> u32 {
+    static EVENT: OnceLock<u32> = OnceLock::new();
+    // SAFETY: this is the main thread of a backend. PostgreSQL copies the name.
+    *EVENT.get_or_init(|| unsafe { pg_sys::WaitEventExtensionNew(c"PgraftDrain".as_ptr()) })
+}
+
+/// The pids of the sessions that are neither held nor exempt, and whether each is in a transaction.
+/// Any thread may call this.
+fn ordinary_sessions() -> impl Iterator<Item = (i32, bool)> {
+    // SAFETY: the entries stay in shared memory, and each number is read as one.
+    wait_events::of_backends().filter_map(|(process, _)| unsafe {
+        let state = state(process.offset_from((*pg_sys::ProcGlobal).allProcs) as usize)?;
+        let has_logged_in =
+            (&raw const (*process).databaseId).read_volatile() != pg_sys::InvalidOid;
+        let pid = (&raw const (*process).pid).read_volatile();
+        let runs = (&raw const (*process).vxid.lxid).read_volatile() != 0;
+        (has_logged_in && pid > 0 && state.load(SeqCst) == ORDINARY).then_some((pid, runs))
+    })
+}
+
+/// Whether new transactions wait, and no others run.
+pub(in crate::pg) fn is_drained() -> bool {
+    shared::get().is_some_and(|shared| shared.page().admission() == Admission::Hold)
+        && ordinary_sessions().all(|(_, runs)| !runs)
+}
+
+/// Ends the idle sessions as `pg_terminate_backend()` does. The others end by themselves.
+pub(in crate::pg) fn end_idle_sessions() {
+    for (pid, _) in ordinary_sessions().filter(|(_, runs)| !runs) {
+        // SAFETY: a signal to a process of this server.
+        unsafe { libc::kill(pid, libc::SIGTERM) };
+    }
+}
