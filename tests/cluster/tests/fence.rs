@@ -85,7 +85,8 @@ fn waiting(node: &Node) -> Result<u32> {
 /// Checks that no commit is counted any more, for which a switchover would wait.
 fn nothing_is_under_way(node: &Node) -> Result<()> {
     let sql = "SELECT value FROM pgraft_get_metrics() WHERE metric = 'pgraft_commits_in_progress'";
-    equal(count(node, sql)?, 0, "commits under way")
+    // Autovacuum counts for a moment whenever it looks at the fence.
+    wait_for("no commit is under way", SOON, || Ok((count(node, sql)? == 0).then_some(())))
 }
 
 /// Starts a statement and waits until it waits at the fence.
