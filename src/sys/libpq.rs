@@ -3,6 +3,7 @@
 //!
 //! Parameters and results are text. A [`Connection`] belongs to one thread.
 
+use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
@@ -89,6 +90,7 @@ functions! {
     PQresultErrorField(*const PgResult, c_int) -> *const c_char;
     PQntuples(*const PgResult) -> c_int;
     PQnfields(*const PgResult) -> c_int;
+    PQfname(*const PgResult, c_int) -> *const c_char;
     PQgetisnull(*const PgResult, c_int, c_int) -> c_int;
     PQgetvalue(*const PgResult, c_int, c_int) -> *const c_char;
     PQclear(*mut PgResult);
@@ -258,14 +260,41 @@ impl Connection {
 
     /// Executes one or more statements, and returns the rows of all of them.
     pub fn query(&mut self, sql: &str) -> Result<Vec<Vec<Option<String>>>, QueryError> {
+        self.collect(sql, QueryResult::rows)
+    }
+
+    /// The same with the names of the columns. NULL is an empty text.
+    pub fn records(&mut self, sql: &str) -> Result<Vec<BTreeMap<String, String>>, QueryError> {
+        self.collect(sql, |result| {
+            let record = |row: Vec<Option<String>>| {
+                (0..)
+                    .zip(row)
+                    .map(|(at, value)| (result.name(at), value.unwrap_or_default()))
+                    .collect()
+            };
+            Ok(result.rows()?.into_iter().map(record).collect())
+        })
+    }
+
+    /// Sends a statement, and does not wait for its result.
+    pub fn send(&mut self, sql: &str) -> Result<(), QueryError> {
         let sql = CString::new(sql).map_err(|error| QueryError::new(error.to_string()))?;
         // SAFETY: the connection lives; the string ends in a zero byte, and libpq copies it.
-        if unsafe { (self.libpq.PQsendQuery)(self.conn.as_ptr(), sql.as_ptr()) } == 0 {
-            return Err(QueryError::new(self.error().trim()));
+        match unsafe { (self.libpq.PQsendQuery)(self.conn.as_ptr(), sql.as_ptr()) } {
+            0 => Err(QueryError::new(self.error().trim())),
+            _ => Ok(()),
         }
+    }
+
+    fn collect<T>(
+        &mut self,
+        sql: &str,
+        read: impl Fn(&QueryResult) -> Result<Vec<T>, QueryError>,
+    ) -> Result<Vec<T>, QueryError> {
+        self.send(sql)?;
         let mut rows = Vec::new();
         while let Some(result) = self.next_result() {
-            match result.rows() {
+            match read(&result) {
                 Ok(mut more) => rows.append(&mut more),
                 Err(error) => {
                     // The statement ends with the result after the error, which is null.
@@ -319,6 +348,11 @@ struct QueryResult {
 }
 
 impl QueryResult {
+    fn name(&self, column: c_int) -> String {
+        // SAFETY: the result lives as long as `self`, and its texts as long as the result.
+        unsafe { text((self.libpq.PQfname)(self.result.as_ptr(), column)) }
+    }
+
     fn rows(&self) -> Result<Vec<Vec<Option<String>>>, QueryError> {
         let (libpq, result) = (self.libpq, self.result.as_ptr());
         // SAFETY: the result lives as long as `self`, and its texts as long as the result.

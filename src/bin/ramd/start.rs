@@ -43,6 +43,7 @@ pub fn run(options: &Options) -> Result<()> {
     std::env::set_current_dir("/").map_err(Error::system("change to directory /"))?;
     become_owner(&settings)?;
     if options.stop_server {
+        Config::load(&settings.pgraft_config).iter().for_each(control::drain);
         control::stop_with_machine(&Server::with_settings(&settings, None), settings.stop_timeout);
         return Ok(());
     }

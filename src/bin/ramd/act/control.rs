@@ -7,7 +7,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use pgraft::cluster::NodeRequest;
 use pgraft::config::Config;
+use pgraft::node::host::local;
 use pgraft::repair::{Shutdown, Stage};
 use pgraft::sys::{is_stopped, pid_in_use};
 
@@ -27,6 +29,10 @@ const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
 /// In [`Shutdown::Prompt`], standbys get so long to receive the last WAL.
 const SENDERS_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
+/// pgraft has shorter limits.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+const DRAIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
+const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the server and waits until it accepts connections. Returns what was done.
@@ -127,6 +133,16 @@ fn check_libraries(daemon: &Daemon, server: &Server) -> Result<()> {
 /// Whether the server may belong to a member, so that it needs pgraft's fence.
 pub fn is_member(daemon: &Daemon) -> bool {
     daemon.pgraft.integration_enabled && daemon.settings.data.join("pgraft.member").exists()
+}
+
+/// Lets the clients of a primary end their transactions. The server must be stopped at once.
+pub fn drain(pgraft: &Config) {
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    // An error is no reason to keep a server running.
+    let ask = || local::ask(&pgraft.data_dir, &NodeRequest::Drain, DRAIN_ANSWER_TIMEOUT);
+    while matches!(ask(), Ok(Ok(done)) if !done.value) && Instant::now() < deadline {
+        sleep(DRAIN_INTERVAL);
+    }
 }
 
 /// Stops the server and waits until all its processes have ended. Returns what was done.

@@ -150,6 +150,7 @@ impl Reconciler {
     }
 
     fn stop(&self) -> Result<String> {
+        control::drain(&self.daemon.pgraft);
         control::stop(&self.daemon, &self.server, Shutdown::Fast)
     }
 

@@ -87,9 +87,10 @@ pub fn answer(
             })?;
         }
         let limits = is_restart.then(|| doctor::limits(api)).flatten();
-        let (would, candidate) = (plan.text.clone(), plan.candidate);
+        let (would, candidate) = (plan.text.clone() + &plan.remark, plan.candidate);
+        let message = format!("this would {would}");
         let data = DryRun { dry_run, would, plan: Some(plan.id()), candidate, limits };
-        return Ok(envelope::answer(200, &format!("this would {}", plan.text), data));
+        return Ok(envelope::answer(200, &message, data));
     }
     let client = request.from.map_or("unknown".to_owned(), |from| from.ip().to_string());
     let requester = format!("POST {} from {client}", request.path);
@@ -148,7 +149,7 @@ fn execute(
     operation: &Running,
 ) -> Outcome {
     let started = Instant::now();
-    operation.add_step(plan.text.clone());
+    operation.add_step(plan.text.clone() + &plan.remark);
     let outcome = match &plan.executor {
         Executor::LocalServer(sql) => Target::local(&api.daemon)
             .map_err(ApiError::from)

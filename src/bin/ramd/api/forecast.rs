@@ -54,6 +54,7 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     if cluster.verdict.node_id.is_none() {
         return Ok(plan);
     }
+    plan.remark = long_transactions(api, &cluster).unwrap_or_default();
     let facts = facts(api, &cluster);
     let is_outage = |next: &Member| {
         forecast::of(&cluster, &facts, next).iter().any(|(it, _)| *it == Severity::Outage)
@@ -68,8 +69,8 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             cluster.members.iter().find(|it| obstacle(it).is_none() && !is_outage(it))
     {
         let (leader, candidate) = (leader.clone(), Some(NodeName(other.id.to_string())));
-        (plan, next) =
-            (Change::Switchover { leader, candidate, at_unix_ms: None }.plan(&status)?, other);
+        let to_other = Change::Switchover { leader, candidate, at_unix_ms: None }.plan(&status)?;
+        (plan, next) = (Plan { remark: plan.remark, ..to_other }, other);
     }
     for (severity, finding) in forecast::of(&cluster, &facts, next) {
         if severity == Severity::Outage && matches!(change, Change::Switchover { .. }) {
@@ -79,6 +80,31 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         plan.text += &format!("; WARNING: {}", finding.problem);
     }
     Ok(plan)
+}
+
+/// Names the sessions of the primary whose transactions are older than `drain_timeout_ms`.
+fn long_transactions(api: &Api, cluster: &Cluster) -> Option<String> {
+    const NAMED_MAX: usize = 5;
+    let primary = cluster.member(cluster.primary_id?)?;
+    let target = match primary.id == api.daemon.pgraft.node_id.get() {
+        true => Target::local(&api.daemon).ok()?,
+        false => {
+            Target::member(&api.daemon, &Address::new(primary.host.as_ref()?, primary.port?).ok()?)
+        }
+    };
+    let sql = format!(
+        "SELECT format('%s (user %s, application %s, for %s s)', pid, to_json(usename), \
+             to_json(application_name), ceil(extract(epoch FROM now() - xact_start))) \
+         FROM pg_stat_activity WHERE backend_type = 'client backend' \
+             AND application_name <> 'ramd' AND xact_start < now() - interval '{} ms' \
+         ORDER BY xact_start",
+        api.daemon.pgraft_in_force().drain_timeout_ms
+    );
+    let rows = query(&target, &sql, TIMEOUT / 3).ok().filter(|rows| !rows.is_empty())?;
+    let more = rows.len().saturating_sub(NAMED_MAX);
+    let mut named = Vec::from_iter(rows.into_iter().flatten().flatten().take(NAMED_MAX));
+    named.extend((more > 0).then(|| format!("and {more} more")));
+    Some(format!("; this cuts off the transactions of processes {}", named.join(", ")))
 }
 
 /// Asks all servers at once.

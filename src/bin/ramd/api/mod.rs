@@ -7,6 +7,7 @@
 //! - `doctor`, `repairs`, `settings`: what a node finds out about itself on request
 //! - `forecast`: asks the servers what a new primary would mean
 //! - `recovery`: the part of this node in `pgraftctl recover`
+//! - `watch`: changes of the primary, and the followers
 //! - `chart`: the lag of the last hour
 //! - `peers`: asks the other ramds
 //! - `auth`, `attempts`, `hosts`: the token, the limit for wrong ones, and allowed host names
@@ -31,6 +32,7 @@ mod repairs;
 mod settings;
 mod traffic;
 mod v1;
+mod watch;
 
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -58,13 +60,16 @@ use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::sql::Client;
 use crate::report::checks::{Check, Query, route};
-use crate::report::status::Status;
+use crate::report::status::{Reason, Status};
 use crate::report::timeline::{self, NodeEvent};
 use auth::Token;
 use operations::Operations;
 use peers::Peers;
 use traffic::Traffic;
 use v1::COUNT_DEFAULT;
+
+/// How long `/primary?drain` fails with status 404.
+const DRAIN_STATUS_MAX: Duration = Duration::from_secs(1);
 
 /// The web page, one file. `NONCE` stands for a random text that only its own script and style
 /// have.
@@ -87,12 +92,20 @@ struct Api {
     logs: Client,
     peers: Peers,
     chart: chart::Chart,
+    watchers: watch::Watchers,
+    /// Since when `/primary?drain` fails.
+    not_primary_since: Mutex<Option<Instant>>,
 }
 
 impl Api {
+    /// What this node knows by itself.
+    fn own_view(&self) -> Cluster {
+        Cluster { followers: self.watchers.followers(), ..Cluster::seen_by(&Status::now(self)) }
+    }
+
     /// What this node and the others know, with the URL of each node that answers.
     fn views(&self) -> (Cluster, Vec<(String, Cluster)>) {
-        let own = Cluster::seen_by(&Status::now(self));
+        let own = self.own_view();
         let others = self.ask_all(&own, "/api/v1/view");
         (own, others)
     }
@@ -169,16 +182,21 @@ pub fn start(
         logs: Client::default(),
         peers: Peers::new(&daemon.settings),
         chart: chart::Chart::default(),
+        watchers: watch::Watchers::default(),
+        not_primary_since: Mutex::default(),
     });
     let sampled = api.clone();
     threads::spawn("ramd chart", move || chart::run(&sampled))?;
     let planned = api.clone();
     threads::spawn("ramd schedule", move || changes::run_schedule(&planned))?;
+    let watched = api.clone();
+    threads::spawn("ramd followers", move || watch::run(&watched))?;
     let spawn = Arc::new(|name: String, body: Box<dyn FnOnce() + Send>| {
         threads::spawn(&name, body).map_err(std::io::Error::other)
     });
     let scheme = if listener.tls.is_some() { "https" } else { "http" };
-    let limits = Limits::default();
+    let mut limits = Limits::default();
+    limits.connections_max += watch::WATCHERS_MAX;
     let server = Server::start(listener.socket, listener.tls, limits, spawn, ApiService(api));
     let server = server.map_err(Error::system("start the API"))?;
     log::info!("the API listens on {scheme}://{}; the web page is at /ui", server.address());
@@ -288,9 +306,24 @@ fn check(api: &Api, request: &Request) -> Response {
     let settings = (check == Check::Readiness).then(|| api.daemon.pgraft_in_force());
     let query = Query::new(request, settings.and_then(|settings| settings.failover_max_lag));
     let status = Status::now(api);
-    match check.run(&status, &query) {
+    let (mut outcome, mut code) = (check.run(&status, &query), 503);
+    if check == Check::Primary && request.param("drain").is_some() {
+        if status.page().is_ok_and(|page| page.leaving != 0) {
+            outcome = outcome.and(Err(Reason::IsLeaving));
+        }
+        // After 404, HAProxy sends no new clients, but leaves the present ones alone.
+        let mut since = threads::lock(&api.not_primary_since);
+        *since = match outcome {
+            Ok(()) | Err(Reason::IsLeaving) => None,
+            Err(_) => since.or(Some(Instant::now())),
+        };
+        if since.is_none_or(|since| since.elapsed() < DRAIN_STATUS_MAX) {
+            code = 404;
+        }
+    }
+    match outcome {
         Ok(()) => envelope::json(200, node::json(&status, None)),
-        Err(reason) => envelope::json(503, node::json(&status, Some(&reason))),
+        Err(reason) => envelope::json(code, node::json(&status, Some(&reason))),
     }
 }
 

@@ -6,11 +6,10 @@ use std::time::Duration;
 use pgraft::http::{Method, Request, Response};
 use serde_json::{Value, json};
 
-use super::{Api, changes, doctor, envelope, node, recovery, settings};
+use super::{Api, changes, doctor, envelope, node, recovery, settings, watch};
 use crate::base::clock::iso8601;
 use crate::model::answer::{ApiError, Events, Log, LogLine, Moments, OneOperation, TimedEvent};
 use crate::model::change::{Change, Command, Empty, ROUTES, parse_body};
-use crate::model::cluster::Cluster;
 use crate::model::event::Event;
 use crate::model::member::Role;
 use crate::observe::sql::{Row, Target};
@@ -91,6 +90,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ("/api/v1/history", Read(history)),
         ("/api/v1/operations", Read(operations)),
         ("/api/v1/view", Read(view)),
+        ("/api/v1/watch", Read(watch::answer)),
         ("/api/v1/logs", ReadSecret(logs)),
         ("/api/v1/settings", ReadSecret(read_settings)),
         ("/api/v1/doctor", ReadSecret(examine)),
@@ -161,7 +161,7 @@ fn cluster_status(api: &Api, _: &Request) -> Response {
 
 /// What this node knows by itself. The ramds of other nodes ask for it.
 fn view(api: &Api, _: &Request) -> Response {
-    envelope::json(200, Cluster::seen_by(&Status::now(api)))
+    envelope::json(200, api.own_view())
 }
 
 fn nodes(api: &Api, _: &Request) -> Response {

@@ -45,7 +45,11 @@ pub struct Answer {
 
 impl Client {
     pub fn new(connection: &Connection) -> Result<Client, Failure> {
-        let connection = &context::complete(connection)?;
+        Client::without_context(&context::complete(connection)?)
+    }
+
+    /// A client that reads no `pgraftctl.conf`.
+    pub fn without_context(connection: &Connection) -> Result<Client, Failure> {
         let mut urls = Vec::new();
         for url in &connection.url {
             let url = url.trim().trim_end_matches('/');
@@ -129,6 +133,10 @@ impl Client {
             }
         }
         Ok(client)
+    }
+
+    pub fn urls(&self) -> &[String] {
+        &self.urls
     }
 
     /// A client for only one of the nodes.

@@ -60,7 +60,7 @@ fn file() -> Option<PathBuf> {
 }
 
 /// The connection with the values of the file that it lacks, and `ramd_config_file`.
-fn load(path: &Path, given: &Connection) -> Result<(Connection, Option<PathBuf>), ConfigError> {
+pub fn load(path: &Path, given: &Connection) -> Result<(Connection, Option<PathBuf>), ConfigError> {
     Keys::load(path, &KEYS, &[], |keys| {
         let file = |name| Key { keys, name }.path();
         let urls = keys.word("url", "URLs, separated by commas")?.unwrap_or_default();

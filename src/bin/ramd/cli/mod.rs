@@ -8,6 +8,7 @@
 //! - `servers` — starts, stops and restarts the servers of one or all nodes
 //! - `recover`, `leave` — after the loss of a majority; makes a server a plain one
 //! - `config` — the settings of the cluster
+//! - `watcher` — learns of changes of the primary; `watch` prints them, `follow` tells PgBouncer
 //! - `site` — the second site
 //! - `show`, `logs`, `doctor` — what they print
 //! - `times` — points in time and durations
@@ -19,6 +20,7 @@ mod client;
 mod config;
 mod context;
 mod doctor;
+mod follow;
 mod generate;
 mod init;
 mod leave;
@@ -31,6 +33,8 @@ mod servers;
 mod show;
 mod site;
 mod times;
+mod watch;
+mod watcher;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -74,6 +78,10 @@ struct Failure {
 impl Failure {
     fn new(exit: Exit, message: impl Into<String>) -> Failure {
         Failure { exit, message: message.into(), hint: String::new() }
+    }
+
+    fn refused(message: impl ToString) -> Failure {
+        Failure::new(Exit::Refused, message.to_string())
     }
 
     fn hint(self, hint: impl ToString) -> Failure {
@@ -259,6 +267,11 @@ pub enum Command {
         #[arg(short, long)]
         follow: bool,
     },
+    /// Print each change of the primary as it happens, or run a program for it
+    Watch(watch::Options),
+    /// Make a program that clients connect to follow the primary
+    #[command(subcommand)]
+    Follow(follow::Command),
     /// Look on every node for what would make a failover fail
     Doctor(Connection),
     /// Print completions for a shell
@@ -361,7 +374,7 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Init(options) => init::run(options),
         Command::Status { connection, watch: false, .. } => status(connection),
         Command::Status { connection, interval, .. } => {
-            watch(connection, Duration::from_secs(*interval))
+            refresh(connection, Duration::from_secs(*interval))
         }
         Command::Members(connection) => members(connection),
         Command::Switchover { cancel: true, how, .. } => servers::cancel(how),
@@ -402,6 +415,8 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Logs { connection, node, lines, follow } => {
             logs::run(connection, node.as_deref(), *lines, *follow)
         }
+        Command::Watch(options) => watch::run(options),
+        Command::Follow(follow::Command::Pgbouncer(options)) => follow::run(options),
         Command::Doctor(connection) => doctor::run(connection),
         Command::Completions { shell } => {
             print(&generate::completions(*shell));
@@ -442,7 +457,7 @@ fn status_text(client: &Client, as_json: bool) -> Result<(String, Exit), Failure
     Ok((if as_json { pretty(as_patroni(&cluster)) } else { show::status(&cluster) }, exit))
 }
 
-fn watch(connection: &Connection, interval: Duration) -> Result<Exit, Failure> {
+fn refresh(connection: &Connection, interval: Duration) -> Result<Exit, Failure> {
     let client = Client::new(connection)?;
     if !connection.json {
         print("\x1b[2J");

@@ -31,6 +31,10 @@ pub fn status(cluster: &Cluster) -> String {
     out.extend(super::site::summary(cluster).map(|line| format!("\n{line}")));
     let roles: String = roles::summary(cluster).iter().map(|line| text(line) + "\n").collect();
     out.extend((!roles.is_empty()).then(|| format!("\n{roles}")));
+    if !cluster.followers.is_empty() {
+        let names = Vec::from_iter(cluster.followers.iter().map(|it| text(&it.name)));
+        out += &format!("\nfollowers: {}\n", names.join(", "));
+    }
     for change in &cluster.scheduled {
         let to = change.candidate.as_ref().map_or(String::new(), |to| format!(" to {to}"));
         out += &format!("\nplanned for {}: {}{to}\n", local(change.unix_ms), text(&change.name));

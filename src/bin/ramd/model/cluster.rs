@@ -8,6 +8,7 @@ use super::finding::Finding;
 use super::member::Member;
 use super::reporter::Reporter;
 use super::state::Scheduled;
+use super::watch::Follower;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -49,6 +50,8 @@ pub struct Cluster {
     pub has_quorum: bool,
     /// Changes that are planned for later.
     pub scheduled: Vec<Scheduled>,
+    /// The programs that watch any node, and pause their clients before a switchover.
+    pub followers: Vec<Follower>,
     /// The version of pgraft that all members support, and that the log records.
     pub cluster_version: Option<String>,
     /// A later version that waits for some members.

@@ -12,3 +12,4 @@ pub mod operation;
 pub mod reporter;
 pub mod settings;
 pub mod state;
+pub mod watch;

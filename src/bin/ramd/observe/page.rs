@@ -5,6 +5,7 @@ use std::fs;
 use std::ops::Deref;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use pgraft::cluster::{PgRole, Runner, Version};
 use pgraft::config::Config;
@@ -216,6 +217,19 @@ impl PageReader {
         let page = self.read_from(&segment);
         self.segment = Some(segment);
         page
+    }
+
+    /// Reads the page until `is_awaited` says so, at each change and after each `interval`.
+    pub fn watch(&mut self, interval: Duration, mut is_awaited: impl FnMut(Option<Page>) -> bool) {
+        let mut seen = None;
+        while !is_awaited(self.read().ok()) {
+            let Some(page) = self.segment.as_ref().map(SysvReader::page) else {
+                std::thread::sleep(interval);
+                continue;
+            };
+            seen.inspect(|seen| page.await_change(*seen, interval));
+            seen = Some(page.changes());
+        }
     }
 
     /// The server runs as the owner of its data directory.

@@ -78,6 +78,10 @@ impl Cluster {
         let planned = views.iter().flat_map(|view| &view.scheduled);
         merged.scheduled.extend(planned.filter(|change| !is_resume(change)).cloned());
         merged.scheduled.sort_by_key(|change| change.unix_ms);
+        merged.followers = views.iter().flat_map(|view| view.followers.clone()).collect();
+        merged.followers.sort();
+        // Nodes may see one follower at different addresses.
+        merged.followers.dedup_by(|one, other| one.name == other.name);
         for member in &mut merged.members {
             let mut reporters = views.iter().map(|view| &view.reported_by);
             if let Some(own) = reporters.find(|own| own.node_id == member.id) {

@@ -17,3 +17,4 @@ pub mod status;
 pub mod successor;
 pub mod timeline;
 pub mod verdict;
+mod watch;

@@ -52,6 +52,8 @@ pub struct RecoveryPart {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     pub text: String,
+    /// The end of the text, which may change after a user has confirmed it.
+    pub remark: String,
     pub executor: Executor,
     /// The next primary, if it is known.
     pub candidate: Option<u32>,
@@ -63,7 +65,14 @@ pub struct Plan {
 
 impl Plan {
     fn new(text: impl Into<String>, executor: Executor) -> Plan {
-        Plan { text: text.into(), executor, candidate: None, replaces: None, check: None }
+        Plan {
+            remark: String::new(),
+            text: text.into(),
+            executor,
+            candidate: None,
+            replaces: None,
+            check: None,
+        }
     }
 
     /// Identifies what a user has read and confirmed.

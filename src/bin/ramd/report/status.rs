@@ -50,6 +50,8 @@ pub enum Reason {
     IsPrimary,
     #[error("this server is a former primary")]
     IsDeposed,
+    #[error("this server is about to stop accepting writes")]
+    IsLeaving,
     #[error("this node was removed from the cluster")]
     IsRemoved,
     #[error("this server leads a standby site")]

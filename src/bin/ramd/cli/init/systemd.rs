@@ -122,7 +122,7 @@ fn unit(groups: &str) -> Option<String> {
 }
 
 /// Runs a program and returns its standard output.
-fn run(command: &mut Command) -> Result<String, Failure> {
+pub fn run(command: &mut Command) -> Result<String, Failure> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.output();
     let output = output.map_err(|error| refused(format!("could not run {name}: {error}"), ""))?;

@@ -1,0 +1,231 @@
+//! Keeps one PgBouncer at the primary. Each round compares PgBouncer with the cluster anew, so
+//! either may restart at any time.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, Instant};
+
+use pgraft::storage::replace_file;
+use pgraft::sys::sockets;
+
+use super::Files;
+use super::console::{Console, Record, is_paused};
+use super::guard::Guard;
+use super::ini::{self, OF_STANDBYS, Route};
+use crate::base::error::Error;
+use crate::cli::client::Client;
+use crate::cli::watcher::{TIMEOUT_SECONDS, Watcher};
+use crate::cli::{Exit, Failure};
+use crate::model::watch::{State, Watch};
+
+/// After this time without a primary, clients get errors instead of waiting.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The intervals of the rounds while transactions end, during a pause, and otherwise.
+const PAUSING_INTERVAL: Duration = Duration::from_millis(2);
+const PAUSED_INTERVAL: Duration = Duration::from_millis(100);
+const INTERVAL: Duration = Duration::from_secs(1);
+
+pub struct Follower {
+    files: Files,
+    console: Console,
+    guard: Guard,
+    /// The databases that lead to the primary.
+    writable: Vec<String>,
+    /// Those that this process has paused, or a former one may have.
+    paused: Vec<String>,
+    /// When PgBouncer was last compared with a primary that was ready, and that state.
+    pointed: Option<(Instant, Watch)>,
+    /// Since when no primary is ready, and whether the last one has announced that.
+    outage: Option<(Instant, bool)>,
+}
+
+impl Follower {
+    pub fn new(files: Files, console: Console) -> Follower {
+        let guard = Guard::new(&files.ini);
+        Follower {
+            files,
+            console,
+            guard,
+            writable: Vec::new(),
+            paused: Vec::new(),
+            pointed: None,
+            outage: None,
+        }
+    }
+
+    fn read(&self) -> Result<Vec<u8>, Error> {
+        fs::read(&self.files.databases).map_err(Error::file("read", &self.files.databases))
+    }
+
+    fn watcher(&self, client: &Client, name: Option<&str>) -> Result<Watcher, Failure> {
+        let cluster = ini::cluster(&self.read()?).ok_or_else(|| {
+            Failure::refused(format!("\"{}\" names no cluster", self.files.databases.display()))
+                .hint("Run this command again with --set-up DATABASE.")
+        })?;
+        Watcher::start(client, cluster, name)
+    }
+
+    pub fn point_once(mut self, client: &Client) -> Result<Exit, Failure> {
+        let (mut watcher, began) = (self.watcher(client, None)?, Instant::now());
+        while began.elapsed().as_secs() <= TIMEOUT_SECONDS {
+            let watch = watcher.next(INTERVAL);
+            if watch.state == State::Ready {
+                return self.point(&watch).map(|()| Exit::Success);
+            }
+        }
+        Err(Failure::new(Exit::NoAnswer, "no node knows a server that accepts writes"))
+    }
+
+    pub fn follow(mut self, client: &Client) -> Result<Exit, Failure> {
+        let host = nix::unistd::gethostname().unwrap_or_default();
+        let name = format!("pgbouncer@{:.64}:{:.5}", host.to_string_lossy(), self.console.port);
+        let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && !"@:.-".contains(c), "_");
+        let mut watcher = self.watcher(client, Some(&name))?;
+        let entries = Vec::from_iter(ini::lines(&self.read()?).filter_map(|(_, entry)| entry));
+        self.paused = entries.iter().filter_map(ini::database).map(str::to_owned).collect();
+        log::info!("following as {name}");
+        let (mut interval, mut last_error) = (INTERVAL, String::new());
+        loop {
+            let watch = watcher.next(interval);
+            let outcome = self.round(&watch);
+            let is_pausing = watch.state == State::Leaving && matches!(outcome, Ok(false));
+            if watch.state == State::Leaving && !is_pausing {
+                // A PgBouncer that cannot be paused does not delay the switchover either.
+                watcher.confirm_pause(watch.announcement);
+            }
+            interval = match self.paused.is_empty() {
+                _ if is_pausing => PAUSING_INTERVAL,
+                false => PAUSED_INTERVAL,
+                true => INTERVAL,
+            };
+            let error = outcome.err().map(|failure| failure.to_string()).unwrap_or_default();
+            if !error.is_empty() && error != last_error {
+                log::warn!("{error}");
+            }
+            last_error = error;
+        }
+    }
+
+    /// Returns false while transactions run that a pause waits for.
+    fn round(&mut self, watch: &Watch) -> Result<bool, Failure> {
+        let outcome = match watch.state {
+            State::Ready => self.point(watch),
+            State::Leaving | State::None if self.pointed.is_some() => {
+                let (since, is_announced) = self.outage.get_or_insert((Instant::now(), false));
+                *is_announced |= watch.state == State::Leaving;
+                if since.elapsed() < PAUSE_MAX {
+                    return self.pause();
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        };
+        if watch.state == State::Ready {
+            self.outage = None;
+        }
+        if !self.paused.is_empty() {
+            self.console.resume(&self.paused)?;
+            self.paused.clear();
+            log::info!("the clients go on");
+        }
+        self.guard.tell(&self.paused).and(outcome).map(|()| true)
+    }
+
+    fn pause(&mut self) -> Result<bool, Failure> {
+        let databases = self.console.databases(&self.writable)?;
+        // An administrator's own pause is not ended.
+        let running =
+            databases.iter().filter(|it| !is_paused(it)).map(|it| it.get("name").to_owned());
+        let (running, is_new) = (Vec::from_iter(running), self.paused.is_empty());
+        running.iter().for_each(|name| self.note_pause(name));
+        self.guard.tell(&self.paused)?;
+        running.iter().try_for_each(|name| self.console.begin_pause(name))?;
+        if is_new && !running.is_empty() {
+            log::info!("new transactions wait");
+        }
+        Ok(running.is_empty() && databases.iter().all(|it| it.get("current_connections") == "0"))
+    }
+
+    fn note_pause(&mut self, name: &str) {
+        if !self.paused.iter().any(|known| known == name) {
+            self.paused.push(name.to_owned());
+        }
+    }
+
+    /// Makes the file and PgBouncer lead to the servers of `watch`.
+    fn point(&mut self, watch: &Watch) -> Result<(), Failure> {
+        let former = self.pointed.as_ref();
+        if former.is_some_and(|(at, to)| to == watch && at.elapsed() < INTERVAL) {
+            return Ok(());
+        }
+        self.pointed = Some((Instant::now(), watch.clone()));
+        let (old, path) = (self.read()?, &self.files.databases);
+        let (new, routes) = ini::redirect(&old, watch)
+            .ok_or_else(|| Failure::refused("the primary has no valid address"))?;
+        if new != old {
+            let mode = fs::metadata(path).map_err(Error::file("access", path))?.mode() & 0o777;
+            replace_file(path, new, mode).map_err(Error::from)?;
+        }
+        let names = routes.iter().map(|route| route.name.clone());
+        self.writable = names.filter(|name| !name.ends_with(OF_STANDBYS)).collect();
+        let wrong = self.wrong(&routes)?;
+        if wrong.is_empty() {
+            return Ok(());
+        }
+        self.console.reload()?;
+        if let Some(route) = self.wrong(&routes)?.first() {
+            return Err(Failure::refused(format!(
+                "PgBouncer has not loaded database \"{}\"",
+                route.name
+            ))
+            .hint("Its log names the error in its configuration."));
+        }
+        for Route { name, host, port } in &wrong {
+            log::info!("database \"{name}\" leads to {host}, port {port}");
+        }
+        let mut moved = self.writable.clone();
+        moved.retain(|name| wrong.iter().any(|route| route.name == *name));
+        self.end_connections(&moved)
+    }
+
+    /// The routes that PgBouncer does not have.
+    fn wrong(&mut self, routes: &[Route]) -> Result<Vec<Route>, Failure> {
+        let databases = self.console.run("SHOW DATABASES")?;
+        let has = |Route { name, host, port }: &Route| {
+            let wanted = [name.as_str(), host, &port.to_string()];
+            databases
+                .iter()
+                .any(|it| ["name", "host", "port"].map(|column| it.get(column)) == wanted)
+        };
+        Ok(routes.iter().filter(|route| !has(route)).cloned().collect())
+    }
+
+    /// Ends the connections of these databases to the former primary. If that is silent, their
+    /// clients would wait for a quarter of an hour, and the pool would have no room for others.
+    fn end_connections(&mut self, moved: &[String]) -> Result<(), Failure> {
+        let mut old = self.console.run("SHOW SERVERS")?;
+        old.retain(|it| it.get("close_needed") == "1" && it.get("state") == "active");
+        old.retain(|it| moved.iter().any(|name| name == it.get("database")));
+        let ports =
+            |it: &Record| Some((it.get("local_port").parse().ok()?, it.get("port").parse().ok()?));
+        let ports = Vec::from_iter(old.iter().filter_map(ports));
+        if ports.is_empty() {
+            return Ok(());
+        }
+        log::info!("ending {} transactions on the former primary", ports.len());
+        let Err(error) = sockets::shut_down(&self.console.socket(), &ports) else { return Ok(()) };
+        // A server that has announced its end answers, and ends these sessions itself.
+        if self.outage.is_some_and(|(_, is_announced)| is_announced) {
+            return Ok(());
+        }
+        log::warn!(
+            "disconnecting all clients, because single connections cannot be ended: {error}"
+        );
+        for name in moved.iter().filter(|name| old.iter().any(|it| it.get("database") == *name)) {
+            self.note_pause(name);
+            self.guard.tell(&self.paused)?;
+            self.console.kill(name)?;
+        }
+        Ok(())
+    }
+}

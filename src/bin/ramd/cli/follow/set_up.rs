@@ -1,0 +1,186 @@
+//! `--set-up` moves databases from `pgbouncer.ini` to a file that the follower may replace.
+
+use std::fs;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use super::Files;
+use super::console::Console;
+use super::ini::{self, Entry, OF_STANDBYS};
+use crate::base::error::Error;
+use crate::base::files;
+use crate::cli::client::Client;
+use crate::cli::init::systemd;
+use crate::cli::{Connection, Exit, Failure, context, print};
+use crate::model::watch::Watch;
+
+const HEAD: &str = "\
+; pgraftctl follow pgbouncer sets host and port of these databases. You may change all else.
+; A name that ends in _ro leads to the standbys, and any other one to the primary.
+";
+
+pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<Exit, Failure> {
+    let is_plain = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+    let is_valid = |name: &&String| !name.is_empty() && *name != "pgbouncer" && is_plain(name);
+    if let Some(name) = names.iter().find(|name| !is_valid(name) || name.ends_with(OF_STANDBYS)) {
+        return Err(Failure::new(Exit::Usage, format!("invalid name of a database \"{name}\""))
+            .hint("Use letters, digits, - and _, and no _ro at the end."));
+    }
+    let socket = Console::of(&files.ini)?.socket();
+    let owner = fs::metadata(&socket).map_err(|error| {
+        Failure::from(Error::file("find", &socket)(error)).hint("Start PgBouncer first.")
+    })?;
+    let given = match connection.url.is_empty() && files.context.exists() {
+        true => context::load(&files.context, connection).map_err(Failure::refused)?.0,
+        false => context::complete(connection)?,
+    };
+    let given = Connection { token_file: None, ..given };
+    let client = Client::without_context(&given)?;
+    let members = client.with_members()?;
+    let watch: Watch = members
+        .read("/api/v1/watch")
+        .map_err(|failure| failure.hint("All nodes need pgraft 1.3."))?;
+    let mut urls = client.urls().to_vec();
+    urls.extend(members.urls().iter().filter(|url| !client.urls().contains(url)).cloned());
+
+    let former = fs::read(&files.ini).map_err(Error::file("read", &files.ini))?;
+    let before = [&files.databases, &files.context].map(|path| (path, fs::read(path).ok()));
+    let databases = databases(files, names, &watch)?;
+    let created = fs::DirBuilder::new().recursive(true).mode(0o750).create(&files.directory);
+    created.map_err(Error::file("create", &files.directory))?;
+    let own = |path: &Path| {
+        chown(path, Some(owner.uid()), Some(owner.gid()))
+            .map_err(Error::file("change the owner of", path))
+    };
+    let write = |path: &Path, text: &[u8]| files::replace(path, text).and_then(|()| own(path));
+    // In place, because the file keeps its owner and its mode.
+    let write_ini =
+        |text: &[u8]| fs::write(&files.ini, text).map_err(Error::file("write", &files.ini));
+    let outcome = own(&files.directory)
+        .and_then(|()| write(&files.databases, &databases))
+        .and_then(|()| write(&files.context, context_text(&urls, &given)?.as_bytes()))
+        .and_then(|()| write_ini(&with_include(&former, files, names)))
+        .map_err(Failure::from)
+        .and_then(|()| try_once(files));
+    if let Err(failure) = outcome {
+        // The first error says more.
+        let _ = write_ini(&former);
+        for (path, text) in before {
+            let _ = text.map_or_else(|| files::remove(path), |text| write(path, &text));
+        }
+        let _ = fs::remove_dir(&files.directory);
+        return Err(failure.and("PgBouncer's files are as they were."));
+    }
+    for name in names {
+        print(&format!(
+            "Database {name} leads to the primary, and {name}{OF_STANDBYS} to the standbys.\n"
+        ));
+    }
+    print(&format!("Their other settings are in {}.\n", files.databases.display()));
+    if ini::value(&ini::entries(&files.ini)?, "pgbouncer", "pool_mode")
+        .is_none_or(|it| it == "session")
+    {
+        print(
+            "With pool_mode = session, a switchover disconnects clients. Consider transaction.\n",
+        );
+    }
+    start_service(&files.ini)
+}
+
+/// The file with the databases. They keep the settings that they have had.
+fn databases(files: &Files, names: &[String], watch: &Watch) -> Result<Vec<u8>, Failure> {
+    let entries = ini::entries(&files.ini)?;
+    let mut text =
+        files::read(&files.databases)?.unwrap_or_else(|| format!("{HEAD}[databases]\n").into());
+    if ini::cluster(&text).is_none() {
+        text.splice(..0, ini::cluster_line(&watch.cluster).into_bytes());
+    }
+    for name in names {
+        for own in [name.clone(), format!("{name}{OF_STANDBYS}")] {
+            if ini::lines(&text)
+                .any(|(_, entry)| entry.as_ref().and_then(ini::database) == Some(&own))
+            {
+                continue;
+            }
+            let value = [&own, name, "*"]
+                .into_iter()
+                .find_map(|key| ini::value(&entries, "databases", key));
+            let value = value.unwrap_or_default();
+            let has_name = ini::parameters(value).iter().any(|(key, _)| *key == "dbname");
+            let is_own = ini::value(&entries, "databases", &own).is_some();
+            let dbname = if has_name || is_own { String::new() } else { format!(" dbname={name}") };
+            text.extend((!text.ends_with(b"\n")).then_some(b'\n'));
+            text.extend(format!("{own} = {value}{dbname}\n").bytes());
+        }
+    }
+    let (text, _) = ini::redirect(&text, watch)
+        .ok_or_else(|| Failure::refused("the cluster has no primary"))?;
+    Ok(text)
+}
+
+/// `pgbouncer.ini` with the databases as comments, and with the new file at its end.
+fn with_include(former: &[u8], files: &Files, names: &[String]) -> Vec<u8> {
+    let (mut text, mut includes) = (Vec::new(), false);
+    for (line, entry) in ini::lines(former) {
+        let name = entry.as_ref().and_then(ini::database).unwrap_or_default();
+        if names.iter().any(|own| own == name.strip_suffix(OF_STANDBYS).unwrap_or(name)) {
+            text.extend(b";; moved by pgraftctl follow: ");
+        }
+        includes |= entry.is_some_and(|Entry { value, .. }| Path::new(&value) == files.databases);
+        text.extend(line);
+    }
+    if !includes {
+        text.extend(format!("\n%include {}\n", files.databases.display()).bytes());
+    }
+    text
+}
+
+fn context_text(urls: &[String], given: &Connection) -> Result<String, Error> {
+    let mut text = format!("url = {}\n", serde_json::json!(urls.join(", ")));
+    for (key, file) in [
+        ("ca_file", &given.ca_file),
+        ("cert_file", &given.cert_file),
+        ("key_file", &given.key_file),
+    ] {
+        if let Some(file) = file {
+            let file = std::path::absolute(file).map_err(Error::file("find", file))?;
+            text += &format!("{key} = {}\n", serde_json::json!(file.to_string_lossy()));
+        }
+    }
+    Ok(text)
+}
+
+/// Runs the follower as the user of PgBouncer, as the service will.
+fn try_once(files: &Files) -> Result<(), Failure> {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("pgraftctl").args(["follow", "pgbouncer", "--once", "--ini"]).arg(&files.ini);
+    let output = command.env_clear().output().map_err(Error::system("run the follower"))?;
+    let said = String::from_utf8_lossy(&output.stderr).replace("pgraftctl: ", "");
+    output.status.success().then_some(()).ok_or_else(|| Failure::refused(said.trim()))
+}
+
+fn start_service(ini: &Path) -> Result<Exit, Failure> {
+    let escape = ["--path", "--template=pgraft-pgbouncer@.service"];
+    let unit = systemd::is_running()
+        .then(|| systemd::run(Command::new("systemd-escape").args(escape).arg(ini)));
+    let start = |unit: String| {
+        let mut verbs = ["enable", "restart"].into_iter();
+        verbs.try_for_each(|verb| {
+            systemd::run(Command::new("systemctl").args([verb, unit.trim()])).map(drop)
+        })?;
+        Ok(unit)
+    };
+    let by_hand =
+        format!("Keep this command running: pgraftctl follow pgbouncer --ini {}", ini.display());
+    match unit
+        .map(|unit| unit.and_then(start))
+        .transpose()
+        .map_err(|failure: Failure| failure.hint(&by_hand))?
+    {
+        Some(unit) => print(&format!("The service {} follows the primary.\n", unit.trim())),
+        None => print(&format!("{by_hand}\n")),
+    };
+    Ok(Exit::Success)
+}

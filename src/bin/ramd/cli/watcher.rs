@@ -1,0 +1,113 @@
+//! Watches all nodes at once, so that no failure of one delays the news.
+
+use std::sync::{Arc, Condvar, Mutex};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::Failure;
+use super::client::Client;
+use crate::base::threads::{self, lock};
+use crate::model::watch::{State, Watch};
+
+/// The time limit for each answer in seconds. A node answers after one second at the latest.
+pub const TIMEOUT_SECONDS: u64 = 2;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval of requests while the clients are being paused.
+const PAUSING_INTERVAL: Duration = Duration::from_millis(20);
+/// Longer than an answer can be on its way. A cluster that is set up anew begins with epoch 1.
+const REMEMBERED: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+struct News {
+    /// The last answer of each node, unless a later request has failed.
+    answers: Vec<Option<Watch>>,
+    is_read: bool,
+    paused_for: u32,
+}
+
+type Shared = Arc<(Mutex<News>, Condvar)>;
+
+pub struct Watcher {
+    shared: Shared,
+    /// The site whose server has last accepted writes.
+    cluster: String,
+    /// The latest generation and epoch there, and when a node has last confirmed them.
+    latest: ((u64, u64), Instant),
+}
+
+impl Watcher {
+    /// With the name of a `follower`, each switchover waits for [`Watcher::confirm_pause`].
+    pub fn start(
+        client: &Client,
+        cluster: String,
+        follower: Option<&str>,
+    ) -> Result<Watcher, Failure> {
+        let shared = Shared::default();
+        lock(&shared.0).answers = vec![None; client.urls().len()];
+        for (at, url) in client.urls().iter().enumerate() {
+            let (node, shared, name) =
+                (client.only(url), shared.clone(), follower.map(str::to_owned));
+            threads::spawn("pgraftctl", move || poll(&node, at, &shared, name.as_deref()))?;
+        }
+        Ok(Watcher { shared, cluster, latest: ((0, 0), Instant::now()) })
+    }
+
+    /// The present state, after the next answer or the timeout.
+    pub fn next(&mut self, timeout: Duration) -> Watch {
+        let (news, changed) = &*self.shared;
+        drop(changed.wait_timeout_while(lock(news), timeout, |news| news.is_read));
+        let mut news = lock(news);
+        news.is_read = true;
+        let Some(best) = Watch::best(news.answers.iter().flatten(), &self.cluster) else {
+            return Watch::default();
+        };
+        let (position, (latest, confirmed)) = ((best.generation, best.epoch), self.latest);
+        let is_same_site = best.cluster == self.cluster;
+        let is_old = if is_same_site { position < latest } else { position.0 < latest.0 };
+        if is_old && confirmed.elapsed() < REMEMBERED {
+            return Watch::default();
+        }
+        if is_same_site || best.state == State::Ready {
+            (self.cluster, self.latest) = (best.cluster.clone(), (position, Instant::now()));
+        }
+        best.clone()
+    }
+
+    /// Tells the nodes that no client uses the primary that has made this announcement.
+    pub fn confirm_pause(&self, announcement: u32) {
+        lock(&self.shared.0).paused_for = announcement;
+        self.shared.1.notify_all();
+    }
+}
+
+fn poll(node: &Client, at: usize, shared: &Shared, follower: Option<&str>) {
+    let (news, changed) = &**shared;
+    let (mut last, mut has_failed) = (Watch::default(), false);
+    loop {
+        let mut query = format!("since={}&wait_ms=1000", last.version);
+        if let Some(name) = follower {
+            let is_pausing = |news: &mut News| ![0, news.paused_for].contains(&last.announcement);
+            drop(changed.wait_timeout_while(lock(news), PAUSING_INTERVAL, is_pausing));
+            let news = &mut *lock(news);
+            if is_pausing(news) {
+                query = "wait_ms=0".to_owned();
+            }
+            query += &format!("&follower={name}&paused_for={}", news.paused_for);
+        }
+        let answer = node.read::<Watch>(&format!("/api/v1/watch?{query}"));
+        {
+            let mut news = lock(news);
+            (news.answers[at], news.is_read) = (answer.as_ref().ok().cloned(), false);
+        }
+        changed.notify_all();
+        match (&answer, std::mem::replace(&mut has_failed, answer.is_err())) {
+            (Err(failure), false) => log::warn!("could not watch {}: {failure}", node.urls()[0]),
+            (Ok(_), true) => log::info!("{} answers again", node.urls()[0]),
+            _ => {}
+        }
+        last = answer.unwrap_or_default();
+        if has_failed {
+            sleep(RETRY_INTERVAL);
+        }
+    }
+}

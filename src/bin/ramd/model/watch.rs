@@ -1,0 +1,62 @@
+//! The answer of `/api/v1/watch`, and the programs that follow it.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Watch {
+    pub state: State,
+    /// The server that the log names.
+    pub primary: Option<Server>,
+    /// Those to which load balancers may send queries.
+    pub standbys: Vec<Server>,
+    /// `raft_cluster_id`.
+    pub cluster: String,
+    /// The same of the other site; empty if there is none.
+    pub other_site: String,
+    pub is_standby_site: bool,
+    /// Rises when the writes move to another site.
+    pub generation: u64,
+    /// Rises when the log of this site names a primary.
+    pub epoch: u64,
+    /// In the state `Leaving`, the number that a follower returns when it has paused its clients.
+    pub announcement: u32,
+    /// The node that answers.
+    pub node_id: u32,
+    /// The parameter `since` of the next request.
+    pub version: String,
+}
+
+/// In the order in which the answers of standbys count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// No server accepts writes.
+    None,
+    /// The primary accepts writes.
+    Ready,
+    /// It is about to stop accepting them.
+    Leaving,
+    /// This node knows nothing.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Server {
+    pub id: u32,
+    pub name: String,
+    pub host: String,
+    pub port: u16,
+}
+
+/// A program that pauses its clients before a switchover.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Follower {
+    pub name: String,
+    /// The IP address from which it connects.
+    pub address: String,
+}
