@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::{Cluster, Failure, Node, Result};
+use crate::check::SOON;
+use crate::{Cluster, Failure, Node, Result, Session, wait_for};
 
 /// The path in Debian.
 const PROGRAMS: [&str; 3] = ["/usr/sbin/haproxy", "/usr/local/sbin/haproxy", "/usr/bin/haproxy"];
@@ -86,6 +87,16 @@ impl Haproxy {
             .spawn()
             .map_err(Failure::while_doing("start haproxy"))?;
         Ok(Haproxy { port, child })
+    }
+
+    /// Waits until only node 1 gets the clients. HAProxy uses every server until its first check.
+    pub fn await_checks(&self) -> Result<()> {
+        let mut in_a_row = 0;
+        wait_for("the proxy has checked all nodes", SOON, || {
+            let server = Session::connect(self.port)?.value("SHOW cluster_name")?;
+            in_a_row = if server.as_deref() == Some("node1") { in_a_row + 1 } else { 0 };
+            Ok((in_a_row == 20).then_some(()))
+        })
     }
 
     /// The processes of HAProxy.

@@ -86,14 +86,7 @@ fn haproxy_sends_writes_only_to_the_primary() {
             })?;
         }
         let proxy = Haproxy::start(cluster)?;
-        // HAProxy uses every server until the first check.
-        let mut in_a_row = 0;
-        wait_for("the proxy has checked all nodes", SOON, || {
-            let mut session = Session::connect_within(SOON, "127.0.0.1", proxy.port, "postgres")?;
-            let first = session.value("SHOW cluster_name")?.as_deref() == Some("node1");
-            in_a_row = if first { in_a_row + 1 } else { 0 };
-            Ok((in_a_row == 20).then_some(()))
-        })?;
+        proxy.await_checks()?;
         let read = proxy.port + 1;
         wait_for("read connections reach a standby", SOON, || {
             let mut session = Session::connect_within(SOON, "127.0.0.1", read, "postgres")?;
