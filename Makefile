@@ -311,8 +311,10 @@ corpus:
 site:
 	@.ci/build-site '$(TARGET)/site'
 
-# Kills the primary of three servers while a client writes, and prints a timeline.
+# Kills the primary of three servers while a client writes, and prints a timeline. Then it
+# shows a switchover behind PgBouncer.
 demo:
+	@[ -x /usr/sbin/pgbouncer ] || .ci/need-packages pgbouncer
 	@$(WITH_PGRAFT) cargo run --quiet --locked -p pgraft-cluster --bin demo
 
 # Injects random faults into PostgreSQL servers with clients. Needs root:
@@ -341,6 +343,7 @@ soak:
 	cargo run --quiet --locked -p pgraft-cluster --bin soak -- $$installs
 
 bench:
+	@$(if $(filter application,$(or $(FIGURES),application)),.ci/need-test-tools)
 	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
 	$(MAKE) install PG_CONFIG="$$pg_config" DESTDIR=; \
 	PG_CONFIG="$$pg_config" cargo run --release --locked -p pgraft-cluster --bin bench -- $(FIGURES)

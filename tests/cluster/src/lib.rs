@@ -11,6 +11,7 @@
 
 mod account;
 pub mod api;
+pub mod application;
 pub mod background_workers;
 pub mod browser;
 pub mod chaos;
@@ -29,6 +30,7 @@ pub mod network;
 mod node;
 mod owner;
 mod page;
+mod pgbouncer;
 mod ports;
 mod preload;
 mod primary;
@@ -59,6 +61,7 @@ pub use home::Home;
 pub use install::{Install, fetch_tool};
 pub use ledger::{Ledger, Verdict};
 pub use node::{Node, Place, Stop};
+pub use pgbouncer::Pgbouncer;
 pub use ports::PortBlock;
 pub use primary::Named;
 pub use process::Process;

@@ -52,6 +52,9 @@ pub static COMMANDS: &[Command] = &[
     line("doctor", Reads, ""),
     line("history", Reads, ""),
     line("logs NODE", Reads, ""),
+    line("watch --count 1", Reads, ""),
+    // The habit pgbouncer has a follower that works.
+    line("follow pgbouncer --once --ini DATA/none.ini", Reads, ""),
     line("completions bash", Reads, ""),
     line("node NODE", Reads, ""),
     line("config show", Reads, ""),
@@ -104,6 +107,7 @@ pub static COMMANDS: &[Command] = &[
     line("config set synchronous_mode=off", Any, ""),
     line("config set synchronous_mode_strict=false", Any, ""),
     line("config set raft_election_timeout_ms=2000", Any, ""),
+    line("config set drain_timeout_ms=0", Any, ""),
     line("config unset effective_cache_size shared_buffers", Any, ""),
     line("config edit", Sets("jit", "off"), ""),
     line("site promote", Promotes, ""),

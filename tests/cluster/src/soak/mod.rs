@@ -5,6 +5,7 @@
 
 mod archive;
 mod commands;
+mod follower;
 mod habits;
 mod healing;
 mod judge;
@@ -26,7 +27,7 @@ pub use story::{Action, Manner, Round, Step, Story, Who};
 
 use crate::chaos::{Mode, strike};
 use crate::writer::{Kind, Pace, Writers};
-use crate::{Cluster, Failure, Ledger, Node, Ramd, Result};
+use crate::{Cluster, Failure, Ledger, Node, Pgbouncer, Ramd, Result};
 use outside::Outside;
 use typing::Typed;
 
@@ -90,6 +91,7 @@ struct Soak<'a> {
     ramds: BTreeMap<u32, Ramd>,
     writers: Option<Writers>,
     outside: Option<Outside>,
+    pgbouncer: Option<Pgbouncer>,
     /// The nodes that have left for good.
     gone: Vec<u32>,
     round: Happened,
@@ -123,6 +125,7 @@ impl<'a> Soak<'a> {
             ramds: BTreeMap::new(),
             writers: None,
             outside: None,
+            pgbouncer: None,
             gone: Vec::new(),
             round: Happened::nothing(Mode::Async),
             settings: BTreeMap::new(),
@@ -140,6 +143,7 @@ impl<'a> Soak<'a> {
         self.set_up().or_else(|failure| fault("the cluster cannot be set up", failure))?;
         self.heal()?;
         self.remember()?;
+        self.check_follower()?;
         if story.is_restored() {
             archive::back_up(self.cluster, self.primary())?;
         }
@@ -162,6 +166,7 @@ impl<'a> Soak<'a> {
             sleep(step.pause);
             self.outside.iter().try_for_each(Outside::write)?;
             self.note(&format!("step {number}"));
+            self.disturb_follower(step);
             self.take(step)?;
             self.round.steps += 1;
         }
@@ -175,6 +180,7 @@ impl<'a> Soak<'a> {
         self.end_faults()?;
         self.heal()?;
         let has_lost = self.judge()?;
+        self.check_follower()?;
         self.writers.iter().for_each(|writers| writers.avoid(&self.gone));
         let Happened { steps, loss, mode, changes_mode, .. } = self.round;
         let may_lose_rows = has_lost

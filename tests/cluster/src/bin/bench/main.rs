@@ -4,6 +4,7 @@
 //! to stderr, and the table to stdout at the end. Arguments select the measurements; the default is
 //! all of them. `moves=N` sets the number of repetitions of each fault of the primary.
 
+mod application;
 mod core;
 mod etcd;
 mod failover;
@@ -37,7 +38,7 @@ type Measure = fn() -> Result<Vec<Row>>;
 
 /// The measurements, in the order of the table. The idle cluster is the first one, because it needs
 /// a quiet machine, and the writes of the others reach the disk with a delay.
-const FIGURES: [(&str, Measure); 14] = [
+const FIGURES: [(&str, Measure); 15] = [
     ("idle", idle::measure),
     ("core", core::measure),
     ("proposal", proposal::measure),
@@ -48,6 +49,7 @@ const FIGURES: [(&str, Measure); 14] = [
     ("kills", primary::all_kills),
     ("partitions", primary::partitions),
     ("switchovers", primary::switchovers),
+    ("application", application::measure),
     ("patroni", outages::measure),
     ("fence", fence::measure),
     ("ramd", ramd::measure),

@@ -1,4 +1,5 @@
-//! `make demo`: kills the primary while a client writes, and shows a timeline.
+//! `make demo`: kills the primary while a client writes, and shows a timeline. Then it
+//! shows a switchover behind PgBouncer.
 
 mod story;
 
@@ -6,10 +7,11 @@ use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::Duration;
 
+use pgraft_cluster::application::{during, through};
 use pgraft_cluster::clock::{ms_between, now_ns};
 use pgraft_cluster::timeline;
 use pgraft_cluster::writer::{Kind, Pace, Writers};
-use pgraft_cluster::{Cluster, Failure, Options, Result, wait_for};
+use pgraft_cluster::{Cluster, Failure, Options, Pgbouncer, Result, wait_for};
 
 const READY_AT_MOST: Duration = Duration::from_secs(60);
 /// The time for which clients write before the kill and after the failover.
@@ -74,5 +76,18 @@ fn show(cluster: &mut Cluster) -> Result<()> {
     println!("\n{}", cluster.table());
     let ledger = writers.stop()?;
     println!("All three stream again; {} commits by now.", ledger.count());
+    show_pgbouncer(cluster)
+}
+
+fn show_pgbouncer(cluster: &Cluster) -> Result<()> {
+    println!("\nEight clients write through PgBouncer, which follows the primary ...");
+    let _ramds = cluster.start_healthy("")?;
+    cluster.node(cluster.await_primary(READY_AT_MOST)?).session()?.run("CREATE TABLE t (a int)")?;
+    let pgbouncer = Pgbouncer::start_following(cluster, 0, "")?;
+    println!();
+    let switch_over = || cluster.node(1).change(&["switchover", "--yes"]).map(drop);
+    let noticed = during(&through(pgbouncer.port), switch_over)?;
+    let (pause, errors) = (noticed.longest_pause.as_millis(), noticed.errors.len());
+    println!("The clients have waited for at most {pause} ms, and have seen {errors} errors.");
     Ok(())
 }

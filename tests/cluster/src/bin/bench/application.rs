@@ -1,0 +1,109 @@
+//! What an application notices of a switchover and of a failover, for each way to connect.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use pgraft_cluster::application::{Noticed, during, through};
+use pgraft_cluster::{Cluster, Haproxy, Options, Pgbouncer, Ramd, Result};
+
+use crate::report::Row;
+use crate::samples::Samples;
+use crate::{primary, setup};
+
+const RUNS: u32 = 5;
+/// The server that has just been repaired writes its first restartpoint.
+const REST: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Way {
+    AllHosts,
+    Haproxy,
+    Pgbouncer,
+}
+
+#[derive(Clone, Copy)]
+enum Event {
+    Switchover,
+    Kill,
+    Cut,
+}
+
+/// The longest pause in seconds, and the aim in words.
+const CASES: [(Way, Event, f64, &str); 7] = [
+    (
+        Way::AllHosts,
+        Event::Switchover,
+        0.25,
+        "0.25 s; one for each connection, none that had begun",
+    ),
+    (Way::AllHosts, Event::Kill, 0.31, "0.31 s; one for each connection"),
+    (Way::Haproxy, Event::Switchover, 0.3, "0.3 s; one for each connection"),
+    (Way::Haproxy, Event::Kill, 0.5, "0.5 s; one for each connection"),
+    (Way::Pgbouncer, Event::Switchover, 0.3, "0.3 s; none"),
+    (Way::Pgbouncer, Event::Kill, 0.5, "0.5 s; only those in progress"),
+    (Way::Pgbouncer, Event::Cut, 1.5, "1.5 s; only those in progress"),
+];
+
+pub fn measure() -> Result<Vec<Row>> {
+    CASES.into_iter().map(measure_case).collect()
+}
+
+fn measure_case((way, event, seconds, aim): (Way, Event, f64, &'static str)) -> Result<Row> {
+    let postgresql = setup::postgresql("");
+    let options = Options { failover: true, network: true, postgresql, ..Options::default() };
+    let runs = Cluster::form_with_table("bench-application", options)?.run(|cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let haproxy = (way == Way::Haproxy).then(|| Haproxy::start(cluster)).transpose()?;
+        haproxy.iter().try_for_each(Haproxy::await_checks)?;
+        let pool = (way == Way::Pgbouncer).then(|| Pgbouncer::start_following(cluster, 0, ""));
+        let pool = pool.transpose()?;
+        let port = haproxy.as_ref().map(|it| it.port).or(pool.as_ref().map(|it| it.port));
+        let conninfo = port.map_or_else(|| cluster.conninfo(), through);
+        let count = primary::COUNT_ASKED.get().copied().unwrap_or(RUNS);
+        (0..count).map(|_| run(cluster, &mut ramds, &conninfo, event)).collect::<Result<Vec<_>>>()
+    })?;
+    let of = |figure: fn(&Noticed) -> f64| Samples::new(runs.iter().map(figure).collect());
+    let (pause, failed) =
+        (of(|it| it.longest_pause.as_secs_f64()), of(|it| it.errors.len() as f64));
+    let is_harmless = |it: &Noticed| match (way, event) {
+        (Way::Pgbouncer, Event::Switchover) => it.errors.is_empty(),
+        (_, Event::Switchover) => it.most_of_one <= 1 && it.had_begun == 0,
+        (Way::AllHosts, _) => it.most_of_one <= 1,
+        _ => it.most_of_one <= 1 && it.refusals == 0,
+    };
+    runs.iter().filter(|it| !is_harmless(it)).for_each(|it| eprintln!("bench: {it:?}"));
+    let way_name = ["all hosts", "HAProxy", "PgBouncer"][way as usize];
+    let event_name =
+        ["switchover", "whole node killed", "network of the primary cut"][event as usize];
+    let measured = format!(
+        "{:.2} s (at most {:.2}); {} failed (at most {})",
+        pause.median(),
+        pause.most(),
+        failed.median(),
+        failed.most(),
+    );
+    let is_met = pause.median() <= seconds && runs.iter().all(is_harmless);
+    Ok(Row::aimed(format!("{way_name}: {event_name}"), measured, aim, is_met))
+}
+
+fn run(cluster: &mut Cluster, ramds: &mut [Ramd], conninfo: &str, event: Event) -> Result<Noticed> {
+    sleep(REST);
+    let old = cluster.await_primary(REST)?;
+    let ramd = &mut ramds[old as usize - 1];
+    let noticed = during(conninfo, || match event {
+        Event::Switchover => {
+            let sql = format!("SELECT pgraft_transfer_leadership({})", old % 3 + 1);
+            Ok(cluster.node(old).session()?.run(&sql)?)
+        }
+        Event::Kill => {
+            cluster.kill_node(ramd);
+            Ok(())
+        }
+        Event::Cut => cluster.silence(old),
+    })?;
+    cluster.heal()?;
+    if !ramd.is_running() {
+        *ramd = cluster.node(old).start_ramd()?;
+    }
+    cluster.node(old).await_healthy_cluster().map(|()| noticed)
+}

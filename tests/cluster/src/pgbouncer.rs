@@ -1,0 +1,112 @@
+//! PgBouncer in front of a cluster, and `pgraftctl follow pgbouncer` beside it.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::check::{SOON, expect};
+use crate::{Cluster, Failure, Result, Session, wait_for};
+
+/// The offset of the first PgBouncer's port in a cluster's block of ports.
+const FIRST_PORT: u16 = 56;
+
+/// A running PgBouncer. It is killed with its follower when the value is dropped.
+#[derive(Debug)]
+pub struct Pgbouncer {
+    /// The port for clients.
+    pub port: u16,
+    /// Its configuration file.
+    pub ini: PathBuf,
+    pgraftctl: PathBuf,
+    server: Child,
+    follower: Option<Child>,
+}
+
+impl Pgbouncer {
+    /// Starts the PgBouncer with this number, whose database `postgres` leads to node 1. The last
+    /// line for a setting wins, so `more` may change any.
+    pub fn start(cluster: &Cluster, number: u16, more: &str) -> Result<Pgbouncer> {
+        let (node, folder) = (cluster.node(1), cluster.make_folder(&format!("pool{number}"))?);
+        let (port, ini) = (node.place.pg_port + FIRST_PORT + number, folder.join("pgbouncer.ini"));
+        let text = format!(
+            "[databases]\npostgres = host={} port={}\n[pgbouncer]\n\
+             listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir = {folder}\n\
+             auth_type = trust\nauth_file = {folder}/users\nadmin_users = postgres\n\
+             pool_mode = transaction\n{more}\n",
+            node.place.host,
+            node.place.pg_port,
+            folder = folder.display(),
+        );
+        node.account.write_file(&ini, &text)?;
+        node.account
+            .write_file(&folder.join("users"), "\"postgres\" \"\"\n\"app\" \"secret\"\n")?;
+        let server = spawn(node.account.command("/usr/sbin/pgbouncer").arg(&ini), &ini)?;
+        let pgraftctl = cluster.install().program("pgraftctl");
+        let pgbouncer = Pgbouncer { port, ini, pgraftctl, server, follower: None };
+        let socket = folder.join(format!(".s.PGSQL.{port}"));
+        wait_for("PgBouncer listens", SOON, || Ok(socket.exists().then_some(pgbouncer.port)))?;
+        Ok(pgbouncer)
+    }
+
+    /// The same with a follower, of which all nodes know.
+    pub fn start_following(cluster: &Cluster, number: u16, more: &str) -> Result<Pgbouncer> {
+        let mut pgbouncer = Pgbouncer::start(cluster, number, more)?;
+        let mut set_up = pgbouncer.command();
+        let output = set_up.args(["--set-up", "postgres", "--url", &cluster.node(1).api_url()]);
+        let output = output.output().map_err(Failure::while_doing("run pgraftctl"))?;
+        expect(output.status.success(), || String::from_utf8_lossy(&output.stderr).into_owned())?;
+        pgbouncer.start_follower()?;
+        cluster.node(1).await_output(&["status"], &format!(":{}", pgbouncer.port))?;
+        Ok(pgbouncer)
+    }
+
+    /// `pgraftctl follow pgbouncer` for this PgBouncer.
+    pub fn command(&self) -> Command {
+        let mut command = Command::new(&self.pgraftctl);
+        command.args(["follow", "pgbouncer", "--ini"]).arg(&self.ini);
+        command
+    }
+
+    /// Starts the follower, unless it runs.
+    pub fn start_follower(&mut self) -> Result<()> {
+        self.follower.take_if(|it| !matches!(it.try_wait(), Ok(None)));
+        if self.follower.is_none() {
+            self.follower = Some(spawn(&mut self.command(), &self.ini)?);
+        }
+        Ok(())
+    }
+
+    /// Sends a signal to the follower, if there is one.
+    pub fn signal_follower(&self, signal: Signal) {
+        if let Some(follower) = &self.follower {
+            let _ = kill_process(Pid::from_child(follower), signal); // it may have ended
+        }
+    }
+
+    /// A session of the user `postgres` in a database of PgBouncer.
+    pub fn session(&self, database: &str) -> Result<Session> {
+        Session::connect_to(self.port, "postgres", database)
+    }
+
+    /// What PgBouncer and its follower have logged.
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.ini.with_extension("log")).unwrap_or_default()
+    }
+}
+
+fn spawn(command: &mut Command, ini: &Path) -> Result<Child> {
+    let log = File::options().create(true).append(true).open(ini.with_extension("log"));
+    log.and_then(|log| command.stderr(log).spawn())
+        .map_err(Failure::while_doing(format!("start {command:?}")))
+}
+
+impl Drop for Pgbouncer {
+    fn drop(&mut self) {
+        for child in self.follower.iter_mut().chain([&mut self.server]) {
+            let _ = child.kill(); // it may have ended already
+            let _ = child.wait(); // the status is not needed
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! What applications notice when the primary moves: directly, through PgBouncer, through HAProxy.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use pgraft_cluster::api::Api;
+use pgraft_cluster::application::{Noticed, during, through};
+use pgraft_cluster::check::{SOON, await_log, await_value, equal, expect};
+use pgraft_cluster::{Cluster, Failure, Haproxy, Options, Pgbouncer, Result, Session};
+use pgraft_cluster::{repetitions, wait_for, with};
+use rustix::process::Signal;
+
+const INSERT: &str = "INSERT INTO t VALUES (1)";
+/// No test depends on how fast a busy machine ends its transactions.
+const PATIENT: &str = "drain_timeout_ms = 4000";
+
+fn formed(name: &str, pgraft: &str, network: bool) -> Result<Cluster> {
+    let options = Options { failover: true, network, pgraft: pgraft.into(), ..Options::default() };
+    Cluster::form_with_table(name, options)
+}
+
+fn switch_over(cluster: &Cluster) -> Result<()> {
+    cluster.node(1).change(&["switchover", "--yes"])?;
+    cluster.node(1).await_healthy_cluster()
+}
+
+fn fail_once_at_most(noticed: &Noticed) -> Result<()> {
+    expect(noticed.most_of_one <= 1 && noticed.refusals == 0, || format!("{noticed:?}"))
+}
+
+#[test]
+fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
+    with(formed("drain", PATIENT, false), |cluster| {
+        let (old, new) = (cluster.node(1), cluster.node(2));
+        let [mut running, mut late, mut idle, mut admin] =
+            [old.session()?, old.session()?, old.session()?, old.session()?];
+        cluster.await_streaming(1, SOON)?;
+        running.run(&format!("BEGIN; {INSERT}"))?;
+        scope(|threads| {
+            let switchover = threads.spawn(|| admin.run("SELECT pgraft_transfer_leadership(2)"));
+            let late = threads.spawn(|| {
+                wait_for("a transaction is refused", SOON, || Ok(late.run("SELECT 1").err()))
+            });
+            let waits = "SELECT pg_stat_clear_snapshot(); \
+                         SELECT FROM pg_stat_activity WHERE wait_event = 'PgraftDrain'";
+            wait_for("it waits", SOON, || Ok((running.rows(waits)?.len() > 1).then_some(())))?;
+            running.run("COMMIT")?;
+            switchover.join().expect("a thread")?;
+            late.join().expect("a thread")
+        })?;
+        // The driver may report only the end of the connection.
+        await_log(old, "FATAL:  terminating connection because node 2 is the primary")?;
+        let sessions =
+            "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
+        wait_for("only the administrator's session remains", SOON, || {
+            Ok((admin.value(sessions)?.as_deref() == Some("1")).then_some(()))
+        })?;
+        idle.error("SELECT 1")?;
+        await_value(new, "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
+fn a_switchover_names_the_transactions_that_it_cuts_off_and_is_watched() {
+    with(formed("watched", "drain_timeout_ms = 300", false), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let (old, other) = (cluster.node(1), cluster.node(3));
+        let mut watch = Command::new("timeout");
+        watch.arg("120").arg(cluster.install().program("pgraftctl"));
+        watch.args([
+            "watch",
+            "--url",
+            &other.api_url(),
+            "--exec",
+            "echo $PGRAFT_STATE $PGRAFT_PRIMARY_NAME",
+        ]);
+        let mut watch =
+            watch.stdout(Stdio::piped()).spawn().map_err(Failure::while_doing("watch"))?;
+        let lines =
+            BufReader::new(watch.stdout.take().expect("a pipe")).lines().map_while(|it| it.ok());
+        let mut events = lines.filter(|line| !line.contains("  ") && !line.starts_with("none"));
+        equal(events.next().as_deref(), Some("ready node1"), "the present state")?;
+        let mut long = old.session()?;
+        long.run(&format!("SET application_name = report; BEGIN; {INSERT}"))?;
+        other.await_output(&["switchover", "--dry-run"], "application \"report\"")?;
+        other.change(&["switchover", "--to", "2", "--yes"])?;
+        equal(
+            Vec::from_iter(events.take(2)).join(", "),
+            "leaving node1, ready node2".into(),
+            "events",
+        )?;
+        long.error("COMMIT")?;
+        // It ends at its next event, because nobody reads.
+        other.await_healthy_cluster()?;
+        other.change(&["switchover", "--yes"])?;
+        wait_for("pgraftctl ends", SOON, || Ok(watch.try_wait().expect("a status")))?;
+        equal(Api::of(other).get("/api/v1/watch?wait_ms=x")?.status, 400, "a bad parameter")?;
+        await_value(other, "SELECT count(*) FROM t", "0")
+    });
+}
+
+/// Lets the user `app` log in only with TLS and SCRAM. Returns the same for PgBouncer.
+fn secure(cluster: &Cluster) -> Result<String> {
+    let script = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+        -subj /CN=db -keyout server.key -out server.crt && chmod 600 server.key && \
+        sed -i '1i hostssl all app all scram-sha-256\\nhost all app all reject' pg_hba.conf";
+    for node in cluster.nodes() {
+        node.account
+            .run("/bin/sh", &["-c", &format!("cd '{}' && {script}", node.data().display())])?;
+        node.session()?.run("ALTER SYSTEM SET ssl = on")?;
+        node.reload();
+    }
+    let role = "CREATE ROLE app LOGIN PASSWORD 'secret'; GRANT ALL ON SCHEMA public TO app";
+    cluster.node(1).session()?.run(role)?;
+    let data = cluster.node(1).data().display().to_string();
+    Ok(format!(
+        "auth_type = scram-sha-256\nserver_tls_sslmode = require\nclient_tls_sslmode = require\n\
+         client_tls_key_file = {data}/server.key\nclient_tls_cert_file = {data}/server.crt"
+    ))
+}
+
+#[test]
+fn pgbench_runs_through_a_rolling_restart_and_switchovers_without_an_error() {
+    with(formed("pgbench-pool", PATIENT, false), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let secure = secure(cluster)?;
+        let pools = [0, 1].map(|number| Pgbouncer::start_following(cluster, number, &secure));
+        let (pools, node) = (pools.into_iter().collect::<Result<Vec<_>>>()?, cluster.node(1));
+        let url =
+            |pool: &Pgbouncer| format!("postgresql://app:secret@127.0.0.1:{}/postgres", pool.port);
+        node.run_program("pgbench", &["-i", "-I", "dtGp", &url(&pools[0])])?;
+        let start = |pool| {
+            let mut pgbench = node.account.command(node.postgres_program("pgbench"));
+            pgbench.args(["-n", "-c", "4", "-R", "40", "-T", "600", "-M", "extended", &url(pool)]);
+            pgbench.stderr(Stdio::piped()).spawn().expect("pgbench starts")
+        };
+        let mut clients = Vec::from_iter(pools.iter().map(start));
+        let await_commits = || {
+            let count = || -> Result<_> {
+                Ok(cluster
+                    .node(cluster.await_primary(SOON)?)
+                    .session()?
+                    .value("SELECT count(*) / 20 FROM pgbench_history")?)
+            };
+            let before = count()?;
+            wait_for("pgbench commits", SOON, || Ok((count()? != before).then_some(())))
+        };
+        let outcome = await_commits()
+            .and_then(|()| node.change(&["restart", "--all", "--yes"]))
+            .and_then(|_| {
+                (0..repetitions(3, 10)).try_for_each(|_| await_commits().and(switch_over(cluster)))
+            })
+            .and_then(|()| await_commits());
+        clients.iter_mut().for_each(|client| drop(client.kill()));
+        for (client, pool) in clients.into_iter().zip(&pools) {
+            let errors = client.wait_with_output().expect("the output of pgbench").stderr;
+            expect(errors.is_empty(), || {
+                format!("{}{}", String::from_utf8_lossy(&errors), pool.log())
+            })?;
+        }
+        outcome
+    });
+}
+
+#[test]
+fn pgbouncer_follows_a_crash_and_a_silent_primary() {
+    with(formed("pool-failover", "", true), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let pool = Pgbouncer::start_following(cluster, 0, "")?;
+        let is_standby = pool.session("postgres_ro")?.is_true("SELECT pg_is_in_recovery()")?;
+        equal(is_standby, true, "the second database leads to a standby")?;
+        let mut idle = pool.session("postgres")?;
+        let noticed = during(&through(pool.port), || {
+            cluster.kill_node(&mut ramds[0]);
+            Ok(())
+        })?;
+        // A busy machine may let the follower hear of it late.
+        expect(noticed.had_begun <= 8, || format!("{noticed:?}{}", pool.log()))?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        cluster.node(1).await_healthy_cluster()?;
+        let primary = cluster.await_primary(SOON)?;
+        fail_once_at_most(&during(&through(pool.port), || cluster.silence(primary))?)?;
+        Ok(idle.run(INSERT)?)
+    });
+}
+
+#[test]
+fn a_follower_that_dies_or_hangs_leaves_no_pause_and_prevents_no_switchover() {
+    with(formed("pool-follower", "", false), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let mut pool = Pgbouncer::start_following(cluster, 0, "")?;
+        let mut console = pool.session("pgbouncer")?;
+        let mut await_pause = |wanted: &str| {
+            wait_for(&format!("paused is {wanted}"), SOON, || {
+                let all = console.named_rows("SHOW DATABASES")?;
+                let own = all.iter().find(|it| it["name"].as_deref() == Some("postgres"));
+                Ok(own.filter(|it| it["paused"].as_deref() == Some(wanted)).map(drop))
+            })
+        };
+        for signal in [Signal::STOP, Signal::KILL] {
+            // It makes the pause long.
+            let mut long = pool.session("postgres")?;
+            long.run(&format!("BEGIN; {INSERT}"))?;
+            scope(|threads| {
+                let switchover = threads.spawn(|| switch_over(cluster));
+                await_pause("1")?;
+                pool.signal_follower(signal);
+                await_pause("0").and(switchover.join().expect("a thread"))
+            })?;
+            pool.signal_follower(Signal::CONT);
+            pool.start_follower()?;
+            wait_for("clients write", SOON, || Ok(Some(pool.session("postgres")?.run(INSERT)?)))?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn haproxy_keeps_its_clients_while_ramd_restarts_and_holds_new_ones_in_a_failover() {
+    with(formed("proxy-holds", PATIENT, false), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let proxy = Haproxy::start(cluster)?;
+        proxy.await_checks()?;
+        let noticed = during(&through(proxy.port), || {
+            ramds[0].terminate()?;
+            sleep(Duration::from_millis(300));
+            ramds[0] = cluster.node(1).start_ramd()?;
+            cluster.node(1).await_healthy_cluster()
+        })?;
+        equal(noticed.errors, Vec::new(), "errors while ramd restarts")?;
+        let noticed = during(&through(proxy.port), || switch_over(cluster))?;
+        fail_once_at_most(&noticed).and(equal(noticed.had_begun, 0, "transactions cut off"))?;
+        let (old, began) = (cluster.await_primary(SOON)?, Instant::now());
+        cluster.kill_node(&mut ramds[old as usize - 1]);
+        let mut session = Session::connect(proxy.port)
+            .map_err(|failure| Failure::new(format!("after {:?}: {failure}", began.elapsed())))?;
+        Ok(session.run(INSERT)?)
+    });
+}
