@@ -139,7 +139,8 @@ impl Peers {
         if pg_port != peer.hello.pg_port {
             peer.report = ServerReport::default();
         }
-        peer.hello = Hello { dialled, pg_port, ..hello };
+        let versions = if is_newest || outbound { hello.versions } else { peer.hello.versions };
+        peer.hello = Hello { dialled, pg_port, versions, ..hello };
         peer.proven = proven;
         peer.last_contact_unix_us = now_unix_us;
         if !outbound {
