@@ -59,7 +59,7 @@ fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
 }
 
 #[test]
-fn a_switchover_names_the_transactions_that_it_cuts_off_and_is_watched() {
+fn the_plan_names_long_transactions_and_watch_reports_the_switchover() {
     with(formed("watched", "", false), |cluster| {
         let _ramds = cluster.start_healthy("")?;
         let (old, other) = (cluster.node(1), cluster.node(3));

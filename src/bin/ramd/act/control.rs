@@ -135,7 +135,8 @@ pub fn is_member(daemon: &Daemon) -> bool {
     daemon.pgraft.integration_enabled && daemon.settings.data.join("pgraft.member").exists()
 }
 
-/// Lets the clients of a primary end their transactions. The server must be stopped at once.
+/// Lets the clients of a primary end their transactions. The caller must then stop the server
+/// within a second, or new transactions begin again.
 pub fn drain(pgraft: &Config) {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     // An error is no reason to keep a server running.

@@ -96,7 +96,8 @@ fn next(api: &Api, since: Option<&str>, deadline: Instant) -> Watch {
     watch
 }
 
-/// Tells pgraft of the followers: at each change, and every second while there are any.
+/// Reports to pgraft whether the followers have paused their clients: after each change, and every
+/// second while there are followers.
 pub fn run(api: &Api) {
     let Watchers { followers, changed, .. } = &api.watchers;
     let mut told = None;

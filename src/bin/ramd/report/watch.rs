@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_epoch_counts_and_in_it_the_primary() {
+    fn the_latest_epoch_wins_and_then_the_answer_of_the_primary() {
         assert_eq!(best(&[answer(1, 1, 1, Ready), answer(3, 2, 2, NoPrimary)]), Some(3));
         assert_eq!(best(&[answer(1, 1, 1, NoPrimary), answer(2, 1, 1, Ready)]), Some(1));
         assert_eq!(best(&[answer(1, 1, 1, Ready), answer(2, 1, 1, NoPrimary)]), Some(1));

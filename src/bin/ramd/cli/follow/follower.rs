@@ -133,7 +133,7 @@ impl Follower {
 
     fn pause(&mut self) -> Result<bool, Failure> {
         let databases = self.console.databases(&self.writable)?;
-        // An administrator's own pause is not ended.
+        // A database that an administrator has paused is not noted, so it stays paused.
         let running =
             databases.iter().filter(|it| !is_paused(it)).map(|it| it.get("name").to_owned());
         let (running, is_new) = (Vec::from_iter(running), self.paused.is_empty());
