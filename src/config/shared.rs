@@ -52,7 +52,7 @@ impl Keys {
         self.set_number(&mut to.failover_grace_ms, FAILOVER_GRACE, 0, 600_000)?;
         self.set_number(&mut to.crash_recovery_timeout_ms, CRASH_RECOVERY_TIMEOUT, 0, 86_400_000)?;
         self.set_number(&mut to.stall_timeout_ms, STALL_TIMEOUT, 2000, 86_400_000)?;
-        // Twice the maximum is less than the default of `pgraft.command_timeout`.
+        // A switchover may wait this long twice, and must end within `pgraft.command_timeout`.
         self.set_number(&mut to.drain_timeout_ms, DRAIN_TIMEOUT, 0, 4000)?;
         to.auto_failover = self.truth(AUTO_FAILOVER)?.unwrap_or(to.auto_failover);
         to.spans_zones = self.number(SYNCHRONOUS_ZONES, 1, 2)?.map_or(to.spans_zones, |n| n == 2);
