@@ -666,8 +666,13 @@ impl Node {
         self.account.command(program)
     }
 
-    /// A connection as superuser.
+    /// A connection as superuser, which no change of the primary holds or ends.
     pub fn session(&self) -> Result<Session> {
+        Session::observe(&self.place.host, self.place.pg_port)
+    }
+
+    /// A connection as superuser, which is treated like that of any application.
+    pub fn application(&self) -> Result<Session> {
         Session::connect_at(&self.place.host, self.place.pg_port, "postgres", "postgres")
     }
 }

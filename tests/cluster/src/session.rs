@@ -12,6 +12,8 @@ use crate::{Failure, Result};
 
 /// A stopped server accepts connections, but does not respond.
 const CONNECT_AT_MOST: Duration = Duration::from_secs(10);
+/// The `application_name`.
+const NAME: &str = "pgraft-cluster";
 
 /// A notice or warning.
 #[derive(Clone, Debug)]
@@ -78,6 +80,8 @@ struct Endpoint<'a> {
     port: u16,
     user: &'a str,
     database: &'a str,
+    /// A switchover neither holds nor ends the session.
+    is_exempt: bool,
 }
 
 /// One connection.
@@ -104,17 +108,24 @@ impl Session {
 
     /// Connects to another address.
     pub fn connect_at(host: &str, port: u16, user: &str, database: &str) -> Result<Session> {
-        let to = Endpoint { host, port, user, database };
+        let to = Endpoint { host, port, user, database, is_exempt: false };
+        Session::connect_until(CONNECT_AT_MOST, to)
+    }
+
+    /// Connects as the superuser. Like those of ramd, the session outlives a change of the primary.
+    pub(crate) fn observe(host: &str, port: u16) -> Result<Session> {
+        let to = Endpoint { host, port, user: "postgres", database: "postgres", is_exempt: true };
         Session::connect_until(CONNECT_AT_MOST, to)
     }
 
     /// Connects to the database `postgres` with another deadline.
     pub fn connect_within(at_most: Duration, host: &str, port: u16, user: &str) -> Result<Session> {
-        Session::connect_until(at_most, Endpoint { host, port, user, database: "postgres" })
+        let to = Endpoint { host, port, user, database: "postgres", is_exempt: false };
+        Session::connect_until(at_most, to)
     }
 
     fn connect_until(at_most: Duration, to: Endpoint<'_>) -> Result<Session> {
-        let Endpoint { host, port, user, database } = to;
+        let Endpoint { host, port, user, database, is_exempt } = to;
         let (done, outcome) = channel();
         let address = format!("{host}:{port}");
         let (host, user, database) = (host.to_owned(), user.to_owned(), database.to_owned());
@@ -122,12 +133,13 @@ impl Session {
         // stopped server. So a thread connects, and is abandoned after the deadline.
         std::thread::spawn(move || {
             let (notice, notices) = channel();
-            let connected = postgres::Config::new()
+            let mut config = postgres::Config::new();
+            config
                 .host(&host)
                 .port(port)
                 .user(&user)
                 .dbname(&database)
-                .application_name("pgraft-cluster")
+                .application_name(if is_exempt { "ramd" } else { NAME })
                 .connect_timeout(at_most)
                 .notice_callback(move |error| {
                     let _ = notice.send(Notice {
@@ -136,8 +148,16 @@ impl Session {
                         message: error.message().to_owned(),
                         hint: error.hint().map(str::to_owned),
                     }); // fails if the session was dropped
-                })
-                .connect(NoTls);
+                });
+            let connected = config.connect(NoTls).and_then(|mut client| {
+                // The name at the first statement decides. Before it, the session may still be ended.
+                let rename = format!("SET application_name = '{NAME}'");
+                if is_exempt && client.batch_execute(&rename).is_err() {
+                    client = config.connect(NoTls)?;
+                    client.batch_execute(&rename)?;
+                }
+                Ok(client)
+            });
             let _ = done.send(connected.map(|client| Session { client, notices })); // likewise
         });
         let failed = |error: String| {

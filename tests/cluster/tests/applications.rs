@@ -31,7 +31,7 @@ fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
     with(formed("drain", PATIENT, false), |cluster| {
         let (old, new) = (cluster.node(1), cluster.node(2));
         let [mut running, mut late, mut idle, mut admin] =
-            [old.session()?, old.session()?, old.session()?, old.session()?];
+            [old.application()?, old.application()?, old.application()?, old.application()?];
         cluster.await_streaming(1, SOON)?;
         running.run(&format!("BEGIN; {INSERT}"))?;
         scope(|threads| {
@@ -79,7 +79,7 @@ fn the_plan_names_long_transactions_and_watch_reports_the_switchover() {
         let mut events =
             lines.filter(|line| line.starts_with("ready") || line.starts_with("leaving"));
         equal(events.next().as_deref(), Some("ready node1"), "the present state")?;
-        let mut long = old.session()?;
+        let mut long = old.application()?;
         long.run(&format!("SET application_name = report; BEGIN; {INSERT}"))?;
         other.await_output(&["switchover", "--dry-run"], "application \"report\"")?;
         other.change(&["switchover", "--to", "2", "--yes"])?;
@@ -228,7 +228,7 @@ fn haproxy_keeps_its_clients_while_ramd_restarts_and_holds_new_ones_in_a_failove
         })?;
         equal(noticed.errors, Vec::new(), "errors while ramd restarts")?;
         // This transaction gives HAProxy time for a check, also on a busy machine.
-        let mut long = cluster.node(1).session()?;
+        let mut long = cluster.node(1).application()?;
         long.run("BEGIN")?;
         let noticed = during(&through(proxy.port), || switch_over(cluster))?;
         let is_harmless = noticed.most_of_one == 1 && noticed.refusals + noticed.had_begun == 0;
