@@ -119,7 +119,7 @@ impl Restart<'_> {
 
     fn standby(&self, member: &Member) -> Result<(), Failure> {
         self.server(member)?;
-        self.wait_until(member, takes_part)
+        self.wait_for(member, |cluster| is_standby_again(cluster, member.id)).map(drop)
     }
 
     /// After the switchover, ramd restarts the former primary as a standby.
@@ -219,6 +219,13 @@ fn is_back_or_replaced(cluster: &Cluster, primary: &Member) -> bool {
         || cluster.member(primary.id).is_some_and(writes)
 }
 
+/// No standby streams from a primary that an administrator has stopped.
+fn is_standby_again(cluster: &Cluster, id: u32) -> bool {
+    let primary = cluster.primary_id.and_then(|id| cluster.member(id));
+    let is_stopped = primary.is_some_and(|primary| primary.state == State::Stopped);
+    cluster.member(id).is_some_and(|member| takes_part(member) || is_stopped && member.is_up())
+}
+
 /// Whether the standby streams, and its node answers the leader.
 fn takes_part(member: &Member) -> bool {
     (member.state == State::Streaming || member.is_up() && member.held_back)
@@ -229,6 +236,16 @@ fn takes_part(member: &Member) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_standby_need_not_stream_from_a_stopped_primary() {
+        for (state, has_ended) in [(State::Running, false), (State::Stopped, true)] {
+            let member = |id, state| Member { id, state, ..Member::default() };
+            let members = vec![member(1, state), member(2, State::Running)];
+            let cluster = Cluster { members, primary_id: Some(1), ..Cluster::default() };
+            assert_eq!(is_standby_again(&cluster, 2), has_ended, "{state:?}");
+        }
+    }
 
     #[test]
     fn a_restart_in_place_does_not_wait_for_a_primary_that_was_replaced() {
