@@ -23,6 +23,7 @@ NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 .PHONY: all install uninstall deb cluster cluster-status cluster-stop cluster-clean
 .PHONY: test test-all test-release test-fast test-units test-simulation test-seeds test-promises
 .PHONY: test-cluster test-versions test-sql test-packages test-pgrx test-migration test-images
+.PHONY: test-pools
 .PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos soak bench bench-patroni bench-drivers
 .PHONY: lint clean help
 
@@ -140,7 +141,7 @@ test: test-fast test-promises
 
 # Needs root, and installs what the tests need.
 test-all: test-fast test-seeds test-cluster test-versions test-packages test-pgrx test-migration \
-	test-images
+	test-images test-pools
 	@echo "All tests have passed."
 
 # The same with more repetitions and larger databases, all cluster tests on each version of
@@ -287,6 +288,17 @@ test-images:
 	$(MAKE) deb PG_CONFIG="$$pg_config" $(QUICKLY) REVISION=1 DEB_DIR="$$packages"; \
 	tests/packages/images "$$packages"
 
+# Runs pgbench and the pools of three drivers behind PgBouncer through a rolling restart and ten
+# switchovers. Needs root to install what is missing.
+test-pools: export PGRAFT_IN_MEMORY = $(IN_MEMORY)
+test-pools:
+	@[ -x /usr/bin/openssl ] || .ci/need-packages openssl
+	@command -v javac >/dev/null || .ci/need-packages default-jdk-headless
+	@command -v npm >/dev/null || .ci/need-packages npm
+	@python3 -c 'import ensurepip' 2>/dev/null || .ci/need-packages python3-venv
+	@pgbouncer="$$(.ci/fetch-pgbouncer)"; \
+	$(WITH_PGRAFT) PGRAFT_PGBOUNCER="$$pgbouncer" tests/drivers/pools '$(TARGET)/drivers'
+
 # Fuzzes every decoder for external input for FUZZ_SECONDS each; FUZZ_TARGETS selects decoders. The
 # first failure ends the run. Once it is fixed, copy its input to fuzz/regressions/.
 FUZZ_SECONDS = 60
@@ -391,6 +403,7 @@ help:
 	@echo "make test-pgrx        install pgraft by cargo pgrx"
 	@echo "make test-migration   migrate clusters from repmgr and Patroni, and run pg_upgrade"
 	@echo "make test-images      build the container image, and test a cluster of three containers"
+	@echo "make test-pools       run connection pools behind PgBouncer through restarts and switchovers"
 	@echo "make simulate         simulate clusters with faults; MINUTES=30 NODES=5 SUBJECT=repairs"
 	@echo "make simulate-bugs    count the seeds that find each deliberate bug; SEEDS=n BUGS='A B'"
 	@echo "make mutants          check that tests notice changes of the code; SHARD=0/8"

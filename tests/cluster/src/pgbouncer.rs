@@ -1,4 +1,6 @@
 //! PgBouncer in front of a cluster, and `pgraftctl follow pgbouncer` beside it.
+//!
+//! The variable `PGRAFT_PGBOUNCER` selects another PgBouncer than that of the machine.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -7,6 +9,7 @@ use std::process::{Child, Command};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::check::{SOON, expect};
+use crate::variables::variable;
 use crate::{Cluster, Failure, Result, Session, wait_for};
 
 /// The offset of the first PgBouncer's port in a cluster's block of ports.
@@ -42,7 +45,8 @@ impl Pgbouncer {
         node.account.write_file(&ini, &text)?;
         node.account
             .write_file(&folder.join("users"), "\"postgres\" \"\"\n\"app\" \"secret\"\n")?;
-        let server = spawn(node.account.command("/usr/sbin/pgbouncer").arg(&ini), &ini)?;
+        let program = variable("PGRAFT_PGBOUNCER").unwrap_or_else(|| "/usr/sbin/pgbouncer".into());
+        let server = spawn(node.account.command(program).arg(&ini), &ini)?;
         let pgraftctl = cluster.install().program("pgraftctl");
         let pgbouncer = Pgbouncer { port, ini, pgraftctl, server, follower: None };
         let socket = folder.join(format!(".s.PGSQL.{port}"));
@@ -60,6 +64,27 @@ impl Pgbouncer {
         pgbouncer.start_follower()?;
         cluster.node(1).await_output(&["status"], &format!(":{}", pgbouncer.port))?;
         Ok(pgbouncer)
+    }
+
+    /// Lets the user `app` log in only with TLS and SCRAM. Returns the settings that make
+    /// PgBouncer require the same.
+    pub fn secure(cluster: &Cluster) -> Result<String> {
+        let script = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+            -subj /CN=db -keyout server.key -out server.crt && chmod 600 server.key && \
+            sed -i '1i hostssl all app all scram-sha-256\\nhost all app all reject' pg_hba.conf";
+        for node in cluster.nodes() {
+            node.account
+                .run("/bin/sh", &["-c", &format!("cd '{}' && {script}", node.data().display())])?;
+            node.session()?.run("ALTER SYSTEM SET ssl = on")?;
+            node.reload();
+        }
+        let role = "CREATE ROLE app LOGIN PASSWORD 'secret'; GRANT ALL ON SCHEMA public TO app";
+        cluster.node(1).session()?.run(role)?;
+        let data = cluster.node(1).data().display().to_string();
+        Ok(format!(
+            "auth_type = scram-sha-256\nserver_tls_sslmode = require\nclient_tls_sslmode = require\n\
+             client_tls_key_file = {data}/server.key\nclient_tls_cert_file = {data}/server.crt"
+        ))
     }
 
     /// `pgraftctl follow pgbouncer` for this PgBouncer.

@@ -98,31 +98,11 @@ fn the_plan_names_long_transactions_and_watch_reports_the_switchover() {
     });
 }
 
-/// Lets the user `app` log in only with TLS and SCRAM. Returns the same for PgBouncer.
-fn secure(cluster: &Cluster) -> Result<String> {
-    let script = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
-        -subj /CN=db -keyout server.key -out server.crt && chmod 600 server.key && \
-        sed -i '1i hostssl all app all scram-sha-256\\nhost all app all reject' pg_hba.conf";
-    for node in cluster.nodes() {
-        node.account
-            .run("/bin/sh", &["-c", &format!("cd '{}' && {script}", node.data().display())])?;
-        node.session()?.run("ALTER SYSTEM SET ssl = on")?;
-        node.reload();
-    }
-    let role = "CREATE ROLE app LOGIN PASSWORD 'secret'; GRANT ALL ON SCHEMA public TO app";
-    cluster.node(1).session()?.run(role)?;
-    let data = cluster.node(1).data().display().to_string();
-    Ok(format!(
-        "auth_type = scram-sha-256\nserver_tls_sslmode = require\nclient_tls_sslmode = require\n\
-         client_tls_key_file = {data}/server.key\nclient_tls_cert_file = {data}/server.crt"
-    ))
-}
-
 #[test]
 fn pgbench_runs_through_a_rolling_restart_and_switchovers_without_an_error() {
     with(formed("pgbench-pool", PATIENT, false), |cluster| {
         let _ramds = cluster.start_healthy("")?;
-        let secure = secure(cluster)?;
+        let secure = Pgbouncer::secure(cluster)?;
         let pools = [0, 1].map(|number| Pgbouncer::start_following(cluster, number, &secure));
         let (pools, node) = (pools.into_iter().collect::<Result<Vec<_>>>()?, cluster.node(1));
         let url =
