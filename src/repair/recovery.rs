@@ -227,6 +227,12 @@ fn describe(
     if primary.is_read_only && !founder.follows_site {
         lines.push(format!("WARNING: default_transaction_read_only is on at {name}."));
     }
+    if primary.own_standbys as usize >= all.len() && !founder.follows_site {
+        lines.push(format!(
+            "WARNING: commits will wait for more standbys than are left. Remove \
+             synchronous_standby_names at {name}, or add nodes."
+        ));
+    }
     if founder.is_superseded {
         let why = "the cluster was recovered before without these nodes";
         lines.push(format!("WARNING: {why}, and that one may have later commits."));

@@ -88,3 +88,12 @@ fn the_plan_names_the_server_that_can_replay_the_archive() {
         assert!(plan.can_replay == Some(false) && plan.text.contains(advice), "{plan:?}");
     }
 }
+
+#[test]
+fn the_plan_warns_if_commits_would_wait_for_lost_standbys() {
+    for (own_standbys, warns) in [(1, false), (2, true)] {
+        let answers = [4, 5].map(|node| Survivor { own_standbys, ..survivor(node) });
+        let text = plan(&answers, &["1", "2", "3"].map(str::to_owned), None).unwrap().text;
+        assert_eq!(text.contains("Remove synchronous_standby_names"), warns, "{text}");
+    }
+}

@@ -26,15 +26,18 @@ use crate::report::successor::{best, obstacle};
 /// For each of two questions to a server. pgraftctl waits 5 s for a plan.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// For how many standbys an administrator's own `synchronous_standby_names` lets commits wait.
+pub const OWN_STANDBYS: &str = "\
+    SELECT CASE WHEN names ~ '^$|pgraft_' OR commit ~ 'off|local' THEN '0' \
+        ELSE coalesce(substring(names FROM '([0-9]+) *[(]'), '1') END, '' \
+    FROM current_setting('synchronous_standby_names') AS names, \
+        current_setting('synchronous_commit') AS commit";
+
 const SQL: &str = "\
     SELECT current_setting('max_wal_senders')::int - count(*), \
         current_setting('default_transaction_read_only') \
     FROM pg_stat_replication \
     WHERE application_name !~ '^pgraft_[0-9]+$' AND application_name <> 'ramd'; \
-    SELECT CASE WHEN names ~ '^$|pgraft_' OR commit ~ 'off|local' THEN '0' \
-        ELSE coalesce(substring(names FROM '([0-9]+) *[(]'), '1') END, '' \
-    FROM current_setting('synchronous_standby_names') AS names, \
-        current_setting('synchronous_commit') AS commit; \
     SELECT slot_name, failover FROM pg_replication_slots \
     WHERE slot_type = 'logical' AND NOT temporary AND NOT (failover \
         AND current_setting('hot_standby_feedback')::bool \
@@ -94,7 +97,7 @@ fn long_transactions(api: &Api, cluster: &Cluster) -> Option<String> {
     };
     let sql = format!(
         "SELECT format('%s (user %s, application %s, for %s s)', pid, to_json(usename), \
-             to_json(application_name), ceil(extract(epoch FROM now() - xact_start))) \
+             to_json(application_name), floor(extract(epoch FROM now() - xact_start))) \
          FROM pg_stat_activity WHERE backend_type = 'client backend' \
              AND application_name <> 'ramd' AND xact_start < now() - interval '{} ms' \
          ORDER BY xact_start",
@@ -104,7 +107,8 @@ fn long_transactions(api: &Api, cluster: &Cluster) -> Option<String> {
     let more = rows.len().saturating_sub(NAMED_MAX);
     let mut named = Vec::from_iter(rows.into_iter().flatten().flatten().take(NAMED_MAX));
     named.extend((more > 0).then(|| format!("and {more} more")));
-    Some(format!("; this cuts off the transactions of processes {}", named.join(", ")))
+    let named = named.join(", ");
+    Some(format!("; unless they end soon, this cuts off the transactions of processes {named}"))
 }
 
 /// Asks all servers at once.
@@ -123,10 +127,10 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
 fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
     let is_own = node == daemon.pgraft.node_id.get();
     let target = if is_own { Target::local(daemon).ok()? } else { Target::member(daemon, address) };
-    let rows = query(&target, SQL, TIMEOUT).ok()?;
+    let rows = query(&target, &format!("{OWN_STANDBYS}; {SQL}"), TIMEOUT).ok()?;
     let mut pairs =
         rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
-    let ((free, read_only), (own_standbys, _)) = (pairs.next()?, pairs.next()?);
+    let ((own_standbys, _), (free, read_only)) = (pairs.next()?, pairs.next()?);
     let error = (!is_own).then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
     Some(Outlook {
         free_senders: free.parse().unwrap_or(0),
