@@ -108,11 +108,15 @@ impl Soak<'_> {
         }
         let wrong = || -> Result<Option<String>> {
             let mut session = self.node(id).session()?;
-            let rows = session.rows("SELECT name, reset_val FROM pg_settings")?;
+            let rows = session.rows("SELECT name, reset_val, source FROM pg_settings")?;
             for ((_, name), value) in self.settings.iter().filter(|((node, _), _)| *node == id) {
                 let now = rows.iter().find(|row| row[0].as_ref() == Some(name));
+                // "A drill" in second-site.md says when ramd starts a server without it.
+                let is_off = name == "restore_command"
+                    && self.story.layout.sites.len() > 1
+                    && now.is_some_and(|row| row[2].as_deref() == Some("command line"));
                 let now = now.and_then(|row| row[1].as_ref());
-                if now != Some(value) {
+                if now != Some(value) && !is_off {
                     return Ok(Some(format!("{name} is {now:?}, and not {value:?}")));
                 }
             }
