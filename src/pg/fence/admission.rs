@@ -1,12 +1,14 @@
 //! Holds the transactions that begin while the primary is about to leave, and ends the sessions of
 //! a former primary (`primary::drain`). Their clients get SQLSTATE 57P01 before any work is done.
 //!
-//! PostgreSQL has no callback for the beginning of a transaction, so its first statement waits.
+//! PostgreSQL has no callback for the beginning of a transaction, so its first statement waits. The
+//! empty query with which pools check a connection has none, and waits at its commit.
 
 use std::ffi::c_int;
 use std::ptr;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicPtr, AtomicU8};
 
 use pgrx::pg_sys::{self, panic::ErrorReport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
@@ -27,12 +29,15 @@ const ORDINARY: u8 = 0;
 const HELD: u8 = 1;
 /// It is never held or ended: it administers the cluster, or has begun on a former primary.
 const EXEMPT: u8 = 2;
+/// The same until its `application_name` is known.
+const LOGGING_IN: u8 = 3;
 
 /// In shared memory, the state of each of the `max_connections` sessions.
 static STATES: AtomicPtr<AtomicU8> = AtomicPtr::new(ptr::null_mut());
 /// Whether the present transaction of this process has passed.
 static IS_ADMITTED: AtomicBool = AtomicBool::new(false);
-static HAS_RUN_A_STATEMENT: AtomicBool = AtomicBool::new(false);
+/// The start of the client's message in which the last transaction ended; 0 during the login.
+static LAST_MESSAGE: AtomicI64 = AtomicI64::new(0);
 
 static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
 
@@ -40,6 +45,7 @@ static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
 unsafe extern "C-unwind" {
     fn standard_ExecutorStart(query: *mut pg_sys::QueryDesc, flags: c_int);
     fn IsTransactionState() -> bool;
+    fn GetCurrentStatementStartTimestamp() -> i64;
 }
 
 /// Installs the hook. Must run while PostgreSQL preloads libraries.
@@ -75,7 +81,7 @@ fn own_state() -> Option<&'static AtomicU8> {
 }
 
 pub(super) fn begin_session() {
-    own_state().inspect(|state| state.store(ORDINARY, Relaxed));
+    own_state().inspect(|state| state.store(LOGGING_IN, Relaxed));
 }
 
 /// From now on, this session is neither held nor ended, and no switchover waits for it.
@@ -99,14 +105,34 @@ pub(super) fn before_statement() {
     }
     IS_ADMITTED.store(true, Relaxed);
     let is_open = shared::get().is_none_or(|shared| shared.page().admission() == Admission::Open);
-    if !is_open || !HAS_RUN_A_STATEMENT.load(Relaxed) {
+    // A procedure that has committed a part of its work must not be told to repeat it.
+    if !is_open && message() != LAST_MESSAGE.load(Relaxed) {
         admit();
+    }
+}
+
+fn message() -> i64 {
+    // SAFETY: reads a variable of this process.
+    unsafe { GetCurrentStatementStartTimestamp() }
+}
+
+#[cold]
+fn after_login() {
+    // SAFETY: a setting of this process, which is never null.
+    let is_ramd = unsafe { std::ffi::CStr::from_ptr(pg_sys::application_name) } == c"ramd";
+    if let Some(state) = own_state() {
+        let next = if is_ramd { EXEMPT } else { ORDINARY };
+        let _ = state.compare_exchange(LOGGING_IN, next, SeqCst, SeqCst); // it may be exempt already
     }
 }
 
 /// After a failure on a former primary, the session ends, so that the client sees only one error.
 pub(super) fn after_transaction(has_failed: bool) {
     IS_ADMITTED.store(false, Relaxed);
+    if LAST_MESSAGE.load(Relaxed) == 0 {
+        after_login();
+    }
+    LAST_MESSAGE.store(message(), Relaxed);
     if let Some(state) = own_state().filter(|_| has_failed) {
         // The wait may have been canceled.
         let _ = state.compare_exchange(HELD, ORDINARY, SeqCst, SeqCst);
@@ -121,7 +147,7 @@ fn admission(shared: &Shared, state: &AtomicU8) -> Admission {
     let page = shared.page();
     match page.admission() {
         Admission::Open => Admission::Open,
-        _ if state.load(Relaxed) == EXEMPT || !guc::fence() => Admission::Open,
+        _ if matches!(state.load(Relaxed), EXEMPT | LOGGING_IN) || !guc::fence() => Admission::Open,
         _ if !page.is_fresh(sys::now_boottime_ns()) => Admission::Open,
         admission => admission,
     }
@@ -130,11 +156,6 @@ fn admission(shared: &Shared, state: &AtomicU8) -> Admission {
 #[cold]
 #[pgrx::pg_guard]
 extern "C-unwind" fn admit() {
-    // SAFETY: a setting of this process, which is never null.
-    let is_ramd = || unsafe { std::ffi::CStr::from_ptr(pg_sys::application_name) } == c"ramd";
-    if !HAS_RUN_A_STATEMENT.swap(true, Relaxed) && is_ramd() {
-        exempt_session();
-    }
     let (Some(shared), Some(state)) = (shared::get(), own_state()) else { return };
     let deadline_ns = sys::now_boottime_ns() + HOLD_NS_MAX;
     while admission(shared, state) == Admission::Hold && sys::now_boottime_ns() < deadline_ns {
@@ -165,6 +186,7 @@ fn ordinary_sessions() -> impl Iterator<Item = (i32, bool)> {
     // SAFETY: the entries stay in shared memory, and each number is read as one.
     wait_events::of_backends().filter_map(|(process, _)| unsafe {
         let state = state(process.offset_from((*pg_sys::ProcGlobal).allProcs) as usize)?;
+        // Before the authentication, the state is that of a former process.
         let has_logged_in =
             (&raw const (*process).databaseId).read_volatile() != pg_sys::InvalidOid;
         let pid = (&raw const (*process).pid).read_volatile();

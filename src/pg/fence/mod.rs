@@ -78,6 +78,7 @@ unsafe extern "C-unwind" fn on_event(event: pg_sys::XactEvent::Type, _arg: *mut 
     use pg_sys::XactEvent::*;
     match event {
         _ if is_before_commit(event) => begin(),
+        XACT_EVENT_PRE_COMMIT => admission::before_statement(),
         XACT_EVENT_COMMIT if commit::is_under_way() => end_committed(Record::Commit),
         XACT_EVENT_PREPARE if commit::is_under_way() => end_committed(Record::Prepare),
         XACT_EVENT_ABORT if commit::is_under_way() => commit::end(),

@@ -150,11 +150,9 @@ impl Session {
                     }); // fails if the session was dropped
                 });
             let connected = config.connect(NoTls).and_then(|mut client| {
-                // The name at the first statement decides. Before it, the session may still be ended.
-                let rename = format!("SET application_name = '{NAME}'");
-                if is_exempt && client.batch_execute(&rename).is_err() {
-                    client = config.connect(NoTls)?;
-                    client.batch_execute(&rename)?;
+                // The name at the login decides.
+                if is_exempt {
+                    client.batch_execute(&format!("SET application_name = '{NAME}'"))?;
                 }
                 Ok(client)
             });
