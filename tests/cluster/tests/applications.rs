@@ -30,21 +30,23 @@ fn switch_over(cluster: &Cluster) -> Result<()> {
 fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
     with(formed("drain", PATIENT, false), |cluster| {
         let (old, new) = (cluster.node(1), cluster.node(2));
-        let [mut running, mut late, mut idle, mut admin] =
-            [old.application()?, old.application()?, old.application()?, old.application()?];
+        let [mut running, mut late, mut pool, mut idle, mut admin] =
+            [(); 5].map(|()| old.application().expect("a session"));
         cluster.await_streaming(1, SOON)?;
         running.run(&format!("BEGIN; {INSERT}"))?;
         scope(|threads| {
             let switchover = threads.spawn(|| admin.run("SELECT pgraft_transfer_leadership(2)"));
-            let late = threads.spawn(|| {
-                wait_for("a transaction is refused", SOON, || Ok(late.run("SELECT 1").err()))
+            // Pools check their connections by an empty query.
+            let late = [(&mut late, "SELECT 1"), (&mut pool, "")].map(|(session, sql)| {
+                threads.spawn(|| wait_for("it is refused", SOON, || Ok(session.run(sql).err())))
             });
             let waits = "SELECT pg_stat_clear_snapshot(); \
                          SELECT FROM pg_stat_activity WHERE wait_event = 'PgraftDrain'";
-            wait_for("it waits", SOON, || Ok((running.rows(waits)?.len() > 1).then_some(())))?;
-            running.run("COMMIT")?;
+            wait_for("both wait", SOON, || Ok((running.rows(waits)?.len() > 2).then_some(())))?;
+            // What a client has sent at once is not held in its middle.
+            running.run(&format!("COMMIT; {INSERT}"))?;
             switchover.join().expect("a thread")?;
-            late.join().expect("a thread")
+            late.into_iter().try_for_each(|late| late.join().expect("a thread").map(drop))
         })?;
         // The driver may report only the end of the connection.
         await_log(old, "FATAL:  terminating connection because node 2 is the primary")?;
@@ -54,7 +56,7 @@ fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
             Ok((admin.value(sessions)?.as_deref() == Some("1")).then_some(()))
         })?;
         idle.error("SELECT 1")?;
-        await_value(new, "SELECT count(*) FROM t", "1")
+        await_value(new, "SELECT count(*) FROM t", "2")
     });
 }
 
@@ -149,6 +151,13 @@ fn pgbouncer_follows_a_crash_and_a_silent_primary() {
         let is_standby = pool.session("postgres_ro")?.is_true("SELECT pg_is_in_recovery()")?;
         equal(is_standby, true, "the second database leads to a standby")?;
         let mut idle = pool.session("postgres")?;
+        // The follower does not wait for the other nodes. On a busy machine, it may miss the moment.
+        wait_for("the end of ramd pauses the clients", SOON, || {
+            ramds[0].kill();
+            ramds[0] = cluster.node(1).start_ramd()?;
+            cluster.node(1).await_healthy_cluster()?;
+            Ok(pool.log().contains("new transactions wait").then_some(()))
+        })?;
         // The number of errors depends on the speed of the machine. `make bench` judges it.
         during(&through(pool.port), || {
             cluster.kill_node(&mut ramds[0]);
@@ -190,7 +199,39 @@ fn a_follower_that_dies_or_hangs_leaves_no_pause_and_prevents_no_switchover() {
             pool.start_follower()?;
             wait_for("clients write", SOON, || Ok(Some(pool.session("postgres")?.run(INSERT)?)))?;
         }
-        Ok(())
+        // The pause of an administrator outlasts a follower, and a switchover.
+        pool.session("pgbouncer")?.run("PAUSE postgres")?;
+        pool.signal_follower(Signal::KILL);
+        let starts = pool.log().matches("following as").count();
+        wait_for("a new follower", SOON, || {
+            pool.start_follower()?;
+            Ok((pool.log().matches("following as").count() > starts).then_some(()))
+        })?;
+        switch_over(cluster)?;
+        await_pause("1")
+    });
+}
+
+#[test]
+fn a_follower_copes_with_changes_of_its_files_and_reports_when_it_fails() {
+    with(formed("pool-files", "", false), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let (pool, node) = (Pgbouncer::start_following(cluster, 0, "")?, cluster.node(1));
+        let edit = |script: &str| {
+            node.account.run("/bin/sh", &["-c", script, &pool.ini.to_string_lossy()])
+        };
+        edit("echo >>$0.pgraft/pgraftctl.conf")?;
+        wait_for("it reads the addresses anew", SOON, || {
+            Ok((pool.log().matches("following as").count() == 2).then_some(()))
+        })?;
+        edit("sed -i '/^pool_mode/a max_clent_conn = 500' $0")?;
+        switch_over(cluster)?;
+        wait_for("clients write", SOON, || Ok(Some(pool.session("postgres")?.run(INSERT)?)))?;
+        edit("sed -i '1i [no_section]' $0")?;
+        node.change(&["switchover", "--yes"])?;
+        node.await_output(&["status"], "cannot redirect its clients")?;
+        edit("sed -i 1d $0")?;
+        node.await_healthy_cluster()
     });
 }
 

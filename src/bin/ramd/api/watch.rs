@@ -44,6 +44,7 @@ impl Watchers {
 
     fn note(&self, follower: Follower, paused_for: u32) {
         let mut all = lock(&self.followers);
+        all.remove(&Follower { is_failing: !follower.is_failing, ..follower.clone() });
         if all.len() < WATCHERS_MAX || all.contains_key(&follower) {
             let before = all.insert(follower, (paused_for, Instant::now()));
             if before.is_none_or(|(before, _)| before != paused_for) {
@@ -74,7 +75,8 @@ fn wait(api: &Api, request: &Request) -> Result<Response, ApiError> {
         }
         let address = request.from.map(|from| from.ip().to_string()).unwrap_or_default();
         let paused_for = number("paused_for", 0, u32::MAX.into())? as u32;
-        api.watchers.note(Follower { name: name.to_owned(), address }, paused_for);
+        let is_failing = number("failing", 0, 1)? == 1;
+        api.watchers.note(Follower { name: name.to_owned(), address, is_failing }, paused_for);
         wait = wait.min(FOLLOWER_WAIT);
     }
     // The other connections remain for health checks.

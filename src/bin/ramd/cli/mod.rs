@@ -67,7 +67,7 @@ enum Exit {
     Unhealthy = 4,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}{}{hint}", if .hint.is_empty() { "" } else { "\nhint: " })]
 struct Failure {
     exit: Exit,

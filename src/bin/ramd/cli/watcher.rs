@@ -16,6 +16,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const PAUSING_INTERVAL: Duration = Duration::from_millis(20);
 /// Longer than an answer can be on its way. A cluster that is set up anew begins with epoch 1.
 const REMEMBERED: Duration = Duration::from_secs(5);
+/// If the primary has crashed, the other nodes say so within this time.
+const DOUBT: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 struct News {
@@ -23,6 +25,10 @@ struct News {
     answers: Vec<Option<Watch>>,
     is_read: bool,
     paused_for: u32,
+    is_failing: bool,
+    is_closed: bool,
+    /// The last answer of a primary whose ramd or worker has ended, and when that happened.
+    lost: Option<(Watch, Instant)>,
 }
 
 type Shared = Arc<(Mutex<News>, Condvar)>;
@@ -73,17 +79,35 @@ impl Watcher {
         best.clone()
     }
 
+    /// Whether the node of this primary has just fallen silent, so that its server may be gone.
+    pub fn doubts(&self, watch: &Watch) -> bool {
+        lock(&self.shared.0).lost.as_ref().is_some_and(|(last, at)| {
+            last.primary == watch.primary && last.epoch == watch.epoch && at.elapsed() < DOUBT
+        })
+    }
+
     /// Tells the nodes that no client uses the primary that has made this announcement.
     pub fn confirm_pause(&self, announcement: u32) {
         lock(&self.shared.0).paused_for = announcement;
         self.shared.1.notify_all();
+    }
+
+    /// Tells the nodes whether the follower fails to redirect its clients.
+    pub fn set_failing(&self, is_failing: bool) {
+        lock(&self.shared.0).is_failing = is_failing;
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        lock(&self.shared.0).is_closed = true;
     }
 }
 
 fn poll(node: &Client, at: usize, shared: &Shared, follower: Option<&str>) {
     let (news, changed) = &**shared;
     let (mut last, mut has_failed) = (Watch::default(), false);
-    loop {
+    while !lock(news).is_closed {
         let mut query = format!("since={}&wait_ms=1000", last.version);
         if let Some(name) = follower {
             let is_pausing = |news: &mut News| ![0, news.paused_for].contains(&last.announcement);
@@ -92,12 +116,16 @@ fn poll(node: &Client, at: usize, shared: &Shared, follower: Option<&str>) {
             if is_pausing(news) {
                 query = "wait_ms=0".to_owned();
             }
-            query += &format!("&follower={name}&paused_for={}", news.paused_for);
+            let (paused_for, failing) = (news.paused_for, u8::from(news.is_failing));
+            query += &format!("&follower={name}&paused_for={paused_for}&failing={failing}");
         }
         let answer = node.read::<Watch>(&format!("/api/v1/watch?{query}"));
         {
             let mut news = lock(news);
             (news.answers[at], news.is_read) = (answer.as_ref().ok().cloned(), false);
+            if last.is_of_primary() && !answer.as_ref().is_ok_and(|it| it.state != State::Unknown) {
+                news.lost = Some((last, Instant::now()));
+            }
         }
         changed.notify_all();
         match (&answer, std::mem::replace(&mut has_failed, answer.is_err())) {

@@ -59,4 +59,6 @@ pub struct Follower {
     pub name: String,
     /// The IP address from which it connects.
     pub address: String,
+    /// It cannot make its clients reach the primary.
+    pub is_failing: bool,
 }

@@ -13,6 +13,7 @@ use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::{Member, Role, State};
 use crate::model::reporter::Reporter;
+use crate::model::watch::Follower;
 
 /// The command for what ends by itself.
 pub const WATCH: &str = "pgraftctl status --watch";
@@ -83,6 +84,9 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 ),
             }
         }
+    }
+    for Follower { name, address, .. } in cluster.followers.iter().filter(|it| it.is_failing) {
+        add(&format!("follower {name} cannot redirect its clients; see its log at {address}"), "");
     }
     for member in &cluster.members {
         let name = &member.name;

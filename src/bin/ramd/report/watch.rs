@@ -1,6 +1,6 @@
 //! Where clients should connect: as one node sees it, and from the answers of several.
 
-use pgraft::cluster::{Address, PgRole};
+use pgraft::cluster::{Address, Impairment, PgRole};
 use pgraft::shmem::{FenceMode, MemberView};
 
 use crate::model::watch::{Server, State, Watch};
@@ -29,7 +29,7 @@ impl Watch {
         other.into_iter().chain(own).max_by_key(|it| (it.generation, !it.is_standby_site))
     }
 
-    fn is_of_primary(&self) -> bool {
+    pub fn is_of_primary(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| primary.id == self.node_id)
     }
 }
@@ -51,9 +51,11 @@ fn seen_on(page: &Page, now_ns: u64) -> Watch {
     let serves_reads = |member: &&MemberView| {
         runs_as(member, PgRole::Standby)
             && page.presence(member.id).is_some_and(|it| it.is_receiving)
-            && page
-                .standing(member.id)
-                .is_some_and(|it| it.roles.load_balance && !it.is_held_back())
+            && page.standing(member.id).is_some_and(|it| {
+                it.roles.load_balance
+                    && !it.is_held_back()
+                    && it.impairment != Some(Impairment::ReplayPaused)
+            })
     };
     let state = match () {
         () if !leads || page.site.follows() => State::None,

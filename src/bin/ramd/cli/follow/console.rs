@@ -25,7 +25,9 @@ impl Record {
 
 pub struct Console {
     directory: PathBuf,
-    pub port: String,
+    port: String,
+    /// Other PgBouncers may listen on the same port.
+    shares_port: bool,
     connection: Option<Connection>,
 }
 
@@ -40,7 +42,15 @@ impl Console {
         }
         let (directory, port) =
             (ini.with_file_name("").join(directory), setting("listen_port", "6432"));
-        Ok(Console { directory, port: port.to_owned(), connection: None })
+        let shares_port = setting("so_reuseport", "0") != "0";
+        Ok(Console { directory, port: port.to_owned(), shares_port, connection: None })
+    }
+
+    /// Tells this PgBouncer from the others on its machine.
+    pub fn name(&self) -> String {
+        let socket = crc32c::crc32c(self.directory.as_os_str().as_encoded_bytes());
+        let suffix = if self.shares_port { format!("-{socket:08x}") } else { String::new() };
+        format!("{:.5}{suffix}", self.port)
     }
 
     pub fn socket(&self) -> PathBuf {
@@ -82,7 +92,7 @@ impl Console {
     }
 
     pub fn reload(&mut self) -> Result<(), Failure> {
-        self.run("RELOAD").and_then(|_| self.run(RETRY_SOON)).map(drop)
+        self.run("RELOAD").and(self.run(RETRY_SOON)).map(drop)
     }
 
     /// Makes new transactions wait. The command itself ends only with those that run, so it gets a

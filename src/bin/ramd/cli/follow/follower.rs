@@ -31,17 +31,19 @@ pub struct Follower {
     guard: Guard,
     /// The databases that lead to the primary.
     writable: Vec<String>,
-    /// Those that this process has paused, or a former one may have.
+    /// Those that this process has paused, or a former one has left so.
     paused: Vec<String>,
     /// When PgBouncer was last compared with a primary that was ready, and that state.
     pointed: Option<(Instant, Watch)>,
+    /// The result of that.
+    outcome: Result<(), Failure>,
     /// Since when no primary is ready, and whether the last one has announced that.
     outage: Option<(Instant, bool)>,
 }
 
 impl Follower {
     pub fn new(files: Files, console: Console) -> Follower {
-        let guard = Guard::new(&files.ini);
+        let guard = Guard::new(&files);
         Follower {
             files,
             console,
@@ -49,6 +51,7 @@ impl Follower {
             writable: Vec::new(),
             paused: Vec::new(),
             pointed: None,
+            outcome: Ok(()),
             outage: None,
         }
     }
@@ -76,17 +79,26 @@ impl Follower {
         Err(Failure::new(Exit::NoAnswer, "no node knows a server that accepts writes"))
     }
 
-    pub fn follow(mut self, client: &Client) -> Result<Exit, Failure> {
+    fn name(&self) -> String {
         let host = nix::unistd::gethostname().unwrap_or_default();
-        let name = format!("pgbouncer@{:.64}:{:.5}", host.to_string_lossy(), self.console.port);
-        let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && !"@:.-".contains(c), "_");
+        let name = format!("pgbouncer@{:.64}:{}", host.to_string_lossy(), self.console.name());
+        name.replace(|c: char| !c.is_ascii_alphanumeric() && !"@:.-".contains(c), "_")
+    }
+
+    /// Returns when the addresses of the nodes have changed.
+    pub fn follow(&mut self, client: &Client) -> Result<(), Failure> {
+        let (name, context) = (self.name(), self.files.context.clone());
+        let former = fs::read(&context).unwrap_or_default();
         let mut watcher = self.watcher(client, Some(&name))?;
-        let entries = Vec::from_iter(ini::lines(&self.read()?).filter_map(|(_, entry)| entry));
-        self.paused = entries.iter().filter_map(ini::database).map(str::to_owned).collect();
+        self.paused = self.guard.left_paused();
         log::info!("following as {name}");
         let (mut interval, mut last_error) = (INTERVAL, String::new());
-        loop {
-            let watch = watcher.next(interval);
+        while !self.paused.is_empty() || !fs::read(&context).is_ok_and(|now| now != former) {
+            let mut watch = watcher.next(interval);
+            if watch.state == State::Ready && watcher.doubts(&watch) {
+                // After one failed login, PgBouncer refuses all clients of a database that runs.
+                watch.state = State::None;
+            }
             let outcome = self.round(&watch);
             let is_pausing = watch.state == State::Leaving && matches!(outcome, Ok(false));
             if watch.state == State::Leaving && !is_pausing {
@@ -98,12 +110,14 @@ impl Follower {
                 false => PAUSED_INTERVAL,
                 true => INTERVAL,
             };
+            watcher.set_failing(outcome.is_err());
             let error = outcome.err().map(|failure| failure.to_string()).unwrap_or_default();
             if !error.is_empty() && error != last_error {
                 log::warn!("{error}");
             }
             last_error = error;
         }
+        Ok(())
     }
 
     /// Returns false while transactions run that a pause waits for.
@@ -155,10 +169,14 @@ impl Follower {
     /// Makes the file and PgBouncer lead to the servers of `watch`.
     fn point(&mut self, watch: &Watch) -> Result<(), Failure> {
         let former = self.pointed.as_ref();
-        if former.is_some_and(|(at, to)| to == watch && at.elapsed() < INTERVAL) {
-            return Ok(());
+        if !former.is_some_and(|(at, to)| to == watch && at.elapsed() < INTERVAL) {
+            self.pointed = Some((Instant::now(), watch.clone()));
+            self.outcome = self.redirect(watch);
         }
-        self.pointed = Some((Instant::now(), watch.clone()));
+        self.outcome.clone()
+    }
+
+    fn redirect(&mut self, watch: &Watch) -> Result<(), Failure> {
         let (old, path) = (self.read()?, &self.files.databases);
         let (new, routes) = ini::redirect(&old, watch)
             .ok_or_else(|| Failure::refused("the primary has no valid address"))?;
@@ -172,7 +190,10 @@ impl Follower {
         if wrong.is_empty() {
             return Ok(());
         }
-        self.console.reload()?;
+        // PgBouncer keeps what it has read before an error in its configuration.
+        if let Err(failure) = self.console.reload() {
+            log::warn!("{failure}");
+        }
         if let Some(route) = self.wrong(&routes)?.first() {
             return Err(Failure::refused(format!(
                 "PgBouncer has not loaded database \"{}\"",

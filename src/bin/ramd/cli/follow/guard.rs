@@ -1,9 +1,10 @@
 //! PgBouncer never ends a pause by itself. So the follower has a second process, and tells it
 //! regularly which databases are paused. If the follower ends or falls silent, that resumes them.
+//! If both are killed, the next follower finds the names in a file.
 
+use std::fs;
 use std::io::{BufRead, Write, stdin};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use super::Files;
 use super::console::Console;
 use crate::base::error::Error;
 use crate::base::threads;
@@ -19,13 +21,19 @@ use crate::cli::{Exit, Failure};
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 pub struct Guard {
-    ini: PathBuf,
+    files: Files,
     process: Option<Child>,
 }
 
 impl Guard {
-    pub fn new(ini: &Path) -> Guard {
-        Guard { ini: ini.to_owned(), process: None }
+    pub fn new(files: &Files) -> Guard {
+        Guard { files: files.clone(), process: None }
+    }
+
+    /// The databases that a former follower has paused, and nobody has resumed.
+    pub fn left_paused(&self) -> Vec<String> {
+        serde_json::from_slice(&fs::read(&self.files.paused).unwrap_or_default())
+            .unwrap_or_default()
     }
 
     /// Starts the process if it does not run.
@@ -33,6 +41,12 @@ impl Guard {
         self.process.take_if(|process| !matches!(process.try_wait(), Ok(None)));
         let mut process = self.process.take().map_or_else(|| self.start(), Ok)?;
         let line = format!("{}\n", serde_json::json!(paused));
+        // A full disk must not prevent the pause.
+        let _ = match paused {
+            [] => fs::remove_file(&self.files.paused),
+            _ if self.left_paused() == paused => Ok(()),
+            _ => fs::write(&self.files.paused, &line),
+        };
         let written = process.stdin.as_mut().map_or(Ok(()), |pipe| pipe.write_all(line.as_bytes()));
         self.process = Some(process);
         Ok(written.map_err(Error::system("write to the guard process"))?)
@@ -41,7 +55,10 @@ impl Guard {
     fn start(&self) -> Result<Child, Error> {
         // This path also works after an upgrade, and `pkill pgraftctl` does not find the process.
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("pgraftctl").args(["follow", "pgbouncer", "--guard", "--ini"]).arg(&self.ini);
+        command
+            .arg0("pgraftctl")
+            .args(["follow", "pgbouncer", "--guard", "--ini"])
+            .arg(&self.files.ini);
         command
             .stdin(Stdio::piped())
             .process_group(0)
@@ -51,7 +68,7 @@ impl Guard {
 }
 
 /// The second process. It ends after the follower.
-pub fn run(mut console: Console) -> Result<Exit, Failure> {
+pub fn run(files: &Files, mut console: Console) -> Result<Exit, Failure> {
     let _ignored =
         Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(Error::system("handle signals"))?;
     let (sender, lines) = sync_channel(1);
@@ -68,6 +85,7 @@ pub fn run(mut console: Console) -> Result<Exit, Failure> {
             match console.resume(&paused).or_else(|_| console.resume(&paused)) {
                 Ok(()) => {
                     paused.clear();
+                    let _ = fs::remove_file(&files.paused); // it may not have been written
                     log::warn!("resumed the clients of PgBouncer, because the follower is silent");
                 }
                 Err(failure) => log::warn!("{failure}"),

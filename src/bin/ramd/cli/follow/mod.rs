@@ -54,20 +54,22 @@ pub struct Options {
 }
 
 /// `pgbouncer.ini`, and the files in the directory beside it.
+#[derive(Clone)]
 struct Files {
     ini: PathBuf,
     directory: PathBuf,
     databases: PathBuf,
     context: PathBuf,
+    paused: PathBuf,
 }
 
 impl Files {
     fn of(ini: &Path) -> Result<Files, Error> {
         let ini = fs::canonicalize(ini).map_err(Error::file("find", ini))?;
         let directory = ini.with_added_extension("pgraft");
-        let (databases, context) =
-            (directory.join("databases.ini"), directory.join("pgraftctl.conf"));
-        Ok(Files { ini, directory, databases, context })
+        let [databases, context, paused] =
+            ["databases.ini", "pgraftctl.conf", "paused"].map(|name| directory.join(name));
+        Ok(Files { ini, directory, databases, context, paused })
     }
 }
 
@@ -88,15 +90,22 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     logging::start(LevelFilter::Info);
     let console = Console::of(&files.ini)?;
     if options.guard {
-        return guard::run(console);
+        return guard::run(&files, console);
     }
     let lock = File::open(&files.directory).map_err(Error::file("open", &files.directory))?;
     if !options.once && lock.try_lock().is_err() {
         return Err(Failure::refused("another process follows for this PgBouncer"));
     }
-    let (given, _) =
-        context::load(&files.context, &options.connection).map_err(Failure::refused)?;
-    let client = Client::without_context(&Connection { timeout: TIMEOUT_SECONDS, ..given })?;
-    let follower = Follower::new(files, console);
-    if options.once { follower.point_once(&client) } else { follower.follow(&client) }
+    let client = || {
+        let (given, _) =
+            context::load(&files.context, &options.connection).map_err(Failure::refused)?;
+        Client::without_context(&Connection { timeout: TIMEOUT_SECONDS, ..given })
+    };
+    let mut follower = Follower::new(files.clone(), console);
+    if options.once {
+        return follower.point_once(&client()?);
+    }
+    loop {
+        follower.follow(&client()?)?;
+    }
 }

@@ -13,7 +13,9 @@ use crate::base::error::Error;
 use crate::base::files;
 use crate::cli::client::Client;
 use crate::cli::init::systemd;
+use crate::cli::show::text;
 use crate::cli::{Connection, Exit, Failure, context, print};
+use crate::model::cluster::Cluster;
 use crate::model::watch::Watch;
 
 const HEAD: &str = "\
@@ -44,6 +46,12 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
         .map_err(|failure| failure.hint("All nodes need pgraft 1.3."))?;
     let mut urls = client.urls().to_vec();
     urls.extend(members.urls().iter().filter(|url| !client.urls().contains(url)).cloned());
+
+    if watch.primary.is_none() {
+        return Err(Failure::refused("this node knows no primary")
+            .hint("Give --url of a member of the cluster. See `pgraftctl status`."));
+    }
+    let warnings = warnings(&client.cluster()?, &ini::entries(&files.ini)?, names);
 
     let former = fs::read(&files.ini).map_err(Error::file("read", &files.ini))?;
     let before = [&files.databases, &files.context].map(|path| (path, fs::read(path).ok()));
@@ -79,14 +87,30 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
         ));
     }
     print(&format!("Their other settings are in {}.\n", files.databases.display()));
-    if ini::value(&ini::entries(&files.ini)?, "pgbouncer", "pool_mode")
-        .is_none_or(|it| it == "session")
-    {
-        print(
-            "With pool_mode = session, a switchover disconnects clients. Consider transaction.\n",
-        );
-    }
+    print(&String::from_iter(warnings.iter().map(|warning| format!("WARNING: {warning}.\n"))));
     start_service(&files.ini)
+}
+
+fn warnings(cluster: &Cluster, entries: &[Entry], names: &[String]) -> Vec<String> {
+    let silent = cluster.members.iter().filter(|member| member.api_url.is_none());
+    let mut all = Vec::from_iter(silent.map(|member| {
+        format!("the address of the ramd of {} is unknown; give it by --url", text(&member.name))
+    }));
+    for name in names {
+        let value = [name, "*"].into_iter().find_map(|key| ini::value(entries, "databases", key));
+        if value.is_none() {
+            all.push(format!("PgBouncer did not have database {name} before"));
+        }
+        let parameters = ini::parameters(value.unwrap_or_default());
+        let own = parameters.iter().find(|(key, _)| *key == "pool_mode").map(|(_, text)| *text);
+        let mode = own.or(ini::value(entries, "pgbouncer", "pool_mode"));
+        if mode.is_none_or(|mode| mode.contains("session")) {
+            all.push(format!(
+                "with pool_mode = session, a switchover disconnects the clients of {name}"
+            ));
+        }
+    }
+    all
 }
 
 /// The file with the databases. They keep the settings that they have had.
@@ -116,11 +140,12 @@ fn databases(files: &Files, names: &[String], watch: &Watch) -> Result<Vec<u8>, 
         }
     }
     let (text, _) = ini::redirect(&text, watch)
-        .ok_or_else(|| Failure::refused("the cluster has no primary"))?;
+        .ok_or_else(|| Failure::refused("the primary has no valid address"))?;
     Ok(text)
 }
 
-/// `pgbouncer.ini` with the databases as comments, and with the new file at its end.
+/// `pgbouncer.ini` with the databases as comments, and with the new file at both ends: PgBouncer
+/// stops reading at a mistake, and the last line for a database wins.
 fn with_include(former: &[u8], files: &Files, names: &[String]) -> Vec<u8> {
     let (mut text, mut includes) = (Vec::new(), false);
     for (line, entry) in ini::lines(former) {
@@ -132,7 +157,9 @@ fn with_include(former: &[u8], files: &Files, names: &[String]) -> Vec<u8> {
         text.extend(line);
     }
     if !includes {
-        text.extend(format!("\n%include {}\n", files.databases.display()).bytes());
+        let include = format!("%include {}\n", files.databases.display());
+        let head = format!("; Also at the end. This one works despite a mistake below.\n{include}");
+        text = [head.as_bytes(), &text, b"\n", include.as_bytes()].concat();
     }
     text
 }

@@ -68,8 +68,9 @@ fn measure_case((way, event, seconds, aim): (Way, Event, f64, &'static str)) -> 
     let is_harmless = |it: &Noticed| match (way, event) {
         (Way::Pgbouncer, Event::Switchover) => it.errors.is_empty(),
         (_, Event::Switchover) => it.most_of_one <= 1 && it.had_begun == 0,
-        (Way::AllHosts, _) => it.most_of_one <= 1,
-        _ => it.most_of_one <= 1 && it.refusals == 0,
+        (Way::Pgbouncer, _) => it.most_of_one <= 1 && it.refusals == 0,
+        // A new connection may still reach the postmaster while it is being killed.
+        _ => it.most_of_one <= 1,
     };
     runs.iter().filter(|it| !is_harmless(it)).for_each(|it| eprintln!("bench: {it:?}"));
     let way_name = ["all hosts", "HAProxy", "PgBouncer"][way as usize];
