@@ -57,10 +57,7 @@ impl Pgbouncer {
     /// The same with a follower, of which all nodes know.
     pub fn start_following(cluster: &Cluster, number: u16, more: &str) -> Result<Pgbouncer> {
         let mut pgbouncer = Pgbouncer::start(cluster, number, more)?;
-        let mut set_up = pgbouncer.command();
-        let output = set_up.args(["--set-up", "postgres", "--url", &cluster.node(1).api_url()]);
-        let output = output.output().map_err(Failure::while_doing("run pgraftctl"))?;
-        expect(output.status.success(), || String::from_utf8_lossy(&output.stderr).into_owned())?;
+        pgbouncer.set_up(&[cluster.node(1).api_url()])?;
         pgbouncer.start_follower()?;
         cluster.node(1).await_output(&["status"], &format!(":{}", pgbouncer.port))?;
         Ok(pgbouncer)
@@ -85,6 +82,14 @@ impl Pgbouncer {
             "auth_type = scram-sha-256\nserver_tls_sslmode = require\nclient_tls_sslmode = require\n\
              client_tls_key_file = {data}/server.key\nclient_tls_cert_file = {data}/server.crt"
         ))
+    }
+
+    /// Makes the database `postgres` follow the nodes with these URLs.
+    pub fn set_up(&self, urls: &[String]) -> Result<()> {
+        let mut set_up = self.command();
+        set_up.args(["--set-up", "postgres"]).args(urls.iter().flat_map(|url| ["--url", url]));
+        let output = set_up.output().map_err(Failure::while_doing("run pgraftctl"))?;
+        expect(output.status.success(), || String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
     /// `pgraftctl follow pgbouncer` for this PgBouncer.

@@ -20,12 +20,17 @@ impl Soak<'_> {
     /// PgBouncer leads to the primary of the healthy cluster. The first call sets it up.
     pub(super) fn check_follower(&mut self) -> Result<()> {
         let story = self.story;
-        if !story.has("pgbouncer") || story.is_upgraded() || story.layout.sites.len() > 1 {
+        if !story.has("pgbouncer") || story.is_upgraded() {
             return Ok(());
         }
         let mut pgbouncer = match self.pgbouncer.take() {
             Some(pgbouncer) => pgbouncer,
-            None => Pgbouncer::start_following(self.cluster, 0, "query_wait_timeout = 5")?,
+            None => {
+                let pgbouncer = Pgbouncer::start(self.cluster, 0, "query_wait_timeout = 5")?;
+                let urls = self.servers().into_iter().map(|id| self.node(id).api_url());
+                pgbouncer.set_up(&Vec::from_iter(urls))?;
+                pgbouncer
+            }
         };
         pgbouncer.signal_follower(Signal::CONT);
         pgbouncer.start_follower()?;
