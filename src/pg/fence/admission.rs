@@ -111,6 +111,11 @@ pub(super) fn before_statement() {
     }
 }
 
+/// The statement ends a prepared transaction, which has begun long before.
+pub(super) fn let_pass() {
+    IS_ADMITTED.store(true, Relaxed);
+}
+
 fn message() -> i64 {
     // SAFETY: reads a variable of this process.
     unsafe { GetCurrentStatementStartTimestamp() }

@@ -59,11 +59,14 @@ unsafe extern "C-unwind" fn process_utility(
     dest: *mut pg_sys::DestReceiver,
     completion: *mut pg_sys::QueryCompletion,
 ) {
-    admission::before_statement();
     // SAFETY: PostgreSQL calls this on the main thread. `PREVIOUS` was written before any process
     // was forked, and the next function gets the arguments unchanged.
     unsafe {
         let kind = kind((*pstmt).utilityStmt);
+        match kind {
+            Kind::EndsPrepared => admission::let_pass(),
+            _ => admission::before_statement(),
+        }
         match kind {
             Kind::Ordinary | Kind::MayBeForeign => {}
             Kind::EndsPrepared => before_end_of_prepared(),

@@ -17,7 +17,8 @@ const INSERT: &str = "INSERT INTO t VALUES (1)";
 const PATIENT: &str = "drain_timeout_ms = 4000";
 
 fn formed(name: &str, pgraft: &str, network: bool) -> Result<Cluster> {
-    let options = Options { failover: true, network, pgraft: pgraft.into(), ..Options::default() };
+    let (pgraft, postgresql) = (pgraft.into(), "max_prepared_transactions = 1".into());
+    let options = Options { failover: true, network, pgraft, postgresql, ..Options::default() };
     Cluster::form_with_table(name, options)
 }
 
@@ -30,10 +31,14 @@ fn switch_over(cluster: &Cluster) -> Result<()> {
 fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
     with(formed("drain", PATIENT, false), |cluster| {
         let (old, new) = (cluster.node(1), cluster.node(2));
-        let [mut running, mut late, mut pool, mut idle, mut admin] =
-            [(); 5].map(|()| old.application().expect("a session"));
+        let [mut running, mut late, mut pool, mut coordinator, mut idle, mut admin] =
+            [(); 6].map(|()| old.application().expect("a session"));
         cluster.await_streaming(1, SOON)?;
+        coordinator.run(&format!("BEGIN; {INSERT}; PREPARE TRANSACTION 'p'"))?;
         running.run(&format!("BEGIN; {INSERT}"))?;
+        // Without it, the switchover could go on between two transactions of the others.
+        let mut last = old.application()?;
+        last.run("BEGIN")?;
         scope(|threads| {
             let switchover = threads.spawn(|| admin.run("SELECT pgraft_transfer_leadership(2)"));
             // Pools check their connections by an empty query.
@@ -43,8 +48,10 @@ fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
             let waits = "SELECT pg_stat_clear_snapshot(); \
                          SELECT FROM pg_stat_activity WHERE wait_event = 'PgraftDrain'";
             wait_for("both wait", SOON, || Ok((running.rows(waits)?.len() > 2).then_some(())))?;
+            coordinator.run("COMMIT PREPARED 'p'")?;
             // What a client has sent at once is not held in its middle.
             running.run(&format!("COMMIT; {INSERT}"))?;
+            last.run("COMMIT")?;
             switchover.join().expect("a thread")?;
             late.into_iter().try_for_each(|late| late.join().expect("a thread").map(drop))
         })?;
@@ -56,7 +63,7 @@ fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
             Ok((admin.value(sessions)?.as_deref() == Some("1")).then_some(()))
         })?;
         idle.error("SELECT 1")?;
-        await_value(new, "SELECT count(*) FROM t", "2")
+        await_value(new, "SELECT count(*) FROM t", "3")
     });
 }
 
@@ -224,7 +231,8 @@ fn a_follower_copes_with_changes_of_its_files_and_reports_when_it_fails() {
         wait_for("it reads the addresses anew", SOON, || {
             Ok((pool.log().matches("following as").count() == 2).then_some(()))
         })?;
-        edit("sed -i '/^pool_mode/a max_clent_conn = 500' $0")?;
+        // PgBouncer resets the settings after this line, such as auth_type.
+        edit("sed -i '/^unix_socket_dir/a max_clent_conn = 500' $0")?;
         switch_over(cluster)?;
         wait_for("clients write", SOON, || Ok(Some(pool.session("postgres")?.run(INSERT)?)))?;
         edit("sed -i '1i [no_section]' $0")?;

@@ -16,7 +16,7 @@ impl Watch {
     }
 
     /// The answer that counts for the clients of `cluster`. The writes may have moved to its other
-    /// site, but a site that was detached for a drill does not count.
+    /// site, unless one of the two has detached itself.
     pub fn best<'a>(
         answers: impl Iterator<Item = &'a Watch> + Clone,
         cluster: &str,
@@ -25,7 +25,8 @@ impl Watch {
         // The primary knows best whether it accepts writes.
         let rank = |it: &&Watch| (it.generation, it.epoch, it.is_of_primary(), it.state);
         let own = known.clone().filter(|it| it.cluster == cluster).max_by_key(rank);
-        let other = known.filter(|it| it.other_site == cluster).max_by_key(rank);
+        let is_paired = |it: &&Watch| own.is_none_or(|own| own.other_site == it.cluster);
+        let other = known.filter(|it| it.other_site == cluster).filter(is_paired).max_by_key(rank);
         other.into_iter().chain(own).max_by_key(|it| (it.generation, !it.is_standby_site))
     }
 
@@ -112,7 +113,7 @@ mod tests {
 
     #[test]
     fn the_other_site_counts_after_its_promotion_but_not_in_a_drill() {
-        let east = answer(1, 9, 1, Ready);
+        let east = Watch { other_site: "west".into(), ..answer(1, 9, 1, Ready) };
         let west = |other_site: &str, generation, is_standby_site| Watch {
             cluster: "west".into(),
             other_site: other_site.into(),
@@ -124,5 +125,6 @@ mod tests {
         assert_eq!(best(&[east.clone(), west("east", 1, false)]), Some(4));
         assert_eq!(best(&[east, west("", 1, false)]), Some(1));
         assert_eq!(best(&[west("", 1, false)]), None);
+        assert_eq!(best(&[answer(1, 9, 1, Ready), west("east", 1, false)]), Some(1));
     }
 }

@@ -91,8 +91,27 @@ impl Console {
         Ok(all)
     }
 
+    /// Loads the databases anew, and keeps the settings. `RELOAD` would apply edits that an
+    /// administrator has not finished, and reset all settings after a mistake to their defaults.
     pub fn reload(&mut self) -> Result<(), Failure> {
-        self.run("RELOAD").and(self.run(RETRY_SOON)).map(drop)
+        self.run(RETRY_SOON)?;
+        let (before, reloaded) = (self.settings()?, self.run("RELOAD"));
+        // A setting of TLS may be refused before the others are back.
+        for _ in 0..2 {
+            let now = self.settings()?;
+            for (key, value) in before.iter().filter(|(key, value)| now.get(*key) != Some(value)) {
+                let _ = self.run(&format!("SET {key} = '{}'", value.replace('\'', "''")));
+            }
+        }
+        reloaded.map(drop)
+    }
+
+    /// Those that have a value. `SET` cannot remove one.
+    fn settings(&mut self) -> Result<BTreeMap<String, String>, Failure> {
+        let all = self.run("SHOW CONFIG")?;
+        let set =
+            all.iter().filter(|it| it.get("changeable") == "yes" && !it.get("value").is_empty());
+        Ok(set.map(|it| (it.get("key").to_owned(), it.get("value").to_owned())).collect())
     }
 
     /// Makes new transactions wait. The command itself ends only with those that run, so it gets a

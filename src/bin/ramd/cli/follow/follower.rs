@@ -20,6 +20,8 @@ use crate::model::watch::{State, Watch};
 
 /// After this time without a primary, clients get errors instead of waiting.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// After this time without any news, the follower counts as failing.
+const UNKNOWN_MAX: Duration = Duration::from_secs(10);
 /// The intervals of the rounds while transactions end, during a pause, and otherwise.
 const PAUSING_INTERVAL: Duration = Duration::from_millis(2);
 const PAUSED_INTERVAL: Duration = Duration::from_millis(100);
@@ -69,14 +71,10 @@ impl Follower {
     }
 
     pub fn point_once(mut self, client: &Client) -> Result<Exit, Failure> {
-        let (mut watcher, began) = (self.watcher(client, None)?, Instant::now());
-        while began.elapsed().as_secs() <= TIMEOUT_SECONDS {
-            let watch = watcher.next(INTERVAL);
-            if watch.state == State::Ready {
-                return self.point(&watch).map(|()| Exit::Success);
-            }
-        }
-        Err(Failure::new(Exit::NoAnswer, "no node knows a server that accepts writes"))
+        let watch = await_primary(&mut self.watcher(client, None)?).ok_or_else(|| {
+            Failure::new(Exit::NoAnswer, "no node knows a server that accepts writes")
+        })?;
+        self.point(&watch).map(|()| Exit::Success)
     }
 
     fn name(&self) -> String {
@@ -92,14 +90,26 @@ impl Follower {
         let mut watcher = self.watcher(client, Some(&name))?;
         self.paused = self.guard.left_paused();
         log::info!("following as {name}");
-        let (mut interval, mut last_error) = (INTERVAL, String::new());
+        if !self.paused.is_empty() {
+            // The first round resumes the clients, so it must know where they belong.
+            await_primary(&mut watcher);
+        }
+        let (mut interval, mut last_error, mut known) =
+            (Duration::ZERO, String::new(), Instant::now());
         while !self.paused.is_empty() || !fs::read(&context).is_ok_and(|now| now != former) {
             let mut watch = watcher.next(interval);
             if watch.state == State::Ready && watcher.doubts(&watch) {
                 // After one failed login, PgBouncer refuses all clients of a database that runs.
                 watch.state = State::None;
             }
-            let outcome = self.round(&watch);
+            if watch.state != State::Unknown {
+                known = Instant::now();
+            }
+            let mut outcome = self.round(&watch);
+            if known.elapsed() >= UNKNOWN_MAX {
+                outcome = Err(Failure::refused("no node of the followed site knows a primary")
+                    .hint("To follow another site, repeat --set-up with its --url."));
+            }
             let is_pausing = watch.state == State::Leaving && matches!(outcome, Ok(false));
             if watch.state == State::Leaving && !is_pausing {
                 // A PgBouncer that cannot be paused does not delay the switchover either.
@@ -249,4 +259,11 @@ impl Follower {
         }
         Ok(())
     }
+}
+
+fn await_primary(watcher: &mut Watcher) -> Option<Watch> {
+    let began = Instant::now();
+    let watches = std::iter::repeat_with(|| watcher.next(INTERVAL));
+    let mut watches = watches.take_while(|_| began.elapsed().as_secs() <= TIMEOUT_SECONDS);
+    watches.find(|watch| watch.state == State::Ready)
 }
