@@ -127,7 +127,7 @@ fn after_login() {
     let is_ramd = unsafe { std::ffi::CStr::from_ptr(pg_sys::application_name) } == c"ramd";
     if let Some(state) = own_state() {
         let next = if is_ramd { EXEMPT } else { ORDINARY };
-        let _ = state.compare_exchange(LOGGING_IN, next, SeqCst, SeqCst); // it may be exempt already
+        let _ = state.compare_exchange(LOGGING_IN, next, SeqCst, SeqCst); // it may be exempt
     }
 }
 

@@ -158,7 +158,7 @@ fn pgbouncer_follows_a_crash_and_a_silent_primary() {
         let is_standby = pool.session("postgres_ro")?.is_true("SELECT pg_is_in_recovery()")?;
         equal(is_standby, true, "the second database leads to a standby")?;
         let mut idle = pool.session("postgres")?;
-        // The follower does not wait for the other nodes. On a busy machine, it may miss the moment.
+        // The follower does not wait for the other nodes. On a busy machine, it may miss this.
         wait_for("the end of ramd pauses the clients", SOON, || {
             ramds[0].kill();
             ramds[0] = cluster.node(1).start_ramd()?;
