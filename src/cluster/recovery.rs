@@ -78,7 +78,7 @@ pub struct Survivor {
     pub is_delayed: bool,
     /// `default_transaction_read_only`
     pub is_read_only: bool,
-    /// For how many standbys an administrator's own `synchronous_standby_names` lets commits wait.
+    /// The number of standbys that `synchronous_standby_names` requires; 0 if pgraft has set it.
     pub own_standbys: u32,
     /// The latest timeline in the WAL archive, if it is later than that of the server.
     pub archived: WalPosition,

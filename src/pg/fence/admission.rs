@@ -1,8 +1,8 @@
 //! Holds the transactions that begin while the primary is about to leave, and ends the sessions of
 //! a former primary (`primary::drain`). Their clients get SQLSTATE 57P01 before any work is done.
 //!
-//! PostgreSQL has no callback for the beginning of a transaction, so its first statement waits. The
-//! empty query with which pools check a connection has none, and waits at its commit.
+//! PostgreSQL has no callback for the beginning of a transaction, so its first statement waits. Pools
+//! check a connection with an empty query, which contains no statement and waits at its commit.
 
 use std::ffi::c_int;
 use std::ptr;
@@ -29,7 +29,7 @@ const ORDINARY: u8 = 0;
 const HELD: u8 = 1;
 /// It is never held or ended: it administers the cluster, or has begun on a former primary.
 const EXEMPT: u8 = 2;
-/// The same until its `application_name` is known.
+/// It is neither held nor ended until its `application_name` is known.
 const LOGGING_IN: u8 = 3;
 
 /// In shared memory, the state of each of the `max_connections` sessions.
@@ -106,17 +106,18 @@ pub(super) fn before_statement() {
     IS_ADMITTED.store(true, Relaxed);
     let is_open = shared::get().is_none_or(|shared| shared.page().admission() == Admission::Open);
     // A procedure that has committed a part of its work must not be told to repeat it.
-    if !is_open && message() != LAST_MESSAGE.load(Relaxed) {
+    if !is_open && message_start() != LAST_MESSAGE.load(Relaxed) {
         admit();
     }
 }
 
-/// The statement ends a prepared transaction, which has begun long before.
+/// Admits `COMMIT PREPARED` and `ROLLBACK PREPARED`, which end an earlier transaction.
 pub(super) fn let_pass() {
     IS_ADMITTED.store(true, Relaxed);
 }
 
-fn message() -> i64 {
+/// The time at which the current message of the client arrived.
+fn message_start() -> i64 {
     // SAFETY: reads a variable of this process.
     unsafe { GetCurrentStatementStartTimestamp() }
 }
@@ -137,7 +138,7 @@ pub(super) fn after_transaction(has_failed: bool) {
     if LAST_MESSAGE.load(Relaxed) == 0 {
         after_login();
     }
-    LAST_MESSAGE.store(message(), Relaxed);
+    LAST_MESSAGE.store(message_start(), Relaxed);
     if let Some(state) = own_state().filter(|_| has_failed) {
         // The wait may have been canceled.
         let _ = state.compare_exchange(HELD, ORDINARY, SeqCst, SeqCst);

@@ -79,8 +79,8 @@ impl Pgbouncer {
         cluster.node(1).session()?.run(role)?;
         let data = cluster.node(1).data().display().to_string();
         Ok(format!(
-            "auth_type = scram-sha-256\nserver_tls_sslmode = \
-            require\nclient_tls_sslmode = require\n\
+            "auth_type = scram-sha-256\nserver_tls_sslmode = require\n\
+             client_tls_sslmode = require\n\
              client_tls_key_file = {data}/server.key\nclient_tls_cert_file = {data}/server.crt"
         ))
     }

@@ -220,7 +220,7 @@ fn a_follower_that_dies_or_hangs_leaves_no_pause_and_prevents_no_switchover() {
 }
 
 #[test]
-fn a_follower_copes_with_changes_of_its_files_and_reports_when_it_fails() {
+fn a_follower_tolerates_a_typing_error_and_reports_a_failed_redirection() {
     with(formed("pool-files", "", false), |cluster| {
         let _ramds = cluster.start_healthy("")?;
         let (pool, node) = (Pgbouncer::start_following(cluster, 0, "")?, cluster.node(1));

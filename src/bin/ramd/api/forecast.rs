@@ -26,7 +26,7 @@ use crate::report::successor::{best, obstacle};
 /// For each of two questions to a server. pgraftctl waits 5 s for a plan.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// For how many standbys an administrator's own `synchronous_standby_names` lets commits wait.
+/// The number of standbys that `synchronous_standby_names` requires; 0 if pgraft has set it.
 pub const OWN_STANDBYS: &str = "\
     SELECT CASE WHEN names ~ '^$|pgraft_' OR commit ~ 'off|local' THEN '0' \
         ELSE coalesce(substring(names FROM '([0-9]+) *[(]'), '1') END, '' \

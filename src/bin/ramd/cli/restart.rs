@@ -25,6 +25,8 @@ struct Restart<'a> {
     how: &'a How,
     /// A user has paused automatic failover.
     is_paused: bool,
+    /// The command restarts only one server.
+    is_single: bool,
 }
 
 /// The standbys come first, and then a switchover. But a standby cannot run with a lower
@@ -33,7 +35,8 @@ struct Restart<'a> {
 pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
     let cluster = client.cluster()?;
-    let restart = Restart { client, how, is_paused: cluster.pause };
+    let is_single = only.is_some_and(|only| only.len() == 1);
+    let restart = Restart { client, how, is_paused: cluster.pause, is_single };
     if cluster.pause && !in_place {
         // ramd would not make the old primary a standby.
         return Err(Failure::new(Exit::Refused, "automatic failover is paused")
@@ -119,7 +122,8 @@ impl Restart<'_> {
 
     fn standby(&self, member: &Member) -> Result<(), Failure> {
         self.server(member)?;
-        self.wait_for(member, |cluster| is_standby_again(cluster, member.id)).map(drop)
+        self.wait_for(member, |cluster| is_standby_again(cluster, member.id, self.is_single))
+            .map(drop)
     }
 
     /// After the switchover, ramd restarts the former primary as a standby.
@@ -219,11 +223,13 @@ fn is_back_or_replaced(cluster: &Cluster, primary: &Member) -> bool {
         || cluster.member(primary.id).is_some_and(writes)
 }
 
-/// No standby streams from a primary that an administrator has stopped.
-fn is_standby_again(cluster: &Cluster, id: u32) -> bool {
+/// A standby cannot stream from a stopped primary. A rolling restart waits nevertheless, because
+/// the primary may have crashed, and the failover needs the next standby.
+fn is_standby_again(cluster: &Cluster, id: u32, is_single: bool) -> bool {
     let primary = cluster.primary_id.and_then(|id| cluster.member(id));
-    let is_stopped = primary.is_some_and(|primary| primary.state == State::Stopped);
-    cluster.member(id).is_some_and(|member| takes_part(member) || is_stopped && member.is_up())
+    let need_not_stream =
+        is_single && primary.is_some_and(|primary| primary.state == State::Stopped);
+    cluster.member(id).is_some_and(|member| takes_part(member) || need_not_stream && member.is_up())
 }
 
 /// Whether the standby streams, and its node answers the leader.
@@ -238,12 +244,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_standby_need_not_stream_from_a_stopped_primary() {
+    fn only_a_single_restart_ends_while_the_primary_is_stopped() {
         for (state, has_ended) in [(State::Running, false), (State::Stopped, true)] {
             let member = |id, state| Member { id, state, ..Member::default() };
             let members = vec![member(1, state), member(2, State::Running)];
             let cluster = Cluster { members, primary_id: Some(1), ..Cluster::default() };
-            assert_eq!(is_standby_again(&cluster, 2), has_ended, "{state:?}");
+            assert_eq!(is_standby_again(&cluster, 2, true), has_ended, "{state:?}");
+            assert!(!is_standby_again(&cluster, 2, false), "{state:?}");
         }
     }
 

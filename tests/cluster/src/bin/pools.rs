@@ -31,7 +31,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// `PGBOUNCER` in the command stands for the address.
+    /// Starts a writer. The address of PgBouncer replaces the word `PGBOUNCER` in its command.
     fn start(line: &str, address: &str, folder: &Path) -> Result<Writer> {
         let no_command = || Failure::new(format!("there is no command in \"{line}\""));
         let (name, command) = line.split_once(" | ").ok_or_else(no_command)?;
@@ -96,7 +96,7 @@ fn await_commits(cluster: &Cluster, writers: &[Writer]) -> Result<()> {
     })
 }
 
-/// Returns a line for each writer.
+/// Runs the test, and returns the number of commits of each writer as a line of text.
 fn test(cluster: &Cluster, writers: &mut [Writer]) -> Result<String> {
     let (node, switchover) = (cluster.node(1), ["switchover", "--yes"].as_slice());
     await_commits(cluster, writers)?;

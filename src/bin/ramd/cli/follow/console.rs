@@ -46,7 +46,7 @@ impl Console {
         Ok(Console { directory, port: port.to_owned(), shares_port, connection: None })
     }
 
-    /// Tells this PgBouncer from the others on its machine.
+    /// A name that no other PgBouncer on this machine has.
     pub fn name(&self) -> String {
         let socket = crc32c::crc32c(self.directory.as_os_str().as_encoded_bytes());
         let suffix = if self.shares_port { format!("-{socket:08x}") } else { String::new() };
@@ -96,17 +96,21 @@ impl Console {
     pub fn reload(&mut self) -> Result<(), Failure> {
         self.run(RETRY_SOON)?;
         let (before, reloaded) = (self.settings()?, self.run("RELOAD"));
-        // A setting of TLS may be refused before the others are back.
-        for _ in 0..2 {
-            let now = self.settings()?;
-            for (key, value) in before.iter().filter(|(key, value)| now.get(*key) != Some(value)) {
-                let _ = self.run(&format!("SET {key} = '{}'", value.replace('\'', "''")));
-            }
-        }
-        reloaded.map(drop)
+        // PgBouncer may refuse one TLS setting until the others are restored.
+        self.restore(&before).or_else(|_| self.restore(&before)).and(reloaded.map(drop))
     }
 
-    /// Those that have a value. `SET` cannot remove one.
+    /// Tries to restore each setting that has changed, and returns the last error.
+    fn restore(&mut self, before: &BTreeMap<String, String>) -> Result<(), Failure> {
+        let (now, mut outcome) = (self.settings()?, Ok(()));
+        for (key, value) in before.iter().filter(|(key, value)| now.get(*key) != Some(value)) {
+            let set = self.run(&format!("SET {key} = '{}'", value.replace('\'', "''")));
+            outcome = set.and(outcome);
+        }
+        outcome
+    }
+
+    /// The settings that `SET` can change. It cannot restore an empty value.
     fn settings(&mut self) -> Result<BTreeMap<String, String>, Failure> {
         let all = self.run("SHOW CONFIG")?;
         let set =

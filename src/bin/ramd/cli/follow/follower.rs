@@ -20,7 +20,7 @@ use crate::model::watch::{State, Watch};
 
 /// After this time without a primary, clients get errors instead of waiting.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// After this time without any news, the follower counts as failing.
+/// The follower reports a failure if no node of its site has answered for this time.
 const UNKNOWN_MAX: Duration = Duration::from_secs(10);
 /// The intervals of the rounds while transactions end, during a pause, and otherwise.
 const PAUSING_INTERVAL: Duration = Duration::from_millis(2);
@@ -33,11 +33,11 @@ pub struct Follower {
     guard: Guard,
     /// The databases that lead to the primary.
     writable: Vec<String>,
-    /// Those that this process has paused, or a former one has left so.
+    /// The databases that this follower or its predecessor has paused.
     paused: Vec<String>,
     /// When PgBouncer was last compared with a primary that was ready, and that state.
     pointed: Option<(Instant, Watch)>,
-    /// The result of that.
+    /// The result of that comparison.
     outcome: Result<(), Failure>,
     /// Since when no primary is ready, and whether the last one has announced that.
     outage: Option<(Instant, bool)>,

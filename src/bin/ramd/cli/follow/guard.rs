@@ -41,7 +41,7 @@ impl Guard {
         self.process.take_if(|process| !matches!(process.try_wait(), Ok(None)));
         let mut process = self.process.take().map_or_else(|| self.start(), Ok)?;
         let line = format!("{}\n", serde_json::json!(paused));
-        // A full disk must not prevent the pause.
+        // Errors are ignored, so that PgBouncer is also paused when the disk is full.
         let _ = match paused {
             [] => fs::remove_file(&self.files.paused),
             _ if self.left_paused() == paused => Ok(()),

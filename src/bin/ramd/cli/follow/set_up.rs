@@ -158,7 +158,7 @@ fn with_include(former: &[u8], files: &Files, names: &[String]) -> Vec<u8> {
     }
     if !includes {
         let include = format!("%include {}\n", files.databases.display());
-        let head = format!("; Also at the end. This one works despite a mistake below.\n{include}");
+        let head = format!("; Included twice, because PgBouncer stops at an error.\n{include}");
         text = [head.as_bytes(), &text, b"\n", include.as_bytes()].concat();
     }
     text
