@@ -1,8 +1,8 @@
 //! Holds the transactions that begin while the primary is about to leave, and ends the sessions of
 //! a former primary (`primary::drain`). Their clients get SQLSTATE 57P01 before any work is done.
 //!
-//! PostgreSQL has no callback for the beginning of a transaction, so its first statement waits. Pools
-//! check a connection with an empty query, which contains no statement and waits at its commit.
+//! PostgreSQL has no callback for the beginning of a transaction, so its first statement waits.
+//! Pools check a connection with an empty query, which has no statement and waits at its commit.
 
 use std::ffi::c_int;
 use std::ptr;
