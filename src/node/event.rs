@@ -44,6 +44,8 @@ pub enum Event {
     },
     /// The WAL of all completed commits on this primary is flushed.
     Flushed {
+        /// The number in `ToMain::WantFlush`.
+        request: u64,
         /// The end of that WAL.
         lsn: u64,
     },
@@ -85,7 +87,7 @@ pub enum ToMain {
     /// `NodeHandle::wal_status` answers.
     WantWalStatus(WalStatusRequest),
     /// Requests a flush of the WAL of all completed commits. `NodeHandle::flushed` answers.
-    WantFlush,
+    WantFlush(u64),
     /// This is a former primary now, which ends its idle sessions.
     EndSessions,
     /// The new desired state of the server.

@@ -298,7 +298,7 @@ impl<E: Effects> EventLoop<E> {
             Event::WalStatus { request, status } => {
                 self.failover.on_own_wal_status(cx, request, *status);
             }
-            Event::Flushed { lsn } => self.failover.on_flushed(cx, lsn),
+            Event::Flushed { request, lsn } => self.failover.on_flushed(cx, request, lsn),
             Event::Blocker(blocker) => self.failover.on_blocker(cx, blocker),
             Event::Tell(node, message) => server_messages::send(cx, node, message),
             Event::Judged(trial, why) => self.admin.judge(cx, trial, why),

@@ -119,10 +119,11 @@ pub(super) fn outcome_unknown(unreached: &str) -> Failure {
     )
 }
 
-pub(super) fn not_taken_over(to: NodeId) -> Failure {
+pub(super) fn not_taken_over(to: NodeId, reason: &str) -> Failure {
+    let colon = if reason.is_empty() { "" } else { ": " };
     failure(
         FailureKind::Unavailable,
-        format!("node {to} did not take over"),
+        format!("node {to} did not take over{colon}{reason}"),
         "",
         "See pgraft_status() for the present leader, and the log of that node.",
     )

@@ -286,9 +286,9 @@ impl NodeHandle {
     }
 
     /// Answers `ToMain::WantFlush`.
-    pub fn flushed(&self, lsn: u64) {
+    pub fn flushed(&self, request: u64, lsn: u64) {
         // If the queue is full, the switchover is cancelled when its time is over.
-        let _ = self.events.try_send(Event::Flushed { lsn });
+        let _ = self.events.try_send(Event::Flushed { request, lsn });
     }
 
     /// Reports why the server cannot reach its desired state.

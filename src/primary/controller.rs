@@ -50,6 +50,8 @@ pub enum Event {
     },
     /// All WAL of completed commits is flushed on this primary.
     WalFlushed {
+        /// The number in [`Action::FlushWal`].
+        request: u64,
         /// The end of that WAL.
         lsn: u64,
     },
@@ -77,8 +79,8 @@ pub enum Action {
     RequestWalStatus(NodeId, WalStatusRequest),
     /// Probe whether the PostgreSQL server at this address accepts connections.
     Probe(Address),
-    /// Flush the WAL of all completed commits on this primary.
-    FlushWal,
+    /// Flush the WAL of all completed commits on this primary. The answer repeats the number.
+    FlushWal(u64),
     /// Tell all nodes the new reason why there is no primary ([`Controller::no_primary`]).
     AnnounceNoPrimary,
     /// Log a message.
@@ -148,6 +150,8 @@ pub struct Controller {
     replacement: Option<Replacement>,
     /// The standby that a requested switchover waits for, and since when.
     pub(super) awaited_standby: Option<(NodeId, u64)>,
+    /// Why the last switchover was cancelled; empty if it was not.
+    pub(super) cancellation: String,
     clients: Clients,
 }
 
@@ -169,9 +173,9 @@ impl Controller {
             Event::WalStatus { from, request, status } => {
                 self.on_wal_status(now, from, &request, status);
             }
-            Event::WalFlushed { lsn } => {
+            Event::WalFlushed { request, lsn } => {
                 if let Phase::SwitchingOver(switchover) = &mut self.phase {
-                    switchover.flushed(lsn);
+                    switchover.flushed(request, lsn);
                 }
             }
             Event::Probed { address, answer } => {
@@ -396,6 +400,7 @@ impl Controller {
                 let to = switchover.to;
                 let text = format!("the switchover to node {to} is cancelled: {reason}");
                 actions.push(Action::Log(Level::Warn, text));
+                self.cancellation = reason;
                 Phase::Serving
             }
         };

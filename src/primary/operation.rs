@@ -56,6 +56,8 @@ pub enum Outcome {
     Failed {
         /// The node.
         to: NodeId,
+        /// Why the switchover was cancelled; empty if that is unknown.
+        reason: String,
     },
     /// No server could be promoted, and why.
     NobodyPromoted(String),
@@ -85,6 +87,7 @@ impl Controller {
         if !now.streams(to) {
             return self.await_standby(now, to);
         }
+        self.cancellation.clear();
         self.phase = Phase::SwitchingOver(Switchover::start(now, to));
         Started::Operation(Operation::Switchover { to, term: now.term })
     }
@@ -121,7 +124,7 @@ impl Controller {
                     }
                     None => Outcome::InProgress,
                     Some(leader) if leader == to => Outcome::Done,
-                    Some(_) => Outcome::Failed { to },
+                    Some(_) => Outcome::Failed { to, reason: self.cancellation.clone() },
                 }
             }
             Operation::Failover { epoch, until_ns } => {

@@ -10,6 +10,7 @@
 //!    that wait continue.
 //!
 //! Before step 1, the next primary gets some seconds to synchronize failover slots that it lacks.
+//! Then it has to receive a new WAL record, so that no client waits for a standby that hangs.
 //! If commits wait for more standbys than the next primary, the others pause only after step 2.
 
 use std::collections::BTreeMap;
@@ -38,6 +39,8 @@ const ANSWER_NS_MAX: u64 = 1_000_000_000;
 
 /// The time for failover slots, half of the default of `pgraft.command_timeout`.
 const SLOTS_NS_MAX: u64 = 5_000_000_000;
+/// The time for the new WAL record. Both together are shorter than that timeout.
+const PROBE_NS_MAX: u64 = 4_000_000_000;
 
 /// A switchover in progress.
 #[derive(Debug)]
@@ -50,6 +53,8 @@ pub(super) struct Switchover {
     step: Step,
     round: u64,
     requested_ns: u64,
+    /// The number of the last request for a flush. The answer to an earlier one may lack commits.
+    flush: u64,
     /// The other standbys, with the end of their WAL once they have paused replication.
     others: BTreeMap<NodeId, Option<u64>>,
     pause_requested_ns: u64,
@@ -61,6 +66,8 @@ pub(super) struct Switchover {
 enum Step {
     /// The next primary synchronizes failover slots. Commits go on.
     AwaitingSlots,
+    /// The next primary receives a new record, which ends at `lsn`. Commits go on.
+    Probing { lsn: Option<u64>, is_received: bool },
     /// The other standbys pause replication. Commits go on.
     PausingOthers,
     /// The transactions of clients end. Commits go on.
@@ -77,37 +84,36 @@ enum Step {
 
 impl Switchover {
     pub(super) fn start(now: &Observed<'_>, to: NodeId) -> Switchover {
-        let switchover = Switchover::at_once(now, to);
-        match now.report_of(to).slots.lacks(&now.own_report().slots) {
-            true => Switchover {
-                step: Step::AwaitingSlots,
-                until_ns: now.now_ns + SLOTS_NS_MAX,
-                ..switchover
-            },
-            false => switchover,
+        Switchover {
+            to,
+            timeline: now.own_report().timeline,
+            until_ns: now.now_ns + SLOTS_NS_MAX,
+            step: Step::AwaitingSlots,
+            round: 0,
+            requested_ns: 0,
+            flush: 0,
+            others: BTreeMap::new(),
+            pause_requested_ns: 0,
+            others_until_ns: 0,
         }
     }
 
-    fn at_once(now: &Observed<'_>, to: NodeId) -> Switchover {
+    /// Goes to step 1.
+    fn begin(&mut self, now: &Observed<'_>) {
         // A majority of three is the primary and one standby.
         let needs_others =
             now.cluster.rule.is_some() || (now.cluster.synchronous && now.voters.len() > 3);
         let others = now.cluster.members.data_nodes();
-        let others = others.filter(|node| *node != to && *node != now.node);
+        let others = others.filter(|node| *node != self.to && *node != now.node);
         // While commits go on, there is time to wait for a standby that has started a moment ago.
         // It may receive WAL before it has answered this leader.
         let others = others.filter(|node| now.is_alive(*node) || !needs_others);
-        Switchover {
-            to,
-            timeline: now.own_report().timeline,
-            until_ns: now.now_ns + SWITCHOVER_NS_MAX,
-            step: if needs_others { Step::Draining } else { Step::PausingOthers },
-            round: 0,
-            requested_ns: 0,
-            others: others.map(|node| (node, None)).collect(),
-            pause_requested_ns: 0,
-            others_until_ns: if needs_others { 0 } else { now.now_ns + PAUSE_NS_MAX },
-        }
+        self.others = others.map(|node| (node, None)).collect();
+        (self.until_ns, self.requested_ns) = (now.now_ns + SWITCHOVER_NS_MAX, 0);
+        (self.step, self.others_until_ns) = match needs_others {
+            true => (Step::Draining, 0),
+            false => (Step::PausingOthers, now.now_ns + PAUSE_NS_MAX),
+        };
     }
 
     /// Whether the next primary does not answer. A node that has just connected again answers only
@@ -120,7 +126,10 @@ impl Switchover {
 
     /// Whether new commits have to wait.
     pub(super) fn holds_commits(&self) -> bool {
-        !matches!(self.step, Step::AwaitingSlots | Step::PausingOthers | Step::Draining)
+        !matches!(
+            self.step,
+            Step::AwaitingSlots | Step::Probing { .. } | Step::PausingOthers | Step::Draining
+        )
     }
 
     /// The next primary, once the switchover can no longer be cancelled.
@@ -129,9 +138,12 @@ impl Switchover {
     }
 
     /// The WAL of all completed commits is flushed up to `lsn`.
-    pub(super) fn flushed(&mut self, lsn: u64) {
-        if matches!(self.step, Step::Flushing) {
-            self.step = Step::CatchingUp { lsn, received: None };
+    pub(super) fn flushed(&mut self, request: u64, lsn: u64) {
+        match &mut self.step {
+            _ if request != self.flush => {}
+            Step::Probing { lsn: end, .. } => *end = Some(lsn),
+            Step::Flushing => self.step = Step::CatchingUp { lsn, received: None },
+            _ => {}
         }
     }
 
@@ -157,13 +169,13 @@ impl Switchover {
             // A former primary that was not rewound does not count.
             *received = Some(if follows { status.position.lsn } else { 0 });
         }
-        if let Step::CatchingUp { received, .. } = &mut self.step
-            && from == self.to
-            && request.round <= self.round
-            && follows
-            && status.blocker.is_empty()
-        {
-            *received = Some(status.position.lsn);
+        if from == self.to && request.round <= self.round && follows && status.blocker.is_empty() {
+            let end = status.position.lsn;
+            match &mut self.step {
+                Step::Probing { lsn: Some(lsn), is_received } => *is_received = end >= *lsn,
+                Step::CatchingUp { received, .. } => *received = Some(end),
+                _ => {}
+            }
         }
     }
 
@@ -194,7 +206,12 @@ impl Switchover {
                     format!("node {} lacks failover slots, which the switchover loses", self.to);
                 actions.push(Action::Log(Level::Warn, text));
             }
-            *self = Switchover::at_once(now, self.to);
+            self.step = Step::Probing { lsn: None, is_received: false };
+            self.until_ns = now.now_ns + PROBE_NS_MAX;
+            self.request_flush(now, actions);
+        }
+        if matches!(self.step, Step::Probing { is_received: true, .. }) {
+            self.begin(now);
         }
         if now.now_ns >= self.until_ns {
             return Err(match self.step {
@@ -202,8 +219,10 @@ impl Switchover {
                 | Step::PausingOthers
                 | Step::Draining
                 | Step::WaitingForCommits => "commits in progress did not end in time".to_owned(),
-                Step::Flushing => "WAL was not flushed in time".to_owned(),
-                Step::CatchingUp { .. } | Step::Naming { .. } => {
+                Step::Probing { lsn: None, .. } | Step::Flushing => {
+                    "WAL was not flushed in time".to_owned()
+                }
+                Step::Probing { .. } | Step::CatchingUp { .. } | Step::Naming { .. } => {
                     format!("node {} did not receive all WAL in time", self.to)
                 }
             });
@@ -219,7 +238,7 @@ impl Switchover {
             Step::PausingOthers => self.pause_others(now, actions),
             Step::WaitingForCommits if commits_have_ended(now) => {
                 self.step = Step::Flushing;
-                actions.push(Action::FlushWal);
+                self.request_flush(now, actions);
                 if self.others_until_ns == 0 {
                     // Not earlier: a commit in progress may have waited for these standbys.
                     self.others_until_ns = now.now_ns + PAUSE_NS_MAX;
@@ -236,7 +255,9 @@ impl Switchover {
                 let text = format!("node {} has all WAL and becomes the primary", self.to);
                 actions.push(Action::Log(Level::Info, text));
             }
-            Step::CatchingUp { .. } if now.now_ns >= self.requested_ns + REQUEST_EVERY_NS => {
+            Step::Probing { lsn: Some(_), .. } | Step::CatchingUp { .. }
+                if now.now_ns >= self.requested_ns + REQUEST_EVERY_NS =>
+            {
                 self.requested_ns = now.now_ns;
                 let request = self.request(now, false);
                 actions.push(Action::RequestWalStatus(self.to, request));
@@ -247,9 +268,14 @@ impl Switchover {
         Ok(())
     }
 
+    fn request_flush(&mut self, now: &Observed<'_>, actions: &mut Vec<Action>) {
+        self.flush = now.now_ns.max(self.flush + 1);
+        actions.push(Action::FlushWal(self.flush));
+    }
+
     /// Asks the other standbys that still receive WAL to pause replication.
     fn pause_others(&mut self, now: &Observed<'_>, actions: &mut Vec<Action>) {
-        if now.now_ns < self.pause_requested_ns + PAUSE_EVERY_NS {
+        if self.others.is_empty() || now.now_ns < self.pause_requested_ns + PAUSE_EVERY_NS {
             return;
         }
         self.pause_requested_ns = now.now_ns;

@@ -475,9 +475,11 @@ impl<E: Effects> Operator<'_, E> {
         }
         match (task, raft.leader()) {
             (AdminTask::HandOff, _) => Some(Ok(Done::new(true))),
-            _ if still_leads => Some(not_taken_over(task, to)),
+            _ if still_leads => Some(not_taken_over(task, to, "")),
             (_, None) => None,
-            (AdminTask::Request(_), Some(leader)) if leader != to => Some(not_taken_over(task, to)),
+            (AdminTask::Request(_), Some(leader)) if leader != to => {
+                Some(not_taken_over(task, to, ""))
+            }
             _ => Some(Ok(Done::new(true))),
         }
     }
@@ -504,7 +506,9 @@ impl<E: Effects> Operator<'_, E> {
             (Outcome::NobodyPromoted(reason), _) => refused(failures::nobody_promoted(&reason)),
             (Outcome::Failed { .. }, AdminTask::HandOff) => succeeded(),
             (Outcome::Failed { .. }, AdminTask::ForceElection) if !leads => succeeded(),
-            (Outcome::Failed { to }, task) => Step::Finished(not_taken_over(task, to)),
+            (Outcome::Failed { to, reason }, task) => {
+                Step::Finished(not_taken_over(task, to, &reason))
+            }
             // Only the called node can carry out a forced election.
             (Outcome::PrimaryIsBack(node), AdminTask::ForceElection) => {
                 refused(failures::primary_is_back(node))
@@ -535,8 +539,8 @@ fn started(started: Started, to: NodeId) -> Step {
 }
 
 /// The answer if `to` did not become the leader.
-fn not_taken_over(task: &AdminTask, to: NodeId) -> Answer {
-    let failure = failures::not_taken_over(to);
+fn not_taken_over(task: &AdminTask, to: NodeId, reason: &str) -> Answer {
+    let failure = failures::not_taken_over(to, reason);
     match task {
         AdminTask::ForceElection => Ok(Done { warning: failure.message, ..Done::new(false) }),
         _ => Err(failure),

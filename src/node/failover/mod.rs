@@ -210,7 +210,7 @@ impl Failover {
                 cx.send(node, Packet::WalStatusRequest(request));
             }
             Action::Probe(address) => cx.fx.probe(&address),
-            Action::FlushWal => cx.fx.to_main(ToMain::WantFlush),
+            Action::FlushWal(request) => cx.fx.to_main(ToMain::WantFlush(request)),
             Action::AnnounceNoPrimary => {
                 cx.status_changed = true;
                 cx.broadcast(&self.report_packet(cx));
@@ -494,8 +494,8 @@ impl Failover {
     }
 
     /// The WAL of all completed commits is flushed.
-    pub(super) fn on_flushed<E: Effects>(&mut self, cx: &mut Context<E>, lsn: u64) {
-        self.step(cx, Event::WalFlushed { lsn });
+    pub(super) fn on_flushed<E: Effects>(&mut self, cx: &mut Context<E>, request: u64, lsn: u64) {
+        self.step(cx, Event::WalFlushed { request, lsn });
     }
 
     /// A probe has ended.

@@ -283,9 +283,9 @@ impl Worker {
             ToMain::PrimarySlots(slots) => self.reconciliation.set_primary_slots(slots),
             ToMain::WantWalStatus(request) => self.reconciliation.request_wal_status(request),
             ToMain::Heard(from, message) => self.reconciliation.hear(from, message),
-            ToMain::WantFlush => {
+            ToMain::WantFlush(request) => {
                 if let (Some(runtime), Some(lsn)) = (&self.runtime, flush::flush()) {
-                    runtime.flushed(lsn);
+                    runtime.flushed(request, lsn);
                 }
             }
             ToMain::EndSessions => fence::end_idle_sessions(),

@@ -9,7 +9,7 @@ fn switching(watched: &[u32]) -> Cluster {
     cluster.settings.drain_ms = 1000;
     watched.iter().for_each(|node| set_followers(&mut cluster, *node, 0));
     cluster.after(0);
-    cluster.start_transfer(2);
+    cluster.switch_over(2);
     let pause = cluster.after(0);
     cluster.answer(&pause, 3, 100);
     cluster

@@ -181,6 +181,22 @@ impl Cluster {
         started
     }
 
+    /// Starts a switchover whose next primary receives the first record at once.
+    fn switch_over(&mut self, to: u32) -> Started {
+        let started = self.start_transfer(to);
+        let flush = self.after(0);
+        self.flush(&flush, 100);
+        let requests = self.after(0);
+        self.answer(&requests, to, 100);
+        started
+    }
+
+    /// Answers the first of `actions`, which must be a request for a flush.
+    fn flush(&mut self, actions: &[Action], lsn: u64) {
+        let [Action::FlushWal(request), ..] = *actions else { panic!("{actions:?}") };
+        self.step_with(Event::WalFlushed { request, lsn }, |_| {});
+    }
+
     fn probed(&mut self, node: u32, answer: Ping) {
         self.step_with(Event::Probed { address: address(node), answer }, |_| {});
     }

@@ -54,7 +54,7 @@ fn a_switchover_is_done_when_the_new_primary_leads() {
     assert_eq!(cluster.outcome(operation, |_| {}), Outcome::InProgress);
     assert_eq!(cluster.outcome(operation, |now| now.leader = None), Outcome::InProgress);
     assert_eq!(cluster.outcome(operation, |now| now.leader = Some(id(2))), Outcome::Done);
-    let failed = Outcome::Failed { to: id(2) };
+    let failed = Outcome::Failed { to: id(2), reason: String::new() };
     assert_eq!(cluster.outcome(operation, |now| now.leader = Some(id(3))), failed);
     assert_eq!(cluster.outcome(operation, |now| now.term = Term(2)), failed);
     // The switchover was cancelled. A transfer of leadership is a part of it.

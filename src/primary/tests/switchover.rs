@@ -6,15 +6,14 @@ use super::*;
 fn a_switchover_names_the_next_primary_once_it_has_all_wal() {
     let mut cluster = Cluster::with_primary(1);
     cluster.after(0);
-    let started = cluster.start_transfer(2);
+    let started = cluster.switch_over(2);
     assert!(matches!(started, Started::Operation(Operation::Switchover { .. })), "{started:?}");
     // Commits go on while the other standby pauses replication.
     let pause = cluster.after(0);
     assert_eq!((asked(&pause), cluster.controller.holds_commits()), (vec![(3, true)], false));
     cluster.answer(&pause, 3, 120);
     assert_eq!((cluster.after(0), cluster.controller.holds_commits()), (vec![], true));
-    wait_for_commits(&mut cluster);
-    cluster.step_with(Event::WalFlushed { lsn: 110 }, |_| {});
+    end_commits(&mut cluster, 110);
     let requests = cluster.after(10);
     cluster.answer(&requests, 2, 119);
     let requests = cluster.after(10);
@@ -27,12 +26,13 @@ fn a_switchover_names_the_next_primary_once_it_has_all_wal() {
 }
 
 /// Commits in progress may still write WAL.
-fn wait_for_commits(cluster: &mut Cluster) {
+fn end_commits(cluster: &mut Cluster, lsn: u64) {
     let in_progress = |now: &mut Observed<'_>| now.commits_in_progress = 1;
     assert_eq!(cluster.step_with(Event::Observed, in_progress), []);
     let open = |now: &mut Observed<'_>| now.fence_is_open = true;
     assert_eq!(cluster.step_with(Event::Observed, open), []);
-    assert_eq!(cluster.after(0)[0], Action::FlushWal);
+    let flush = cluster.after(0);
+    cluster.flush(&flush, lsn);
 }
 
 #[test]
@@ -42,10 +42,9 @@ fn standbys_for_which_commits_wait_pause_after_the_last_commit() {
     cluster.settings.synchronous = true;
     cluster.voters = (1..=5).map(id).collect();
     cluster.after(0);
-    cluster.start_transfer(2);
+    cluster.switch_over(2);
     assert_eq!((cluster.after(0), cluster.controller.holds_commits()), (vec![], true));
-    wait_for_commits(&mut cluster);
-    cluster.step_with(Event::WalFlushed { lsn: 110 }, |_| {});
+    end_commits(&mut cluster, 110);
     let requests = cluster.after(50);
     assert_eq!(asked(&requests), [(2, false), (3, true)]);
     cluster.answer(&requests, 2, 110);
@@ -58,7 +57,7 @@ fn standbys_for_which_commits_wait_pause_after_the_last_commit() {
 fn a_switchover_to_a_lost_node_is_cancelled() {
     let mut cluster = Cluster::with_primary(1);
     cluster.after(0);
-    cluster.start_transfer(2);
+    cluster.switch_over(2);
     cluster.lose(2);
     cluster.after(0);
     assert!(!cluster.controller.is_switching_over());
@@ -70,7 +69,7 @@ fn a_switchover_pauses_a_standby_that_has_just_started() {
     let mut cluster = Cluster::with_primary(1);
     cluster.after(0);
     cluster.nodes.get_mut(&id(3)).unwrap().alive = false;
-    cluster.start_transfer(2);
+    cluster.switch_over(2);
     assert_eq!(asked(&cluster.after(0)), [(3, true)]);
 }
 
@@ -79,7 +78,7 @@ fn a_switchover_pauses_a_standby_that_has_just_started() {
 fn a_switchover_to_a_node_that_has_just_connected_continues() {
     let mut cluster = Cluster::with_primary(1);
     cluster.now_ns = 5000 * MS;
-    cluster.start_transfer(2);
+    cluster.switch_over(2);
     let target = cluster.nodes.get_mut(&id(2)).unwrap();
     (target.alive, target.connected_since_ns) = (false, Some(4900 * MS));
     cluster.after(0);
@@ -92,7 +91,7 @@ fn a_switchover_to_a_node_that_has_just_connected_continues() {
 fn a_cancelled_switchover_lets_the_paused_standbys_resume() {
     let mut cluster = Cluster::with_primary(1);
     cluster.after(0);
-    cluster.start_transfer(2);
+    cluster.switch_over(2);
     assert_eq!(asked(&cluster.after(0)), [(3, true)]);
     cluster.after(10_000);
     assert!(!cluster.controller.is_switching_over());
@@ -104,12 +103,11 @@ fn a_cancelled_switchover_lets_the_paused_standbys_resume() {
 fn after_last_commit(lsn: u64) -> Cluster {
     let mut cluster = Cluster::with_primary(1);
     cluster.after(0);
-    cluster.start_transfer(2);
+    cluster.switch_over(2);
     let pause = cluster.after(0);
     cluster.answer(&pause, 3, 100);
     cluster.after(0);
-    assert_eq!(cluster.after(0), [Action::FlushWal]);
-    cluster.step_with(Event::WalFlushed { lsn }, |_| {});
+    end_commits(&mut cluster, lsn);
     cluster
 }
 
@@ -156,7 +154,7 @@ fn a_refused_proposal_of_the_next_primary_is_repeated() {
 fn a_standby_that_does_not_pause_delays_a_switchover_by_a_second() {
     let mut cluster = Cluster::with_primary(1);
     cluster.after(0);
-    cluster.start_transfer(2);
+    cluster.switch_over(2);
     assert_eq!(asked(&cluster.after(0)), [(3, true)]);
     assert_eq!(cluster.after(39), []);
     assert_eq!(asked(&cluster.after(1)), [(3, true)]);
@@ -164,4 +162,41 @@ fn a_standby_that_does_not_pause_delays_a_switchover_by_a_second() {
     assert!(!cluster.controller.holds_commits());
     cluster.after(1);
     assert!(cluster.controller.holds_commits());
+}
+
+#[test]
+fn no_client_waits_for_a_next_primary_that_receives_no_wal() {
+    let mut cluster = Cluster::with_primary(1);
+    cluster.settings.drain_ms = 1000;
+    let Started::Operation(operation) = cluster.start_transfer(2) else { panic!("not started") };
+    let flush = cluster.after(0);
+    cluster.flush(&flush, 110);
+    for _ in 0..39 {
+        let requests = cluster.after(100);
+        assert_eq!(asked(&requests), [(2, false)]);
+        assert_eq!(cluster.controller.clients(), (Admission::Open, 0));
+        assert!(!cluster.controller.holds_commits());
+        cluster.answer(&requests, 2, 100);
+    }
+    cluster.after(100);
+    let reason = "node 2 did not receive all WAL in time".to_owned();
+    let outcome = cluster.controller.outcome(&cluster.observed(), operation);
+    assert_eq!(outcome, Outcome::Failed { to: id(2), reason });
+}
+
+#[test]
+fn a_flush_from_before_the_last_commit_does_not_count() {
+    let mut cluster = Cluster::with_primary(1);
+    cluster.start_transfer(2);
+    let early = cluster.after(0);
+    cluster.after(4000);
+    cluster.switch_over(2);
+    let pause = cluster.after(0);
+    cluster.answer(&pause, 3, 100);
+    cluster.after(0);
+    let last = cluster.after(0);
+    cluster.flush(&early, 100);
+    assert_eq!(cluster.after(10), []);
+    cluster.flush(&last, 110);
+    assert_eq!(asked(&cluster.after(0)), [(2, false)]);
 }

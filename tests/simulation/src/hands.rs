@@ -461,7 +461,7 @@ impl Effects for Hands {
             | ToMain::WantWalStatus(_)
             | ToMain::PrimarySlots(_)
             | ToMain::Heard(..)
-            | ToMain::WantFlush
+            | ToMain::WantFlush(_)
             | ToMain::EndSessions
             | ToMain::DesiredState(_) => Deed::Main(Box::new(message)),
             ToMain::Panicked(text) => panic!("a thread panicked: {text}"),

@@ -94,7 +94,7 @@ impl World {
         if up.paused || is_stopped {
             return self.wake_main(host, AGAIN_NS);
         }
-        let mut flushes = false;
+        let mut flush = None;
         for message in std::mem::take(&mut up.main.inbox) {
             match message {
                 ToMain::WantReport => up.main.reconciler.request_report(),
@@ -102,26 +102,26 @@ impl World {
                 ToMain::DesiredState(desired) => up.main.reconciler.set_desired_state(*desired),
                 ToMain::PrimarySlots(slots) => up.main.reconciler.set_primary_slots(slots),
                 ToMain::Heard(from, message) => up.main.reconciler.hear(from, message),
-                ToMain::WantFlush => flushes = true,
+                ToMain::WantFlush(request) => flush = Some(request),
                 ToMain::EndSessions => {}
                 other => panic!("not a message for the main thread: {other:?}"),
             }
         }
         let is_active = up.main.reconciler.is_active();
-        if flushes {
-            self.flush(host);
+        if let Some(request) = flush {
+            self.flush(host, request);
         }
         if is_active {
             self.reconcile(host);
         }
     }
 
-    fn flush(&mut self, host: u32) {
+    fn flush(&mut self, host: u32, request: u64) {
         let pg = self.pg_mut(host);
         pg.flushed = pg.wal.len();
         let lsn = pg.flushed as u64;
         self.send_wal(host);
-        self.tell(host, Event::Flushed { lsn });
+        self.tell(host, Event::Flushed { request, lsn });
     }
 
     fn reconcile(&mut self, host: u32) {
