@@ -14,7 +14,7 @@ use pgrx::pg_sys::{self, panic::ErrorReport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use super::refusal;
-use crate::pg::{guc, latch, shared, wait_events};
+use crate::pg::{guc, latch, sender, shared, wait_events};
 use crate::primary::Admission;
 use crate::shmem::Shared;
 use crate::sys;
@@ -165,6 +165,8 @@ extern "C-unwind" fn admit() {
     let (Some(shared), Some(state)) = (shared::get(), own_state()) else { return };
     let deadline_ns = sys::now_boottime_ns() + HOLD_NS_MAX;
     while admission(shared, state) == Admission::Hold && sys::now_boottime_ns() < deadline_ns {
+        // In a pipeline, the client may not have the result of its last COMMIT yet.
+        sender::flush_output();
         state.store(HELD, SeqCst);
         latch::wait(PAUSE_NS, wait_event());
     }
@@ -186,30 +188,39 @@ fn wait_event() -> u32 {
     *EVENT.get_or_init(|| unsafe { pg_sys::WaitEventExtensionNew(c"PgraftDrain".as_ptr()) })
 }
 
-/// The pids of the sessions that are neither held nor exempt, and whether each is in a transaction.
+/// A session that is neither held nor exempt.
+struct Session {
+    pid: i32,
+    is_in_transaction: bool,
+    awaits_client: bool,
+}
+
 /// Any thread may call this.
-fn ordinary_sessions() -> impl Iterator<Item = (i32, bool)> {
+fn ordinary_sessions() -> impl Iterator<Item = Session> {
     // SAFETY: the entries stay in shared memory, and each number is read as one.
-    wait_events::of_backends().filter_map(|(process, _)| unsafe {
+    wait_events::of_backends().filter_map(|(process, event)| unsafe {
         let state = state(process.offset_from((*pg_sys::ProcGlobal).allProcs) as usize)?;
         // Before the authentication, the state is that of a former process.
         let has_logged_in =
             (&raw const (*process).databaseId).read_volatile() != pg_sys::InvalidOid;
         let pid = (&raw const (*process).pid).read_volatile();
-        let runs = (&raw const (*process).vxid.lxid).read_volatile() != 0;
-        (has_logged_in && pid > 0 && state.load(SeqCst) == ORDINARY).then_some((pid, runs))
+        let is_in_transaction = (&raw const (*process).vxid.lxid).read_volatile() != 0;
+        let awaits_client = event == pg_sys::WaitEventClient::WAIT_EVENT_CLIENT_READ;
+        let session = Session { pid, is_in_transaction, awaits_client };
+        (has_logged_in && pid > 0 && state.load(SeqCst) == ORDINARY).then_some(session)
     })
 }
 
-/// Whether new transactions wait, and no others run.
+/// Whether new transactions wait, and no others run. A procedure also runs between two of its
+/// transactions.
 pub(in crate::pg) fn is_drained() -> bool {
     shared::get().is_some_and(|shared| shared.page().admission() == Admission::Hold)
-        && ordinary_sessions().all(|(_, runs)| !runs)
+        && ordinary_sessions().all(|it| it.awaits_client && !it.is_in_transaction)
 }
 
 /// Ends the idle sessions as `pg_terminate_backend()` does. The others end by themselves.
 pub(in crate::pg) fn end_idle_sessions() {
-    for (pid, _) in ordinary_sessions().filter(|(_, runs)| !runs) {
+    for Session { pid, .. } in ordinary_sessions().filter(|it| !it.is_in_transaction) {
         // SAFETY: a signal to a process of this server.
         unsafe { libc::kill(pid, libc::SIGTERM) };
     }

@@ -54,6 +54,13 @@ pub(super) fn wrap_output() {
     }
 }
 
+/// Sends what this backend has buffered for its client, as far as that needs no wait.
+pub(super) fn flush_output() {
+    // SAFETY: the caller is between two messages. A failure raises nothing, and ends the session
+    // at its next check for interrupts.
+    unsafe { ((*PqCommMethods).flush_if_writable)() };
+}
+
 /// Whether the slot that this process streams from is a logical one; `None` without a slot.
 fn is_slot_logical() -> Option<bool> {
     // SAFETY: null, or the slot that this process holds, whose database does not change.

@@ -269,3 +269,24 @@ fn haproxy_keeps_its_clients_while_ramd_restarts_and_holds_new_ones_in_a_failove
         Ok(session.run(INSERT)?)
     });
 }
+
+#[test]
+fn a_switchover_waits_for_the_end_of_a_procedure_that_commits() {
+    with(formed("drain-procedure", PATIENT, false), |cluster| {
+        let old = cluster.node(1);
+        cluster.await_streaming(1, SOON)?;
+        let (mut caller, mut admin) = (old.application()?, old.session()?);
+        // The procedure is between two transactions for much of its time.
+        let procedure = format!(
+            "DO $$ BEGIN {INSERT}; WHILE clock_timestamp() < statement_timestamp() + '2 s' \
+             LOOP COMMIT; END LOOP; {INSERT}; END $$"
+        );
+        scope(|threads| -> Result<()> {
+            let call = threads.spawn(|| caller.run(&procedure));
+            await_value(old, "SELECT count(*) > 0 FROM t", "t")?;
+            admin.run("SELECT pgraft_transfer_leadership(2)")?;
+            Ok(call.join().expect("a thread")?)
+        })?;
+        await_value(cluster.node(2), "SELECT count(*) FROM t", "2")
+    });
+}
