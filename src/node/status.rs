@@ -16,6 +16,8 @@ pub struct Status {
     consensus: ConsensusStatus,
     /// The log has grown, and the members' positions in shared memory are older.
     positions_changed: bool,
+    /// The epoch after that in which a primary has announced that it leaves.
+    announced_epoch: Option<u64>,
 }
 
 impl Status {
@@ -54,7 +56,13 @@ impl Status {
             cx.status_changed = false;
             self.positions_changed = false;
             let view = view(cx, consensus, has_diverged, problems(cx));
-            cx.fx.publish(&View { admission, ..view });
+            if view.leaving != 0 {
+                self.announced_epoch = Some(view.epoch + 1);
+            } else {
+                self.announced_epoch.take_if(|epoch| *epoch != view.epoch);
+            }
+            let was_announced = self.announced_epoch == Some(view.epoch);
+            cx.fx.publish(&View { was_announced, admission, ..view });
         }
     }
 }
@@ -149,6 +157,7 @@ fn view<E: Effects>(
         settings_changed_at: cx.cluster.settings.changed_at.0,
         epoch: cx.cluster.epoch(),
         leaving: cx.cluster.primary.and_then(|it| cx.report_of(it.node)).map_or(0, |it| it.leaving),
+        was_announced: false,
         admission: Admission::Open,
         node_id: cx.identity.node.get(),
         node_name: cx.config.node_name.clone(),

@@ -126,6 +126,7 @@ pub struct StatusPage {
     admission: AtomicU32,
     /// Counts the calls of `publish`. Readers wait for it as a futex.
     changes: AtomicU32,
+    was_announced: AtomicU32,
 }
 
 /// The offset of each field.
@@ -245,6 +246,7 @@ impl StatusPage {
             self.site.set(&view.site);
             self.epoch.set(&view.epoch);
             self.leaving.set(&view.leaving);
+            self.was_announced.set(&view.was_announced);
             self.pgraft_settings.set(&view.pgraft_settings);
             self.settings_changed_at.set(&view.settings_changed_at);
             self.standing_count.set(&(view.standings.len() as u64));
@@ -322,6 +324,7 @@ impl StatusPage {
                 site: self.site.get(),
                 epoch: self.epoch.get(),
                 leaving: self.leaving.get(),
+                was_announced: self.was_announced.get(),
                 admission: self.admission(),
                 pgraft_settings: self.pgraft_settings.get(),
                 settings_changed_at: self.settings_changed_at.get(),

@@ -150,6 +150,8 @@ pub struct View {
     pub epoch: u64,
     /// [`crate::cluster::ServerReport::leaving`] of that primary.
     pub leaving: u32,
+    /// Whether the primary before it had announced that it would leave.
+    pub was_announced: bool,
     /// What happens to transactions that begin on this server.
     pub admission: Admission,
 }

@@ -65,6 +65,7 @@ fn view_of(n: u64) -> View {
     View {
         epoch: 0,
         leaving: 0,
+        was_announced: false,
         admission: Default::default(),
         record_lsn: 9,
         standbys_needed: Some(n),

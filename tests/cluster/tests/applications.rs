@@ -100,7 +100,8 @@ fn the_plan_names_long_transactions_and_watch_reports_the_switchover() {
         long.error("COMMIT")?;
         // It ends at its next event, because nobody reads.
         other.await_healthy_cluster()?;
-        other.change(&["switchover", "--yes"])?;
+        cluster.node(2).session()?.run("SELECT pgraft_transfer_leadership(1)")?;
+        other.await_output(&["history"], "node1 took over from node2, as requested")?;
         wait_for("pgraftctl ends", SOON, || Ok(watch.try_wait().expect("a status")))?;
         equal(Api::of(other).get("/api/v1/watch?wait_ms=x")?.status, 400, "a bad parameter")?;
         await_value(other, "SELECT count(*) FROM t", "0")

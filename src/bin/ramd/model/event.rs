@@ -59,6 +59,9 @@ pub enum Occurrence {
     Primary {
         from: Option<u32>,
         to: u32,
+        /// The former primary had announced it, as in a switchover.
+        #[serde(default)]
+        was_announced: bool,
     },
     Leader {
         from: Option<u32>,
@@ -105,7 +108,9 @@ impl Occurrence {
                 let (from, to) = (was_standby.map_or("unknown", role), role(is_standby));
                 ("role", format!("{from} -> {to}, timeline {timeline}"))
             }
-            Occurrence::Primary { from, to } => ("primary", format!("{} -> node {to}", node(from))),
+            Occurrence::Primary { from, to, .. } => {
+                ("primary", format!("{} -> node {to}", node(from)))
+            }
             Occurrence::Leader { from, to, term } => {
                 ("leader", format!("{} -> node {to}, term {term}", node(from)))
             }

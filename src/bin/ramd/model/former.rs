@@ -84,7 +84,7 @@ fn value_of(event: &Event) -> Option<Occurrence> {
             let (to, reason) = to.split_once(": ").unwrap_or((to, ""));
             Occurrence::Postgres { from: state(from)?, to: state(to)?, reason: reason.into() }
         }
-        "primary" => Occurrence::Primary { from: node(from), to: node(to)? },
+        "primary" => Occurrence::Primary { from: node(from), to: node(to)?, was_announced: false },
         "silent" => Occurrence::Silent { node: node(&text)? },
         "answers" => Occurrence::Answers { node: node(&text)? },
         "failover" => Occurrence::Failover { paused: text == "paused" },

@@ -286,7 +286,8 @@ impl Observer {
         let Some(page) = new.page.as_ref().ok().filter(|page| page.leader != 0) else { return };
         if let Some(from) = changed(&mut self.primary_id, page.primary_id) {
             self.monitor.0.failovers.fetch_add(from.is_some().into(), Ordering::Relaxed);
-            history.change(Occurrence::Primary { from, to: page.primary_id });
+            let (to, was_announced) = (page.primary_id, page.was_announced);
+            history.change(Occurrence::Primary { from, to, was_announced });
         }
         if let Some(from) = changed(&mut self.leader_id, page.leader) {
             history.change(Occurrence::Leader { from, to: page.leader, term: page.term });

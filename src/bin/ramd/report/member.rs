@@ -114,7 +114,10 @@ impl Member {
         };
         let pgraft = &own.pgraft;
         self.is_impaired |= pgraft.impairment.is_some();
-        if !pgraft.known {
+        if !pgraft.known && ["stop", "restart", "demote", "rewind"].contains(&doing.as_str()) {
+            // The last probe is older than the end of the worker.
+            self.reason = "is being stopped by its ramd".to_owned();
+        } else if !pgraft.known {
             self.reason = format!("does not take part: {}", pgraft.reason);
         } else if pgraft.state != Some(NodeState::Member) {
             let state = pgraft.state.map_or("unknown", NodeState::name);

@@ -24,14 +24,7 @@ pub type NodeEvent = (u32, Event);
 /// Tells what happened, oldest first. `names` are those of the members.
 pub fn tell(mut events: Vec<NodeEvent>, names: &BTreeMap<u32, String>) -> Vec<Moment> {
     events.sort_by_key(|(_, event)| event.unix_ms);
-    let planned = events.iter().filter(|(_, event)| {
-        let is_change = event.name == "switchover" || event.name == "failover";
-        is_change && event.has_succeeded()
-    });
-    let end = |event: &Event| event.unix_ms.saturating_add(PRIMARY_SEEN_MS_MAX);
-    let planned: Vec<_> = planned
-        .map(|(_, event)| event.unix_ms.saturating_sub(event.duration_ms)..=end(event))
-        .collect();
+    let planned = Vec::from_iter(events.iter().filter_map(|(_, event)| planned_time(event)));
     put_outage_before_failover(&mut events, &planned);
     let mut teller = Teller {
         names,
@@ -47,6 +40,18 @@ pub fn tell(mut events: Vec<NodeEvent>, names: &BTreeMap<u32, String>) -> Vec<Mo
         Some(Moment { unix_ms: event.unix_ms, time: iso8601(event.unix_ms), mood, text })
     };
     events.into_iter().filter_map(moment).collect()
+}
+
+/// The time in which a new primary is a requested one, if the event shows such a request.
+fn planned_time(event: &Event) -> Option<RangeInclusive<u64>> {
+    let is_change = event.name == "switchover" || event.name == "failover";
+    let before_ms = match event.value {
+        Occurrence::Primary { was_announced: true, .. } => PRIMARY_SEEN_MS_MAX,
+        _ if is_change && event.has_succeeded() => event.duration_ms,
+        _ => return None,
+    };
+    let at = event.unix_ms;
+    Some(at.saturating_sub(before_ms)..=at.saturating_add(PRIMARY_SEEN_MS_MAX))
 }
 
 /// Corrects the time of outages that a ramd has seen after the failover.
