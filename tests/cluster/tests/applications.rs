@@ -159,6 +159,16 @@ fn pgbouncer_follows_a_crash_and_a_silent_primary() {
         let is_standby = pool.session("postgres_ro")?.is_true("SELECT pg_is_in_recovery()")?;
         equal(is_standby, true, "the second database leads to a standby")?;
         let mut idle = pool.session("postgres")?;
+        let mut reader = pool.session("postgres_ro")?;
+        reader.run("BEGIN")?;
+        let is_second = reader.is_true("SELECT current_setting('cluster_name') = 'node2'")?;
+        cluster.silence(if is_second { 2 } else { 3 })?;
+        wait_for("the transaction on the silent standby ends", SOON, || {
+            Ok(pool.log().contains("on silent servers").then_some(()))
+        })?;
+        reader.error("COMMIT")?;
+        cluster.heal()?;
+        cluster.node(1).await_healthy_cluster()?;
         // The follower does not wait for the other nodes. On a busy machine, it may miss this.
         wait_for("the end of ramd pauses the clients", SOON, || {
             ramds[0].kill();
@@ -216,7 +226,16 @@ fn a_follower_that_dies_or_hangs_leaves_no_pause_and_prevents_no_switchover() {
             Ok((pool.log().matches("following as").count() > starts).then_some(()))
         })?;
         switch_over(cluster)?;
-        await_pause("1")
+        await_pause("1")?;
+        // A follower was killed while it wrote the names of the databases that it had paused.
+        pool.signal_follower(Signal::STOP);
+        cluster.node(1).account.write_file(&pool.ini.with_extension("ini.pgraft/paused"), "[")?;
+        pool.signal_follower(Signal::KILL);
+        wait_for("a new follower", SOON, || {
+            pool.start_follower()?;
+            Ok((pool.log().matches("following as").count() > starts + 1).then_some(()))
+        })?;
+        await_pause("0")
     });
 }
 

@@ -5,13 +5,15 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
+use pgraft::cluster::Address;
 use pgraft::storage::replace_file;
 use pgraft::sys::sockets;
 
 use super::Files;
 use super::console::{Console, Record, is_paused};
 use super::guard::Guard;
-use super::ini::{self, OF_STANDBYS, Route};
+use super::ini::{self, Route};
+use super::silent::Pings;
 use crate::base::error::Error;
 use crate::cli::client::Client;
 use crate::cli::watcher::{TIMEOUT_SECONDS, Watcher};
@@ -31,6 +33,7 @@ pub struct Follower {
     files: Files,
     console: Console,
     guard: Guard,
+    pings: Pings,
     /// The databases that lead to the primary.
     writable: Vec<String>,
     /// The databases that this follower or its predecessor has paused.
@@ -50,6 +53,7 @@ impl Follower {
             files,
             console,
             guard,
+            pings: Pings::default(),
             writable: Vec::new(),
             paused: Vec::new(),
             pointed: None,
@@ -88,7 +92,9 @@ impl Follower {
         let (name, context) = (self.name(), self.files.context.clone());
         let former = fs::read(&context).unwrap_or_default();
         let mut watcher = self.watcher(client, Some(&name))?;
-        self.paused = self.guard.left_paused();
+        // If it is unknown who has paused a database, its clients go on.
+        let databases = self.read()?;
+        self.paused = self.guard.left_paused().unwrap_or_else(|| ini::writable(&databases));
         log::info!("following as {name}");
         if !self.paused.is_empty() {
             // The first round resumes the clients, so it must know where they belong.
@@ -194,11 +200,10 @@ impl Follower {
             let mode = fs::metadata(path).map_err(Error::file("access", path))?.mode() & 0o777;
             replace_file(path, new, mode).map_err(Error::from)?;
         }
-        let names = routes.iter().map(|route| route.name.clone());
-        self.writable = names.filter(|name| !name.ends_with(OF_STANDBYS)).collect();
+        self.writable = ini::writable(&old);
         let wrong = self.wrong(&routes)?;
         if wrong.is_empty() {
-            return Ok(());
+            return self.end_silent_connections(&routes, watch);
         }
         // PgBouncer keeps what it has read before an error in its configuration.
         if let Err(failure) = self.console.reload() {
@@ -231,15 +236,35 @@ impl Follower {
         Ok(routes.iter().filter(|route| !has(route)).cloned().collect())
     }
 
+    /// The connections in use that began before the last change of their database.
+    fn former_connections(&mut self) -> Result<Vec<Record>, Failure> {
+        let mut all = self.console.run("SHOW SERVERS")?;
+        all.retain(|it| it.get("close_needed") == "1" && it.get("state") == "active");
+        Ok(all)
+    }
+
+    /// Ends the queries on standbys that hang, or have lost their network.
+    fn end_silent_connections(&mut self, routes: &[Route], watch: &Watch) -> Result<(), Failure> {
+        let server = |it: &Record| Address::new(it.get("addr"), it.get("port").parse().ok()?).ok();
+        let mut old = self.former_connections()?;
+        old.retain(|it| routes.iter().any(|route| route.name == it.get("database")));
+        let silent = self.pings.silent(old.iter().filter_map(server).collect(), watch)?;
+        old.retain(|it| server(it).is_some_and(|server| silent.contains(&server)));
+        if !old.is_empty() {
+            match sockets::shut_down(&self.console.socket(), &ports(&old)) {
+                Ok(()) => log::info!("ended {} transactions on silent servers", old.len()),
+                Err(error) => log::warn!("could not end connections to silent servers: {error}"),
+            }
+        }
+        Ok(())
+    }
+
     /// Ends the connections of these databases to the former primary. If that is silent, their
     /// clients would wait for a quarter of an hour, and the pool would have no room for others.
     fn end_connections(&mut self, moved: &[String]) -> Result<(), Failure> {
-        let mut old = self.console.run("SHOW SERVERS")?;
-        old.retain(|it| it.get("close_needed") == "1" && it.get("state") == "active");
+        let mut old = self.former_connections()?;
         old.retain(|it| moved.iter().any(|name| name == it.get("database")));
-        let ports =
-            |it: &Record| Some((it.get("local_port").parse().ok()?, it.get("port").parse().ok()?));
-        let ports = Vec::from_iter(old.iter().filter_map(ports));
+        let ports = ports(&old);
         if ports.is_empty() {
             return Ok(());
         }
@@ -259,6 +284,12 @@ impl Follower {
         }
         Ok(())
     }
+}
+
+/// The local and the remote port of each connection.
+fn ports(connections: &[Record]) -> Vec<(u16, u16)> {
+    let of = |it: &Record| Some((it.get("local_port").parse().ok()?, it.get("port").parse().ok()?));
+    connections.iter().filter_map(of).collect()
 }
 
 fn await_primary(watcher: &mut Watcher) -> Option<Watch> {

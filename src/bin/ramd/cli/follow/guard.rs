@@ -15,7 +15,7 @@ use signal_hook::iterator::Signals;
 use super::Files;
 use super::console::Console;
 use crate::base::error::Error;
-use crate::base::threads;
+use crate::base::{files, threads};
 use crate::cli::{Exit, Failure};
 
 const SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -30,10 +30,9 @@ impl Guard {
         Guard { files: files.clone(), process: None }
     }
 
-    /// The databases that a former follower has paused, and nobody has resumed.
-    pub fn left_paused(&self) -> Vec<String> {
-        serde_json::from_slice(&fs::read(&self.files.paused).unwrap_or_default())
-            .unwrap_or_default()
+    /// The databases that a former follower has paused, and nobody has resumed. `None`: unknown.
+    pub fn left_paused(&self) -> Option<Vec<String>> {
+        files::read_json(&self.files.paused).ok()
     }
 
     /// Starts the process if it does not run.
@@ -44,7 +43,7 @@ impl Guard {
         // Errors are ignored, so that PgBouncer is also paused when the disk is full.
         let _ = match paused {
             [] => fs::remove_file(&self.files.paused),
-            _ if self.left_paused() == paused => Ok(()),
+            _ if self.left_paused().as_deref() == Some(paused) => Ok(()),
             _ => fs::write(&self.files.paused, &line),
         };
         let written = process.stdin.as_mut().map_or(Ok(()), |pipe| pipe.write_all(line.as_bytes()));

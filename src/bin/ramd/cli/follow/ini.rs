@@ -119,6 +119,12 @@ pub fn database(entry: &Entry) -> Option<&str> {
         .then_some(&entry.key)
 }
 
+/// The databases in the follower's file that lead to the primary.
+pub fn writable(bytes: &[u8]) -> Vec<String> {
+    let names = lines(bytes).filter_map(|(_, entry)| Some(database(&entry?)?.to_owned()));
+    names.filter(|name| !name.ends_with(OF_STANDBYS)).collect()
+}
+
 pub fn cluster_line(cluster: &str) -> String {
     format!("{CLUSTER}{}\n", cluster.replace(char::is_control, " "))
 }

@@ -4,6 +4,7 @@
 //! - `ini` — reads and changes PgBouncer's files
 //! - `console` — commands for PgBouncer
 //! - `follower` — pauses, redirects and resumes its clients
+//! - `silent` — finds the standbys that have stopped answering
 //! - `guard` — a second process, which resumes them if the follower does not
 
 mod console;
@@ -11,6 +12,7 @@ mod follower;
 mod guard;
 mod ini;
 mod set_up;
+mod silent;
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
