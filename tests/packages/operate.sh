@@ -1,6 +1,6 @@
-# Runs the commands of cluster.md, haproxy.md, failover.md, troubleshooting.md and lost.md on the
-# cluster of tests/packages/run. Before and after this, the members are db1, the primary, db2 and
-# db3.
+# Runs the commands of cluster.md, haproxy.md, pgbouncer.md, failover.md, troubleshooting.md and
+# lost.md on the cluster of tests/packages/run. Before and after this, the members are db1, the
+# primary, db2 and db3.
 
 # Starts a new machine with the packages: add_machine N
 add_machine() {
@@ -124,22 +124,32 @@ has_new_address() { follows 4 | grep -F 10.0.0.14:5432; }
 wait_until "db4 has its new address" has_new_address
 receives_changes 4
 
-step "connecting through HAProxy, and moving the primary"
-# Prints the server to which a port of HAProxy leads.
+step "connecting through HAProxy and PgBouncer, and moving the primary"
+# Prints the server to which a port of a proxy leads: behind PORT [DATABASE]
 behind() {
     on 1 psql -XAtqc "SELECT inet_server_addr()" \
-        "host=localhost port=$1 user=shop dbname=postgres connect_timeout=2"
+        "host=localhost port=$1 user=shop dbname=${2:-postgres} connect_timeout=2"
 }
-leads_to_db2() { [ "$(behind 5000)" = 10.0.0.2 ]; }
-leads_to_a_standby() { [[ $(behind 5001) == 10.0.0.[134] ]]; }
+leads_to_db2() { [ "$(behind "$@")" = 10.0.0.2 ]; }
+leads_to_a_standby() { [[ $(behind "$@") == 10.0.0.[134] ]]; }
 on 1 cp /usr/share/doc/pgraft/examples/haproxy.cfg /etc/haproxy/
 on 1 sh -c 'umask 077; echo "*:*:*:shop:shop" >~/.pgpass'
 on 1 systemctl restart haproxy
 PGUSER=shop PGDATABASE=postgres PAGE=haproxy.md \
     wait_until "HAProxy leads to the primary" run_page 1 "HAProxy" 1
+on 1 sed -i -e '/^\[databases\]/a app = dbname=postgres' -e 's/^;pool_mode.*/pool_mode = transaction/' \
+    /etc/pgbouncer/pgbouncer.ini
+on 1 tee /etc/pgbouncer/userlist.txt <<<'"shop" "shop"'
+on 1 systemctl restart pgbouncer
+PAGE=pgbouncer.md run_page 1 "Set it up" 1
+is_followed() { on 2 pgraftctl status | grep "followers: pgbouncer@db1:6432"; }
+wait_until "the service follows" is_followed
 run_page 1 "Move the primary" 1
-wait_until "HAProxy leads to the new primary" leads_to_db2
-wait_until "HAProxy leads queries to a standby" leads_to_a_standby
+wait_until "HAProxy leads to the new primary" leads_to_db2 5000
+wait_until "HAProxy leads queries to a standby" leads_to_a_standby 5001
+wait_until "PgBouncer leads to the new primary" leads_to_db2 6432 app
+wait_until "PgBouncer leads queries to a standby" leads_to_a_standby 6432 app_ro
+on 1 systemctl disable --now pgraft-pgbouncer@etc-pgbouncer-pgbouncer.ini.service
 all_healthy
 
 step "moving a virtual IP address with the primary"
