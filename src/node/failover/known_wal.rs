@@ -88,6 +88,13 @@ impl KnownWal {
         }
     }
 
+    /// No commit relies on the servers of a standby site. After a drill, they are rewound to less
+    /// WAL than they have confirmed.
+    pub fn forget_confirmed(&mut self) {
+        self.own = OwnWal::Complete;
+        (self.known.own_timeline, self.known.own_lsn, self.known.is_incomplete) = (0, 0, false);
+    }
+
     /// The primary of `epoch` had WAL up to there.
     pub fn set_primary(&mut self, epoch: u64, lsn: u64) {
         if let Some(known) = self.of_epoch(epoch) {

@@ -141,6 +141,10 @@ impl Failover {
             return;
         }
         let mut now = self.observe(cx);
+        // After a start, the node may read of a time before the promotion of its site.
+        if now.cluster.site.follows() && now.has_applied_own_log && now.leader_is_heard {
+            self.known_wal.forget_confirmed();
+        }
         let (stalled, resigns_in) = self.health.update(&now);
         let impairment = stalled.or(self.observed_impairment);
         if (impairment, resigns_in) != (cx.report.impairment, cx.report.resigns_in) {
@@ -430,7 +434,8 @@ impl Failover {
 
     fn observe_own_wal<E: Effects>(&mut self, cx: &Context<E>, report: &ServerReport) {
         // Before that, the log may not show the present timelines yet.
-        let knows_timelines = cx.is_member() && cx.cluster.applied == cx.raft.commit();
+        let knows_timelines =
+            cx.is_member() && cx.cluster.applied == cx.raft.commit() && !cx.cluster.site.follows();
         // Who restores a backup of the primary wants the earlier state.
         if knows_timelines && report.timeline != 0 && !report.restoring {
             let is_other = |primary: &Primary| primary.node != cx.identity.node;

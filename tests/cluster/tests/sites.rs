@@ -315,12 +315,19 @@ fn a_site_is_promoted_although_only_its_returned_primary_has_the_last_wal() {
 }
 
 #[test]
-fn after_a_drill_the_site_follows_the_next_timeline() {
+fn after_a_drill_the_site_follows_the_next_timeline_and_can_be_promoted() {
     with_sites("drill", Options { nodes: 2, ..Options::default() }, |east, west| {
         for site in [&*west, &*east] {
             site.first().change(&["site", "detach", "--yes"])?;
         }
         west.first().change(FORCE)?;
+        // The servers confirm more WAL than east will have at the move.
+        west.first().change(&["config", "set", "synchronous_mode=quorum", "--yes"])?;
+        for _ in 0..2 {
+            west.write(8)?;
+            let primary = west.cluster.node(west.cluster.await_primary(SOON)?);
+            primary.session()?.run("SELECT pg_switch_wal()")?;
+        }
         west.write(9)?;
         east.write(1)?;
         let server = east.first().pg_address();
@@ -332,7 +339,12 @@ fn after_a_drill_the_site_follows_the_next_timeline() {
         east.write(2)?;
         // An archive of west would have placeholders for the timelines below that of the drill.
         await_value(east.first(), "SELECT pgraft_last_timeline() > 30", "t")?;
-        west.has("1 2")
+        west.has("1 2")?;
+        east.first().await_healthy_cluster()?;
+        west.first().await_healthy_cluster()?;
+        west.first().change(PROMOTE)?;
+        west.write(3)?;
+        west.has("1 2 3")
     });
 }
 
