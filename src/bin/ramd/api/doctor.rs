@@ -69,7 +69,14 @@ const SQL: &str = "\
     UNION ALL \
     SELECT format('a failover would lose logical slot %I', slot_name), \
       'Start its consumer. The copy is ready once that has advanced.' \
-    FROM pg_replication_slots WHERE pg_is_in_recovery() AND synced AND temporary";
+    FROM pg_replication_slots WHERE pg_is_in_recovery() AND synced AND temporary \
+    UNION ALL \
+    SELECT format('prepared transaction %L keeps new copies of failover slots from getting ready', \
+        gid), \
+      format('Run COMMIT PREPARED or ROLLBACK PREPARED for it in database %I.', database) \
+    FROM (SELECT * FROM pg_prepared_xacts ORDER BY prepared LIMIT 1) oldest \
+    WHERE prepared < now() - interval '10 s' AND NOT pg_is_in_recovery() \
+      AND EXISTS (SELECT FROM pg_replication_slots WHERE failover)";
 
 /// The versions of the running server and of the library that it has loaded.
 const VERSIONS: &str = "SELECT split_part(current_setting('server_version'), ' ', 1), \
