@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::clock::{ms_between, now_ns};
-use crate::{Failure, Node, Result, wait_for};
+use crate::{Failure, Node, Result, Session, wait_for};
 
 /// On a busy machine, a client reads an acknowledgement this much later than the server sent it.
 const READ_DELAY_NS: u64 = 200_000_000;
@@ -41,6 +41,8 @@ struct Book {
     acks: Vec<Ack>,
     /// Transactions with an acknowledged PREPARE TRANSACTION, but no acknowledged COMMIT PREPARED.
     prepared: Vec<Ack>,
+    /// Prepared transactions that `end_prepared` has found and ended.
+    rolled_back: BTreeSet<Key>,
     /// Rows that the fence refused.
     refused: BTreeSet<Key>,
     /// The number of failures by node and SQLSTATE; "lost" is a lost connection.
@@ -135,20 +137,13 @@ impl Ledger {
         // Copied before the rows are read, because writers continue.
         let (acks, prepared, refused) = {
             let book = self.book();
-            (book.acks.clone(), book.prepared.clone(), book.refused.clone())
+            let mut prepared = book.prepared.clone();
+            prepared.retain(|ack| !book.rolled_back.contains(&ack.key));
+            (book.acks.clone(), prepared, book.refused.clone())
         };
         let mut session = primary.session()?;
         // Read first, so that a transaction that commits meanwhile is found twice and not missed.
-        let gids = "SELECT gid FROM pg_prepared_xacts WHERE gid LIKE 'written\\_%'";
-        let mut waiting = BTreeSet::new();
-        for row in session.rows(gids)? {
-            let gid = row[0].clone().unwrap_or_default();
-            let mut fields = gid.split('_').skip(1);
-            let client = fields.next().and_then(|field| field.parse().ok());
-            let seq = fields.next().and_then(|field| field.parse().ok());
-            let (Some(client), Some(seq)) = (client, seq) else { continue };
-            waiting.insert((client, seq));
-        }
+        let waiting = prepared_keys(&mut session)?;
         let rows = session.rows("SELECT client, seq FROM written")?;
         let present: BTreeSet<Key> = rows.iter().filter_map(|row| key_of(row)).collect();
         for (client, seq) in &waiting {
@@ -166,6 +161,27 @@ impl Ledger {
         book.prepared.retain(|ack| !prepared.iter().any(|judged| judged.key == ack.key));
         Ok(verdict)
     }
+
+    /// Rolls back the prepared transactions that writers have left, as a transaction manager does.
+    pub fn end_prepared(&self, primary: &Node) -> Result<()> {
+        let mut session = primary.session()?;
+        let earlier = prepared_keys(&mut session)?;
+        std::thread::sleep(Duration::from_millis(300));
+        for key @ (client, seq) in &earlier & &prepared_keys(&mut session)? {
+            let outcome = session.run(&format!("ROLLBACK PREPARED 'written_{client}_{seq}'"));
+            // Without an SQLSTATE, the outcome is unknown.
+            if !outcome.is_err_and(|error| error.sqlstate.is_some()) {
+                self.book().rolled_back.insert(key);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn prepared_keys(session: &mut Session) -> Result<BTreeSet<Key>> {
+    let sql = "SELECT split_part(gid, '_', 2), split_part(gid, '_', 3) FROM pg_prepared_xacts \
+               WHERE gid LIKE 'written\\_%'";
+    Ok(session.rows(sql)?.iter().filter_map(|row| key_of(row)).collect())
 }
 
 fn key_of(row: &[Option<String>]) -> Option<Key> {

@@ -65,6 +65,10 @@ impl Soak<'_> {
             if began.elapsed() > HEALTHY_AT_MOST[self.story.layout.sites.len() - 1] {
                 return fault("the cluster does not heal", format!("node {at}:\n{status}"));
             }
+            if status.starts_with("Writes OK") && status.contains("failover slots ready") {
+                // slots.md says that they wait for prepared transactions. The primary may move.
+                let _ = self.ledger().end_prepared(self.node(self.primary()));
+            }
             match advice(&status) {
                 Some(command) if command != advised => {
                     (advised, since) = (command.to_owned(), Instant::now());

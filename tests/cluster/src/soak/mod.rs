@@ -188,9 +188,11 @@ impl<'a> Soak<'a> {
             || (loss == Loss::OfCrash && (mode == Mode::Async || changes_mode));
         let may_lose_slot = steps > 1 || loss == Loss::Any || self.story.is_upgraded();
         let primary = self.node(self.primary());
-        self.outside.iter().try_for_each(|it| it.check(primary, may_lose_slot, may_lose_rows))?;
+        let Some(outside) = &self.outside else { return Ok(()) };
+        self.ledger().end_prepared(primary)?;
+        outside.check(primary, may_lose_slot, may_lose_rows)?;
         // A new slot is not ready at once.
-        self.outside.as_ref().map(drop).map_or(Ok(()), |()| self.heal())
+        self.heal()
     }
 
     fn start_writers(&mut self) -> Result<()> {

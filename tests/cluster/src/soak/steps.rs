@@ -247,21 +247,16 @@ impl Soak<'_> {
             self.kill_machines(&own);
             return self.insist(at, "site promote --force");
         }
+        if !self.has_command("recover")? {
+            return Ok(());
+        }
         let mut lost = Vec::from_iter(own.into_iter().filter(|id| *id != survivor));
         self.kill_machines(&lost);
         self.lose_link()?;
         lost.extend(self.story.layout.witness);
         let ids = Vec::from_iter(lost.iter().map(u32::to_string)).join(",");
         self.round.undo.extend(lost.iter().map(|id| (survivor, *id, "join ID ADDRESS")));
-        let recover = format!("recover --give-up {ids} --to {survivor}");
-        if self.story.has("own-synchronous-standbys") {
-            // The plan has warned that commits wait until a node is added.
-            let (_, text) = self.change(survivor, &recover)?;
-            if text.contains("or add nodes") && text.contains("The recovery is complete") {
-                return Ok(());
-            }
-        }
-        self.insist(survivor, &recover)
+        self.insist(survivor, &format!("recover --give-up {ids} --to {survivor}"))
     }
 
     /// "A drill" in second-site.md. The next steps of the round happen during the drill.

@@ -81,6 +81,11 @@ impl Soak<'_> {
         self.spawn(at, line)?.wait()
     }
 
+    /// Whether `pgraftctl` has this command. An earlier build may lack it.
+    pub(super) fn has_command(&self, name: &str) -> Result<bool> {
+        Ok(self.ask(1, &format!("{name} --help"))?.0 == 0)
+    }
+
     fn begin(&self, at: u32, line: &str, after: &str) -> Result<Typed> {
         self.say(at, &format!("pgraftctl {line}{after}"));
         self.spawn(at, line)
@@ -118,6 +123,14 @@ impl Soak<'_> {
         loop {
             match self.change(at, line)? {
                 (0, _) => return Ok(()),
+                // The plan has warned that commits wait until a node is added.
+                (_, text)
+                    if self.story.has("own-synchronous-standbys")
+                        && text.contains("or add nodes")
+                        && text.contains("The recovery is complete") =>
+                {
+                    return Ok(());
+                }
                 (_, text) if began.elapsed() > SOON => {
                     return fault("a command of the manual fails", format!("{line}: {text}"));
                 }
