@@ -47,7 +47,7 @@ impl Pgbouncer {
             .write_file(&folder.join("users"), "\"postgres\" \"\"\n\"app\" \"secret\"\n")?;
         let program = variable("PGRAFT_PGBOUNCER").unwrap_or_else(|| "/usr/sbin/pgbouncer".into());
         let server = spawn(node.account.command(program).arg(&ini), &ini)?;
-        let pgraftctl = cluster.install().program("pgraftctl");
+        let pgraftctl = node.install.program("pgraftctl");
         let pgbouncer = Pgbouncer { port, ini, pgraftctl, server, follower: None };
         let socket = folder.join(format!(".s.PGSQL.{port}"));
         wait_for("PgBouncer listens", SOON, || Ok(socket.exists().then_some(pgbouncer.port)))?;
