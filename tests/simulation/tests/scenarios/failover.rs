@@ -355,9 +355,13 @@ fn a_switchover_to_a_node_that_is_removed_is_cancelled() {
 #[test]
 fn a_switchover_that_cannot_finish_is_cancelled_and_commits_continue() {
     let mut world = three(4, servers());
+    world.hold_commit(1, true);
+    let transfer = world.request(1, transfer_to(2), 20_000);
+    world.wait_for("commits wait", 900, |world| world.committing().is_none());
     world.stall(2, true);
     world.write_wal(1, 100);
-    let error = world.ask(1, transfer_to(2), 20_000).unwrap_err();
+    world.hold_commit(1, false);
+    let error = world.wait(transfer, 20_000).unwrap_err();
     assert!(error.message.contains("did not take over"), "{error:?}");
     wait_for_primary(&mut world, 1);
     world.wait_for("node 3 receives WAL again", 5000, |world| world.upstream(3) == Some(1));
