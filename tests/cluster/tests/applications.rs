@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::application::{during, through};
-use pgraft_cluster::check::{SOON, await_log, await_value, equal, expect};
+use pgraft_cluster::check::{SOON, await_log, await_process, await_value, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Haproxy, Options, Pgbouncer, Result, Session};
 use pgraft_cluster::{repetitions, wait_for, with};
 use rustix::process::Signal;
@@ -311,5 +311,21 @@ fn a_switchover_waits_for_the_end_of_a_procedure_that_commits() {
             Ok(call.join().expect("a thread")?)
         })?;
         await_value(cluster.node(2), "SELECT count(*) FROM t", "2")
+    });
+}
+
+#[test]
+fn a_restart_of_the_primary_does_not_wait_for_a_standby_that_hangs() {
+    with(formed("restart-hung", "synchronous_mode = quorum", false), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let receiver = await_process(cluster.node(2), "walreceiver")?;
+        receiver.pause();
+        let began = Instant::now();
+        let restarted = cluster.node(1).change(&["restart", "node1", "--yes"]).and_then(|_| {
+            wait_for("node 1 commits", SOON, || Ok(Some(cluster.node(1).session()?.run(INSERT)?)))
+        });
+        receiver.resume();
+        // PostgreSQL waits for up to 60 s.
+        restarted.and(expect(began.elapsed().as_secs() < 40, || format!("{:?}", began.elapsed())))
     });
 }

@@ -1,6 +1,7 @@
 //! Starts and stops the server. A fast shutdown that takes too long becomes an immediate one, and
 //! that one a kill, so that ramd can also stop a server that hangs.
 
+use std::cell::Cell;
 use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
@@ -26,7 +27,7 @@ use crate::observe::{control_data, server_log};
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The processes of a killed postmaster end by themselves, unless they are stopped.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
-/// In [`Shutdown::Prompt`], standbys get so long to receive the last WAL.
+/// In [`Shutdown::Prompt`] and in a restart, standbys get so long to receive the last WAL.
 const SENDERS_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// pgraft has shorter limits.
@@ -148,6 +149,29 @@ pub fn drain(pgraft: &Config) {
 
 /// Stops the server and waits until all its processes have ended. Returns what was done.
 pub fn stop(daemon: &Daemon, server: &Server, shutdown: Shutdown) -> Result<String> {
+    stop_while(daemon, server, shutdown, || {})
+}
+
+/// A fast shutdown that waits only briefly for standbys, which get the rest after the start.
+/// PostgreSQL would wait for one that hangs until `wal_sender_timeout`.
+pub fn stop_for_restart(daemon: &Daemon, server: &Server) -> Result<String> {
+    let due = Cell::new(Instant::now() + SENDERS_TIMEOUT);
+    stop_while(daemon, server, Shutdown::Fast, || {
+        if Instant::now() >= due.get() {
+            due.set(Instant::now() + SENDERS_TIMEOUT);
+            if control_data::read(server).is_ok_and(|control| control.is_shut_down()) {
+                end_senders(server);
+            }
+        }
+    })
+}
+
+fn stop_while(
+    daemon: &Daemon,
+    server: &Server,
+    shutdown: Shutdown,
+    meanwhile: impl Fn(),
+) -> Result<String> {
     let mut done = "it was down";
     if let Some(postmaster) = server.postmaster() {
         let fast = (Signal::SIGINT, daemon.settings.stop_timeout, "stopped");
@@ -166,7 +190,10 @@ pub fn stop(daemon: &Daemon, server: &Server, shutdown: Shutdown) -> Result<Stri
                     hurry(daemon, server, *timeout, has_ended);
                     return has_ended();
                 }
-                wait_until(daemon, *timeout, has_ended)
+                wait_until(daemon, *timeout, || {
+                    meanwhile();
+                    has_ended()
+                })
             }
         });
         done = match successful {
@@ -185,13 +212,17 @@ pub fn stop(daemon: &Daemon, server: &Server, shutdown: Shutdown) -> Result<Stri
     Ok(done.to_owned())
 }
 
-/// Ends the WAL senders of a server that shuts down, and waits only until it has its checkpoint.
-fn hurry(daemon: &Daemon, server: &Server, timeout: Duration, has_ended: impl Fn() -> bool) {
+fn end_senders(server: &Server) {
     let is_sender = |pid: &i32| {
         fs::read_to_string(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|it| it.contains(" walsender "))
     };
     server.processes().into_iter().filter(is_sender).for_each(|pid| send(pid, Signal::SIGTERM));
+}
+
+/// Ends the WAL senders of a server that shuts down, and waits only until it has its checkpoint.
+fn hurry(daemon: &Daemon, server: &Server, timeout: Duration, has_ended: impl Fn() -> bool) {
+    end_senders(server);
     let deadline = Instant::now() + timeout;
     while !wait_until(daemon, CHECKPOINT_INTERVAL, &has_ended)
         && !control_data::read(server).is_ok_and(|control| control.is_shut_down())

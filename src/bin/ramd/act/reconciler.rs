@@ -130,7 +130,8 @@ impl Reconciler {
 
     fn restart_in_order(&self) -> Result<String> {
         control::check_restart(&self.daemon, &self.server)?;
-        self.stop()?;
+        control::drain(&self.daemon.pgraft);
+        control::stop_for_restart(&self.daemon, &self.server)?;
         self.start_for_user()
     }
 
