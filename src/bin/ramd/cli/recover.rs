@@ -128,6 +128,12 @@ fn wait(client: &Client, plan: &Plan) -> Result<Cluster, Failure> {
                 (false, true) => return fails("The recovery is complete. See `pgraftctl status`."),
                 (_, false) => {}
             }
+        } else if plan.founder.is_none()
+            && !cluster.verdict.command.is_empty()
+            && began.elapsed() >= FOLLOW_TIMEOUT
+        {
+            // The recovery may be long past, and the outage has another cause.
+            return fails("See `pgraftctl status` for the command that helps.");
         } else if began.elapsed() >= PRIMARY_TIMEOUT {
             return fails("The recovery goes on without this command. See `pgraftctl status`.");
         }
