@@ -7,7 +7,9 @@ use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{SOON, await_did, await_value, await_version, equal, expect};
 use pgraft_cluster::check::{await_trouble, others, pause_sender};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
-use pgraft_cluster::{Cluster, Node, Options, Process, Ramd, Result, repetitions, wait_for, with};
+use pgraft_cluster::{
+    Cluster, Node, Options, Pgbouncer, Process, Ramd, Result, repetitions, wait_for, with,
+};
 
 const ROWS: &str = "SELECT concat(string_agg(a::text, ' ' ORDER BY a)) FROM t";
 const PROMOTE: &[&str] = &["site", "promote", "--yes"];
@@ -345,6 +347,24 @@ fn after_a_drill_the_site_follows_the_next_timeline_and_can_be_promoted() {
         west.first().change(PROMOTE)?;
         west.write(3)?;
         west.has("1 2 3")
+    });
+}
+
+#[test]
+fn a_follower_finds_all_nodes_from_one_of_each_site() {
+    with_sites("follower", Options { nodes: 2, ..Options::default() }, |east, west| {
+        let pool = Pgbouncer::start(east.cluster, 0, "")?;
+        let mut set_up = pool.command();
+        set_up.args(["--set-up", "postgres", "--url", &east.first().api_url()]);
+        wait_for("a warning about the other site", SOON, || {
+            let said = set_up.output().expect("pgraftctl runs").stdout;
+            Ok(String::from_utf8_lossy(&said).contains("a move to site west").then_some(()))
+        })?;
+        pool.set_up(&[east.first().api_url(), west.first().api_url()])?;
+        let file = pool.ini.with_extension("ini.pgraft").join("pgraftctl.conf");
+        let urls = std::fs::read_to_string(file).expect("the addresses");
+        let mut nodes = east.cluster.nodes().iter().chain(west.cluster.nodes());
+        expect(nodes.all(|node| urls.contains(&node.api_url())), || urls.clone())
     });
 }
 

@@ -112,7 +112,9 @@ impl Follower {
                 known = Instant::now();
             }
             let mut outcome = self.round(&watch);
-            if known.elapsed() >= UNKNOWN_MAX {
+            let is_left = watch.is_standby_site
+                && self.outage.is_some_and(|(since, _)| since.elapsed() >= PAUSE_MAX);
+            if is_left || known.elapsed() >= UNKNOWN_MAX {
                 outcome = Err(Failure::refused("no node of the followed site knows a primary")
                     .hint("To follow another site, repeat --set-up with its --url."));
             }

@@ -44,14 +44,27 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
     let watch: Watch = members
         .read("/api/v1/watch")
         .map_err(|failure| failure.hint("All nodes need pgraft 1.3."))?;
-    let mut urls = client.urls().to_vec();
-    urls.extend(members.urls().iter().filter(|url| !client.urls().contains(url)).cloned());
+    // The nodes may belong to two sites, and each knows only the members of its own.
+    let (mut urls, answers) = (client.urls().to_vec(), client.answers()?);
+    for url in answers.iter().flat_map(|(_, it)| &it.members).filter_map(|it| it.api_url.clone()) {
+        if !urls.contains(&url) {
+            urls.push(url);
+        }
+    }
 
     if watch.primary.is_none() {
         return Err(Failure::refused("this node knows no primary")
             .hint("Give --url of a member of the cluster. See `pgraftctl status`."));
     }
-    let warnings = warnings(&client.cluster()?, &ini::entries(&files.ini)?, names);
+    let mut warnings = warnings(&client.cluster()?, &ini::entries(&files.ini)?, names);
+    let other = &watch.other_site;
+    let names_other = |it: &Cluster| it.site.as_ref().is_some_and(|site| site.other == *other);
+    if !other.is_empty() && answers.iter().all(|(_, it)| names_other(it)) {
+        warnings.push(format!(
+            "PgBouncer cannot follow a move to site {}; give a node of it by --url",
+            text(other)
+        ));
+    }
 
     let former = fs::read(&files.ini).map_err(Error::file("read", &files.ini))?;
     let before = [&files.databases, &files.context].map(|path| (path, fs::read(path).ok()));
