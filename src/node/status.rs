@@ -16,7 +16,7 @@ pub struct Status {
     consensus: ConsensusStatus,
     /// The log has grown, and the members' positions in shared memory are older.
     positions_changed: bool,
-    /// The epoch after that in which a primary has announced that it leaves.
+    /// The epoch that begins with an announced change of the primary.
     announced_epoch: Option<u64>,
 }
 

@@ -150,7 +150,7 @@ pub struct View {
     pub epoch: u64,
     /// [`crate::cluster::ServerReport::leaving`] of that primary.
     pub leaving: u32,
-    /// Whether the primary before it had announced that it would leave.
+    /// Whether the last change of the primary was announced, as in a switchover.
     pub was_announced: bool,
     /// What happens to transactions that begin on this server.
     pub admission: Admission,

@@ -27,7 +27,7 @@ use crate::observe::{control_data, server_log};
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The processes of a killed postmaster end by themselves, unless they are stopped.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
-/// In [`Shutdown::Prompt`] and in a restart, standbys get so long to receive the last WAL.
+/// In [`Shutdown::Prompt`] and in a restart, standbys get this time to receive the last WAL.
 const SENDERS_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// pgraft has shorter limits.
