@@ -318,7 +318,9 @@ fn a_site_is_promoted_although_only_its_returned_primary_has_the_last_wal() {
 
 #[test]
 fn after_a_drill_the_site_follows_the_next_timeline_and_can_be_promoted() {
-    with_sites("drill", Options { nodes: 2, ..Options::default() }, |east, west| {
+    // The title of the startup process does not tell ramd the timeline of the drill.
+    let postgresql = "update_process_title = off".to_owned();
+    with_sites("drill", Options { nodes: 2, postgresql, ..Options::default() }, |east, west| {
         for site in [&*west, &*east] {
             site.first().change(&["site", "detach", "--yes"])?;
         }

@@ -30,7 +30,7 @@ use crate::observe::recovery::Startup;
 use crate::observe::server::Server;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
-use crate::observe::wal::{history_of, segment_start};
+use crate::observe::wal::history_of;
 
 /// The time limit for asking one member whether automatic failover is paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -476,9 +476,9 @@ impl Reconciler {
         primary: Primary,
         reason: &str,
     ) -> Result<Diagnosis> {
-        let (startup, info) = (Startup::read(&self.server), snapshot.server.info.as_ref());
-        let segment =
-            startup.as_ref().and_then(|at| segment_start(&at.segment, primary.segment_bytes));
+        let (page, info) = (snapshot.page.as_ref().ok(), snapshot.server.info.as_ref());
+        let startup = Startup::read(&self.server, page, primary.segment_bytes);
+        let segment = startup.as_ref().map(|at| at.segment);
         if let (None, Some(lsn)) = (info, segment) {
             self.trends.observe_recovery(snapshot, lsn);
         }
@@ -494,7 +494,7 @@ impl Reconciler {
         let recovery = Recovery {
             replayed,
             segment: segment.map(Lsn),
-            cannot_follow: snapshot.page.as_ref().is_ok_and(Page::cannot_follow),
+            cannot_follow: page.is_some_and(Page::cannot_follow),
             is_paused: info.is_some_and(|info| info.replay_paused),
             is_stuck: self.trends.is_recovery_stuck(snapshot),
             is_restoring: startup.is_some_and(|startup| startup.restoring),

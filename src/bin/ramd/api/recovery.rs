@@ -85,7 +85,7 @@ fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(),
     let (server, mut last) = (Server::new(&api.daemon), (0, Instant::now()));
     loop {
         let now = ask_pgraft(api).or_else(|| without_pgraft(api).ok()).unwrap_or_default();
-        let replayed = Startup::read(&server).map_or(0, |at| at.timeline);
+        let replayed = Startup::timeline(&server);
         if replayed.max(now.position.timeline) >= timeline
             && waits_for_wal(&api.daemon).is_ok_and(|it| it)
         {
@@ -113,7 +113,7 @@ fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
     let mut survivor = Survivor::of(daemon.pgraft.node_id, &state_in(data, &daemon.pgraft));
     if let Some(server) = status.server().ok().filter(|_| !data.join("recovery.signal").exists()) {
         // The control file has the timeline of the last restartpoint, which may be older.
-        let replayed = Startup::read(&Server::new(daemon)).map_or(0, |at| at.timeline);
+        let replayed = Startup::timeline(&Server::new(daemon));
         let (timeline, lsn) = (server.timeline.max(replayed), server.lsn.max(server.received_lsn));
         survivor.position = WalPosition { timeline, lsn, history: Vec::new() };
         survivor.is_standby = server.in_recovery;

@@ -6,6 +6,7 @@ use std::path::Path;
 use pgraft::lsn::Lsn;
 use pgraft::sys::parent;
 
+use super::page::Page;
 use super::server::Server;
 use super::sql::{Target, first_value, query};
 use super::wal::{first_lsn, is_segment_name, segment_start};
@@ -39,33 +40,49 @@ pub fn local_value(daemon: &Daemon, sql: &str) -> Result<String> {
     Ok(first_value(rows.map_err(Error::query("local server"))?).unwrap_or_default())
 }
 
-/// What the startup process works on, from the titles of the server's processes.
+/// What the startup process works on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Startup {
     /// The newest timeline that recovery knows on its way to the target timeline.
     pub timeline: u32,
-    /// The last 16 digits of the name of the segment that is replayed or needed next.
-    pub segment: String,
+    /// The beginning of the segment that is replayed or needed next.
+    pub segment: u64,
     /// Whether `restore_command` is running.
     pub restoring: bool,
 }
 
 impl Startup {
-    pub fn read(server: &Server) -> Option<Startup> {
+    /// Reads the title of the process. With `update_process_title = off`, only pgraft knows.
+    pub fn read(server: &Server, page: Option<&Page>, segment_bytes: u64) -> Option<Startup> {
         let processes = server.processes();
         let title = |pid: i32| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok();
-        let parse = |pid: &i32| Some((*pid, Startup::parse(title(*pid)?.trim_matches('\0'))?));
-        let (startup, progress) = processes.iter().find_map(parse)?;
+        let named = |pid: &i32| Some((*pid, title(*pid).filter(|it| it.contains(": startup"))?));
+        let (startup, title) = processes.iter().find_map(named)?;
+        let (timeline, segment) = Startup::parse(&title, segment_bytes).or_else(|| {
+            let page = page.filter(|page| page.record_lsn != 0)?;
+            let segment = page.record_lsn - page.record_lsn.checked_rem(segment_bytes)?;
+            Some((page.presence(page.node_id)?.timeline, segment))
+        })?;
         let restoring = processes.iter().any(|pid| parent(*pid) == Some(startup));
-        Some(Startup { restoring, ..progress })
+        Some(Startup { timeline, segment, restoring })
+    }
+
+    /// The timeline while pgraft may not run; 0 unknown. Without a title, that of the newest WAL.
+    pub fn timeline(server: &Server) -> u32 {
+        const ANY_SIZE: u64 = 1 << 20;
+        let of_files = || {
+            let files = fs::read_dir(server.data().join("pg_wal")).ok()?.flatten();
+            files.filter_map(|it| Some(Startup::parse(it.file_name().to_str()?, ANY_SIZE)?.0)).max()
+        };
+        Startup::read(server, None, ANY_SIZE).map(|it| it.timeline).or_else(of_files).unwrap_or(0)
     }
 
     /// Parses `startup recovering 0000...` or `startup waiting for 0000...`.
-    fn parse(title: &str) -> Option<Startup> {
-        let name = title.split("startup").nth(1)?.split_whitespace().last()?;
+    fn parse(title: &str, segment_bytes: u64) -> Option<(u32, u64)> {
+        let name = title.trim_matches('\0').split_whitespace().last()?;
         let (timeline, segment) = name.split_at_checked(8).filter(|_| is_segment_name(name))?;
         let timeline = u32::from_str_radix(timeline, 16).ok()?;
-        Some(Startup { timeline, segment: segment.to_owned(), restoring: false })
+        Some((timeline, segment_start(segment, segment_bytes)?))
     }
 }
 
@@ -88,15 +105,14 @@ mod tests {
     fn the_title_of_the_startup_process_names_the_segment() {
         for activity in ["recovering", "waiting for"] {
             let title = format!("postgres: node1: startup {activity} 000000030000000000000007");
-            let progress = Startup::parse(&title).unwrap();
-            assert_eq!((progress.timeline, progress.segment.as_str()), (3, "0000000000000007"));
+            assert_eq!(Startup::parse(&title, 1 << 24), Some((3, 7 << 24)));
         }
         for other in [
             "postgres: startup recovering 000000030000000000000007 waiting",
             "postgres: node1: startup",
             "postgres: checkpointer",
         ] {
-            assert_eq!(Startup::parse(other), None, "{other}");
+            assert_eq!(Startup::parse(other, 1 << 24), None, "{other}");
         }
     }
 
