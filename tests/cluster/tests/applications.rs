@@ -229,6 +229,7 @@ fn a_follower_that_dies_or_hangs_leaves_no_pause_and_prevents_no_switchover() {
         await_pause("1")?;
         // A follower was killed while it wrote the names of the databases that it had paused.
         pool.signal_follower(Signal::STOP);
+        cluster.node(1).await_output(&["status"], " (silent)")?;
         cluster
             .node(1)
             .account

@@ -23,7 +23,8 @@ const WAIT_MS_DEFAULT: u64 = 30_000;
 const WAIT_MS_MAX: u64 = 60_000;
 /// A follower shows by its next request that it runs.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(1);
-const FORGOTTEN_AFTER: Duration = Duration::from_millis(2000);
+const SILENT_AFTER: Duration = Duration::from_secs(2);
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
 const NAME_BYTES_MAX: usize = 100;
 /// Nothing reports the end of a lease, or of a killed worker.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -39,15 +40,28 @@ pub struct Watchers {
 
 impl Watchers {
     pub fn followers(&self) -> Vec<Follower> {
-        lock(&self.followers).keys().cloned().collect()
+        let all = lock(&self.followers);
+        Vec::from_iter(all.iter().map(|(follower, (_, seen))| {
+            let is_silent = seen.elapsed() >= SILENT_AFTER;
+            Follower {
+                is_silent,
+                is_failing: follower.is_failing && !is_silent,
+                ..follower.clone()
+            }
+        }))
     }
 
     fn note(&self, follower: Follower, paused_for: u32) {
         let mut all = lock(&self.followers);
         all.remove(&Follower { is_failing: !follower.is_failing, ..follower.clone() });
+        if all.len() >= WATCHERS_MAX {
+            all.retain(|_, (_, seen)| seen.elapsed() < SILENT_AFTER);
+        }
         if all.len() < WATCHERS_MAX || all.contains_key(&follower) {
             let before = all.insert(follower, (paused_for, Instant::now()));
-            if before.is_none_or(|(before, _)| before != paused_for) {
+            if before
+                .is_none_or(|(before, seen)| before != paused_for || seen.elapsed() >= SILENT_AFTER)
+            {
                 self.changed.notify_one();
             }
         }
@@ -76,7 +90,8 @@ fn wait(api: &Api, request: &Request) -> Result<Response, ApiError> {
         let address = request.from.map(|from| from.ip().to_string()).unwrap_or_default();
         let paused_for = number("paused_for", 0, u32::MAX.into())? as u32;
         let is_failing = number("failing", 0, 1)? == 1;
-        api.watchers.note(Follower { name: name.to_owned(), address, is_failing }, paused_for);
+        let follower = Follower { name: name.to_owned(), is_silent: false, address, is_failing };
+        api.watchers.note(follower, paused_for);
         wait = wait.min(FOLLOWER_WAIT);
     }
     // The other connections remain for health checks.
@@ -106,7 +121,8 @@ pub fn run(api: &Api) {
     while !api.daemon.is_exiting() {
         let paused_for = |all: &mut BTreeMap<Follower, (u32, Instant)>| {
             all.retain(|_, (_, seen)| seen.elapsed() < FORGOTTEN_AFTER);
-            let numbers = all.values().map(|(paused_for, _)| *paused_for);
+            let heard = all.values().filter(|(_, seen)| seen.elapsed() < SILENT_AFTER);
+            let numbers = heard.map(|(paused_for, _)| *paused_for);
             numbers.reduce(|one, other| if one == other { one } else { 0 })
         };
         let waited = changed

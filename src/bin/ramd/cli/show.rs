@@ -32,7 +32,12 @@ pub fn status(cluster: &Cluster) -> String {
     let roles: String = roles::summary(cluster).iter().map(|line| text(line) + "\n").collect();
     out.extend((!roles.is_empty()).then(|| format!("\n{roles}")));
     if !cluster.followers.is_empty() {
-        let names = Vec::from_iter(cluster.followers.iter().map(|it| text(&it.name)));
+        let names = Vec::from_iter(
+            cluster
+                .followers
+                .iter()
+                .map(|it| text(&it.name) + if it.is_silent { " (silent)" } else { "" }),
+        );
         out += &format!("\nfollowers: {}\n", names.join(", "));
     }
     for change in &cluster.scheduled {

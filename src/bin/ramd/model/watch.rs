@@ -57,6 +57,8 @@ pub struct Server {
 #[serde(default)]
 pub struct Follower {
     pub name: String,
+    /// It has ended or hangs, so its clients may be at a former primary.
+    pub is_silent: bool,
     /// The IP address from which it connects.
     pub address: String,
     /// It cannot make its clients reach the primary.

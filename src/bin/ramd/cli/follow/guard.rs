@@ -18,7 +18,7 @@ use crate::base::error::Error;
 use crate::base::{files, threads};
 use crate::cli::{Exit, Failure};
 
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 pub struct Guard {
     files: Files,

@@ -56,7 +56,9 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
         return Err(Failure::refused("this node knows no primary")
             .hint("Give --url of a member of the cluster. See `pgraftctl status`."));
     }
-    let mut warnings = warnings(&client.cluster()?, &ini::entries(&files.ini)?, names);
+    let followed = ini::entries(&files.databases).unwrap_or_default();
+    let followed = Vec::from_iter(followed.into_iter().map(|entry| entry.key));
+    let mut warnings = warnings(&client.cluster()?, &ini::entries(&files.ini)?, names, &followed);
     let other = &watch.other_site;
     let names_other = |it: &Cluster| it.site.as_ref().is_some_and(|site| site.other == *other);
     if !other.is_empty() && answers.iter().all(|(_, it)| names_other(it)) {
@@ -104,7 +106,12 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
     start_service(&files.ini)
 }
 
-fn warnings(cluster: &Cluster, entries: &[Entry], names: &[String]) -> Vec<String> {
+fn warnings(
+    cluster: &Cluster,
+    entries: &[Entry],
+    names: &[String],
+    followed: &[String],
+) -> Vec<String> {
     let silent = cluster.members.iter().filter(|member| member.api_url.is_none());
     let mut all = Vec::from_iter(silent.map(|member| {
         format!("the address of the ramd of {} is unknown; give it by --url", text(&member.name))
@@ -121,6 +128,18 @@ fn warnings(cluster: &Cluster, entries: &[Entry], names: &[String]) -> Vec<Strin
             all.push(format!(
                 "with pool_mode = session, a switchover disconnects the clients of {name}"
             ));
+        }
+    }
+    let host = |name: &str| {
+        let parameters = ini::parameters(ini::value(entries, "databases", name)?);
+        let of = |key| parameters.iter().find(|it| it.0 == key).map(|it| it.1);
+        Some((of("host")?, of("port")))
+    };
+    for other in entries.iter().filter(|it| it.section == "databases").map(|it| &it.key) {
+        let is_moved = |name: &String| name == other.strip_suffix(OF_STANDBYS).unwrap_or(other);
+        let is_beside = |name: &String| host(name).is_some() && host(name) == host(other);
+        if !followed.contains(other) && !names.iter().any(is_moved) && names.iter().any(is_beside) {
+            all.push(format!("database {} has the same server, but stays there", text(other)));
         }
     }
     all
