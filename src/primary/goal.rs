@@ -11,6 +11,11 @@ use crate::raft::NodeId;
 
 /// The [`shortfall`] of a primary that commits alone.
 pub const NO_STANDBY: &str = "commits wait for no standby, so no server can replace this one";
+/// Those of a primary whose commits wait until the roles change.
+pub const NO_ROLES: [&str; 2] = [
+    "commits wait for a synchronous standby, but the roles allow none",
+    "commits wait for a synchronous standby in another zone, but the roles name none",
+];
 
 /// Finds the rule for this node's server. A standby needs it as soon as it is promoted.
 #[derive(Debug, Default)]
@@ -93,10 +98,8 @@ pub fn shortfall(now: &Observed<'_>) -> Option<&'static str> {
         "commits wait for a majority, because any other rule needs all nodes to run pgraft 1.1"
     } else if goal.needed == 0 {
         NO_STANDBY
-    } else if goal.standbys.is_empty() && demand.spans_zones {
-        "commits wait for a synchronous standby in another zone, but the roles name none"
     } else if goal.standbys.is_empty() {
-        "commits wait for a synchronous standby, but the roles allow none"
+        NO_ROLES[usize::from(demand.spans_zones)]
     } else if !goal.standbys.is_subset(&eligible(now)) {
         "commits wait for no standby in another zone"
     } else if goal.needed < demand.count {

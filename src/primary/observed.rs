@@ -154,7 +154,16 @@ impl Observed<'_> {
     /// Whether the server of `node` may be promoted without a request.
     pub fn is_candidate(&self, node: NodeId) -> bool {
         let by_roles = self.cluster.members.candidates().any(|candidate| candidate == node);
-        (by_roles && !self.report_of(node).is_delayed) || bugs::on(Bug::RolesIgnored)
+        (by_roles && !self.report_of(node).is_delayed && !self.lacks_zone(node))
+            || bugs::on(Bug::RolesIgnored)
+    }
+
+    /// Whether no commit on the server of `node` could end, unlike on one that has a zone.
+    fn lacks_zone(&self, node: NodeId) -> bool {
+        let (demand, members) = (self.settings.demand, &self.cluster.members);
+        let has_zone = |node| !members.roles(node).zone.is_empty();
+        (demand.spans_zones && demand.is_strict)
+            && (!has_zone(node) && members.candidates().any(has_zone))
     }
 
     /// Why the server of `node` is promoted neither by itself nor in a switchover, if it is not.
@@ -164,6 +173,7 @@ impl Observed<'_> {
             roles if roles.priority == 0 => Some("its failover priority is 0"),
             roles if roles.delay_ms > 0 || self.report_of(node).is_delayed => Some("it is delayed"),
             roles if roles.is_held_back() => Some("it follows only the WAL archive"),
+            _ if self.lacks_zone(node) => Some("it has no zone, which synchronous_zones needs"),
             _ => Some("it has no vote yet"),
         }
     }

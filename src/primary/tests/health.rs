@@ -70,3 +70,17 @@ fn a_shutdown_is_awaited_until_a_standby_has_its_wal_and_no_more_comes() {
     }
     assert_eq!(asked(&cluster.after(500)), [(1, true), (3, true)]);
 }
+
+#[test]
+fn a_standby_without_a_zone_is_passed_over_if_commits_must_span_zones() {
+    for (is_strict, chosen) in [(true, 3), (false, 1)] {
+        let mut cluster = Cluster::with_primary(2);
+        cluster.state.members.get_mut(&id(3)).unwrap().roles.zone = "b".to_owned();
+        let demand = &mut cluster.settings.demand;
+        (demand.spans_zones, demand.is_strict) = (true, is_strict);
+        let requests = cluster.lose_primary();
+        cluster.answer(&requests, 1, 100);
+        cluster.answer(&requests, 3, 100);
+        assert_eq!(cluster.after(1), names(chosen, 2, 2));
+    }
+}

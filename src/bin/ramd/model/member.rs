@@ -88,6 +88,8 @@ pub struct Member {
     pub roles: RoleValues,
     /// Whether the server is behind on purpose: delayed, or following only the WAL archive.
     pub held_back: bool,
+    /// Whether it cannot become the primary, because commits must span zones and it has none.
+    pub lacks_zone: bool,
     /// Whether pgraft finds that its server would be a poor primary.
     pub is_impaired: bool,
     /// Whether it is one of the standbys in the rule for commits.

@@ -206,12 +206,14 @@ impl Observer {
         };
         let state = self.daemon.state.get();
         let Daemon { pgraft, settings, .. } = &self.daemon;
+        let (in_force, is_strict) = (self.daemon.pgraft_in_force(), self.daemon.is_strict());
         let mut new = Snapshot {
             node_id: pgraft.node_id.get(),
             node_name: pgraft.node_name.clone(),
             cluster_id: pgraft.cluster_id.clone(),
-            synchronous: self.daemon.pgraft_in_force().synchronous,
-            is_strict: self.daemon.is_strict(),
+            synchronous: in_force.synchronous,
+            needs_zones: in_force.synchronous && in_force.spans_zones && is_strict,
+            is_strict,
             mistakes: self.daemon.settings.mistakes(&self.daemon.current_pgraft_conf()),
             orders: Orders {
                 auto_start: settings.auto_start,

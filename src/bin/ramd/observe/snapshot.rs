@@ -35,6 +35,8 @@ pub struct Snapshot {
     pub orders: Orders,
     /// Whether the roles of this node keep it from load balancers; also their last value.
     pub no_load_balance: bool,
+    /// Whether each commit needs a standby in another zone.
+    pub needs_zones: bool,
     /// `synchronous_mode`.
     pub synchronous: bool,
     /// Whether commits go on waiting if the synchronous standbys are lost.
@@ -63,6 +65,7 @@ impl Default for Snapshot {
             server: ServerStatus::default(),
             orders: Orders::default(),
             no_load_balance: false,
+            needs_zones: false,
             synchronous: false,
             is_strict: true,
             mistakes: Vec::new(),

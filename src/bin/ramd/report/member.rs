@@ -26,6 +26,9 @@ impl Member {
                 .map(|standing| RoleValues::of(&standing.roles, page))
                 .unwrap_or_default(),
             held_back: standing.is_some_and(|standing| standing.is_held_back()),
+            lacks_zone: status.snapshot.needs_zones
+                && standing.is_some_and(|it| it.roles.zone.is_empty())
+                && page.standings.iter().any(|it| !it.roles.zone.is_empty()),
             is_impaired: standing.is_some_and(|standing| standing.impairment.is_some()),
             confirms_commits: standing.map(|standing| standing.is_synchronous),
             name: name_of(member.id, &member.name),
@@ -80,7 +83,8 @@ impl Member {
         let has_failed =
             !last_error.is_empty() && (starts || postgres.state == ServerState::Stopped);
         self.start_is_retried = has_failed || (starts && doing == "wait");
-        let start = (starts && !self.start_is_retried).then(|| "being started".to_owned());
+        let start = (starts && !self.start_is_retried)
+            .then(|| format!("being {}started", if doing == "restart" { "re" } else { "" }));
         self.repair = own.activity.repair().or(start);
         // A ramd that cannot read the status page does not know what its server accepts.
         let is_certain = own.pgraft.known || postgres.state == ServerState::Stopped;

@@ -13,6 +13,8 @@ pub enum Obstacle {
     Impaired,
     #[error("is behind on purpose")]
     HeldBack,
+    #[error("has no zone, which synchronous_zones needs")]
+    NoZone,
     #[error("has no running PostgreSQL server")]
     NoServer,
     #[error("does not respond")]
@@ -42,6 +44,7 @@ pub fn obstacle(member: &Member) -> Option<Obstacle> {
         Role::Primary | Role::Deposed => Obstacle::FormerPrimary,
         _ if member.reachable == Some(false) => Obstacle::Silent,
         _ if !member.is_standby() || !member.is_up() => Obstacle::NoServer,
+        _ if member.lacks_zone => Obstacle::NoZone,
         _ if member.held_back => Obstacle::HeldBack,
         _ if member.is_impaired => Obstacle::Impaired,
         _ => return None,
@@ -74,11 +77,12 @@ mod tests {
     fn the_most_wal_counts_only_among_healthy_standbys_on_the_latest_timeline() {
         // A change of nodes 2 and 3, of which 2 has more WAL; the choices of a plan and of advice.
         type Situation = fn(&mut [Member]);
-        let table: [(Situation, _); 7] = [
+        let table: [(Situation, _); 8] = [
             (|_| {}, [Some(2), Some(2)]),
             (|m| m[0].is_impaired = true, [Some(3), Some(3)]),
             (|m| (m[0].timeline, m[1].timeline) = (Some(2), Some(3)), [Some(3), Some(3)]),
             (|m| (m[0].timeline, m[1].timeline) = (None, Some(3)), [Some(2), Some(2)]),
+            (|m| m[0].lacks_zone = true, [Some(3), Some(3)]),
             (|m| m[0].voter = Some(false), [Some(3), Some(3)]),
             (|m| (m[0].held_back, m[1].is_impaired) = (true, true), [None, Some(3)]),
             (

@@ -1,6 +1,7 @@
 //! The answer to the first question in an incident: can clients write, and if not, what helps?
 
 use pgraft::cluster::ranking::Occasion;
+use pgraft::primary::goal::NO_ROLES;
 use pgraft::server::reconciler::not_vouched;
 use pgraft::shmem::NodeState;
 
@@ -15,6 +16,13 @@ impl Verdict {
     /// `pgraft` is the status of the node that knows most of the cluster.
     pub fn of(cluster: &Cluster, pgraft: &Pgraft) -> Verdict {
         if let Some(member) = writer(cluster).filter(|_| !cluster.is_standby_site()) {
+            if let Some(why) =
+                pgraft.server_problems.iter().find(|it| NO_ROLES.contains(&it.as_str()))
+            {
+                let text = format!("NO WRITES: on {}, {why}", member.name);
+                let command = "pgraftctl node --help".to_owned();
+                return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
+            }
             if let Some(standby) = awaited_standby(cluster, pgraft) {
                 return Verdict {
                     writes: Writes::None,
