@@ -127,6 +127,8 @@ bugs! {
     ZonesIgnored = "a standby in the primary's zone confirms commits",
     /// `synchronous_mode_strict` prefers an outage to a risk.
     StrictIgnored = "commits do without the standbys that they demand",
+    /// `max_loss` counts from the time at which the confirmed WAL was written.
+    LossFromConfirmation = "max_loss counts from a late confirmation",
     /// Some members must not become the primary.
     RolesIgnored = "a server is promoted whatever its roles",
     /// An impaired standby may be the only one that has an acknowledged commit.

@@ -7,7 +7,7 @@ use super::{ClusterState, Command, Members};
 use crate::bugs::{self, Bug};
 use crate::raft::NodeId;
 
-/// What `synchronous_mode = quorum` demands in the configuration of a node.
+/// What `synchronous_mode = quorum` or `max_loss` demands in the configuration of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Demand {
     /// `synchronous_node_count`; 0 for the default.
@@ -16,11 +16,13 @@ pub struct Demand {
     pub is_strict: bool,
     /// Whether `synchronous_zones` is 2.
     pub spans_zones: bool,
+    /// `max_loss`; 0 with `synchronous_mode = quorum`.
+    pub loss_ms: u32,
 }
 
 impl Default for Demand {
     fn default() -> Demand {
-        Demand { count: 0, is_strict: true, spans_zones: false }
+        Demand { count: 0, is_strict: true, spans_zones: false, loss_ms: 0 }
     }
 }
 
@@ -31,6 +33,8 @@ pub struct Rule {
     pub standbys: BTreeSet<NodeId>,
     /// With 0, only the primary is known to have all commits.
     pub needed: u32,
+    /// This does not hold for the commits of so many milliseconds before the last one.
+    pub loss_ms: u32,
 }
 
 /// What the primary does next to reach its goal.
@@ -45,14 +49,23 @@ pub enum Step {
 impl Rule {
     /// A rule that names no standbys if it needs none.
     pub fn new(standbys: BTreeSet<NodeId>, needed: u32) -> Rule {
-        if needed == 0 { Rule::default() } else { Rule { standbys, needed } }
+        if needed == 0 { Rule::default() } else { Rule { standbys, needed, loss_ms: 0 } }
+    }
+
+    /// The same standbys, which may lack the commits of this time.
+    pub fn with_loss(self, loss_ms: u32) -> Rule {
+        if self.needed == 0 { self } else { Rule { loss_ms, ..self } }
     }
 
     /// The default: commits on `primary` wait for a majority of the voters.
     pub fn majority(members: &Members, primary: NodeId) -> Rule {
         let needed =
             (members.voters().count() as u32 / 2).saturating_sub(bugs::on(Bug::TooFewNames).into());
-        Rule { standbys: members.voters().filter(|node| *node != primary).collect(), needed }
+        Rule {
+            standbys: members.voters().filter(|node| *node != primary).collect(),
+            needed,
+            loss_ms: 0,
+        }
     }
 
     /// Whether each commit is on one of the servers that have answered.
@@ -65,6 +78,7 @@ impl Rule {
     /// new setting by itself, so the number of one rule may meet the standbys of the other.
     fn or(&self, other: &Rule) -> Rule {
         Rule::new(&self.standbys | &other.standbys, self.needed.min(other.needed))
+            .with_loss(self.loss_ms.max(other.loss_ms))
     }
 
     /// What still holds among the members: any other node may have been one with the commit.
@@ -72,7 +86,7 @@ impl Rule {
         let before = self.standbys.len();
         self.standbys.retain(|node| members.contains_key(node));
         let needed = self.needed.saturating_sub((before - self.standbys.len()) as u32);
-        Rule::new(self.standbys, needed)
+        Rule::new(self.standbys, needed).with_loss(self.loss_ms)
     }
 
     /// What holds for the next primary, which has all commits.
@@ -84,6 +98,11 @@ impl Rule {
 }
 
 impl ClusterState {
+    /// [`Rule::loss_ms`] of the rule in force.
+    pub fn loss_ms(&self) -> u32 {
+        self.rule.as_ref().map_or(0, |rule| rule.loss_ms)
+    }
+
     /// The next step of `primary` towards `goal`; `None` for asynchronous replication.
     /// `is_confirmed`: PostgreSQL enforces the goal, and it holds for all earlier commits, too.
     pub fn next_step(&self, primary: NodeId, goal: Option<&Rule>, is_confirmed: bool) -> Step {

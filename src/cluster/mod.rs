@@ -35,7 +35,9 @@ pub use request::{
     Read, Request,
 };
 pub use roles::{RoleChange, Roles, Source};
-pub use server::{Impairment, PgRole, Ping, ServerReport, SlotReport, WalStatus, WalStatusRequest};
+pub use server::{
+    Backlog, Impairment, PgRole, Ping, ServerReport, SlotReport, WalStatus, WalStatusRequest,
+};
 pub use server_message::{Claim, ServerMessage, SlotPosition};
 pub use sessions::{OUTCOMES_MAX, Session, Sessions};
 pub use settings::{SettingChanges, SettingValues, SharedSettings};

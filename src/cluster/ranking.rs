@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-/// Replaying less WAL than this takes less time than handing over leadership.
-const REPLAY_STEP_BYTES: u64 = 1 << 20;
+/// Handing over leadership takes about as long.
+const REPLAY_STEP_MS: u32 = 10;
 /// A standby receives so much WAL in a moment.
 const NEAR_BYTES: u64 = 16 << 20;
 
@@ -22,8 +22,8 @@ pub struct Contender {
     pub is_running: bool,
     /// The number of its logical slots that a promotion keeps.
     pub ready_slots: u32,
-    /// The WAL that a promotion has to replay first.
-    pub unreplayed_bytes: u64,
+    /// The time for the WAL that a promotion has to replay first.
+    pub replay_ms: u32,
     /// Its node leads already.
     pub leads: bool,
 }
@@ -45,7 +45,7 @@ pub fn best(occasion: Occasion, contenders: impl Iterator<Item = Contender>) -> 
         Occasion::Switchover => contenders.iter().map(|c| c.lsn).max()?.saturating_sub(NEAR_BYTES),
     };
     let rank = |c: &Contender| {
-        let speed = (c.lsn, Reverse(c.unreplayed_bytes / REPLAY_STEP_BYTES), c.leads);
+        let speed = (Reverse(c.replay_ms / REPLAY_STEP_MS), c.lsn, c.leads);
         (
             c.epoch,
             c.lsn.min(enough),

@@ -33,6 +33,9 @@ numbered! {
         RefusesClients = 7 "it is being shut down",
         /// A configuration file has an error, so PostgreSQL applies no changes.
         CannotReload = 8 "it cannot reload its configuration",
+        /// The data directory or a tablespace has been gone, read-only or hanging for
+        /// `stall_timeout_ms`.
+        DiskFailed = 9 "its data directory or a tablespace is gone, read-only or hangs",
     }
 }
 
@@ -91,6 +94,33 @@ pub struct ServerReport {
     /// If followers watch this node, the announcement for which all of them have paused their
     /// clients; 0: none.
     pub followers: Option<u32>,
+    /// On a standby, the WAL that it has not replayed. On a primary with `max_loss`, the WAL that
+    /// its standbys have not confirmed.
+    pub backlog: Backlog,
+}
+
+/// WAL that is still to be replayed or received. The default is none.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Backlog {
+    /// The time that this takes.
+    pub ms: u32,
+    /// The measured bytes a second.
+    pub speed: u64,
+}
+
+impl Backlog {
+    /// The speed before the first measurement.
+    pub const USUAL_SPEED: u64 = 100 << 20;
+
+    /// So many bytes at this speed.
+    pub fn of(bytes: u64, speed: u64) -> Backlog {
+        Backlog { ms: (bytes as f64 * 1000.0 / speed as f64) as u32, speed }
+    }
+
+    /// Its size.
+    pub fn bytes(&self) -> u64 {
+        (self.speed / 1000).saturating_mul(self.ms.into())
+    }
 }
 
 /// The replication slots of a server that outlast a failover (docs/operations/slots.md).
@@ -131,6 +161,8 @@ pub struct WalStatusRequest {
     pub pause_replication: bool,
     /// A standby that must not be promoted, and whose WAL the paused server is to fetch.
     pub source: Option<NodeId>,
+    /// Whether the server is to cancel the queries that hold up its replay.
+    pub hurries: bool,
 }
 
 /// How much WAL a server has. The leader compares these answers to choose the next primary.
@@ -154,6 +186,18 @@ pub struct WalStatus {
     pub primary_lsn: u64,
     /// [`SlotReport::ready`]
     pub ready_slots: u32,
+    /// [`ServerReport::backlog`] of a standby.
+    pub backlog: Backlog,
+}
+
+impl WalStatus {
+    /// The time for `unreplayed_bytes`. Nodes before pgraft 1.3 do not measure it.
+    pub fn replay_ms(&self) -> u32 {
+        match self.backlog.speed {
+            0 => Backlog::of(self.unreplayed_bytes, Backlog::USUAL_SPEED).ms,
+            _ => self.backlog.ms,
+        }
+    }
 }
 
 /// The result of a ping, with the names of `PQping`.

@@ -17,7 +17,7 @@ pub const AUTH_FILE_BYTES_MAX: usize = 16_000;
 pub const AUTH_FILES: [(&str, &str); 2] = [("pg_hba", "hba_file"), ("pg_ident", "ident_file")];
 
 /// The keys of `pgraft.conf` that should be the same on all nodes.
-pub const SHARED_KEYS: [&str; 15] = [
+pub const SHARED_KEYS: [&str; 17] = [
     "auto_failover_enabled",
     "crash_recovery_timeout_ms",
     "drain_timeout_ms",
@@ -26,6 +26,8 @@ pub const SHARED_KEYS: [&str; 15] = [
     "kv_max_key_bytes",
     "kv_max_store_bytes",
     "kv_max_value_bytes",
+    "max_loss",
+    "max_replay_lag",
     "raft_election_timeout_ms",
     "raft_heartbeat_interval_ms",
     "stall_timeout_ms",

@@ -135,6 +135,18 @@ impl Keys {
         }
     }
 
+    /// Returns the limit in milliseconds that `key` is set to; 0 for `off`.
+    pub fn time_limit(&self, key: &'static str) -> Result<Option<u32>, Fault> {
+        const ALLOWED: &str = "off, or a time from 500ms to 1h as a whole number with its unit";
+        let Some(text) = self.word(key, ALLOWED)?.map(str::trim) else { return Ok(None) };
+        // A limit of 0 would look like the strictest one.
+        match with_unit(text, MILLISECONDS, 1) {
+            _ if text.eq_ignore_ascii_case("off") => Ok(Some(0)),
+            Some(ms @ 500..=3_600_000) => Ok(Some(ms as u32)),
+            _ => Err(self.bad(key, ALLOWED)),
+        }
+    }
+
     /// Returns the Boolean value that `key` is set to.
     pub fn truth(&self, key: &'static str) -> Result<Option<bool>, Fault> {
         const ALLOWED: &str = "true or false";

@@ -58,7 +58,7 @@ pub const STORE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2;
 pub const FAILOVER_MAX_LAG_DEFAULT: u64 = 1 << 20;
 
 /// All keys.
-pub const KEYS: [&str; 41] = [
+pub const KEYS: [&str; 43] = [
     NODE_ID,
     CLUSTER_ID,
     DATA_DIR,
@@ -86,6 +86,8 @@ pub const KEYS: [&str; 41] = [
     CRASH_RECOVERY_TIMEOUT,
     STALL_TIMEOUT,
     DRAIN_TIMEOUT,
+    MAX_LOSS,
+    MAX_REPLAY_LAG,
     REPLICATION_CONNINFO,
     SHMEM_KEY,
     SHMEM_SIZE,
@@ -129,6 +131,8 @@ const FAILOVER_GRACE: &str = "failover_grace_ms";
 const CRASH_RECOVERY_TIMEOUT: &str = "crash_recovery_timeout_ms";
 const STALL_TIMEOUT: &str = "stall_timeout_ms";
 const DRAIN_TIMEOUT: &str = "drain_timeout_ms";
+const MAX_LOSS: &str = "max_loss";
+const MAX_REPLAY_LAG: &str = "max_replay_lag";
 const REPLICATION_CONNINFO: &str = "replication_conninfo";
 const SHMEM_KEY: &str = "postgresql_shmem_key";
 const SHMEM_SIZE: &str = "postgresql_shmem_size";
@@ -205,6 +209,10 @@ pub struct Config {
     /// `drain_timeout_ms`: how long a primary that is about to leave waits for its followers, and
     /// then for its transactions; 0: it leaves its clients alone.
     pub drain_timeout_ms: u32,
+    /// `max_loss`: the time of the commits that a failover may lose; 0: off.
+    pub max_loss_ms: u32,
+    /// `max_replay_lag`: the time for which a failover may have to replay WAL; 0: off.
+    pub max_replay_lag_ms: u32,
     /// `replication_conninfo`: parameters of a standby's connection to its primary, without host
     /// and port. Empty: those in `primary_conninfo`.
     pub replication_conninfo: String,
@@ -241,8 +249,9 @@ impl Config {
 
     /// A warning if `failover_max_lag` seems to lack its unit.
     pub fn lag_warning(&self) -> Option<String> {
-        let lag =
-            self.failover_max_lag.filter(|bytes| (1..8192).contains(bytes) && !self.synchronous);
+        let lag = self
+            .failover_max_lag
+            .filter(|bytes| (1..8192).contains(bytes) && !self.needs_standbys());
         lag.map(|bytes| {
             format!("{FAILOVER_MAX_LAG} is {bytes} bytes, so a failover under load is unlikely")
         })
@@ -277,11 +286,17 @@ impl Config {
         self.synchronous_strict.unwrap_or(servers > 2 || !has_witness)
     }
 
-    /// What `synchronous_mode = quorum` demands in a cluster of these members.
+    /// Whether the log is to promise on which standbys commits are.
+    pub fn needs_standbys(&self) -> bool {
+        self.synchronous || self.max_loss_ms > 0
+    }
+
+    /// What that demands in a cluster of these members.
     pub fn demand(&self, members: &Members) -> Demand {
         let is_strict = self
             .is_strict(members.voting_servers().count(), members.values().any(Member::is_witness));
-        Demand { count: self.synchronous_count, is_strict, spans_zones: self.spans_zones }
+        let loss_ms = if self.synchronous { 0 } else { self.max_loss_ms };
+        Demand { count: self.synchronous_count, is_strict, spans_zones: self.spans_zones, loss_ms }
     }
 
     /// The address on which to serve metrics; `None` if `metrics_enabled` is off.
@@ -367,6 +382,8 @@ impl Keys {
             crash_recovery_timeout_ms: 60_000,
             stall_timeout_ms: 5000,
             drain_timeout_ms: 1000,
+            max_loss_ms: 0,
+            max_replay_lag_ms: 0,
             replication_conninfo: if conninfo_error.is_none() { conninfo } else { String::new() },
             conninfo_error,
             shmem_key: self

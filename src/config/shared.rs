@@ -54,6 +54,8 @@ impl Keys {
         self.set_number(&mut to.stall_timeout_ms, STALL_TIMEOUT, 2000, 86_400_000)?;
         // A switchover may wait this long twice, and must end within `pgraft.command_timeout`.
         self.set_number(&mut to.drain_timeout_ms, DRAIN_TIMEOUT, 0, 4000)?;
+        to.max_loss_ms = self.time_limit(MAX_LOSS)?.unwrap_or(to.max_loss_ms);
+        to.max_replay_lag_ms = self.time_limit(MAX_REPLAY_LAG)?.unwrap_or(to.max_replay_lag_ms);
         to.auto_failover = self.truth(AUTO_FAILOVER)?.unwrap_or(to.auto_failover);
         to.spans_zones = self.number(SYNCHRONOUS_ZONES, 1, 2)?.map_or(to.spans_zones, |n| n == 2);
         if let Some(size) = self.size(FAILOVER_MAX_LAG)? {

@@ -14,6 +14,7 @@ impl Config {
         let file = |path: &Option<PathBuf>| or(path.as_deref().map(Path::display), "");
         let peers: Vec<String> = self.peer_addresses.iter().map(Address::to_string).collect();
         let conninfo = Conninfo::parse(&self.replication_conninfo).unwrap_or_default();
+        let limit = |ms: u32| or((ms > 0).then(|| format!("{ms}ms")), "off");
         let secured = &self.security;
         let values: [(&str, &dyn Display); KEYS.len()] = [
             (NODE_ID, &self.node_id),
@@ -36,6 +37,8 @@ impl Config {
             (CRASH_RECOVERY_TIMEOUT, &self.crash_recovery_timeout_ms),
             (STALL_TIMEOUT, &self.stall_timeout_ms),
             (DRAIN_TIMEOUT, &self.drain_timeout_ms),
+            (MAX_LOSS, &limit(self.max_loss_ms)),
+            (MAX_REPLAY_LAG, &limit(self.max_replay_lag_ms)),
             (SHMEM_KEY, &self.shmem_key),
             (SHMEM_SIZE, &self.shmem_size),
             (METRICS_ENABLED, &self.metrics_enabled),

@@ -95,6 +95,7 @@ pub fn metrics(view: &View, page: &StatusPage, now_ns: u64) -> Vec<Metric> {
         Metric::flag("pgraft_state", *state == view.state, help).with("state", state.name())
     }));
     list.extend(durability_metrics(view));
+    list.extend(pace_metrics(view, page));
     list.extend(counter_metrics(page));
     list.extend(histogram_metrics(page));
     let others = view.members.iter().filter(|member| member.id != view.node_id);
@@ -218,6 +219,32 @@ fn durability_metrics(view: &View) -> Vec<Metric> {
         ));
     }
     list
+}
+
+fn pace_metrics(view: &View, page: &StatusPage) -> Vec<Metric> {
+    let time = |name, ms: u32, help| Metric::gauge(name, f64::from(ms) / 1000.0, help);
+    vec![
+        time(
+            "pgraft_failover_estimate_seconds",
+            view.pace.failover_ms,
+            "On a primary that can be replaced, the time without commits if it crashed now",
+        ),
+        time(
+            "pgraft_replay_backlog_seconds",
+            view.replay_ms_of(view.node_id),
+            "Time that this standby needs to replay the WAL that it has received",
+        ),
+        time("pgraft_max_loss_seconds", view.max_loss_ms, "max_loss as the log promises it, or 0"),
+        total_time(
+            "pgraft_brake_seconds_total",
+            page.counter(Counter::BrakeNs),
+            "Time for which commits were slowed so that standbys keep up",
+        ),
+    ]
+}
+
+fn total_time(name: &'static str, ns: u64, help: &'static str) -> Metric {
+    Metric { value: seconds(ns), ..Metric::counter(name, 0, help) }
 }
 
 fn counter_metrics(page: &StatusPage) -> Vec<Metric> {

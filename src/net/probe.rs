@@ -15,6 +15,7 @@ const CANNOT_CONNECT_NOW: &[u8] = b"\0C57P03\0";
 /// While a postmaster restarts its processes, it closes connections without an answer for a moment.
 const RESTART: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_millis(10);
+const CONNECT_EVERY: Duration = Duration::from_millis(20);
 /// How much of an ErrorResponse is read: the SQLSTATE is near its beginning.
 const ERROR_BYTES_MAX: u64 = 256;
 
@@ -24,7 +25,10 @@ pub fn ping(address: &Address, limit: Duration) -> Ping {
     let Ok(targets) = (address.host(), address.port()).to_socket_addrs() else {
         return Ping::NoResponse;
     };
-    for target in targets {
+    // An address of the host that is never reachable must leave time for the others.
+    let targets = Vec::from_iter(targets);
+    for (at, &target) in targets.iter().enumerate() {
+        let until = until - limit / targets.len() as u32 * (targets.len() - 1 - at) as u32;
         let mut disconnected = None;
         loop {
             match ask(target, until) {
@@ -51,6 +55,25 @@ fn is_disconnect(error: &io::Error) -> bool {
     )
 }
 
+/// Connects as soon as the network allows. TCP would repeat a lost request only after a second, so
+/// further attempts run beside the first.
+fn connect(target: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
+    let (began, (sender, outcomes)) = (Instant::now(), crossbeam_channel::unbounded());
+    while let Some(left) = limit.checked_sub(began.elapsed()) {
+        let sender = sender.clone();
+        let attempt = move || match TcpStream::connect_timeout(&target, left) {
+            Err(error) if error.kind() != ErrorKind::ConnectionRefused => {}
+            // Another attempt may have won.
+            outcome => drop(sender.send(outcome)),
+        };
+        std::thread::Builder::new().name("pgraft probe".into()).spawn(attempt)?;
+        if let Ok(outcome) = outcomes.recv_timeout(CONNECT_EVERY) {
+            return outcome;
+        }
+    }
+    Err(ErrorKind::TimedOut.into())
+}
+
 /// Asks once. Returns `None` if another program than PostgreSQL answers.
 fn ask(target: SocketAddr, until: Instant) -> io::Result<Option<Ping>> {
     let left = || {
@@ -58,7 +81,7 @@ fn ask(target: SocketAddr, until: Instant) -> io::Result<Option<Ping>> {
         let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() { Err(ErrorKind::TimedOut) } else { Ok(left) }
     };
-    let mut socket = TcpStream::connect_timeout(&target, left()?)?;
+    let mut socket = connect(target, left()?)?;
     socket.set_read_timeout(Some(left()?))?;
     socket.set_write_timeout(Some(left()?))?;
     socket.write_all(STARTUP)?;

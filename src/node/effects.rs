@@ -96,6 +96,8 @@ pub trait Effects {
     fn is_drained(&self) -> bool;
     /// Whether a process of this server waits for WAL to be written.
     fn waits_for_wal(&self) -> bool;
+    /// Whether the disks with the server's data have failed or hung since the last call.
+    fn have_disks_failed(&self) -> bool;
     /// Checks whether a PostgreSQL server answers at `address`. The outcome comes as
     /// `Event::Probed`.
     fn probe(&mut self, address: &Address);

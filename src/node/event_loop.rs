@@ -28,7 +28,7 @@ use super::store::writes::StoreWrites;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
     Address, Answer, Applied, ClusterState, Command, Done, FailureKind, Found, LeaderRequest,
-    NoPrimary, NodeRequest, Primary, Problems, Runner, ServerReport, StateCopy, Version,
+    NoPrimary, NodeRequest, PgRole, Primary, Problems, Runner, ServerReport, StateCopy, Version,
     WalPositions,
 };
 use crate::config::Config;
@@ -393,7 +393,7 @@ impl<E: Effects> EventLoop<E> {
         let (connections, snapshots) = (&self.connections, &self.snapshots);
         let has_diverged = self.failover.has_diverged(&self.cx);
         let admission = self.failover.admission(&self.cx);
-        self.status.publish(&mut self.cx, has_diverged, admission, |cx| {
+        self.status.publish(&mut self.cx, has_diverged, admission, self.failover.pace, |cx| {
             let problems = [cx.problem(), connections.problem(), snapshots.problem()];
             Problems {
                 no_primary: self.failover.no_primary(cx),
@@ -594,6 +594,14 @@ impl<E: Effects> EventLoop<E> {
         cx.status_changed = true;
         let node = hello.node;
         let now = (cx.fx.now_ns(), cx.fx.unix_us());
+        let silent_us = cx.peers.get(node).map_or(0, |peer| now.1 - peer.last_contact_unix_us);
+        if let Some(route) = cx.peers.route(node).filter(|_| !outbound).cloned()
+            && cx.report.pg_role == Some(PgRole::Primary)
+            && silent_us > 500 * i64::from(cx.config.election_timeout_ms)
+        {
+            // The network works again, but TCP repeats the lost heartbeats late.
+            cx.fx.retry_now(&route);
+        }
         if let Some(extra) = cx.peers.connected(hello, address, conn, outbound, proven, now) {
             cx.fx.hang_up(&extra);
         }

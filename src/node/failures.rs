@@ -125,7 +125,13 @@ pub(super) fn not_taken_over(to: NodeId, reason: &str) -> Failure {
         FailureKind::Unavailable,
         format!("node {to} did not take over{colon}{reason}"),
         "",
-        "See pgraft_status() for the present leader, and the log of that node.",
+        match reason {
+            _ if reason.contains(crate::primary::IS_CATCHING_UP) => "Repeat the command.",
+            _ if reason.contains("catch up") => {
+                "Wait for the statements that write much WAL, or cancel them."
+            }
+            _ => "See pgraft_status() for the present leader, and the log of that node.",
+        },
     )
 }
 

@@ -81,7 +81,11 @@ pub(super) fn log_applied(applied: &Applied, cluster_id: &str) {
         }
         Applied::Ruled(rule) => {
             let nodes: Vec<String> = rule.standbys.iter().map(ToString::to_string).collect();
-            log::info!("commits are on {} of the standbys {}", rule.needed, nodes.join(", "));
+            let but = match rule.loss_ms {
+                0 => String::new(),
+                ms => format!(", except for those of the last {ms} ms"),
+            };
+            log::info!("commits are on {} of the standbys {}{but}", rule.needed, nodes.join(", "));
         }
         Applied::SiteIs(role) => log::info!("the role of this site is \"{}\" now", role.name()),
         Applied::Configured(names) => {

@@ -30,7 +30,7 @@ mod snapshots;
 mod status;
 mod store;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,6 +83,8 @@ pub struct Setup {
     pub copy: StateCopy,
     /// The port of this PostgreSQL server; 0 if there is none.
     pub pg_port: u16,
+    /// Its data directory.
+    pub data_directory: Option<PathBuf>,
     /// The status in shared memory.
     pub pages: Pages,
     /// Notices that the machine was stopped, also for backends.
@@ -102,8 +104,8 @@ pub struct NodeHandle {
     events: Sender<Event>,
     net: Arc<Net>,
     threads: Threads,
-    /// The ticker ends when this is dropped.
-    ticker: Option<Sender<()>>,
+    /// The ticker and the check of the disks end when these are dropped.
+    timers: Vec<Sender<()>>,
     local: Option<Arc<local::Listener>>,
     lock: DirLock,
 }
@@ -170,6 +172,7 @@ impl NodeHandle {
         let (local_answers, answers) = crossbeam_channel::bounded(2);
         let effects = Real {
             local_answers,
+            disks: Arc::default(),
             waits_for_wal: setup.waits_for_wal,
             is_drained: setup.is_drained,
             storage,
@@ -185,7 +188,15 @@ impl NodeHandle {
             writes_wal_positions: Arc::default(),
             events: events.clone(),
         };
-        let mut handle = NodeHandle { events, net, threads, ticker: None, local: None, lock };
+        let mut handle = NodeHandle { events, net, threads, timers: Vec::new(), local: None, lock };
+        if let Some(data) = setup.data_directory.filter(|_| config.integration_enabled) {
+            let ((timer, stopped), disks) = (queue::bounded(1), effects.disks.clone());
+            handle.timers.push(timer);
+            let body = Box::new(move || disks.watch(&data, &stopped));
+            if let Err(error) = handle.threads.spawn("pgraft disks".into(), body) {
+                log::warn!("could not start a thread: {error}");
+            }
+        }
         if let Err(error) = handle.serve_locally(&config.data_dir, answers) {
             log::warn!("ramd cannot reach this node without a login: {error}");
         }
@@ -240,7 +251,7 @@ impl NodeHandle {
     ) -> Result<NodeHandle, Failure> {
         let pending = TickPending::default();
         let (ticker, stopped) = queue::bounded(1);
-        self.ticker = Some(ticker);
+        self.timers.push(ticker);
         let (events, ticks) = (self.events.clone(), pending.clone());
         let started = self
             .threads
@@ -326,7 +337,7 @@ impl NodeHandle {
     /// Ends all threads and releases the lock on `raft_data_dir`. `false`: a thread still ran when
     /// the time was over and may write there, so the lock lasts until this process ends.
     pub fn stop(mut self, at_most: Duration) -> bool {
-        self.ticker = None;
+        self.timers.clear();
         self.net.stop();
         self.local.iter().for_each(|listener| listener.stop());
         // If that fails, the thread hangs or has ended. `join` finds out.

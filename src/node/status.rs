@@ -1,8 +1,8 @@
 //! The status of this node and of the cluster, as shared memory shows it.
 
-use crate::cluster::{Member, Problems, Rule, Runner};
+use crate::cluster::{Member, PgRole, Problems, Rule, Runner};
 use crate::net::Proven;
-use crate::primary::Admission;
+use crate::primary::{Admission, Pace};
 use crate::raft::{NodeId, RoleKind};
 use crate::security::{Authentication, Proof};
 use crate::shmem::{ConsensusStatus, MemberView, Presence, RaftRole, Replication, Standing, View};
@@ -36,6 +36,7 @@ impl Status {
         cx: &mut Context<E>,
         has_diverged: bool,
         admission: Admission,
+        pace: Pace,
         problems: impl FnOnce(&Context<E>) -> Problems,
     ) {
         let consensus = consensus_status(cx);
@@ -62,7 +63,7 @@ impl Status {
                 self.announced_epoch.take_if(|epoch| *epoch != view.epoch);
             }
             let was_announced = self.announced_epoch == Some(view.epoch);
-            cx.fx.publish(&View { was_announced, admission, ..view });
+            cx.fx.publish(&View { was_announced, admission, pace, ..view });
         }
     }
 }
@@ -159,6 +160,18 @@ fn view<E: Effects>(
         leaving: cx.cluster.primary.and_then(|it| cx.report_of(it.node)).map_or(0, |it| it.leaving),
         was_announced: false,
         admission: Admission::Open,
+        pace: Pace::default(),
+        max_loss_ms: cx.cluster.loss_ms(),
+        replay_ms: cx
+            .cluster
+            .members
+            .keys()
+            .map(|node| {
+                cx.report_of(*node)
+                    .filter(|it| it.pg_role == Some(PgRole::Standby))
+                    .map_or(0, |it| it.backlog.ms)
+            })
+            .collect(),
         node_id: cx.identity.node.get(),
         node_name: cx.config.node_name.clone(),
         cluster_id: cx.config.cluster_id.clone(),

@@ -61,6 +61,10 @@ pub(super) struct WorkerArea {
     /// The number of standbys that must have a commit while pgraft's `synchronous_standby_names` is
     /// in force.
     standbys_needed: AtomicU32,
+    /// Until when `max_loss` lets commits do without them; 0 without that setting.
+    loss_until_ns: AtomicU64,
+    /// The number of commits that the brake holds.
+    pub(super) braked: AtomicU32,
     /// [`crate::cluster::ServerReport::unawaited_lsn`]
     pub(super) unawaited_lsn: AtomicU64,
     /// The WAL senders that serve members.
@@ -193,6 +197,23 @@ impl WorkerArea {
     /// PostgreSQL waits: commits could wait forever.
     pub(super) fn need_standbys(&self, count: u32) {
         self.standbys_needed.store(count, Ordering::Relaxed);
+    }
+
+    /// See [`crate::server::reconciler::Action::AllowLoss`].
+    pub(super) fn allow_loss(&self, until_ns: Option<u64>) {
+        self.loss_until_ns.store(until_ns.map_or(0, |ns| ns.max(1)), Ordering::Release);
+    }
+
+    /// Whether `max_loss` is in force.
+    #[inline]
+    pub(super) fn allows_loss(&self) -> bool {
+        self.loss_until_ns.load(Ordering::Acquire) != 0
+    }
+
+    /// Whether it lets a commit do without standbys now.
+    #[inline]
+    pub(super) fn is_within_loss(&self) -> bool {
+        self.allows_loss() && lease_time_ns() < self.loss_until_ns.load(Ordering::Acquire)
     }
 
     /// Whether as many standbys as needed have reached `lsn`.

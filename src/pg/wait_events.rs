@@ -1,7 +1,12 @@
 //! What the processes of this server wait for. These functions only read shared memory and take no
 //! lock, so any thread may call them, also while the server hangs.
 
+#[cfg(feature = "pg19")]
+use pgrx::pg_sys::WaitEventBuffer::WAIT_EVENT_BUFFER_CLEANUP;
+#[cfg(not(feature = "pg19"))]
+use pgrx::pg_sys::WaitEventBufferPin::WAIT_EVENT_BUFFER_PIN as WAIT_EVENT_BUFFER_CLEANUP;
 use pgrx::pg_sys::{self, BuiltinTrancheIds, PG_WAIT_LWLOCK, PGPROC, WaitEventIO};
+use pgrx::pg_sys::{WaitEventActivity, WaitEventIPC, WaitEventTimeout};
 
 /// `WALBufMappingLock` and `WALWriteLock` (storage/lwlocklist.h), the same in 17 to 19.
 const WAL_BUF_MAPPING_LOCK: u32 = 7;
@@ -21,6 +26,33 @@ const WRITING_WAL: [u32; 7] = [
 /// Whether a process waits for WAL to be written.
 pub(super) fn waits_for_wal() -> bool {
     from(0).any(|(_, event)| WRITING_WAL.contains(&event))
+}
+
+/// Whether the event is the wait for a heavyweight lock. Its first byte is its class.
+pub(super) fn is_lock(event: u32) -> bool {
+    event & 0xff00_0000 == pg_sys::PG_WAIT_LOCK
+}
+
+/// The startup process and its wait event, if it waits for a query. Apart from backends, no other
+/// process has such wait events.
+pub(super) fn conflict() -> Option<(*mut PGPROC, u32)> {
+    const CONFLICTS: [u32; 3] = [
+        WaitEventIPC::WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT,
+        WaitEventIPC::WAIT_EVENT_RECOVERY_CONFLICT_TABLESPACE,
+        WAIT_EVENT_BUFFER_CLEANUP,
+    ];
+    of_auxiliary_processes().find(|(_, event)| CONFLICTS.contains(event) || is_lock(*event))
+}
+
+/// On a standby, whether the startup process works.
+pub(super) fn is_replaying() -> bool {
+    const IDLE: [u32; 4] = [
+        WaitEventActivity::WAIT_EVENT_RECOVERY_WAL_STREAM,
+        WaitEventTimeout::WAIT_EVENT_RECOVERY_RETRIEVE_RETRY_INTERVAL,
+        WaitEventTimeout::WAIT_EVENT_RECOVERY_APPLY_DELAY,
+        WaitEventIPC::WAIT_EVENT_RECOVERY_PAUSE,
+    ];
+    conflict().is_none() && !of_auxiliary_processes().any(|(_, event)| IDLE.contains(&event))
 }
 
 /// The processes that are no backends, such as the startup process, with their wait events.

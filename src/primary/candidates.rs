@@ -58,7 +58,7 @@ pub(super) fn choose(
             lsn: status.position.lsn,
             is_running: runs,
             ready_slots: status.ready_slots,
-            unreplayed_bytes: status.unreplayed_bytes,
+            replay_ms: status.replay_ms(),
             leads: node == me,
         }
     };

@@ -11,6 +11,7 @@ use log::Level;
 use super::drain::{Admission, Clients};
 use super::observed::Observed;
 use super::outage::{Cause, ManualFailover, Next, Outage, ServerProbe};
+use super::pace::Pace;
 use super::search::{Replacement, Search, SearchResult};
 use super::site;
 use super::successor::LostPrimary;
@@ -266,6 +267,16 @@ impl Controller {
         (self.clients.admission, self.clients.announcement)
     }
 
+    /// The time of a failover, and the brake for commits.
+    pub fn pace(&self, now: &Observed<'_>) -> Pace {
+        match &self.phase {
+            // The clients wait for the last commits.
+            _ if self.clients.is_draining() => Pace { brake: 0, ..Pace::of(now, None) },
+            Phase::SwitchingOver(switchover) => Pace::of(now, switchover.brake()),
+            _ => Pace::of(now, None),
+        }
+    }
+
     /// Whether new commits have to wait for the end of a switchover.
     pub fn holds_commits(&self) -> bool {
         matches!(&self.phase, Phase::SwitchingOver(switchover) if switchover.holds_commits())
@@ -325,7 +336,9 @@ impl Controller {
             return;
         }
         match &mut self.phase {
-            Phase::SwitchingOver(switchover) => switchover.answered(from, request, &status),
+            Phase::SwitchingOver(switchover) => {
+                switchover.answered(now.now_ns, from, request, &status)
+            }
             Phase::PrimaryMissing(Outage { search: Some(search), .. }) => {
                 search.answered(from, request, status);
             }
@@ -474,7 +487,7 @@ impl Controller {
             && let Some(to) = now.substitute()
         {
             self.may_leave_ns = now.now_ns + LEAVE_EVERY_NS;
-            self.phase = Phase::SwitchingOver(Switchover::start(now, to));
+            self.phase = Phase::SwitchingOver(Switchover::start(now, to).at_any_price());
             let text = format!("this server is being shut down: switching over to node {to}");
             actions.push(Action::Log(Level::Info, text));
         }
@@ -579,7 +592,10 @@ impl Controller {
             is_heard: self.heard_lsn != 0,
             memories: &self.memories,
             still_answers: outage.probe.is_answering()
-                || now.report_of(named.node).impairment == Some(Impairment::WalStalled),
+                || matches!(
+                    now.report_of(named.node).impairment,
+                    Some(Impairment::WalStalled | Impairment::DiskFailed)
+                ),
             refuses_leadership: self.refuses_leadership(),
             manual: outage.manual_failover(now),
         };

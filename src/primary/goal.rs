@@ -26,6 +26,15 @@ pub struct Goal {
 impl Goal {
     /// The rule; `None` for asynchronous replication.
     pub fn update(&mut self, now: &Observed<'_>) -> Option<Rule> {
+        let loss_ms = match now.is_leading_primary() {
+            _ if now.cluster.version < Version::V1_3 => 0,
+            true => now.settings.demand.loss_ms,
+            false => now.cluster.loss_ms(),
+        };
+        self.without_loss(now).map(|rule| rule.with_loss(loss_ms))
+    }
+
+    fn without_loss(&mut self, now: &Observed<'_>) -> Option<Rule> {
         let (members, leads) = (&now.cluster.members, now.is_leading_primary());
         let is_wanted = if leads { now.settings.synchronous } else { now.cluster.synchronous };
         self.standbys.retain(|node| leads && is_wanted && members.contains_key(node));
@@ -87,6 +96,7 @@ pub fn stronger(one: Demand, other: Demand, servers: usize) -> Demand {
         count: std::cmp::max_by_key(one, other, |demand| demanded(*demand, servers)).count,
         is_strict: one.is_strict || other.is_strict,
         spans_zones: one.spans_zones || other.spans_zones,
+        loss_ms: one.loss_ms.min(other.loss_ms),
     }
 }
 
@@ -96,6 +106,8 @@ pub fn shortfall(now: &Observed<'_>) -> Option<&'static str> {
     let demand = now.settings.demand;
     let text = if now.cluster.version < Version::V1_1 && demand != Demand::default() {
         "commits wait for a majority, because any other rule needs all nodes to run pgraft 1.1"
+    } else if now.cluster.version < Version::V1_3 && demand.loss_ms > 0 {
+        "each commit waits for standbys, because max_loss needs all nodes to run pgraft 1.3"
     } else if goal.needed == 0 {
         NO_STANDBY
     } else if goal.standbys.is_empty() {

@@ -30,6 +30,8 @@ pub struct Health {
     interrupted: Option<Primary>,
     /// The interrupted promotion has been given up once, or has begun again.
     is_repeated: bool,
+    /// For how long the disks with the data have failed.
+    without_disks_ms: u32,
     /// The rest of the resignation.
     resigned_ms: u32,
 }
@@ -50,6 +52,12 @@ impl Health {
         self.idle_ms = if has_work { self.idle_ms.saturating_add(ms) } else { 0 };
     }
 
+    /// The disks with the data have worked or failed for this time.
+    pub fn watch_disks(&mut self, ms: u32, have_failed: bool) {
+        self.without_disks_ms =
+            if have_failed { self.without_disks_ms.saturating_add(ms) } else { 0 };
+    }
+
     /// Takes a new observation. Returns what is wrong with the server, and the epoch in which it
     /// resigns.
     pub fn update(&mut self, now: &Observed<'_>) -> (Option<Impairment>, Option<u64>) {
@@ -67,11 +75,21 @@ impl Health {
         let interrupted = self.interrupted.filter(|named| awaits_promotion(now, *named));
         let would_repeat =
             interrupted.is_some() && interrupted == now.primary() && !self.is_repeated;
-        if (is_overdue || would_repeat) && may_resign(now) {
+        let disks = (self.without_disks_ms >= now.settings.stall_timeout_ms).then_some(
+            // Earlier versions know only this failure of a disk.
+            if now.cluster.version < Version::V1_3 {
+                Impairment::WalStalled
+            } else {
+                Impairment::DiskFailed
+            },
+        );
+        let lacks_disks = disks.is_some() && self.suspected.is_some() && self.resigned_ms == 0;
+        if (is_overdue || would_repeat || lacks_disks) && may_resign(now) {
             (self.resigned_ms, self.idle_ms) = (RESIGNATION_MS, 0);
         }
         self.is_repeated |= would_repeat && (now.leads || self.resigned_ms > 0);
-        let impairment = self.stalled.or(interrupted.map(|_| Impairment::PromotionInterrupted));
+        let impairment =
+            self.stalled.or(disks).or(interrupted.map(|_| Impairment::PromotionInterrupted));
         if impairment.is_none() {
             self.resigned_ms = 0;
         }

@@ -42,6 +42,7 @@
 
 mod absent;
 mod candidates;
+mod catch_up;
 mod controller;
 mod decoding;
 mod drain;
@@ -51,6 +52,7 @@ mod health;
 mod observed;
 mod operation;
 mod outage;
+mod pace;
 mod progress;
 mod search;
 mod site;
@@ -59,6 +61,7 @@ mod switchover;
 #[cfg(test)]
 mod tests;
 
+pub use catch_up::IS_CATCHING_UP;
 pub use controller::{Action, Controller, Event};
 pub use decoding::Decoding;
 pub use drain::Admission;
@@ -66,4 +69,5 @@ pub use fence::{Fence, FenceInput, FenceMode, fence};
 pub use health::Health;
 pub use observed::{NodeStatus, Observed, Settings};
 pub use operation::{Operation, Outcome, Started};
+pub use pace::Pace;
 pub use search::Replacement;

@@ -77,7 +77,7 @@ pub struct Settings {
     pub enabled: bool,
     /// `auto_failover_enabled`.
     pub auto_failover: bool,
-    /// Whether `synchronous_mode` is `quorum`.
+    /// Whether `synchronous_mode` is `quorum`, or `max_loss` is set.
     pub synchronous: bool,
     /// What that mode demands.
     pub demand: Demand,
@@ -91,6 +91,8 @@ pub struct Settings {
     pub stall_timeout_ms: u32,
     /// `drain_timeout_ms`.
     pub drain_ms: u32,
+    /// `max_replay_lag`; 0: off.
+    pub max_replay_lag_ms: u32,
 }
 
 /// What this node knows about a node.
@@ -208,6 +210,7 @@ impl Observed<'_> {
             },
             lsn: self.report_of(node).wal_lsn,
             ready_slots: self.report_of(node).slots.ready,
+            replay_ms: self.report_of(node).backlog.ms,
             ..Contender::default()
         });
         NodeId::new(ranking::best(Occasion::Switchover, contenders)?.into())

@@ -9,7 +9,8 @@ use crate::raft::NodeId;
 #[derive(Debug, Default)]
 pub(super) struct Standbys(BTreeMap<NodeId, Progress>);
 
-/// A standby keeps up while it receives within `stall_timeout_ms` what the primary has written.
+/// A standby keeps up while it receives what the primary has written within `stall_timeout_ms`, or
+/// within `max_loss`.
 #[derive(Debug)]
 struct Progress {
     awaited_lsn: u64,
@@ -29,7 +30,8 @@ impl Standbys {
         // A standby counts as current at first, unless commits waited for no standby before.
         let was_alone = now.cluster.rule.as_ref().is_some_and(|rule| rule.needed == 0);
         let progress = self.0.entry(node).or_insert_with(|| from_now(!was_alone));
-        let limit_ns = u64::from(now.settings.stall_timeout_ms) * 1_000_000;
+        let limit_ms = now.settings.stall_timeout_ms.max(now.settings.demand.loss_ms);
+        let limit_ns = u64::from(limit_ms) * 1_000_000;
         let is_late = now.now_ns >= progress.since_ns + limit_ns;
         if now.streams(node) && report.wal_lsn >= progress.awaited_lsn {
             *progress = from_now(!is_late);

@@ -152,7 +152,7 @@ impl Search {
                 epoch: now.cluster.epoch(),
                 pause_replication: (synchronous && !bugs::on(Bug::ReplicationNotPaused))
                     || (lost.must_stop_sending(&asked) && !patience_is_over),
-                source: None,
+                ..WalStatusRequest::default()
             };
             let is_known = |node: &NodeId| {
                 let answer = self.answers.get(node);

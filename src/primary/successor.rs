@@ -11,15 +11,18 @@ use super::candidates::{Choice, blocker, choose, diverged, shows_all_commits};
 use super::controller::Action;
 use super::observed::Observed;
 use super::outage::ManualFailover;
+use super::pace::merit;
 use super::search::{PATIENCE_NS, Replacement};
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Impairment, NoPrimary, PgRole, Version, WalPosition, WalPositions, WalStatus,
+    Backlog, Impairment, NoPrimary, PgRole, Version, WalPosition, WalPositions, WalStatus,
 };
 use crate::raft::NodeId;
 
 /// A candidate that fetches no WAL from another standby for so long does without it, if it may.
 const FETCH_NS_MAX: u64 = 2_000_000_000;
+/// A generous time for the connection to that standby.
+const FETCH_MS: u32 = 400;
 
 /// What the leader knows about the lost primary.
 pub(super) struct LostPrimary<'a> {
@@ -39,7 +42,7 @@ pub(super) struct LostPrimary<'a> {
     pub(super) manual: Option<ManualFailover>,
 }
 
-/// A candidate fetches the WAL of a standby that has more and must not be promoted.
+/// A candidate fetches the WAL of a standby that has more, and is slow or must not be promoted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fetch {
     pub(super) node: NodeId,
@@ -139,8 +142,9 @@ impl LostPrimary<'_> {
     ) -> Result<Choice, NoPrimary> {
         let (now, cluster) = (self.now, self.now.cluster);
         let impairment = |node: NodeId| now.report_of(node).impairment;
-        for must_be_healthy in [true, false] {
+        for (must_be_quick, must_be_healthy) in [(true, true), (false, true), (false, false)] {
             let mut able = answers.clone();
+            able.retain(|node, _| !must_be_quick || !self.is_slow(*node, answers));
             able.retain(|node, _| self.may_choose(*node) && !now.has_resigned(*node));
             able.retain(|node, _| !must_be_healthy || impairment(*node).is_none());
             let Ok(Choice { node, .. }) = choose(cluster, &able, now.node) else { continue };
@@ -151,6 +155,7 @@ impl LostPrimary<'_> {
                 able.contains_key(other) || order.is_some_and(Ordering::is_le)
             });
             let may_lack = match cluster.synchronous {
+                _ if must_be_quick => false,
                 true => self.is_covered(&contained) || bugs::on(Bug::ImpairedWalIgnored),
                 false => {
                     let is_usable = self.may_choose(foremost)
@@ -171,8 +176,21 @@ impl LostPrimary<'_> {
         })
     }
 
-    /// Has `node` fetch the WAL of `source`, if that has more and is no candidate. Fails while it
-    /// makes progress.
+    /// Whether an equally good standby could fetch the WAL of `node` and still be ready earlier.
+    fn is_slow(&self, node: NodeId, answers: &BTreeMap<NodeId, WalStatus>) -> bool {
+        let (now, own) = (self.now, &answers[&node]);
+        answers.iter().any(|(&other, status)| {
+            let lacks = own.position.lsn.saturating_sub(status.position.lsn);
+            let ms = Backlog::of(lacks, Backlog::USUAL_SPEED / 2).ms.saturating_add(FETCH_MS);
+            (now.is_candidate(other) && now.report_of(other).impairment.is_none())
+                && blocker(now.cluster, status).is_none()
+                && merit(now, other) >= merit(now, node)
+                && ms.saturating_add(status.replay_ms()) < own.replay_ms()
+        })
+    }
+
+    /// Has `node` fetch the WAL of `source`, if that has more and is slow or no candidate. Fails
+    /// while it makes progress.
     fn fetch(
         &self,
         node: NodeId,
@@ -181,7 +199,7 @@ impl LostPrimary<'_> {
         fetch: &mut Option<Fetch>,
     ) -> Result<(), NoPrimary> {
         let (has, wanted) = (&answers[&node], &answers[&source]);
-        let can_fetch = !self.may_choose(source)
+        let can_fetch = (!self.may_choose(source) || self.is_slow(source, answers))
             && self.now.common_version >= Version::V1_1
             && [has, wanted].iter().all(|status| status.pg_role == Some(PgRole::Standby))
             && has.position.compare(&wanted.position) == Some(Ordering::Less);

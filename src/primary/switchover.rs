@@ -10,7 +10,7 @@
 //!    that wait continue.
 //!
 //! Before step 1, the next primary gets some seconds to synchronize failover slots that it lacks.
-//! Then it has to receive a new WAL record, so that no client waits for a standby that hangs.
+//! Then it catches up with the WAL that exists (`catch_up`).
 //! If commits wait for more standbys than the next primary, the others pause only after step 2.
 
 use std::collections::BTreeMap;
@@ -18,9 +18,11 @@ use std::collections::BTreeMap;
 use log::Level;
 
 use super::candidates::next_timeline;
+use super::catch_up::{CatchUp, Next};
 use super::controller::{Action, name};
 use super::drain::Clients;
 use super::observed::Observed;
+use super::pace;
 use super::search::cannot_acknowledge;
 use crate::bugs::{self, Bug};
 use crate::cluster::{PgRole, WalStatus, WalStatusRequest};
@@ -39,8 +41,8 @@ const ANSWER_NS_MAX: u64 = 1_000_000_000;
 
 /// The time for failover slots, half of the default of `pgraft.command_timeout`.
 const SLOTS_NS_MAX: u64 = 5_000_000_000;
-/// The time for the new WAL record. Both together are shorter than that timeout.
-const PROBE_NS_MAX: u64 = 4_000_000_000;
+/// The further time for catching up. The rest of that timeout is for the clients.
+const CATCH_UP_NS: u64 = 2_000_000_000;
 
 /// A switchover in progress.
 #[derive(Debug)]
@@ -51,6 +53,9 @@ pub(super) struct Switchover {
     timeline: u32,
     until_ns: u64,
     step: Step,
+    catch_up: CatchUp,
+    /// Whether it takes place even if commits have to wait for long.
+    is_needed: bool,
     round: u64,
     requested_ns: u64,
     /// The number of the last request for a flush. The answer to an earlier one may lack commits.
@@ -66,8 +71,8 @@ pub(super) struct Switchover {
 enum Step {
     /// The next primary synchronizes failover slots. Commits go on.
     AwaitingSlots,
-    /// The next primary receives a new record, which ends at `lsn`. Commits go on.
-    Probing { lsn: Option<u64>, is_received: bool },
+    /// The next primary catches up. Commits go on.
+    Probing,
     /// The other standbys pause replication. Commits go on.
     PausingOthers,
     /// The transactions of clients end. Commits go on.
@@ -89,6 +94,8 @@ impl Switchover {
             timeline: now.own_report().timeline,
             until_ns: now.now_ns + SLOTS_NS_MAX,
             step: Step::AwaitingSlots,
+            catch_up: CatchUp::default(),
+            is_needed: false,
             round: 0,
             requested_ns: 0,
             flush: 0,
@@ -96,6 +103,35 @@ impl Switchover {
             pause_requested_ns: 0,
             others_until_ns: 0,
         }
+    }
+
+    /// The same switchover, for a primary that cannot stay.
+    pub(super) fn at_any_price(self) -> Switchover {
+        Switchover { is_needed: true, ..self }
+    }
+
+    /// The speed of commits at which the next primary catches up.
+    pub(super) fn brake(&self) -> Option<u64> {
+        self.catch_up.brake.filter(|_| !self.holds_commits())
+    }
+
+    /// Continues to let the next primary catch up.
+    fn probe(&mut self, now: &Observed<'_>, actions: &mut Vec<Action>) -> Result<(), String> {
+        match self.catch_up.next(now, self.to) {
+            Next::Done => self.begin(now),
+            Next::Behind(_) if self.is_needed => self.begin(now),
+            Next::Behind(why) | Next::Failed(why) => return Err(why),
+            Next::Probe => self.request_flush(now, actions),
+            Next::Ask if now.now_ns >= self.requested_ns + REQUEST_EVERY_NS => {
+                self.requested_ns = now.now_ns;
+                let request = self.request(now, false);
+                let others = pace::confirmers(now, self.to).into_iter();
+                let nodes = others.filter(|it| now.report_of(*it).backlog.ms > 0).chain([self.to]);
+                actions.extend(nodes.map(|node| Action::RequestWalStatus(node, request)));
+            }
+            Next::Ask | Next::Wait => {}
+        }
+        Ok(())
     }
 
     /// Goes to step 1.
@@ -128,7 +164,7 @@ impl Switchover {
     pub(super) fn holds_commits(&self) -> bool {
         !matches!(
             self.step,
-            Step::AwaitingSlots | Step::Probing { .. } | Step::PausingOthers | Step::Draining
+            Step::AwaitingSlots | Step::Probing | Step::PausingOthers | Step::Draining
         )
     }
 
@@ -141,7 +177,7 @@ impl Switchover {
     pub(super) fn flushed(&mut self, request: u64, lsn: u64) {
         match &mut self.step {
             _ if request != self.flush => {}
-            Step::Probing { lsn: end, .. } => *end = Some(lsn),
+            Step::Probing => self.catch_up.flushed(lsn),
             Step::Flushing => self.step = Step::CatchingUp { lsn, received: None },
             _ => {}
         }
@@ -156,6 +192,7 @@ impl Switchover {
 
     pub(super) fn answered(
         &mut self,
+        now_ns: u64,
         from: NodeId,
         request: &WalStatusRequest,
         status: &WalStatus,
@@ -172,7 +209,7 @@ impl Switchover {
         if from == self.to && request.round <= self.round && follows && status.blocker.is_empty() {
             let end = status.position.lsn;
             match &mut self.step {
-                Step::Probing { lsn: Some(lsn), is_received } => *is_received = end >= *lsn,
+                Step::Probing => self.catch_up.answered(now_ns, status),
                 Step::CatchingUp { received, .. } => *received = Some(end),
                 _ => {}
             }
@@ -206,23 +243,20 @@ impl Switchover {
                     format!("node {} lacks failover slots, which the switchover loses", self.to);
                 actions.push(Action::Log(Level::Warn, text));
             }
-            self.step = Step::Probing { lsn: None, is_received: false };
-            self.until_ns = now.now_ns + PROBE_NS_MAX;
+            self.step = Step::Probing;
+            self.catch_up = CatchUp::start(now.now_ns, self.until_ns + CATCH_UP_NS);
             self.request_flush(now, actions);
         }
-        if matches!(self.step, Step::Probing { is_received: true, .. }) {
-            self.begin(now);
-        }
-        if now.now_ns >= self.until_ns {
+        if matches!(self.step, Step::Probing) {
+            self.probe(now, actions)?;
+        } else if now.now_ns >= self.until_ns {
             return Err(match self.step {
                 Step::AwaitingSlots
                 | Step::PausingOthers
                 | Step::Draining
                 | Step::WaitingForCommits => "commits in progress did not end in time".to_owned(),
-                Step::Probing { lsn: None, .. } | Step::Flushing => {
-                    "WAL was not flushed in time".to_owned()
-                }
-                Step::Probing { .. } | Step::CatchingUp { .. } | Step::Naming { .. } => {
+                Step::Flushing => "WAL was not flushed in time".to_owned(),
+                Step::Probing | Step::CatchingUp { .. } | Step::Naming { .. } => {
                     format!("node {} did not receive all WAL in time", self.to)
                 }
             });
@@ -255,9 +289,7 @@ impl Switchover {
                 let text = format!("node {} has all WAL and becomes the primary", self.to);
                 actions.push(Action::Log(Level::Info, text));
             }
-            Step::Probing { lsn: Some(_), .. } | Step::CatchingUp { .. }
-                if now.now_ns >= self.requested_ns + REQUEST_EVERY_NS =>
-            {
+            Step::CatchingUp { .. } if now.now_ns >= self.requested_ns + REQUEST_EVERY_NS => {
                 self.requested_ns = now.now_ns;
                 let request = self.request(now, false);
                 actions.push(Action::RequestWalStatus(self.to, request));
@@ -293,6 +325,7 @@ impl Switchover {
             epoch,
             pause_replication,
             source: None,
+            hurries: !pause_replication,
         }
     }
 

@@ -114,12 +114,14 @@ pub enum DesiredRole {
 }
 
 /// The content of `synchronous_standby_names`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SynchronousStandbys {
     /// How many of `standbys` a commit waits for; with 0 it waits for none.
     pub needed: u32,
     /// The standbys that count.
     pub standbys: BTreeSet<NodeId>,
-    /// Increases with every change of the other two fields. Reports refer to it.
+    /// [`crate::cluster::Rule::loss_ms`]
+    pub loss_ms: u32,
+    /// Increases with every change of the other fields. Reports refer to it.
     pub version: u64,
 }

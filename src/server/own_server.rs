@@ -230,10 +230,10 @@ impl OwnServer {
         if now.proposing || !may_change || known.is_some_and(|known| known.are_those_of(goal)) {
             return None;
         }
-        let Rule { standbys, needed } = goal.cloned().unwrap_or_default();
+        let Rule { standbys, needed, loss_ms } = goal.cloned().unwrap_or_default();
         let changes = u64::from(known.is_none() || !bugs::on(Bug::NamesOfOtherMode));
         let version = known.map_or(0, |known| known.version) + changes;
-        Some(SynchronousStandbys { needed, standbys, version })
+        Some(SynchronousStandbys { needed, standbys, loss_ms, version })
     }
 
     /// Whether this version of the synchronous standbys is the goal, and implies what the log says.
@@ -253,7 +253,8 @@ impl OwnServer {
 impl SynchronousStandbys {
     fn are_those_of(&self, goal: Option<&Rule>) -> bool {
         goal.map_or(self.needed == 0, |goal| {
-            self.needed == goal.needed && self.standbys == goal.standbys
+            (self.needed, self.loss_ms) == (goal.needed, goal.loss_ms)
+                && self.standbys == goal.standbys
         })
     }
 }

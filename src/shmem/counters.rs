@@ -73,6 +73,8 @@ pub enum Counter {
     CommitNs = 54,
     /// When this node's certificate expires, in seconds since 1970; 0 never. Can fall.
     CertificateNotAfter = 55,
+    /// The time for which the brake has held commits, in nanoseconds.
+    BrakeNs = 56,
 }
 
 /// A histogram of durations: a counter for each range.

@@ -16,7 +16,7 @@ use super::view::{
 };
 use crate::cluster::Version;
 use crate::numbered::Numbered;
-use crate::primary::Admission;
+use crate::primary::{Admission, Pace};
 use crate::sys;
 
 /// The first eight bytes.
@@ -127,6 +127,11 @@ pub struct StatusPage {
     /// Counts the calls of `publish`. Readers wait for it as a futex.
     changes: AtomicU32,
     was_announced: AtomicU32,
+    /// Valid by itself.
+    brake: AtomicU64,
+    failover_ms: AtomicU32,
+    max_loss_ms: AtomicU32,
+    replay_ms: [AtomicU32; MEMBERS_MAX],
 }
 
 /// The offset of each field.
@@ -245,6 +250,10 @@ impl StatusPage {
             self.problems.set(&view.problems);
             self.site.set(&view.site);
             self.epoch.set(&view.epoch);
+            self.brake.set(&view.pace.brake);
+            self.failover_ms.set(&view.pace.failover_ms);
+            self.max_loss_ms.set(&view.max_loss_ms);
+            self.replay_ms.iter().zip(&view.replay_ms).for_each(|(cell, value)| cell.set(value));
             self.leaving.set(&view.leaving);
             self.was_announced.set(&view.was_announced);
             self.pgraft_settings.set(&view.pgraft_settings);
@@ -260,6 +269,12 @@ impl StatusPage {
     #[inline]
     pub fn admission(&self) -> Admission {
         Admission::from_code(self.admission.load(Ordering::SeqCst)).unwrap_or_default()
+    }
+
+    /// [`Pace::brake`]. Check `is_fresh` before you wait.
+    #[inline]
+    pub fn brake(&self) -> u64 {
+        self.brake.load(Ordering::Relaxed)
     }
 
     /// A number that each `publish` changes.
@@ -326,6 +341,9 @@ impl StatusPage {
                 leaving: self.leaving.get(),
                 was_announced: self.was_announced.get(),
                 admission: self.admission(),
+                pace: Pace { failover_ms: self.failover_ms.get(), brake: self.brake() },
+                max_loss_ms: self.max_loss_ms.get(),
+                replay_ms: self.replay_ms.iter().take(standings as usize).map(Cell::get).collect(),
                 pgraft_settings: self.pgraft_settings.get(),
                 settings_changed_at: self.settings_changed_at.get(),
                 ..View::default()

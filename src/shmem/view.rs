@@ -10,7 +10,7 @@ use crate::cluster::{
     Impairment, PgRole, Problems, Roles, Runner, SettingValues, Site, Source, Version,
 };
 use crate::numbered::numbered;
-use crate::primary::Admission;
+use crate::primary::{Admission, Pace};
 use crate::raft::NodeId;
 use crate::security::Proof;
 
@@ -154,6 +154,12 @@ pub struct View {
     pub was_announced: bool,
     /// What happens to transactions that begin on this server.
     pub admission: Admission,
+    /// On the primary, the time of a failover and the brake.
+    pub pace: Pace,
+    /// The time of the last commits for which `standbys_needed` does not hold.
+    pub max_loss_ms: u32,
+    /// For each of `standings`, the time that a standby needs for the WAL that it has received.
+    pub replay_ms: Vec<u32>,
 }
 
 impl View {
@@ -165,6 +171,12 @@ impl View {
     /// The number of the member's logical failover slots that a promotion keeps.
     pub fn ready_slots(&self, id: u32) -> u32 {
         self.presence(id).map_or(0, |presence| presence.ready_slots)
+    }
+
+    /// The time for which a promotion of the member would replay WAL.
+    pub fn replay_ms_of(&self, id: u32) -> u32 {
+        let mut all = self.standings.iter().zip(&self.replay_ms);
+        all.find(|(standing, _)| standing.id == id).map_or(0, |(_, ms)| *ms)
     }
 
     /// Whether the member is a witness.
@@ -180,7 +192,8 @@ impl View {
     /// Whether the log promises that this standby has every commit, and not just one of a group.
     pub fn has_every_commit(&self, id: u32) -> bool {
         let synchronous = || self.standings.iter().filter(|standing| standing.is_synchronous);
-        self.standbys_needed == Some(synchronous().count() as u64)
+        self.max_loss_ms == 0
+            && self.standbys_needed == Some(synchronous().count() as u64)
             && synchronous().any(|standing| standing.id == id)
     }
 }

@@ -29,7 +29,7 @@ structs! {
     };
     Members { 0 };
     Roles { priority, synchronous, load_balance, zone: valid_zone, delay_ms, source };
-    Rule { standbys, needed };
+    Rule { standbys, needed, loss_ms since V1_3 };
     Primary { node, epoch: valid_epoch, timeline };
     Switch { timeline, ends };
     Timeline { epoch, fork };
@@ -261,6 +261,7 @@ fn make_valid(state: &mut ClusterState) {
     if state.version < Version::V1_3 {
         (state.settings.trial, state.settings.rejection) = (None, None);
         state.awaits_primary = false;
+        state.rule.iter_mut().for_each(|rule| rule.loss_ms = 0);
     }
     state.rule.take_if(|_| state.version < Version::V1_1);
 }
@@ -324,6 +325,7 @@ fn take_version(bytes: &[u8], latest: Version) -> Result<(Version, &[u8]), Decod
 pub fn encode_command(command: &Command, cluster: Version) -> Vec<u8> {
     // All later builds must be able to read which version the cluster needs.
     let version = match command {
+        Command::SetRule { rule } if rule.loss_ms > 0 => Version::V1_3,
         Command::SetVersion { .. } | Command::SetRule { .. } | Command::SetRoles { .. } => {
             Version::V1_1
         }

@@ -9,9 +9,9 @@ use super::codec::{Reader, Wire, Writer, rule};
 use super::layout::{enums, structs};
 use super::testing::Sample;
 use crate::cluster::{
-    Address, Answer, Claim, Demand, Impairment, LeaderRequest, NoPrimary, PgRole, Problems, Runner,
-    ServerMessage, ServerReport, SlotPosition, SlotReport, Uuid, Version, WalPositions, WalStatus,
-    WalStatusRequest,
+    Address, Answer, Backlog, Claim, Demand, Impairment, LeaderRequest, NoPrimary, PgRole,
+    Problems, Runner, ServerMessage, ServerReport, SlotPosition, SlotReport, Uuid, Version,
+    WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::raft::{Entry, LogIndex, MEMBERS_MAX, Message, NodeId};
 use crate::random::Random;
@@ -170,7 +170,7 @@ pub enum Packet {
         no_primary: String,
         /// The last log entry that the sender has applied.
         applied: LogIndex,
-        /// Whether `synchronous_mode` is `quorum` in the sender's configuration.
+        /// Whether the sender's configuration has `synchronous_mode = quorum` or `max_loss`.
         synchronous: Option<bool>,
         /// What that mode demands there.
         demand: Demand,
@@ -244,20 +244,23 @@ structs! {
         names_in_force, names_confirmed, at_end_of_wal since V1_1, impairment since V1_1,
         resigns_in since V1_1, is_delayed since V1_1, slots since V1_2,
         other_generation since V1_2, unawaited_lsn since V1_3, stop_lsn since V1_3,
-        leaving since V1_3, followers since V1_3,
+        leaving since V1_3, followers since V1_3, backlog since V1_3,
     };
+    Backlog { ms, speed };
     WalPositions {
         epoch, primary_lsn, primary_unawaited_lsn, primary_stop_lsn, own_timeline, own_lsn,
         own_stop, is_incomplete,
     };
     SlotPosition { name: valid_name, confirmed_lsn, started_on };
     SlotReport { ready, names, can_synchronize, is_managed, progress, kept_lsn };
-    WalStatusRequest { term, round, epoch, pause_replication, source since V1_1 };
+    WalStatusRequest {
+        term, round, epoch, pause_replication, source since V1_1, hurries since V1_3,
+    };
     Problems { no_primary, of_node, of_server };
-    Demand { count, is_strict, spans_zones };
+    Demand { count, is_strict, spans_zones, loss_ms since V1_3 };
     WalStatus {
         pg_role, position, system_identifier, receiving, replication_paused, unreplayed_bytes,
-        blocker: valid_name, primary_lsn, ready_slots since V1_2,
+        blocker: valid_name, primary_lsn, ready_slots since V1_2, backlog since V1_3,
     };
 }
 
@@ -341,6 +344,7 @@ enums! {
         6 = SettingsTooLow,
         7 = RefusesClients,
         8 = CannotReload,
+        9 = DiskFailed since V1_3,
     };
 }
 

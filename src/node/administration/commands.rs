@@ -190,6 +190,8 @@ impl<E: Effects> Operator<'_, E> {
             return refused(failure);
         }
         let shared_key = changes.keys().find(|name| SHARED_KEYS.contains(&name.as_str()));
+        let mut new_keys = ["drain_timeout_ms", "max_loss", "max_replay_lag"].into_iter();
+        let new_key = new_keys.find(|key| changes.contains_key(*key));
         let checked = match (cluster.settings.changed(node, changes), node.and(shared_key)) {
             (_, Some(key)) => Err(format!("\"{key}\" must be the same on all nodes")),
             _ if cluster.version < Version::V1_3
@@ -197,8 +199,10 @@ impl<E: Effects> Operator<'_, E> {
             {
                 Err("pg_hba and pg_ident need all nodes to run pgraft 1.3".to_owned())
             }
-            _ if cluster.version < Version::V1_3 && changes.contains_key("drain_timeout_ms") => {
-                Err("drain_timeout_ms needs all nodes to run pgraft 1.3".to_owned())
+            _ if cluster.version < Version::V1_3
+                && let Some(key) = new_key =>
+            {
+                Err(format!("{key} needs all nodes to run pgraft 1.3"))
             }
             (None, _) => Err(format!("a cluster can have at most {SETTINGS_MAX} settings")),
             (Some(new), _) => self.cx.file.check_shared(&new.pgraft()),
@@ -257,7 +261,7 @@ impl<E: Effects> Operator<'_, E> {
         let first = match node {
             // Until its standbys have confirmed them, only the new primary is known to have the
             // commits of the other site.
-            Some(_) => (cx.config.synchronous && !cx.cluster.synchronous)
+            Some(_) => (cx.config.needs_standbys() && !cx.cluster.synchronous)
                 .then(|| Command::SetRule { rule: Rule::default() }),
             None => (!site.follows() && timeline > cx.cluster.last_timeline())
                 .then_some(Command::ReserveTimelines { last: timeline }),

@@ -21,7 +21,7 @@ use crate::cluster::{
 use crate::primary::goal::{self, Goal};
 use crate::primary::{
     Action, Admission, Controller, Event, FenceInput, Health, NodeStatus, Observed, Operation,
-    Outcome, Replacement, Settings, Started, fence,
+    Outcome, Pace, Replacement, Settings, Started, fence,
 };
 use crate::raft::{EntryId, LogIndex, NodeId, ProposeError, RoleKind, Term};
 use crate::server::reconciler::Blocker;
@@ -66,6 +66,7 @@ pub struct Failover {
     shown: Option<(Fence, u32)>,
     /// What ramd has last said of its followers, and when.
     followers: (Option<u32>, u64),
+    pub(super) pace: Pace,
 }
 
 impl Failover {
@@ -84,6 +85,7 @@ impl Failover {
             opened: None,
             shown: None,
             followers: (None, 0),
+            pace: Pace::default(),
         }
     }
 
@@ -167,6 +169,8 @@ impl Failover {
         }
         let desired =
             if cx.removed { self.own_server.leave(&now) } else { self.own_server.update(&now) };
+        let pace = self.controller.pace(&now);
+        cx.status_changed |= std::mem::replace(&mut self.pace, pace) != pace;
         if let Some(desired) = desired {
             cx.fx.to_main(ToMain::DesiredState(Box::new(desired)));
         }
@@ -176,6 +180,7 @@ impl Failover {
     /// So many milliseconds have passed.
     pub(super) fn on_time<E: Effects>(&mut self, cx: &Context<E>, ms: u32) {
         self.health.tick(ms, || cx.fx.waits_for_wal());
+        self.health.watch_disks(ms, cx.fx.have_disks_failed());
     }
 
     fn step<E: Effects>(&mut self, cx: &mut Context<E>, event: Event) {
@@ -248,6 +253,7 @@ impl Failover {
                 crash_recovery_timeout_ms: config.crash_recovery_timeout_ms,
                 stall_timeout_ms: config.stall_timeout_ms,
                 drain_ms: config.drain_timeout_ms,
+                max_replay_lag_ms: config.max_replay_lag_ms,
             },
             cluster: &cx.cluster,
             is_up_to_date: cx.cluster.applied == cx.raft.commit(),
@@ -510,6 +516,11 @@ impl Failover {
         address: Address,
         answer: Ping,
     ) {
+        // After a network failure, TCP may take a second to repeat a packet on the old connection.
+        let primary = cx.cluster.primary.and_then(|it| cx.peers.route(it.node)).cloned();
+        if let Some(route) = primary.filter(|_| answer == Ping::Accept && leader_is_silent(cx)) {
+            cx.fx.retry_now(&route);
+        }
         self.step(cx, Event::Probed { address, answer });
     }
 
@@ -549,7 +560,7 @@ impl Failover {
             no_primary: self.controller.no_primary(),
             reason: self.controller.reason().filter(is_known).cloned(),
             applied: cx.cluster.applied,
-            synchronous: Some(cx.config.synchronous),
+            synchronous: Some(cx.config.needs_standbys()),
             demand: cx.config.demand(&cx.cluster.members),
             primary_wal: self.controller.primary_wal(),
         }
@@ -569,9 +580,15 @@ impl Failover {
             ) => String::new(),
             Some(impairment) => format!("this server is impaired: {}", impairment.name()),
         };
-        let is_early = cx.is_leading_primary() && cx.config.synchronous && !cx.cluster.synchronous;
-        let mode = match member_with_quorum(cx).filter(|_| !cx.config.synchronous) {
+        let is_early = cx.is_leading_primary()
+            && cx.config.needs_standbys()
+            && (!cx.cluster.synchronous || (cx.config.synchronous && cx.cluster.loss_ms() > 0));
+        let mode = match member_with_quorum(cx).filter(|_| !cx.config.needs_standbys()) {
+            _ if is_early && !cx.config.synchronous => "max_loss is not in force yet".to_owned(),
             _ if is_early => "synchronous_mode = quorum is not in force yet".to_owned(),
+            Some(node) if cx.is_leading_primary() && cx.cluster.loss_ms() > 0 => {
+                format!("max_loss is off on this node, but stays in force because of node {node}")
+            }
             Some(node) if cx.is_leading_primary() => format!(
                 "synchronous_mode is off on this node, but not on node {node}: commits wait for a \
                  majority until it is off on all nodes"
@@ -656,7 +673,7 @@ impl Failover {
 /// Whether commits are to wait for standbys. The configuration of one node begins that, but does
 /// not end it: the next primary may have another one.
 fn wants_quorum<E: Effects>(cx: &Context<E>) -> bool {
-    cx.config.synchronous || member_with_quorum(cx).is_some()
+    cx.config.needs_standbys() || member_with_quorum(cx).is_some()
 }
 
 /// The strongest demand among this node and the connected members with `synchronous_mode = quorum`.
@@ -664,7 +681,7 @@ fn demand<E: Effects>(cx: &Context<E>) -> Demand {
     let members = &cx.cluster.members;
     let peers = members.keys().filter_map(|node| cx.peers.get(*node));
     let others = peers.filter(|peer| peer.synchronous == Some(true)).map(|peer| peer.demand);
-    let all = others.chain(cx.config.synchronous.then(|| cx.config.demand(members)));
+    let all = others.chain(cx.config.needs_standbys().then(|| cx.config.demand(members)));
     all.reduce(|one, other| goal::stronger(one, other, members.voting_servers().count()))
         .unwrap_or_default()
 }

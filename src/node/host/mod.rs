@@ -3,6 +3,7 @@
 
 pub mod certificate_expiry;
 pub mod directory;
+pub mod disks;
 pub mod endpoint;
 pub mod local;
 pub mod logger;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, TrySendError};
 
+use super::disks::Disks;
 use super::local::FIRST_TOKEN;
 use super::logger;
 use super::spawn::Threads;
@@ -28,8 +29,9 @@ use crate::{queue, sys};
 /// Messages that wait for the main thread. It takes all of them at each wake-up, so a full queue
 /// means that it hangs.
 pub const TO_MAIN_MAX: usize = 1024;
-/// The time limit of a probe. A PostgreSQL server that does not hang answers in a millisecond.
-const PROBE_MAX: Duration = Duration::from_millis(500);
+/// The time limit of a probe. A PostgreSQL server that does not hang answers in a millisecond. The
+/// first probe begins after half an election timeout, and by default ends just after the whole.
+const PROBE_MAX: Duration = Duration::from_millis(520);
 /// How long a thread waits for the main thread if its queue is full.
 const TO_MAIN_WAIT: Duration = Duration::from_millis(100);
 
@@ -84,6 +86,8 @@ pub struct Real {
     pub waits_for_wal: fn() -> bool,
     /// See [`Effects::is_drained`].
     pub is_drained: fn() -> bool,
+    /// The state of the disks with the server's data.
+    pub disks: Arc<Disks>,
     /// The main thread.
     pub main: MainQueue,
     /// Starts the threads that write snapshots and probe servers.
@@ -300,6 +304,10 @@ impl Effects for Real {
 
     fn waits_for_wal(&self) -> bool {
         (self.waits_for_wal)()
+    }
+
+    fn have_disks_failed(&self) -> bool {
+        self.disks.have_failed()
     }
 
     fn probe(&mut self, address: &Address) {

@@ -48,6 +48,7 @@ impl Serverless {
             lock,
             copy: Default::default(),
             pg_port: 0,
+            data_directory: None,
             pages: Pages { in_postgres: page, sysv: None },
             stop_detector: &STOP_DETECTOR,
             waits_for_wal: || false,

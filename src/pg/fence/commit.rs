@@ -12,7 +12,7 @@ use crate::pg::shared;
 use crate::shmem::{StatusPage, Verdict};
 
 use super::standbys::{self, Record};
-use super::{lost_lease, wait};
+use super::{brake, lost_lease, wait};
 
 /// Whether the status page counts a commit of this process.
 static COUNTED_IN: AtomicBool = AtomicBool::new(false);
@@ -32,6 +32,7 @@ pub(super) fn is_under_way() -> bool {
 pub(super) fn begin() {
     // The commit may have passed before other callbacks, or before COMMIT PREPARED.
     let Some(shared) = shared::get().filter(|_| !is_under_way()) else { return };
+    brake::before_commit(shared.page());
     match check(shared.page()) {
         Verdict::Pass { from_ns, until_ns } => pass(from_ns, until_ns),
         verdict => wait::wait_to_pass(shared, verdict),
@@ -51,6 +52,7 @@ pub(super) fn pass(from_ns: u64, until_ns: u64) {
     FROM_NS.store(from_ns, Ordering::Relaxed);
     UNTIL_NS.store(until_ns, Ordering::Relaxed);
     lost_lease::watch();
+    standbys::skip_own_wait();
 }
 
 /// Records that the commit passes because `pgraft.fence` is off.
@@ -63,6 +65,7 @@ pub(super) fn end() {
     if COUNTED_IN.swap(false, Ordering::Relaxed)
         && let Some(shared) = shared::get()
     {
+        standbys::restore_own_wait();
         lost_lease::unwatch();
         shared.page().count_out();
     }

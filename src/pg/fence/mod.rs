@@ -18,6 +18,7 @@
 //! pgraft, in its own callback.
 //!
 //! - `admission` — transactions that begin during a switchover, and sessions after it
+//! - `brake` — slower commits while standbys are behind
 //! - `commit` — the commit that this process executes
 //! - `lost_lease` — the end of a wait for standbys on a primary that is cut off
 //! - `wait` — the wait of a commit that may not pass yet
@@ -31,6 +32,7 @@
 //! - `label` — the file that keeps the server from starting without pgraft
 
 mod admission;
+mod brake;
 mod commit;
 mod foreign;
 mod label;
@@ -93,6 +95,7 @@ unsafe extern "C-unwind" fn on_event(event: pg_sys::XactEvent::Type, _arg: *mut 
         admission::after_transaction(event == XACT_EVENT_ABORT);
     }
     if event == XACT_EVENT_ABORT {
+        brake::end_wait();
         session::after_abort();
     }
 }

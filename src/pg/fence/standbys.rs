@@ -7,9 +7,11 @@
 //! PostgreSQL has no hook in its own wait, so this one begins after the commit: other sessions
 //! already see the transaction, as after a canceled wait. Its locks are still held, and its client
 //! has no answer yet.
+//!
+//! With `max_loss`, this is the only wait, and it also ends while the standbys are recent enough.
 
 use std::ffi::c_int;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicI32, Ordering};
 
 use pgrx::pg_sys;
 use pgrx::pg_sys::BackendType::B_AUTOVAC_WORKER;
@@ -34,6 +36,36 @@ pub(super) enum Record {
     Prepare,
 }
 
+/// `synchronous_commit` while `skip_own_wait` has replaced it; otherwise negative.
+static REPLACED: AtomicI32 = AtomicI32::new(-1);
+
+/// Keeps PostgreSQL from waiting for the commit that begins, if `max_loss` is in force.
+#[inline]
+pub(super) fn skip_own_wait() {
+    if shared::worker_area().allows_loss()
+        && matches!(requested(Record::Commit), Some(Reached::Written | Reached::Flushed))
+    {
+        // SAFETY: a variable of this process. Nothing changes a setting before the commit ends.
+        unsafe {
+            REPLACED.store(pg_sys::synchronous_commit, Ordering::Relaxed);
+            pg_sys::synchronous_commit =
+                pg_sys::SyncCommitLevel::SYNCHRONOUS_COMMIT_LOCAL_FLUSH as i32;
+        }
+    }
+}
+
+/// Undoes that, and returns whether it was done.
+#[inline]
+pub(super) fn restore_own_wait() -> bool {
+    let level = REPLACED.load(Ordering::Relaxed);
+    if level >= 0 {
+        REPLACED.store(-1, Ordering::Relaxed);
+        // SAFETY: as above.
+        unsafe { pg_sys::synchronous_commit = level };
+    }
+    level >= 0
+}
+
 /// Waits until enough standbys have the record. Also returns if another node may lead, or if the
 /// session ends. Must not raise.
 pub(super) fn wait(page: &StatusPage, record: Record) {
@@ -43,7 +75,7 @@ pub(super) fn wait(page: &StatusPage, record: Record) {
         // PostgreSQL does not publish the end of this record.
         Record::Prepare => facts::flushed().0,
     };
-    let area = shared::worker_area();
+    let (area, may_be_lost) = (shared::worker_area(), restore_own_wait());
     let Some(reached) = requested(record) else {
         // SAFETY: set when the process started.
         let is_autovacuum = unsafe { pg_sys::MyBackendType } == B_AUTOVAC_WORKER;
@@ -55,8 +87,9 @@ pub(super) fn wait(page: &StatusPage, record: Record) {
     };
     // A commit that PostgreSQL did not flush has only changed temporary or unlogged tables.
     let is_flushed = || facts::flushed().0 >= end;
-    if !area.has_standbys(end, reached) && is_flushed() {
-        go_on_waiting(page, || area.has_standbys(end, reached));
+    let is_done = || (may_be_lost && area.is_within_loss()) || area.has_standbys(end, reached);
+    if !is_done() && is_flushed() {
+        go_on_waiting(page, is_done);
     }
 }
 

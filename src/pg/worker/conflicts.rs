@@ -19,7 +19,6 @@ mod version {
     pub use pgrx::pg_sys::RecoveryConflictReason::{Type as Reason, *};
     pub use pgrx::pg_sys::SignalRecoveryConflictWithDatabase as cancel_in_database;
     pub use pgrx::pg_sys::SignalRecoveryConflictWithVirtualXID as cancel_transaction;
-    pub use pgrx::pg_sys::WaitEventBuffer::WAIT_EVENT_BUFFER_CLEANUP;
 }
 
 /// The same constants and functions in PostgreSQL 17 and 18.
@@ -32,7 +31,6 @@ mod version {
         PROCSIG_RECOVERY_CONFLICT_SNAPSHOT as RECOVERY_CONFLICT_SNAPSHOT,
         PROCSIG_RECOVERY_CONFLICT_TABLESPACE as RECOVERY_CONFLICT_TABLESPACE, Type as Reason,
     };
-    pub use pgrx::pg_sys::WaitEventBufferPin::WAIT_EVENT_BUFFER_PIN as WAIT_EVENT_BUFFER_CLEANUP;
 
     /// # Safety
     /// As for `CancelDBBackends`.
@@ -41,9 +39,6 @@ mod version {
         unsafe { pgrx::pg_sys::CancelDBBackends(database, reason, false) };
     }
 }
-
-/// The class of a wait event is its first byte.
-const CLASS: u32 = 0xff00_0000;
 
 /// Remembers what the last call canceled.
 #[derive(Debug, Default)]
@@ -59,7 +54,7 @@ impl Conflicts {
         // SAFETY: the main thread of a process with a PGPROC, which may take PostgreSQL's locks as
         // any backend may. An ERROR becomes a panic at the boundary of the binding.
         unsafe {
-            let Some((startup, event)) = waiting_startup_process() else {
+            let Some((startup, event)) = wait_events::conflict() else {
                 self.canceled = None;
                 return;
             };
@@ -70,7 +65,7 @@ impl Conflicts {
                         pg_sys::GetConflictingVirtualXIDs(TransactionId::INVALID, Oid::INVALID);
                     cancel(all, RECOVERY_CONFLICT_TABLESPACE);
                 }
-                event if event & CLASS == pg_sys::PG_WAIT_LOCK => cancel_lock_holders(startup),
+                event if wait_events::is_lock(event) => cancel_lock_holders(startup),
                 // Each backend finds out by itself whether it holds the pin.
                 _ => cancel_in_database(Oid::INVALID, RECOVERY_CONFLICT_BUFFERPIN),
             }
@@ -102,18 +97,6 @@ impl Conflicts {
             }
         }
     }
-}
-
-/// The startup process and the wait event of its conflict, if it waits for one. Apart from
-/// backends, no other process has such wait events.
-fn waiting_startup_process() -> Option<(*mut PGPROC, u32)> {
-    let is_conflict = |event: u32| {
-        event == WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT
-            || event == WAIT_EVENT_RECOVERY_CONFLICT_TABLESPACE
-            || event == WAIT_EVENT_BUFFER_CLEANUP
-            || event & CLASS == pg_sys::PG_WAIT_LOCK
-    };
-    wait_events::of_auxiliary_processes().find(|(_, event)| is_conflict(*event))
 }
 
 /// The xmin of the oldest snapshot that a transaction holds.

@@ -118,6 +118,7 @@ impl Worker {
             lock,
             copy: state_in(&guc::data_directory(), &config),
             pg_port: facts::port(),
+            data_directory: Some(guc::data_directory()),
             pages: self.open_pages(&config),
             stop_detector: &shared::worker_area().stop_detector,
             main: self.queue.clone(),

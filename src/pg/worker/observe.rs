@@ -12,7 +12,8 @@ use crate::pg::configuration::{Files, saved};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::synchronous::{self, Reached};
 use crate::pg::{
-    configuration, facts, guc, receiver, shared, slots, startup, timelines, wal_segment,
+    configuration, facts, guc, receiver, shared, slots, startup, timelines, wait_events,
+    wal_segment,
 };
 use crate::server::reconciler::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings,
@@ -22,7 +23,7 @@ use crate::sys;
 
 /// Observes the server. It takes some files and spinlocks, and no lock for long.
 pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) -> Server {
-    let role = facts::role();
+    let (now_ns, role) = (sys::now_boottime_ns(), facts::role());
     // This comes before the positions: WAL that arrives in between is then part of them.
     let (is_running, connected) = (receiver::is_running(), receiver::connected());
     let receiver = WalReceiver {
@@ -37,7 +38,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         _ => facts::replayed().0,
     };
     Server {
-        now_ns: sys::now_boottime_ns(),
+        now_ns,
         node: config.node_id,
         system_identifier: facts::system_identifier(),
         role,
@@ -53,6 +54,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
             flushed: synchronous::positions(Reached::Flushed).collect(),
             unawaited_lsn: shared::worker_area().unawaited_lsn.load(Ordering::Relaxed),
             is_waived: synchronous::is_waived(),
+            allows_loss: shared::worker_area().allows_loss(),
         },
         settings: settings(config),
         saved: saved_settings(),
@@ -111,6 +113,7 @@ fn recovery(role: Option<PgRole>) -> Recovery {
         has_fixed_timeline: startup::has_fixed_timeline(),
         is_restoring_file,
         needs_archive: is_restoring_file && is_backup(),
+        is_replaying: wait_events::is_replaying(),
         is_delaying: startup::is_delaying(),
         lacks_space: wal_segment::lacks_space(),
         // SAFETY: reads a flag in shared memory under its spinlock.

@@ -143,6 +143,7 @@ impl Reconciliation {
             Action::SendWalStatus(request, status) => node.wal_status(request, *status),
             Action::ReportBlocker(blocker) => node.blocker(blocker),
             Action::RequireStandbys(count) => shared::worker_area().need_standbys(count),
+            Action::AllowLoss(until_ns) => shared::worker_area().allow_loss(until_ns),
             Action::CountSenders(members) => shared::worker_area().senders.set(&members),
             Action::WakeSender(pid) => slots::signal_sender(pid, libc::SIGUSR1),
             Action::EndSender(pid, why) => {

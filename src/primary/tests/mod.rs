@@ -95,6 +95,7 @@ impl Cluster {
                 crash_recovery_timeout_ms: 60_000,
                 stall_timeout_ms: 5000,
                 drain_ms: 0,
+                max_replay_lag_ms: 0,
             },
             now_ns: 1000 * MS,
             leads: true,

@@ -10,12 +10,14 @@
 //! - `replication`: where a standby receives WAL from, and the pause of replication
 //! - `archive`: the limit for `restore_command`
 //! - `synchronous`: the standbys for which commits wait
+//! - `backlog`: how far the replay or these standbys are behind
 //! - `senders`: which WAL senders serve members
 //! - `slots`, `logical`: physical replication slots, and logical failover slots; with `consumers`
 //! - `shared`: the settings of the cluster
 //! - `command`: changes that need a database connection
 
 mod archive;
+mod backlog;
 mod command;
 mod consumers;
 mod logical;
@@ -45,7 +47,7 @@ use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::cluster::{
-    ServerMessage, ServerReport, SettingChanges, SlotReport, WalStatus, WalStatusRequest,
+    Backlog, ServerMessage, ServerReport, SettingChanges, SlotReport, WalStatus, WalStatusRequest,
 };
 use crate::raft::{LogIndex, NodeId};
 
@@ -79,6 +81,8 @@ pub enum Action {
     ReportBlocker(Blocker),
     /// Set how many standbys must have a commit (`src/pg/fence/standbys.rs`).
     RequireStandbys(u32),
+    /// Let commits do without them until this time, CLOCK_BOOTTIME. `None`: there is no `max_loss`.
+    AllowLoss(Option<u64>),
     /// Set the WAL senders that count, in the order of the members (`src/pg/sender/members.rs`).
     CountSenders(Vec<MemberSender>),
     /// Have the WAL sender with this process id send its mark.
@@ -235,6 +239,9 @@ pub struct Reconciler {
     /// that version replays WAL that the new timeline does not have.
     must_switch_wal: bool,
     confirmation: Confirmation,
+    replay: backlog::Replay,
+    unconfirmed: backlog::Unconfirmed,
+    backlog: Backlog,
     names_change: LastChange,
     shared: shared::Shared,
     primary_slots: SlotReport,
@@ -243,6 +250,7 @@ pub struct Reconciler {
     consumers: consumers::Consumers,
     is_report_requested: bool,
     reported: ServerReport,
+    reported_ns: u64,
     reported_blocker: Blocker,
     check_now_since_ns: Option<u64>,
     restore_limit: archive::RestoreLimit,
@@ -313,6 +321,7 @@ impl Reconciler {
         ServerReport {
             names_in_force: self.confirmation.in_force(),
             names_confirmed: self.confirmation.confirmed(),
+            backlog: self.backlog,
             ..server.report()
         }
     }
@@ -350,6 +359,13 @@ impl Reconciler {
             self.must_switch_wal = archive;
             to_do.actions.push(Action::CompleteHistory { archive });
         }
+        self.backlog = Backlog::default();
+        if server.is_standby() {
+            self.backlog = self.replay.observe(server, &mut to_do);
+            if self.request.is_some_and(|(request, _)| request.hurries) {
+                to_do.actions.push(Action::CancelConflictingQueries);
+            }
+        }
         if server.role.is_some() {
             self.plan_changes(server, &mut to_do);
         }
@@ -360,7 +376,10 @@ impl Reconciler {
         }
         // The backends learn which standbys count before a report opens the fence.
         let is_for_backends = |action: &mut Action| {
-            matches!(action, Action::RequireStandbys(_) | Action::CountSenders(_))
+            matches!(
+                action,
+                Action::RequireStandbys(_) | Action::AllowLoss(_) | Action::CountSenders(_)
+            )
         };
         let mut actions: Vec<Action> = to_do.actions.extract_if(.., is_for_backends).collect();
         to_do.check_now |= self.answer(server, &to_do.blocker, &mut actions);
@@ -517,6 +536,9 @@ impl Reconciler {
                 let is_changing = server.admin_worker == AdminWorker::Running
                     && self.commands.iter().any(|c| c.sets(SYNCHRONOUS_STANDBY_NAMES));
                 self.confirmation.check(wanted, is_changing || are_names_new, server, to_do);
+                if self.confirmation.in_force() != 0 {
+                    self.backlog = self.unconfirmed.observe(wanted, server, to_do);
+                }
             }
         }
         // A failover must not wait for these, and must keep `restore_command` off.
@@ -549,6 +571,10 @@ impl Reconciler {
                 && now_ns < promotion.requested_ns + PROMOTION_REQUEST_MAX.as_nanos() as u64
         };
         if server.recovery.is_promoting || self.promotion.as_ref().is_some_and(is_recent) {
+            // PostgreSQL goes on replaying as long as WAL arrives faster, and the former primary
+            // may still write some for transactions that cannot commit.
+            let receiver = server.receiver.streaming_pid.filter(|_| self.backlog.ms > 0);
+            to_do.actions.extend(receiver.map(Action::EndWalReceiver));
             // There is no way back from a promotion, whoever requested it.
             self.promotion.get_or_insert(Promotion { timeline, requested_ns: now_ns });
             // If a WAL receiver was just starting or ending, the startup process may have missed
@@ -622,7 +648,8 @@ impl Reconciler {
         let is_final =
             !server.is_standby() || (server.recovery.has_reached_end_of_wal && !may_receive);
         if is_final || !is_answered {
-            let status = Box::new(server.wal_status(request, is_paused));
+            let backlog = if server.is_standby() { self.backlog } else { Backlog::default() };
+            let status = Box::new(WalStatus { backlog, ..server.wal_status(request, is_paused) });
             log::debug!("answering {request:?}: {status:?}");
             actions.push(Action::SendWalStatus(request, status));
         }
@@ -657,10 +684,13 @@ impl Reconciler {
         let ServerReport { wal_lsn, record_lsn, unawaited_lsn, .. } = report;
         let SlotReport { progress, kept_lsn, .. } = report.slots;
         let slots = SlotReport { progress, kept_lsn, ..self.reported.slots };
-        let is_changed =
-            report != ServerReport { wal_lsn, record_lsn, unawaited_lsn, slots, ..self.reported };
+        // A backlog changes with each observation, of which there may be hundreds in a second.
+        let is_new = server.now_ns >= self.reported_ns + CHECK_SOON.as_nanos() as u64 / 2;
+        let backlog = if is_new { self.reported.backlog } else { report.backlog };
+        let is_changed = report
+            != ServerReport { backlog, wal_lsn, record_lsn, unawaited_lsn, slots, ..self.reported };
         if std::mem::take(&mut self.is_report_requested) || is_changed {
-            self.reported = report;
+            (self.reported, self.reported_ns) = (report, server.now_ns);
             actions.push(Action::Report(report));
         }
     }

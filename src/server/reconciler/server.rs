@@ -22,7 +22,7 @@ pub const REPLACED_FILE: &str = "replaced.pgraft";
 /// of the position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Server {
-    /// The time of the observation, CLOCK_BOOTTIME.
+    /// The time at which the observation began, CLOCK_BOOTTIME.
     pub now_ns: u64,
     /// The node to which the server belongs.
     pub node: NodeId,
@@ -115,6 +115,8 @@ pub struct Recovery {
     pub is_promoting: bool,
     /// The timeline of the last replayed record.
     pub replayed_timeline: u32,
+    /// The startup process works: it waits neither for WAL, nor for a query or a delay.
+    pub is_replaying: bool,
     /// Received WAL that is not replayed yet.
     pub unreplayed_bytes: u64,
     /// The server has replayed WAL that is not in the history of the timeline that it receives.
@@ -137,6 +139,8 @@ pub struct SynchronousReplication {
     pub unawaited_lsn: u64,
     /// `synchronous_commit` is `off` or `local` for the whole server.
     pub is_waived: bool,
+    /// The last [`super::Action::AllowLoss`] had a time.
+    pub allows_loss: bool,
 }
 
 /// The settings that the reconciler controls.

@@ -268,7 +268,8 @@ fn a_deposed_primary_is_left_unchanged() {
     let mut desired = follow("db1", 4);
     let standbys = BTreeSet::from([node(1), node(3)]);
     desired.slots = standbys.clone();
-    desired.synchronous_standbys = Some(SynchronousStandbys { needed: 1, standbys, version: 1 });
+    desired.synchronous_standbys =
+        Some(SynchronousStandbys { loss_ms: 0, needed: 1, standbys, version: 1 });
     let plan = reconciler(desired).plan(&primary());
     assert!(commands(&plan).is_empty());
     assert!(blocker(&plan).is_some_and(|blocker| blocker.text.contains("pg_rewind")));
@@ -277,7 +278,8 @@ fn a_deposed_primary_is_left_unchanged() {
 /// A primary whose commits wait for one of two standbys.
 fn waiting_for_one() -> DesiredState {
     let standbys = BTreeSet::from([node(1), node(3)]);
-    let synchronous_standbys = Some(SynchronousStandbys { needed: 1, standbys, version: 8 });
+    let synchronous_standbys =
+        Some(SynchronousStandbys { loss_ms: 0, needed: 1, standbys, version: 8 });
     DesiredState { synchronous_standbys, ..desired(DesiredRole::Unchanged) }
 }
 
@@ -322,7 +324,7 @@ fn names_that_replace_others_are_in_force_when_all_wal_senders_have_them() {
 fn names_of_the_operator_stay_while_commits_wait_for_no_members() {
     let mut state = desired(DesiredRole::Unchanged);
     state.synchronous_standbys =
-        Some(SynchronousStandbys { needed: 0, standbys: BTreeSet::new(), version: 1 });
+        Some(SynchronousStandbys { loss_ms: 0, needed: 0, standbys: BTreeSet::new(), version: 1 });
     let mut server = primary();
     server.settings.synchronous_standby_names = "reporting".to_owned();
     server.synchronous.is_active = true;
@@ -682,7 +684,8 @@ fn synchronous_names_are_not_in_force_while_a_command_changes_them() {
 fn without_synchronous_standbys_commits_wait_for_none_at_once() {
     let mut state = desired(DesiredRole::Unchanged);
     let standbys = BTreeSet::new();
-    state.synchronous_standbys = Some(SynchronousStandbys { needed: 0, standbys, version: 9 });
+    state.synchronous_standbys =
+        Some(SynchronousStandbys { loss_ms: 0, needed: 0, standbys, version: 9 });
     let mut reconciler = reconciler(state);
     assert!(reconciler.plan(&primary()).actions.contains(&Action::RequireStandbys(0)));
     assert_eq!(reconciler.report(&primary()).names_confirmed, 9);

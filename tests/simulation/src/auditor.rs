@@ -49,6 +49,8 @@ pub struct Auditor {
     pub removed_but_streaming: BTreeSet<NodeId>,
     /// The commits that the log promises to keep.
     safe: Vec<Commit>,
+    /// The later ones, which `max_loss` leaves out so far, with their epochs and times.
+    recent: Vec<(u64, u64, Commit)>,
     /// The last record that the consumer of a failover slot has received under that promise.
     pub consumed: Option<Commit>,
     /// A voter was removed by force since the promise began.
@@ -120,6 +122,17 @@ impl Auditor {
     /// Whether the log promises to keep acknowledged commits.
     pub fn promises(&self) -> bool {
         self.synchronous && !self.gave_up
+    }
+
+    /// The commits that the log promises to keep from the acknowledgment of this one on.
+    pub fn due(&mut self, epoch: u64, commit: Commit, at_ns: u64) -> Vec<Commit> {
+        // The clock of the primary may be slow.
+        let loss_ns = self.rule.as_ref().map_or(0, |rule| u64::from(rule.loss_ms) * 1_100_000);
+        self.recent.push((epoch, at_ns, commit));
+        let promises = self.promises();
+        self.recent.retain(|(of, ..)| *of == epoch && promises);
+        let due = self.recent.extract_if(.., |(_, ns, _)| *ns + loss_ns <= at_ns);
+        due.map(|(.., commit)| commit).collect()
     }
 
     /// The acknowledged commits that this server has.
@@ -269,10 +282,11 @@ impl Auditor {
         if voters != self.voters[0] {
             self.voters = [voters, std::mem::take(&mut self.voters[0])];
         }
+        let was_whole = self.synchronous && self.rule.as_ref().is_none_or(|it| it.loss_ms == 0);
         self.rule.clone_from(&state.rule);
         let since = self.ruled_since.or(state.rule.as_ref().map(|_| state.epoch()));
         self.ruled_since = since.filter(|_| state.synchronous);
-        let begins = state.synchronous && !self.synchronous;
+        let begins = state.synchronous && state.loss_ms() == 0 && !was_whole;
         if state.synchronous != self.synchronous || self.forced.len() != forced {
             self.gave_up = self.synchronous && state.synchronous;
             self.synchronous = state.synchronous;
@@ -285,7 +299,7 @@ impl Auditor {
             true => self.paused_ns.or(Some(now_ns)),
             false => None,
         };
-        begins
+        begins && !self.gave_up
     }
 
     fn name(&mut self, now_ns: u64, primary: Primary) {

@@ -432,6 +432,10 @@ impl Effects for Hands {
         self.disk_hangs.get() && self.under_way.get() > 0
     }
 
+    fn have_disks_failed(&self) -> bool {
+        false
+    }
+
     fn probe(&mut self, address: &Address) {
         self.act(Deed::Probe(address.clone()));
     }

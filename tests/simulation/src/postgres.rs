@@ -97,6 +97,8 @@ pub struct Backend {
     pub step: Step,
     /// When the backend stops waiting for the fence, in the world's time.
     pub patience_ns: u64,
+    /// When it stopped waiting for standbys.
+    pub released_ns: u64,
 }
 
 /// A server with its data directory.
@@ -149,6 +151,8 @@ pub struct Postgres {
     pub senders: BTreeMap<u64, Sender>,
     /// Those for which members have vouched, as the worker has published it.
     pub vouched: BTreeSet<u64>,
+    /// Until when commits need not wait for them, by the clock of this machine.
+    pub loss_until_ns: Option<u64>,
     /// The backends that commit.
     pub backends: BTreeMap<u64, Backend>,
     /// The number of commits in progress on the status page, which the worker reads.
@@ -226,6 +230,7 @@ impl Postgres {
             connecting: false,
             senders: BTreeMap::new(),
             vouched: BTreeSet::new(),
+            loss_until_ns: None,
             backends: BTreeMap::new(),
             under_way: Rc::new(Cell::new(0)),
             fence: AT_START,
@@ -268,6 +273,7 @@ impl Postgres {
         self.connecting = false;
         self.senders.clear();
         self.vouched.clear();
+        self.loss_until_ns = None;
         self.backends.clear();
         self.under_way.set(0);
         self.fence = AT_START;

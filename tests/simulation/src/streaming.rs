@@ -359,6 +359,7 @@ impl World {
     /// Releases the waiting commits that enough standbys have.
     pub(crate) fn release_commits(&mut self, host: u32) {
         self.decode(host);
+        let (now_ns, local_ns) = (self.now_ns, self.hosts[&host].clock.local_ns(self.now_ns));
         let pg = self.pg_mut(host);
         let waiting: Vec<(u64, usize)> = pg
             .backends
@@ -367,9 +368,9 @@ impl World {
             .map(|(number, backend)| (*number, backend.lsn))
             .collect();
         for (number, lsn) in waiting {
-            if self.pg(host).is_confirmed(lsn) {
+            if self.pg(host).is_confirmed(lsn) || Some(local_ns) < self.pg(host).loss_until_ns {
                 if let Some(backend) = self.pg_mut(host).backends.get_mut(&number) {
-                    backend.step = Step::Acknowledge;
+                    (backend.step, backend.released_ns) = (Step::Acknowledge, now_ns);
                 }
                 self.backend_later(host, number);
             }

@@ -42,12 +42,14 @@ pub enum Theme {
     Stops,
     /// Settings are tried while leaders change.
     Settings,
+    /// `max_loss` is set, while standbys lag and primaries fail.
+    Loss,
 }
 
 impl Theme {
     /// Chooses the theme of a seed. Half of the seeds have one.
     pub fn of_seed(random: &mut Random) -> Theme {
-        let (none, theme) = (random.coin(), random.below(10));
+        let (none, theme) = (random.coin(), random.below(11));
         match theme {
             _ if none => Theme::Anything,
             0 => Theme::Copies,
@@ -58,6 +60,7 @@ impl Theme {
             5 => Theme::Votes,
             6 => Theme::Stops,
             7 => Theme::Settings,
+            8 => Theme::Loss,
             _ => Theme::Rules,
         }
     }
@@ -125,6 +128,18 @@ impl Theme {
                     (Fault::SwitchMode, 0),
                 ];
                 mix.often(&faults, &[(Wish::Roles, 30)]);
+            }
+            Theme::Loss => {
+                mix.settings = random
+                    .pick(&["max_loss = 500ms", "max_loss = 1s\nsynchronous_mode_strict = off"]);
+                (mix.synchronous, mix.leader_ppm) = (false, 300_000);
+                let faults = [
+                    (Fault::StallReceiver, 80),
+                    (Fault::Kill, 20),
+                    (Fault::LoseCopies, 10),
+                    (Fault::SwitchMode, 10),
+                ];
+                mix.often(&faults, &[]);
             }
             Theme::Votes => {
                 (mix.stand_ins, mix.upgrades, mix.synchronous) = (true, false, random.coin());

@@ -178,6 +178,10 @@ impl World {
                 self.pg_mut(host).vouched = streams.collect();
                 self.release_commits(host);
             }
+            Action::AllowLoss(until_ns) => {
+                self.pg_mut(host).loss_until_ns = until_ns;
+                self.release_commits(host);
+            }
             Action::EndSender(pid, _) => self.end_sender(host, pid as u64),
             Action::Tell(node, message) => self.tell(host, Event::Tell(node, message)),
             Action::WriteSettings(changes) => self.write_settings(host, changes),
@@ -286,6 +290,7 @@ impl World {
             },
             synchronous: SynchronousReplication {
                 is_active: pg.names.needed > 0,
+                allows_loss: pg.loss_until_ns.is_some(),
                 may_change: self.may_change_names(host),
                 flushed: pg.confirmed().values().map(|lsn| *lsn as u64).collect(),
                 ..SynchronousReplication::default()
@@ -316,6 +321,7 @@ fn is_change(action: &Action) -> bool {
             | Action::SendWalStatus(..)
             | Action::ReportBlocker(_)
             | Action::RequireStandbys(_)
+            | Action::AllowLoss(_)
             | Action::CountSenders(_)
             | Action::WakeSender(_)
             | Action::Tell(..)

@@ -40,7 +40,7 @@ impl World {
         let (number, patience) = (self.last_conn, self.random.scaled(1, 3000) * MS);
         let patience_ns = self.now_ns + patience;
         let (passed, step) = (Verdict::Refuse, Step::CheckFence);
-        let backend = Backend { lsn: 0, passed, epoch: 0, step, patience_ns };
+        let backend = Backend { lsn: 0, passed, epoch: 0, step, patience_ns, released_ns: 0 };
         self.pg_mut(host).backends.insert(number, backend);
         self.stats.commits_begun += 1;
         self.backend(host, number);
@@ -111,6 +111,7 @@ impl World {
             Step::Wait => {}
             Step::Acknowledge => {
                 let (lsn, passed, epoch) = (backend.lsn, backend.passed, backend.epoch);
+                let released_ns = backend.released_ns;
                 pg.backends.remove(&number);
                 pg.count(false);
                 if !pg.fence.still_passes(local_ns, passed) {
@@ -122,9 +123,9 @@ impl World {
                 self.stats.commits += 1;
                 self.auditor.told(host, successor);
                 self.auditor.acknowledged((host, now_ns), epoch, (lsn, record));
-                if self.auditor.promises() {
-                    let holders = self.holders((lsn, record));
-                    self.auditor.promised((lsn, record), &holders);
+                for commit in self.auditor.due(epoch, (lsn, record), released_ns) {
+                    let holders = self.holders(commit);
+                    self.auditor.promised(commit, &holders);
                     self.auditor.meets_demand(epoch, &holders);
                 }
             }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::{Address, PgRole};
 use pgraft::http::{Request, Response};
+use pgraft::primary::IS_CATCHING_UP;
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
@@ -34,6 +35,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(3);
 const CANNOT_CONNECT_NOW: &str = "57P03";
 /// For the promotion after a successful call of pgraft.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// For the replay before a switchover.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// For the election of another Raft leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a stop and a start of the server.
@@ -151,9 +154,7 @@ fn execute(
     let started = Instant::now();
     operation.add_step(plan.text.clone() + &plan.remark);
     let outcome = match &plan.executor {
-        Executor::LocalServer(sql) => Target::local(&api.daemon)
-            .map_err(ApiError::from)
-            .and_then(|target| call_pgraft(api, plan, sql, target, operation)),
+        Executor::LocalServer(sql) => call_local(api, plan, sql, operation),
         Executor::LeaderServer(sql) => call_leader(api, plan, sql, operation),
         Executor::Removal(node, changes) => settings::remove(api, *node, changes),
         // The reconciler records its actions itself.
@@ -247,6 +248,19 @@ fn leader_server(api: &Api) -> Option<Target> {
     let page = api.monitor.read_page().ok()?;
     let address = Address::parse(&page.member(page.leader)?.pg_address).ok()?;
     Some(Target::member(&api.daemon, &address))
+}
+
+/// Calls pgraft on this node's server. A switchover is repeated while its next primary catches up.
+fn call_local(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcome {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    loop {
+        match call_pgraft(api, plan, sql, Target::local(&api.daemon)?, operation) {
+            Err(error) if error.message.contains(IS_CATCHING_UP) && Instant::now() < deadline => {
+                operation.add_step(error.message.rsplit(": ").next().unwrap_or_default());
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 /// Calls pgraft on the Raft leader, or on its successor if it was lost a moment ago.

@@ -75,6 +75,10 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         let to_other = Change::Switchover { leader, candidate, at_unix_ms: None }.plan(&status)?;
         (plan, next) = (Plan { remark: plan.remark, ..to_other }, other);
     }
+    if next.replay_ms >= 1000 {
+        let (name, seconds) = (&next.name, next.replay_ms / 1000);
+        plan.remark += &format!("; {name} first replays WAL for about {seconds} s");
+    }
     for (severity, finding) in forecast::of(&cluster, &facts, next) {
         if severity == Severity::Outage && matches!(change, Change::Switchover { .. }) {
             let message = format!("no client could commit: {}", finding.problem);

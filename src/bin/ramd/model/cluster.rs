@@ -31,6 +31,12 @@ pub struct Cluster {
     pub synchronous_mode: bool,
     /// On how many synchronous standbys the log promises each commit, if it promises anything.
     pub standbys_needed: Option<u64>,
+    /// The time of the last commits for which that does not hold, by `max_loss`.
+    pub max_loss_ms: Option<u32>,
+    /// The time without commits if the primary crashed now.
+    pub failover_estimate_ms: Option<u32>,
+    /// The WAL that commits may write in a second, while they are slowed.
+    pub brake_bytes: Option<u64>,
     /// The databases and roles whose `synchronous_commit` does not wait for standbys.
     pub waivers: Vec<String>,
     /// Whether commits go on waiting if these are lost.
@@ -66,7 +72,7 @@ impl Cluster {
     pub fn is_synchronous(&self) -> bool {
         let is_1_0 = matches!(self.cluster_version.as_deref(), None | Some("1.0"));
         match self.standbys_needed {
-            Some(needed) => needed > 0,
+            Some(needed) => needed > 0 && self.max_loss_ms.is_none(),
             None => self.synchronous_mode && (is_1_0 || self.is_standby_site()),
         }
     }

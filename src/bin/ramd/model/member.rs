@@ -100,6 +100,8 @@ pub struct Member {
     pub is_promoted: bool,
     /// The end of the WAL that it has, replayed or not.
     pub wal_end: Option<u64>,
+    /// The time that it needs to replay that WAL.
+    pub replay_ms: u32,
     /// The number of its logical failover slots; on a standby, of those that are ready.
     pub failover_slots: u32,
     /// How its ramd repairs it, such as `being rewound (40 %)` or `being started`.

@@ -212,7 +212,7 @@ impl Observer {
             node_name: pgraft.node_name.clone(),
             cluster_id: pgraft.cluster_id.clone(),
             synchronous: in_force.synchronous,
-            needs_zones: in_force.synchronous && in_force.spans_zones && is_strict,
+            needs_zones: in_force.needs_standbys() && in_force.spans_zones && is_strict,
             is_strict,
             mistakes: self.daemon.settings.mistakes(&self.daemon.current_pgraft_conf()),
             orders: Orders {

@@ -184,7 +184,8 @@ fn check_lag(bytes: u64, bytes_max: u64) -> Result<(), Reason> {
 /// Whether the standby is in the rule for commits. In pgraft 1.0, all voters are.
 pub fn is_synchronous(status: &Status, server: &ServerInfo) -> Result<(), Reason> {
     let in_rule = status.standing(status.snapshot.node_id).map(|own| own.is_synchronous);
-    if !status.snapshot.synchronous && in_rule != Some(true) {
+    let may_lose = status.page().is_ok_and(|page| page.max_loss_ms > 0);
+    if may_lose || (!status.snapshot.synchronous && in_rule != Some(true)) {
         return Err(Reason::NotSynchronous);
     }
     let member = status.page()?.member(status.snapshot.node_id);

@@ -42,6 +42,9 @@ impl Cluster {
             pause: page.map_or(snapshot.orders.paused, |page| page.paused),
             synchronous_mode: snapshot.synchronous,
             standbys_needed: page.and_then(|page| page.standbys_needed),
+            max_loss_ms: page.map(|page| page.max_loss_ms).filter(|ms| *ms > 0),
+            failover_estimate_ms: page.map(|page| page.pace.failover_ms).filter(|ms| *ms > 0),
+            brake_bytes: page.map(|page| page.pace.brake).filter(|bytes| *bytes > 0),
             is_strict: snapshot.is_strict,
             lacks_standbys: page.is_some_and(Page::lacks_standbys),
             primary_location: page
@@ -87,6 +90,9 @@ impl Cluster {
             if let Some(own) = reporters.find(|own| own.node_id == member.id) {
                 member.update(own, merged.primary_id, merged.synchronous_mode);
             }
+            if member.role == Role::QuorumStandby && merged.max_loss_ms.is_some() {
+                member.role = Role::Replica;
+            }
             let url = urls.iter().find(|(node, _)| *node == member.id);
             member.api_url = url.map(|(_, url)| url.clone());
         }
@@ -100,7 +106,9 @@ impl Cluster {
         merged.lacks_named_standbys =
             primary.is_some_and(|it| it.reported_by.postgres.lacks_named_standbys);
         let waivers = primary.map(|view| view.reported_by.postgres.waivers.clone());
-        merged.waivers = waivers.filter(|_| merged.synchronous_mode).unwrap_or_default();
+        merged.waivers = waivers
+            .filter(|_| merged.synchronous_mode || merged.max_loss_ms.is_some())
+            .unwrap_or_default();
         merged.cluster_version.clone_from(&pgraft.cluster_version);
         merged.upgrade = merged.upgrade(&views);
         let of_primary = views.iter().filter(|view| view.primary_id == merged.primary_id);

@@ -121,7 +121,7 @@ pub fn without_primary(
     let confirms = |it: &&Member| {
         let RoleValues { synchronous, apply_delay_ms, replicate_from, zone, .. } = &it.roles;
         (it.id != next.id && *synchronous != Some(false))
-            && (apply_delay_ms.is_none() && replicate_from.is_none())
+            && (apply_delay_ms.is_none() && !it.held_back && replicate_from.is_none())
             && (!spans_zones || zone.is_some() && *zone != next.roles.zone)
     };
     let able = Vec::from_iter(cluster.members.iter().filter(confirms));

@@ -33,6 +33,7 @@ impl Member {
             confirms_commits: standing.map(|standing| standing.is_synchronous),
             name: name_of(member.id, &member.name),
             role: role(status, page, member),
+            replay_ms: page.replay_ms_of(member.id),
             failover_slots: page.ready_slots(member.id),
             state: state(status, page, member),
             is_promoted: member.pg_role == Some(PgRole::Primary) && member.reachable != Some(false),

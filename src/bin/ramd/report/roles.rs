@@ -71,7 +71,8 @@ fn upstream(page: &Page, node: u32, name: &str) -> Result<u32, ApiError> {
         .hint("Choose another server, which does not get its WAL through this one."))
 }
 
-/// The lines of `pgraftctl status` that say where commits are, and who has special roles.
+/// The lines of `pgraftctl status` that say where commits are, how long a failover takes, and who
+/// has special roles.
 pub fn summary(cluster: &Cluster) -> Vec<String> {
     let confirming = cluster.members.iter().filter(|member| member.confirms_commits == Some(true));
     let names: Vec<&str> = confirming.map(|member| member.name.as_str()).collect();
@@ -84,9 +85,25 @@ pub fn summary(cluster: &Cluster) -> Vec<String> {
                 format!(", unless synchronous_commit waives that, as for {waivers}")
             }
         };
-        format!("every commit is on the primary and on {some}{}{but}", names.join(", "))
+        let names = names.join(", ");
+        match cluster.max_loss_ms.map(|ms| SignedDuration::from_millis(ms.into())) {
+            Some(loss) => {
+                format!("all commits but those of the last {loss:#} are on {some}{names}{but}")
+            }
+            None => format!("every commit is on the primary and on {some}{names}{but}"),
+        }
     });
-    rule.into_iter().chain(cluster.members.iter().filter_map(line)).collect()
+    let estimate = cluster.failover_estimate_ms.filter(|_| !cluster.pause).map(|ms| {
+        format!("a failover after a crash would take about {:.1} s", f64::from(ms) / 1000.0)
+    });
+    let brake = cluster.brake_bytes.map(pgraft::size::format).map(|size| {
+        format!("commits are slowed to {size} of WAL a second, because standbys are behind")
+    });
+    [rule, estimate, brake]
+        .into_iter()
+        .flatten()
+        .chain(cluster.members.iter().filter_map(line))
+        .collect()
 }
 
 pub fn line(member: &Member) -> Option<String> {

@@ -63,6 +63,7 @@ pub fn best(cluster: &Cluster, occasion: Occasion, tolerated: Option<Obstacle>) 
         epoch: member.timeline.filter(|_| knows_timelines).map_or(0, u64::from),
         lsn: member.wal_end.unwrap_or(0),
         ready_slots: member.failover_slots,
+        replay_ms: member.replay_ms,
         ..Contender::default()
     });
     cluster.member(ranking::best(occasion, contenders)?)

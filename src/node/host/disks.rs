@@ -1,0 +1,98 @@
+//! The thread that checks whether the server can use its data directory and its tablespaces. It
+//! takes no lock of PostgreSQL, and needs no login.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use crate::queue::{Receiver, RecvTimeoutError};
+
+const INTERVAL: Duration = Duration::from_millis(300);
+/// Other errors, such as a full disk or too many open files, leave the server of some use.
+const FAULTS: [i32; 4] = [libc::ENOENT, libc::EROFS, libc::EIO, libc::ESTALE];
+
+/// The results of the thread.
+#[derive(Debug, Default)]
+pub struct Disks {
+    /// The last check has failed, or has not ended.
+    is_in_doubt: AtomicBool,
+    has_passed: AtomicBool,
+}
+
+/// Direct I/O needs aligned memory.
+#[repr(align(4096))]
+struct Block([u8; 4096]);
+
+impl Disks {
+    /// Whether the disks have failed or hung since the last call.
+    pub fn have_failed(&self) -> bool {
+        !self.has_passed.swap(false, Relaxed) && self.is_in_doubt.load(Relaxed)
+    }
+
+    /// Checks the disks until `stop` is closed.
+    pub fn watch(self: Arc<Disks>, data: &Path, stop: &Receiver<()>) {
+        let mut working = BTreeSet::new();
+        while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            self.is_in_doubt.store(true, Relaxed);
+            if check(data, &mut working) {
+                self.has_passed.store(true, Relaxed);
+                self.is_in_doubt.store(false, Relaxed);
+            }
+        }
+    }
+}
+
+/// Only directories count that have been `working`: a tablespace may be read-only on purpose.
+fn check(data: &Path, working: &mut BTreeSet<PathBuf>) -> bool {
+    let is_fault = |error: io::Error| error.raw_os_error().is_some_and(|it| FAULTS.contains(&it));
+    let tablespaces = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
+    let mut passes = |directory: PathBuf| match write_in(&directory).is_err_and(is_fault) {
+        true => !working.contains(&directory),
+        false => {
+            working.insert(directory);
+            true
+        }
+    };
+    // This also works on file systems that have no files without a name.
+    !File::options().write(true).open(data.join("global/pg_control")).is_err_and(is_fault)
+        && passes(data.join("base"))
+        && tablespaces.map(|entry| entry.path()).all(passes)
+}
+
+/// Writes a block to a file without a name, which no backup sees. A direct write reaches the disk,
+/// but unlike `fsync` it does not wait for the writes of others.
+fn write_in(directory: &Path) -> io::Result<()> {
+    let open = |flags| File::options().write(true).custom_flags(flags).open(directory);
+    let mut file = open(libc::O_TMPFILE | libc::O_DIRECT).or_else(|_| open(libc::O_TMPFILE))?;
+    file.write_all(&Block([0; 4096]).0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_loss_of_what_has_worked_is_a_fault() {
+        let (dir, mut working) = (tempfile::tempdir().unwrap(), BTreeSet::new());
+        let path = |name| dir.path().join(name);
+        let mut passes = || check(dir.path(), &mut working);
+        for name in ["global", "base", "pg_tblspc"] {
+            fs::create_dir(path(name)).unwrap();
+        }
+        assert!(!passes(), "without a control file");
+        fs::write(path("global/pg_control"), "").unwrap();
+        std::os::unix::fs::symlink(path("space"), path("pg_tblspc/1")).unwrap();
+        assert!(passes(), "a tablespace that was never there");
+        fs::create_dir(path("space")).unwrap();
+        assert!(passes());
+        fs::remove_dir(path("space")).unwrap();
+        assert!(!passes(), "a lost tablespace");
+        fs::remove_file(path("pg_tblspc/1")).unwrap();
+        assert!(passes(), "a dropped tablespace");
+    }
+}

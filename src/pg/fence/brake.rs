@@ -1,0 +1,76 @@
+//! Slows commits to the speed that the worker has published (`primary::pace`). Each commit waits in
+//! proportion to the WAL that its process has written. Those that wait share the speed equally, so
+//! a small commit is not held up by a large one.
+
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use pgrx::pg_sys;
+
+use crate::pg::{latch, shared};
+use crate::shmem::{Counter, StatusPage};
+use crate::sys;
+
+/// A shorter wait is added to that of the next commit.
+const PAUSE_NS_MIN: u64 = 1_000_000;
+const PAUSE_NS_MAX: u64 = 10_000_000;
+/// The standbys have probably replayed most of a transaction that would wait longer.
+const WAIT_NS_MAX: u64 = 10_000_000_000;
+
+/// The part of this process's WAL for which it need not wait any more.
+static SETTLED_BYTES: AtomicU64 = AtomicU64::new(0);
+/// Whether this process is counted among those that wait.
+static IS_COUNTED: AtomicBool = AtomicBool::new(false);
+
+/// Returns when the commit may go on. Raises an error if it is canceled.
+#[inline]
+pub(super) fn before_commit(page: &StatusPage) {
+    // SAFETY: a counter of this process.
+    let written = unsafe { pg_sys::pgWalUsage.wal_bytes };
+    let left = match page.brake() {
+        0 => 0,
+        _ => wait(page, written.saturating_sub(SETTLED_BYTES.load(Relaxed))),
+    };
+    SETTLED_BYTES.store(written - left, Relaxed);
+}
+
+/// Returns the bytes that are left for the next commit.
+#[cold]
+fn wait(page: &StatusPage, mut bytes: u64) -> u64 {
+    let (waiting, began_ns) = (&shared::worker_area().braked, sys::now_boottime_ns());
+    waiting.fetch_add(1, Relaxed);
+    IS_COUNTED.store(true, Relaxed);
+    let mut now_ns = began_ns;
+    let left = loop {
+        let speed = page.brake();
+        if speed == 0 || !page.is_fresh(now_ns) || now_ns >= began_ns + WAIT_NS_MAX {
+            break 0;
+        }
+        let ns_per_byte = 1e9 * f64::from(waiting.load(Relaxed)) / speed as f64;
+        let ns = (bytes as f64 * ns_per_byte) as u64;
+        if ns < PAUSE_NS_MIN {
+            break bytes;
+        }
+        latch::wait(ns.min(PAUSE_NS_MAX), wait_event());
+        let before_ns = std::mem::replace(&mut now_ns, sys::now_boottime_ns());
+        bytes = bytes.saturating_sub(((now_ns - before_ns) as f64 / ns_per_byte).ceil() as u64);
+    };
+    page.add(Counter::BrakeNs, now_ns - began_ns);
+    end_wait();
+    left
+}
+
+/// Must also be called when the transaction aborts.
+pub(super) fn end_wait() {
+    if IS_COUNTED.swap(false, Relaxed) {
+        shared::worker_area().braked.fetch_sub(1, Relaxed);
+    }
+}
+
+/// The wait event Extension / PgraftBrake in pg_stat_activity.
+fn wait_event() -> u32 {
+    static EVENT: OnceLock<u32> = OnceLock::new();
+    // SAFETY: this is the main thread of a backend. PostgreSQL copies the name.
+    *EVENT.get_or_init(|| unsafe { pg_sys::WaitEventExtensionNew(c"PgraftBrake".as_ptr()) })
+}
