@@ -129,6 +129,10 @@ bugs! {
     StrictIgnored = "commits do without the standbys that they demand",
     /// `max_loss` counts from the time at which the confirmed WAL was written.
     LossFromConfirmation = "max_loss counts from a late confirmation",
+    /// Another server may have later commits than a primary without the lease.
+    FreshWithoutLease = "a former primary tells a standby its last commit",
+    /// A position means nothing without its timeline.
+    FreshOnOtherTimeline = "a standby on a timeline that was left counts as recent",
     /// Some members must not become the primary.
     RolesIgnored = "a server is promoted whatever its roles",
     /// An impaired standby may be the only one that has an acknowledged commit.

@@ -4,6 +4,7 @@
 #[cfg(feature = "ramd")]
 pub mod daemon;
 pub mod futex;
+pub mod imports;
 #[cfg(feature = "ramd")]
 pub mod libpq;
 #[cfg(feature = "ramd")]

@@ -120,6 +120,15 @@ groups:
           summary: "one fsync in a hundred on {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
           description: The disk of raft_data_dir is slow or busy; elections become likely.
 
+      - alert: PgraftSlowFailover
+        expr: pgraft_failover_estimate_seconds > 10
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a failover from {{ $labels.instance }} would take {{ $value | humanizeDuration }}"
+          description: The standbys have much WAL to replay. max_replay_lag limits that.
+
       - alert: PgraftSlowCommits
         expr: histogram_quantile(0.99, rate(pgraft_commit_duration_seconds_bucket[5m])) > 0.5
         for: 5m

@@ -311,6 +311,17 @@ fn counter_metrics(page: &StatusPage) -> Vec<Metric> {
             C::LogMessagesDropped,
             "Log messages dropped because there were too many",
         ),
+        count("pgraft_read_waits_total", C::ReadWaits, "Waits because of pgraft.read"),
+        total_time(
+            "pgraft_read_wait_seconds_total",
+            page.counter(C::ReadWaitNs),
+            "Time of the waits because of pgraft.read",
+        ),
+        count(
+            "pgraft_read_failures_total",
+            C::ReadFailures,
+            "Statements that failed because of pgraft.read",
+        ),
         health("passed", C::HealthChecksPassed),
         health("failed", C::HealthChecksFailed),
     ]

@@ -285,6 +285,7 @@ pub(super) fn weight(packet: &Packet) -> usize {
             return SMALL + 96 * slots.len();
         }
         Packet::Forming { .. } | Packet::WalStatusRequest(_) | Packet::Server(_) => &[],
+        Packet::LastCommitRequest { .. } | Packet::LastCommit { .. } => &[],
         Packet::Members(members) => return SMALL + 32 * members.directories.len(),
         Packet::WalStatus { status, .. } => {
             return SMALL + status.blocker.len() + 16 * status.position.history.len();

@@ -98,6 +98,14 @@ pub trait Effects {
     fn waits_for_wal(&self) -> bool;
     /// Whether the disks with the server's data have failed or hung since the last call.
     fn have_disks_failed(&self) -> bool;
+    /// On a primary, the end of the last commit, which standbys get soon; `None` if not known yet.
+    fn last_commit(&mut self) -> Option<u64>;
+    /// The present time, if a backend has asked since the last call how recent this standby is.
+    fn take_read_request(&mut self) -> Option<u64>;
+    /// The end of the WAL that this standby has replayed, and its timeline.
+    fn replayed(&self) -> (u64, u32);
+    /// Tells the backends that this standby has all commits from before this time; 0 unknown.
+    fn publish_fresh(&mut self, fresh_ns: u64);
     /// Checks whether a PostgreSQL server answers at `address`. The outcome comes as
     /// `Event::Probed`.
     fn probe(&mut self, address: &Address);

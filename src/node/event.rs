@@ -9,6 +9,7 @@ use crate::net::NetEvent;
 use crate::raft::{LogIndex, NodeId, SnapshotMeta};
 use crate::server::DesiredState;
 use crate::server::reconciler::Blocker;
+use crate::wire::Packet;
 
 /// An event for the consensus thread.
 #[derive(Debug)]
@@ -17,6 +18,8 @@ pub enum Event {
     Tick,
     /// From the network.
     Net(NetEvent),
+    /// A backend needs to know how recent this standby is.
+    ReadRequested,
     /// From SQL.
     Request {
         /// The caller's number; the answer carries it.
@@ -71,6 +74,18 @@ pub enum Event {
     Stop,
 }
 
+impl Event {
+    /// Whether it concerns only `pgraft.read`.
+    pub fn is_for_reads(&self) -> bool {
+        match self {
+            Event::Net(NetEvent::Packet { packet, .. }) => {
+                matches!(packet, Packet::LastCommitRequest { .. } | Packet::LastCommit { .. })
+            }
+            event => matches!(event, Event::ReadRequested),
+        }
+    }
+}
+
 /// A message to the worker's main thread.
 #[derive(Debug)]
 pub enum ToMain {
@@ -88,6 +103,8 @@ pub enum ToMain {
     WantWalStatus(WalStatusRequest),
     /// Requests a flush of the WAL of all completed commits. `NodeHandle::flushed` answers.
     WantFlush(u64),
+    /// A standby waits for the last commit, which is not flushed or not known.
+    FlushLastCommit,
     /// This is a former primary now, which ends its idle sessions.
     EndSessions,
     /// The new desired state of the server.

@@ -14,6 +14,7 @@ use super::event::{Event, ToMain};
 use super::failover::abdication::{Abdication, rank_voters};
 use super::failover::{Failover, end_pause, server_messages};
 use super::failures::failure;
+use super::fresh_reads::{self, FreshReads};
 use super::host::ticker::{TICK_MS, ticks};
 use super::log_messages::{log_applied, log_note};
 use super::members::connection_policy::{ConnectionPolicy, log_ignored};
@@ -61,6 +62,7 @@ pub struct EventLoop<E: Effects> {
     admin: AdminRequests,
     writes: StoreWrites,
     reads: StoreReads,
+    fresh_reads: FreshReads,
     snapshots: Snapshots,
     failover: Failover,
     abdication: Abdication,
@@ -254,6 +256,7 @@ impl<E: Effects> EventLoop<E> {
             admin: AdminRequests::default(),
             writes: StoreWrites::default(),
             reads: StoreReads::new(boots),
+            fresh_reads: FreshReads::default(),
             snapshots: Snapshots::default(),
             failover: Failover::new(wal_positions, named),
             abdication: Abdication::default(),
@@ -280,12 +283,15 @@ impl<E: Effects> EventLoop<E> {
             self.cx.lease.end();
             self.failover.yield_fence(&mut self.cx);
             self.publish();
+            self.fresh_reads = FreshReads::default();
+            self.cx.fx.publish_fresh(0);
             self.cx.fx.go_on();
         }
         let cx = &mut self.cx;
         cx.tell_time();
         match event {
             Event::Tick => self.on_tick(),
+            Event::ReadRequested => {}
             Event::Net(event) => self.on_net(event),
             Event::Request { token, request, timeout_ms } => {
                 self.on_request(token, request, timeout_ms);
@@ -323,7 +329,19 @@ impl<E: Effects> EventLoop<E> {
 
     /// Whether to call `process_ready` after a moment even if no event comes.
     pub fn is_polling(&self) -> bool {
+        self.is_switching_over() || self.fresh_reads.is_polling(&self.cx)
+    }
+
+    /// Whether the clients of this primary wait for its end.
+    pub fn is_switching_over(&self) -> bool {
         self.failover.is_polling()
+    }
+
+    /// The part of `process_ready` that `pgraft.read` needs.
+    pub fn serve_reads(&mut self) {
+        if self.cx.failed.is_none() {
+            self.fresh_reads.serve(&mut self.cx);
+        }
     }
 
     /// Serves requests and processes the batches of the Raft core until nothing is left to do, then
@@ -332,6 +350,7 @@ impl<E: Effects> EventLoop<E> {
         if self.cx.failed.is_some() {
             return self.answer();
         }
+        self.serve_reads();
         loop {
             if self.settings_at != self.cx.cluster.settings.changed_at {
                 self.reconfigure();
@@ -728,6 +747,13 @@ impl<E: Effects> EventLoop<E> {
                 self.formation.on_report(cx, from, sighting, cluster);
             }
             Packet::Server(message) => server_messages::receive(cx, from, message),
+            Packet::LastCommitRequest { id } => {
+                let may_commit = self.failover.may_commit(cx.fx.now_ns());
+                fresh_reads::answer(cx, from, id, may_commit);
+            }
+            Packet::LastCommit { id, timeline, lsn } => {
+                self.fresh_reads.on_answer(id, timeline, lsn)
+            }
             Packet::Genesis(genesis) => formation::on_genesis(cx, from, genesis),
             Packet::WalStatusRequest(request) => {
                 self.failover.on_wal_status_request(cx, from, request);

@@ -10,6 +10,7 @@
 //! - `administration/`: adding and removing nodes, moving leadership, trials of settings
 //! - `store/`: the key/value store
 //! - `failover/`: joins the event loop and [`crate::primary`]; the lease
+//! - `fresh_reads`: how recent a standby is, for `pgraft.read`
 //! - `snapshots`, `commit_times`, `status`: what shared memory shows
 //!
 //! `host/` has the threads, files and sockets around the event loop.
@@ -23,6 +24,7 @@ pub mod event;
 mod event_loop;
 mod failover;
 pub mod failures;
+mod fresh_reads;
 pub mod host;
 mod log_messages;
 mod members;
@@ -44,7 +46,7 @@ use crate::queue::{self, Receiver, RecvTimeoutError, Sender, TrySendError};
 use crate::raft::{LogIndex, NodeId};
 use crate::security::Security;
 use crate::server::reconciler::Blocker;
-use crate::shmem::{Pages, StopCheck, StopDetector};
+use crate::shmem::{Freshness, Pages, StopCheck, StopDetector};
 use crate::storage::{DirLock, FileDisk, Identity, Storage, StorageError};
 use crate::sys;
 use failures::failure;
@@ -93,6 +95,10 @@ pub struct Setup {
     pub waits_for_wal: fn() -> bool,
     /// Whether new transactions of its clients wait, and no others run.
     pub is_drained: fn() -> bool,
+    /// The end of its replay, and the timeline.
+    pub replayed: fn() -> (u64, u32),
+    /// What its backends share with the node for `pgraft.read`.
+    pub freshness: Option<&'static Freshness>,
     /// The queue to the worker's main thread.
     pub main: MainQueue,
     /// How connections between nodes are secured.
@@ -104,8 +110,9 @@ pub struct NodeHandle {
     events: Sender<Event>,
     net: Arc<Net>,
     threads: Threads,
-    /// The ticker and the check of the disks end when these are dropped.
+    /// The ticker and the threads that watch the server end when these are dropped.
     timers: Vec<Sender<()>>,
+    freshness: Option<&'static Freshness>,
     local: Option<Arc<local::Listener>>,
     lock: DirLock,
 }
@@ -175,6 +182,8 @@ impl NodeHandle {
             disks: Arc::default(),
             waits_for_wal: setup.waits_for_wal,
             is_drained: setup.is_drained,
+            replayed: setup.replayed,
+            freshness: setup.freshness,
             storage,
             data_dir,
             net: net.clone(),
@@ -188,14 +197,22 @@ impl NodeHandle {
             writes_wal_positions: Arc::default(),
             events: events.clone(),
         };
-        let mut handle = NodeHandle { events, net, threads, timers: Vec::new(), local: None, lock };
+        let mut handle = NodeHandle {
+            events,
+            net,
+            threads,
+            timers: Vec::new(),
+            freshness: setup.freshness,
+            local: None,
+            lock,
+        };
         if let Some(data) = setup.data_directory.filter(|_| config.integration_enabled) {
-            let ((timer, stopped), disks) = (queue::bounded(1), effects.disks.clone());
-            handle.timers.push(timer);
-            let body = Box::new(move || disks.watch(&data, &stopped));
-            if let Err(error) = handle.threads.spawn("pgraft disks".into(), body) {
-                log::warn!("could not start a thread: {error}");
-            }
+            let disks = effects.disks.clone();
+            handle.watch("pgraft disks", move |stop| disks.watch(&data, stop));
+        }
+        if let Some(freshness) = setup.freshness {
+            let events = handle.events.clone();
+            handle.watch("pgraft reads", move |stop| relay_reads(freshness, &events, stop));
         }
         if let Err(error) = handle.serve_locally(&config.data_dir, answers) {
             log::warn!("ramd cannot reach this node without a login: {error}");
@@ -229,6 +246,15 @@ impl NodeHandle {
                     }
                 })
             }
+        }
+    }
+
+    /// Starts a thread without which consensus works, too. Its queue closes when it has to end.
+    fn watch(&mut self, name: &str, body: impl FnOnce(&Receiver<()>) + Send + 'static) {
+        let (timer, stop) = queue::bounded(1);
+        self.timers.push(timer);
+        if let Err(error) = self.threads.spawn(name.into(), Box::new(move || body(&stop))) {
+            log::warn!("could not start a thread: {error}");
         }
     }
 
@@ -338,6 +364,7 @@ impl NodeHandle {
     /// the time was over and may write there, so the lock lasts until this process ends.
     pub fn stop(mut self, at_most: Duration) -> bool {
         self.timers.clear();
+        self.freshness.inspect(|freshness| freshness.announce_request());
         self.net.stop();
         self.local.iter().for_each(|listener| listener.stop());
         // If that fails, the thread hangs or has ended. `join` finds out.
@@ -381,6 +408,16 @@ fn release(quota: &Quota, event: &Event) {
     }
 }
 
+/// Wakes the consensus thread for the requests of backends.
+fn relay_reads(freshness: &Freshness, events: &Sender<Event>, stop: &Receiver<()>) {
+    let mut seen = 0;
+    while stop.recv_timeout(Duration::ZERO) == Err(RecvTimeoutError::Timeout) {
+        seen = freshness.await_request(seen);
+        // Any other event does the same.
+        let _ = events.try_send(Event::ReadRequested);
+    }
+}
+
 /// The consensus thread's body.
 fn run(
     mut consensus: EventLoop<Real>,
@@ -403,7 +440,9 @@ fn run(
             Err(RecvTimeoutError::Disconnected) => return,
         };
         let batch = std::iter::once(event).chain(inbox.try_iter().take(EVENTS_PER_BATCH));
+        let mut is_for_reads = true;
         for event in batch {
+            is_for_reads &= event.is_for_reads();
             if matches!(event, Event::Tick) {
                 pending.taken();
             }
@@ -412,7 +451,11 @@ fn run(
                 return;
             }
         }
-        consensus.process_ready();
+        // Nothing else has changed then, and there may be thousands of these in a second.
+        match is_for_reads && !consensus.is_switching_over() {
+            true => consensus.serve_reads(),
+            false => consensus.process_ready(),
+        }
     }
 }
 

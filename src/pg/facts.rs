@@ -16,6 +16,12 @@ use super::{guc, timelines};
 /// (src/include/miscadmin.h, LOCK_FILE_LINE_PM_STATUS).
 const STATUS_LINE: usize = 7;
 
+// These raise no error. The bindings of pgrx set a jump buffer, and refuse other threads.
+unsafe extern "C-unwind" {
+    fn GetFlushRecPtr(timeline: *mut u32) -> u64;
+    fn GetXLogReplayRecPtr(timeline: *mut u32) -> u64;
+}
+
 /// The role; `None` while PostgreSQL recovers from a crash, when the role is not known yet.
 pub(super) fn role() -> Option<PgRole> {
     // SAFETY: both read one field of shared memory, under its spinlock.
@@ -96,7 +102,7 @@ pub(super) fn end_of_wal(role: Option<PgRole>) -> (u64, u32) {
 pub(super) fn flushed() -> (u64, u32) {
     let mut timeline = 0;
     // SAFETY: allowed once recovery has ended, which the caller has seen. It does not begin again.
-    let lsn = unsafe { pg_sys::GetFlushRecPtr(&mut timeline) };
+    let lsn = unsafe { GetFlushRecPtr(&mut timeline) };
     (lsn, timeline)
 }
 
@@ -115,11 +121,11 @@ pub(super) fn received() -> (u64, u32) {
     (lsn, timeline)
 }
 
-/// On a standby: the end of the replayed WAL, and its timeline.
+/// On a standby: the end of the replayed WAL, and its timeline. Any thread may call this.
 pub(super) fn replayed() -> (u64, u32) {
     let mut timeline = 0;
     // SAFETY: as in `received`.
-    let lsn = unsafe { pg_sys::GetXLogReplayRecPtr(&mut timeline) };
+    let lsn = unsafe { GetXLogReplayRecPtr(&mut timeline) };
     (lsn, timeline)
 }
 
@@ -194,4 +200,11 @@ pub(super) unsafe fn setting(value: *const c_char) -> String {
 pub(super) fn request_reload() {
     // SAFETY: the postmaster is there, or this process would not run on.
     unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGHUP) };
+}
+
+/// The client's socket, if there is a client.
+pub(super) fn client_socket() -> Option<pg_sys::pgsocket> {
+    // SAFETY: null, or a Port that lives until the process ends. pgrx does not declare its fields;
+    // in all supported releases the socket is the first one.
+    unsafe { pg_sys::MyProcPort.cast::<pg_sys::pgsocket>().as_ref().copied() }
 }

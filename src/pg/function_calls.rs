@@ -4,7 +4,7 @@ use std::ffi::{c_int, c_void};
 
 use pgrx::pg_sys;
 
-use super::{fence, sender};
+use super::{fence, read, sender};
 
 static mut PREVIOUS: pg_sys::object_access_hook_type = None;
 
@@ -34,6 +34,11 @@ unsafe extern "C-unwind" fn on_access(
     }
     if access != pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE {
         return;
+    }
+    // SAFETY: a variable of this process. Without a statement, the client calls the function by
+    // the fast-path interface, as for large objects.
+    if unsafe { pg_sys::debug_query_string.is_null() } {
+        read::before_reading();
     }
     match object.to_u32() {
         pg_sys::F_PG_BACKUP_START => fence::before_backup(),

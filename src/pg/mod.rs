@@ -8,6 +8,7 @@
 //! - `fence` — prevents commits on servers that are not the primary
 //! - `sender` — tells the WAL senders of members from others, and guards logical decoding
 //! - `function_calls` — tells these two that a statement calls certain functions
+//! - `read` — lets statements wait until this server has the last commits
 //! - `guc` — the settings in postgresql.conf
 //! - `latch` — the interruptible wait of a backend
 //! - `report` — converts failures to errors with SQLSTATEs
@@ -30,6 +31,7 @@ mod functions;
 mod guc;
 mod latch;
 mod memory;
+mod read;
 mod receiver;
 mod reload_errors;
 mod report;
@@ -60,6 +62,7 @@ pub fn init() {
     if !preloading {
         return;
     }
+    read::define();
     guc::define();
     shared::install_hooks();
     // Servers that pg_upgrade starts must not connect to the cluster. In these and in single-user

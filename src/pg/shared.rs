@@ -9,7 +9,7 @@ use std::sync::atomic::{
 use pgrx::pg_sys;
 
 use crate::config::Config;
-use crate::shmem::{Fence, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
+use crate::shmem::{Fence, Freshness, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
 use super::sender::MemberSenders;
@@ -67,6 +67,8 @@ pub(super) struct WorkerArea {
     pub(super) braked: AtomicU32,
     /// [`crate::cluster::ServerReport::unawaited_lsn`]
     pub(super) unawaited_lsn: AtomicU64,
+    /// How recent this server is, for `pgraft.read`.
+    pub(super) freshness: Freshness,
     /// The WAL senders that serve members.
     pub(super) senders: MemberSenders,
     /// Whether the server may start without pgraft.

@@ -75,6 +75,12 @@ pub enum Counter {
     CertificateNotAfter = 55,
     /// The time for which the brake has held commits, in nanoseconds.
     BrakeNs = 56,
+    /// Waits because of `pgraft.read`.
+    ReadWaits = 57,
+    /// Their time, in nanoseconds.
+    ReadWaitNs = 58,
+    /// Statements that have failed because of that setting.
+    ReadFailures = 59,
 }
 
 /// A histogram of durations: a counter for each range.

@@ -221,6 +221,20 @@ pub enum Packet {
     },
     /// A message about the servers of the two nodes.
     Server(ServerMessage),
+    /// A standby asks the primary for the end of its last commit.
+    LastCommitRequest {
+        /// The number of the request, which the answer repeats.
+        id: u64,
+    },
+    /// The answer, under the primary's lease.
+    LastCommit {
+        /// The number of the request.
+        id: u64,
+        /// The timeline of the primary.
+        timeline: u32,
+        /// The position.
+        lsn: u64,
+    },
 }
 
 /// The members of a cluster at a log index.
@@ -302,6 +316,8 @@ enums! {
         8 = WalStatus { request, status },
         9 = Members(members),
         10 = Server(message),
+        11 = LastCommitRequest { id },
+        12 = LastCommit { id, timeline, lsn },
     };
     ServerMessage "kind of message about a server" {
         1 = Question { mark },

@@ -26,7 +26,7 @@ use crate::primary::{
 use crate::raft::{EntryId, LogIndex, NodeId, ProposeError, RoleKind, Term};
 use crate::server::reconciler::Blocker;
 use crate::server::{DIVERGED, OwnServer};
-use crate::shmem::{Fence, FenceMode};
+use crate::shmem::{Fence, FenceMode, Verdict};
 use crate::wire::Packet;
 use known_wal::{KnownWal, LACKS_CONFIRMED_WAL};
 
@@ -111,6 +111,11 @@ impl Failover {
             true => self.controller.clients().0,
             false => Admission::Open,
         }
+    }
+
+    /// Whether the fence lets commits pass at this time.
+    pub(super) fn may_commit(&self, now_ns: u64) -> bool {
+        self.shown.is_some_and(|(fence, _)| matches!(fence.verdict(now_ns), Verdict::Pass { .. }))
     }
 
     /// See [`Controller::drain`].

@@ -19,8 +19,8 @@ use crate::node::effects::Effects;
 use crate::node::event::{Event, ToMain};
 use crate::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta};
 use crate::shmem::{
-    ConsensusStatus, Counter, Fence, FenceMode, Histogram, Pages, PeerCounters, StopCheck,
-    StopDetector, View,
+    ConsensusStatus, Counter, Fence, FenceMode, Freshness, Histogram, Pages, PeerCounters,
+    StopCheck, StopDetector, View,
 };
 use crate::storage::{FileDisk, Identity, Storage, StorageError};
 use crate::wire::{Hello, Packet};
@@ -50,7 +50,9 @@ impl MainQueue {
     /// Queues `message` and wakes the main thread.
     pub fn push(&self, message: ToMain) {
         // These are repeated, and must not fill the queue of a main thread that hangs.
-        if matches!(message, ToMain::Heard(..)) && self.sender.len() > TO_MAIN_MAX / 16 {
+        if matches!(message, ToMain::Heard(..) | ToMain::FlushLastCommit)
+            && self.sender.len() > TO_MAIN_MAX / 16
+        {
             return;
         }
         if let Err(TrySendError::Full(message)) = self.sender.try_send(message) {
@@ -88,6 +90,10 @@ pub struct Real {
     pub is_drained: fn() -> bool,
     /// The state of the disks with the server's data.
     pub disks: Arc<Disks>,
+    /// See [`Effects::replayed`].
+    pub replayed: fn() -> (u64, u32),
+    /// `None` without a server.
+    pub freshness: Option<&'static Freshness>,
     /// The main thread.
     pub main: MainQueue,
     /// Starts the threads that write snapshots and probe servers.
@@ -308,6 +314,26 @@ impl Effects for Real {
 
     fn have_disks_failed(&self) -> bool {
         self.disks.have_failed()
+    }
+
+    fn last_commit(&mut self) -> Option<u64> {
+        let lsn = self.freshness?.last_commit();
+        if lsn == 0 || self.freshness?.take_unflushed() {
+            self.main.push(ToMain::FlushLastCommit);
+        }
+        (lsn != 0).then_some(lsn)
+    }
+
+    fn take_read_request(&mut self) -> Option<u64> {
+        self.freshness?.take_request(sys::now_boottime_ns)
+    }
+
+    fn replayed(&self) -> (u64, u32) {
+        (self.replayed)()
+    }
+
+    fn publish_fresh(&mut self, fresh_ns: u64) {
+        self.freshness.inspect(|freshness| freshness.publish(fresh_ns));
     }
 
     fn probe(&mut self, address: &Address) {

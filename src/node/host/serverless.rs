@@ -53,6 +53,8 @@ impl Serverless {
             stop_detector: &STOP_DETECTOR,
             waits_for_wal: || false,
             is_drained: || true,
+            replayed: || (0, 0),
+            freshness: None,
             main: MainQueue { sender, waker, answer_at_once: |_, _| true },
             security,
         })?;

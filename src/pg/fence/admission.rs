@@ -14,7 +14,7 @@ use pgrx::pg_sys::{self, panic::ErrorReport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use super::refusal;
-use crate::pg::{guc, latch, sender, shared, wait_events};
+use crate::pg::{guc, latch, read, sender, shared, wait_events};
 use crate::primary::Admission;
 use crate::shmem::Shared;
 use crate::sys;
@@ -92,6 +92,7 @@ pub(in crate::pg) fn exempt_session() {
 /// The hook. It has no guard, for the same reason as `process_utility`.
 unsafe extern "C-unwind" fn start_executor(query: *mut pg_sys::QueryDesc, flags: c_int) {
     before_statement();
+    read::before_reading();
     // SAFETY: `PREVIOUS` was written before any process was forked, and gets the arguments
     // unchanged.
     unsafe { PREVIOUS.unwrap_or(standard_ExecutorStart)(query, flags) }

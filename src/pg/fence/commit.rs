@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use crate::pg::shared;
+use crate::pg::{facts, shared};
 use crate::shmem::{StatusPage, Verdict};
 
 use super::standbys::{self, Record};
@@ -73,6 +73,11 @@ pub(super) fn end() {
 
 /// Runs after the commit and before the client gets its answer. Must not raise.
 pub(super) fn end_committed(record: Record) {
+    if record == Record::Commit {
+        // SAFETY: a variable of this process.
+        let end = unsafe { pg_sys::XactLastCommitEnd };
+        shared::worker_area().freshness.committed(end, facts::flushed().0 >= end);
+    }
     if let Some(shared) = shared::get() {
         standbys::wait(shared.page(), record);
     }
@@ -100,7 +105,7 @@ fn ended_after_lease() -> bool {
 /// unknown. An ERROR is impossible after the commit: PostgreSQL turns it into a PANIC.
 #[cold]
 fn disconnect_client() {
-    let socket = client_socket();
+    let socket = facts::client_socket();
     if let Some(socket) = socket {
         // SAFETY: the descriptor stays open until the process ends. The call fails only if the
         // connection is closed already.
@@ -114,13 +119,6 @@ fn disconnect_client() {
     let detail = "The lease of this node as primary ended during the commit. The transaction is \
                   committed on this server, but a new primary might not have it.";
     ErrorReport::new(code, message, "pgraft").set_detail(detail).report(PgLogLevel::LOG);
-}
-
-/// The client's socket, if there is a client.
-fn client_socket() -> Option<pg_sys::pgsocket> {
-    // SAFETY: null, or a Port that lives until the process ends. pgrx does not declare its fields;
-    // in all supported releases the socket is the first one.
-    unsafe { pg_sys::MyProcPort.cast::<pg_sys::pgsocket>().as_ref().copied() }
 }
 
 /// Ends the commit of a process that exits during the commit or while it waits at the fence.

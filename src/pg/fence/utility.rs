@@ -6,6 +6,7 @@ use std::ffi::c_char;
 use pgrx::pg_sys;
 
 use super::{admission, commit, foreign};
+use crate::pg::read;
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
 
@@ -67,6 +68,7 @@ unsafe extern "C-unwind" fn process_utility(
             Kind::EndsPrepared => admission::let_pass(),
             _ => admission::before_statement(),
         }
+        read::before_utility((*(*pstmt).utilityStmt).type_);
         match kind {
             Kind::Ordinary | Kind::MayBeForeign => {}
             Kind::EndsPrepared => before_end_of_prepared(),

@@ -5,7 +5,7 @@ use std::ffi::{CStr, c_char};
 use pgrx::pg_sys;
 
 use crate::cluster::PgRole;
-use crate::pg::facts;
+use crate::pg::{facts, shared};
 
 unsafe extern "C-unwind" {
     /// replication/message.h; pgrx has no binding.
@@ -38,4 +38,15 @@ pub(super) fn flush() -> Option<u64> {
         end
     };
     Some(end)
+}
+
+/// Flushes the WAL up to the last commit. A new record stands for the commits before the start or
+/// the promotion of this server.
+pub(super) fn flush_last_commit() {
+    let freshness = &shared::worker_area().freshness;
+    match freshness.last_commit() {
+        0 => flush().into_iter().for_each(|lsn| freshness.committed(lsn, true)),
+        // SAFETY: the end of a record that this server has written as a primary.
+        lsn => unsafe { pg_sys::XLogFlush(lsn) },
+    }
 }

@@ -288,6 +288,7 @@ impl Worker {
                     runtime.flushed(request, lsn);
                 }
             }
+            ToMain::FlushLastCommit => flush::flush_last_commit(),
             ToMain::EndSessions => fence::end_idle_sessions(),
             ToMain::DesiredState(desired) => self.reconciliation.set_desired_state(*desired),
             ToMain::Keep(copy) => self.keep_state(&copy),

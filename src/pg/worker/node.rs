@@ -124,6 +124,8 @@ impl Worker {
             main: self.queue.clone(),
             waits_for_wal: wait_events::waits_for_wal,
             is_drained: crate::pg::fence::is_drained,
+            replayed: facts::replayed,
+            freshness: Some(&shared::worker_area().freshness),
             security,
             config,
         };

@@ -200,3 +200,32 @@ fn a_flush_from_before_the_last_commit_does_not_count() {
     cluster.flush(&last, 110);
     assert_eq!(asked(&cluster.after(0)), [(2, false)]);
 }
+
+#[test]
+fn commits_go_on_more_slowly_until_the_next_primary_has_replayed() {
+    use crate::cluster::Backlog;
+    const SPEED: u64 = 10_000_000;
+    // How the backlog of 10 s changes in each 100 ms, and the reason for the cancellation.
+    for (change_ms, reason) in [(-500, ""), (-50, "2 is catching up"), (10, "2 does not catch up")]
+    {
+        let mut cluster = Cluster::with_primary(1);
+        cluster.start_transfer(2);
+        let mut backlog = Backlog { ms: 10_000, speed: SPEED };
+        loop {
+            let actions = cluster.after(100);
+            if !matches!(actions[..], [Action::FlushWal(_)]) {
+                assert_eq!(asked(&actions) == [(3, true)], reason.is_empty(), "{actions:?}");
+                break;
+            }
+            cluster.flush(&actions, 100);
+            let requests = cluster.after(0);
+            backlog.ms = backlog.ms.saturating_add_signed(change_ms);
+            cluster.answer_with(&requests, 2, WalStatus { backlog, ..standby_at(100) });
+            assert!(!cluster.controller.holds_commits());
+            let brake = cluster.controller.pace(&cluster.observed()).brake;
+            assert!(brake == SPEED / 2 || backlog.ms.abs_diff(10_000) <= 500);
+        }
+        assert!(cluster.controller.cancellation.contains(reason));
+        assert_eq!(backlog.ms == 0, reason.is_empty());
+    }
+}

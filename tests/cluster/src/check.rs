@@ -178,3 +178,10 @@ pub fn pause_sender(primary: &Node, standby: u32) -> Result<Process> {
 pub fn await_version(node: &Node) -> Result<()> {
     await_value(node, "SELECT starts_with(pgraft_version(), pgraft_cluster_version())", "t")
 }
+
+/// The value of a metric without labels.
+pub fn metric(node: &Node, name: &str) -> Result<f64> {
+    let sql = format!("SELECT value FROM pgraft_get_metrics() WHERE metric = '{name}'");
+    let value = node.session()?.value(&sql)?.unwrap_or_default();
+    value.parse().map_err(|_| Failure::new(format!("{name} is \"{value}\"")))
+}

@@ -39,6 +39,7 @@ mod programs;
 pub mod prometheus;
 mod ramd;
 pub mod random;
+pub mod readers;
 mod reigns;
 mod rejoin;
 mod repetitions;

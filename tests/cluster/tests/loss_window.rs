@@ -1,18 +1,15 @@
 //! The amount of WAL that asynchronous replication may lose is reported in bytes: by a metric while
 //! the primary runs, and after its loss in the log of the leader that names the next primary.
 
-use pgraft_cluster::check::{SOON, await_process, expect};
-use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, wait_for, with};
+use pgraft_cluster::check::{SOON, await_process, expect, metric};
+use pgraft_cluster::{Cluster, Node, Options, Process, Result, wait_for, with};
 
 /// More WAL than idle servers write within a second.
 const MUCH: f64 = 20_000.0;
 
 /// The metric `pgraft_unreplicated_wal_bytes` of this node.
 fn unreplicated(node: &Node) -> Result<f64> {
-    let sql = "SELECT value FROM pgraft_get_metrics() \
-               WHERE metric = 'pgraft_unreplicated_wal_bytes'";
-    let value = node.session()?.value(sql)?.unwrap_or_default();
-    value.parse().map_err(|_| Failure::new(format!("the metric is \"{value}\"")))
+    metric(node, "pgraft_unreplicated_wal_bytes")
 }
 
 /// The bytes that the next primary lacks, according to the log of the leader that named it.

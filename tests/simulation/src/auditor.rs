@@ -32,6 +32,10 @@ pub struct Auditor {
     last: Option<(u64, u32)>,
     /// The acknowledged commits, in the order of their acknowledgment.
     acknowledged: Vec<Commit>,
+    /// The time and the epoch of each.
+    times: Vec<(u64, u64)>,
+    /// The last epoch in which a fence has opened.
+    opened: u64,
     /// Whether the log promises to keep acknowledged commits, according to the node
     /// that has applied the most.
     synchronous: bool,
@@ -206,6 +210,19 @@ impl Auditor {
         });
         self.last = Some((epoch.max(before), host));
         self.acknowledged.push(commit);
+        self.times.push((now_ns, epoch));
+    }
+
+    /// Checks a standby that takes itself to have all commits from before `since_ns`.
+    pub fn is_fresh(&mut self, host: u32, since_ns: u64, pg: &Postgres) {
+        let Some(at) = self.times.iter().rposition(|(ns, _)| *ns < since_ns) else { return };
+        let ((lsn, record), (_, epoch)) = (self.acknowledged[at], self.times[at]);
+        // A failover may have lost it.
+        self.check(
+            pg.holds(lsn, record) || epoch < self.opened,
+            "a read sees all earlier commits",
+            || format!("n{host} lacks {record:?} at {lsn}"),
+        );
     }
 
     /// Checks that a host does not acknowledge a commit while it names a successor. The successor
@@ -320,6 +337,7 @@ impl Auditor {
 
     /// Checks that a primary has all promised commits when its fence opens.
     pub fn opens(&mut self, host: u32, epoch: u64, node: NodeId, pg: &Postgres) {
+        self.opened = self.opened.max(epoch);
         let given_up = self.manual.range(..=epoch).any(|(_, loses)| *loses);
         // A fence may open before the auditor hears that this primary is named.
         let named = self.named.map_or(0, |primary| primary.epoch);

@@ -59,6 +59,8 @@ impl Page {
 pub enum Deed {
     /// The oldest write in progress is durable.
     Saved,
+    /// The standby has all commits from before this time on its clock.
+    Fresh(u64),
     /// The node starts to write a snapshot in the background.
     Snapshot(Box<Writing>),
     /// The identity file was replaced.
@@ -124,6 +126,10 @@ pub struct Outbox {
     pub cursor_ns: u64,
     /// The world's time when the node began to handle its events.
     pub began_ns: u64,
+    /// The end of the WAL of its server at that time, and the timeline.
+    pub wal: (u64, u32),
+    /// A session with `pgraft.read` waits.
+    pub has_reader: bool,
     /// The number of effects after which the node crashes.
     pub effects_left: Option<u32>,
     /// The power fails during the next write.
@@ -150,6 +156,8 @@ impl Outbox {
     /// Creates an outbox without effects.
     pub fn new(now_ns: u64, disk: DiskSpeed, keep_view: bool) -> Outbox {
         Outbox {
+            wal: (0, 0),
+            has_reader: false,
             deeds: Vec::new(),
             cursor_ns: now_ns,
             began_ns: now_ns,
@@ -436,6 +444,23 @@ impl Effects for Hands {
         false
     }
 
+    fn last_commit(&mut self) -> Option<u64> {
+        Some(self.out.borrow().wal.0)
+    }
+
+    fn take_read_request(&mut self) -> Option<u64> {
+        let has_reader = std::mem::take(&mut self.out.borrow_mut().has_reader);
+        has_reader.then(|| self.now_ns())
+    }
+
+    fn replayed(&self) -> (u64, u32) {
+        self.out.borrow().wal
+    }
+
+    fn publish_fresh(&mut self, fresh_ns: u64) {
+        self.act(Deed::Fresh(fresh_ns));
+    }
+
     fn probe(&mut self, address: &Address) {
         self.act(Deed::Probe(address.clone()));
     }
@@ -466,6 +491,7 @@ impl Effects for Hands {
             | ToMain::PrimarySlots(_)
             | ToMain::Heard(..)
             | ToMain::WantFlush(_)
+            | ToMain::FlushLastCommit
             | ToMain::EndSessions
             | ToMain::DesiredState(_) => Deed::Main(Box::new(message)),
             ToMain::Panicked(text) => panic!("a thread panicked: {text}"),

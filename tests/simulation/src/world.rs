@@ -466,6 +466,7 @@ impl World {
         let now_ns = self.now_ns;
         let found = self.hosts.get_mut(&host).expect("a running worker");
         let (boot, speed) = (found.boot, found.disk_speed);
+        let wal = (found.pg.lsn(), found.pg.timeline());
         let up = found.up.as_mut().expect("a running worker");
         up.run_at = None;
         if up.paused || up.out.borrow().dead {
@@ -475,7 +476,7 @@ impl World {
         {
             let mut out = up.out.borrow_mut();
             (out.cursor_ns, out.began_ns) = (now_ns, now_ns);
-            out.disk = speed;
+            (out.disk, out.wal) = (speed, wal);
         }
         // A lost primary that is not a member, now or before, sets no limit for its successor.
         let is_limited = |cluster: &ClusterState| {
@@ -592,6 +593,10 @@ impl World {
             Deed::Publish(page) => self.shows(host, page),
             Deed::Answer(token, answer) => self.answered(host, token, *answer),
             Deed::Fence(fence) => self.shows_fence(host, fence),
+            Deed::Fresh(ns) => {
+                let found = &self.hosts[&host];
+                self.auditor.is_fresh(host, found.clock.world_ns(ns), &found.pg);
+            }
             Deed::Probe(address) => self.probe(host, address),
             Deed::Main(message) if self.hosts[&host].integration => {
                 self.main_hears(host, *message);

@@ -24,6 +24,10 @@ impl World {
         }
         let pause = 1 + self.random.below(self.mix.write_every_ns);
         self.schedule(self.now_ns + pause, What::Write);
+        // Now and then, a session reads on a standby.
+        if let Some(up) = self.up((pause % 32) as u32) {
+            up.out.borrow_mut().has_reader = true;
+        }
         let primaries: Vec<u32> = self
             .hosts
             .values()

@@ -8,10 +8,12 @@ use super::{Loss, Soak, fault};
 use crate::chaos::{Mode, verdict};
 use crate::check::SOON;
 use crate::clock::now_ns;
-use crate::{Result, wait_for};
+use crate::{Result, Session, wait_for};
 
 /// `status` may be wrong while pgraft waits for a server that hangs.
 const WRONG_AT_MOST: Duration = Duration::from_secs(15);
+/// A client reads its clock at most so long after its commit.
+const CLIENTS_LATE_MS: f64 = 300.0;
 /// The settings from the files, without those that pgraft manages.
 const SETTINGS: &str = "SELECT name, reset_val FROM pg_settings \
     WHERE source = 'configuration file' \
@@ -77,6 +79,41 @@ impl Soak<'_> {
         Ok(())
     }
 
+    /// Reads the last commit on each server with `pgraft.read`, whatever has failed.
+    pub(super) fn check_reads(&self) -> Result<()> {
+        const OPTIONS: &str = "SET pgraft.read_timeout = 200; SET pgraft.read = latest";
+        // A drill and a recovery make a second cluster on purpose.
+        let is_one = self.round.drill.is_none() && self.round.loss != Loss::Any;
+        let Some(ack) = self.ledger().last().filter(|_| is_one) else { return Ok(()) };
+        let read = |id| {
+            let place = self.node(id).place.clone();
+            let (sender, answer) = std::sync::mpsc::channel();
+            // The server may be stopped.
+            std::thread::spawn(move || {
+                let mut session =
+                    Session::connect_at(&place.host, place.pg_port, "postgres", "postgres").ok()?;
+                session.run(OPTIONS).ok()?;
+                sender
+                    .send(
+                        session
+                            .is_true(&format!(
+                                "SELECT {:?} IN (SELECT client, seq FROM written)",
+                                ack.key
+                            ))
+                            .ok()?,
+                    )
+                    .ok()
+            });
+            answer.recv_timeout(Duration::from_secs(1)).ok()
+        };
+        // A failover may have lost the commit, but then its server cannot return it either.
+        let is_stale = |id: &u32| read(*id) == Some(false) && read(ack.node) == Some(true);
+        match self.site(ack.node).into_iter().filter(|id| !self.gone.contains(id)).find(is_stale) {
+            Some(id) => fault("a read is stale", format!("node {id} lacks {ack:?}")),
+            None => Ok(()),
+        }
+    }
+
     /// The checks of a cluster that has healed. Returns whether commits are lost.
     pub(super) fn judge(&mut self) -> Result<bool> {
         let found = self.ledger().compare(self.node(self.primary()))?;
@@ -85,6 +122,11 @@ impl Soak<'_> {
         if self.round.loss != Loss::Any {
             let mode = if self.round.changes_mode { Mode::Async } else { self.round.mode };
             verdict::check_loss(&found, mode, self.round.loss == Loss::OfCrash, true)?;
+            let limit_ms = 1000.0 * self.round.max_loss;
+            let is_beyond = found.windows_ms.values().any(|ms| *ms > limit_ms + CLIENTS_LATE_MS);
+            if limit_ms > 0.0 && is_beyond && !self.round.changes_mode {
+                return fault("more than max_loss is lost", &found);
+            }
         }
         verdict::check_logs(self.cluster).or_else(|it| fault("a server has crashed", it))?;
         let copies = self.servers().iter().map(|id| self.node(*id).ramd_did("clone", "")).sum();

@@ -183,7 +183,11 @@ impl Soak<'_> {
             self.insist(second[0], &format!("site demote --follow {}", self.node(1).pg_address()))?;
         }
         let roles = story.layout.roles.split_terminator("; ");
-        roles.chain(story.lines("pgraftctl")).try_for_each(|command| self.insist(1, command))?;
+        let has_limits = self.has_command("follow")?;
+        let commands = story.lines("pgraftctl").into_iter();
+        // Version 1.2 has neither that command nor these settings.
+        let commands = commands.filter(|it| has_limits || !it.contains("max_loss"));
+        roles.chain(commands).try_for_each(|command| self.insist(1, command))?;
         self.start_writers()?;
         self.outside = Outside::start(story, self.cluster)?;
         Ok(())

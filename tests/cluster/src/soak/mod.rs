@@ -58,6 +58,8 @@ struct Happened {
     loss: Loss,
     mode: Mode,
     changes_mode: bool,
+    /// `max_loss` in seconds at the beginning; 0 if it is off.
+    max_loss: f64,
     /// A server may need a copy.
     replaces_data: bool,
     /// A node of the site that was promoted for a drill.
@@ -75,6 +77,7 @@ impl Happened {
             loss: Loss::None,
             mode,
             changes_mode: false,
+            max_loss: 0.0,
             replaces_data: false,
             drill: None,
             running: Vec::new(),
@@ -159,6 +162,9 @@ impl<'a> Soak<'a> {
 
     fn play_round(&mut self, round: &Round) -> Result<()> {
         self.round = Happened::nothing(self.mode()?);
+        let max_loss = crate::check::metric(self.node(self.primary()), "pgraft_max_loss_seconds");
+        // Earlier versions lack the metric.
+        self.round.max_loss = max_loss.unwrap_or(0.0);
         for sql in self.story.lines("busy") {
             self.servers().into_iter().for_each(|id| strike::begin(self.node(id), &[sql]));
         }
@@ -177,6 +183,7 @@ impl<'a> Soak<'a> {
             let servers = self.servers();
             self.check_verdict(servers[step.details as usize % servers.len()])?;
         }
+        self.check_reads()?;
         self.end_faults()?;
         self.heal()?;
         let has_lost = self.judge()?;

@@ -168,7 +168,7 @@ impl Soak<'_> {
         if manner == Manner::Mistyped {
             return self.mistype(at, &yes, random);
         }
-        self.round.changes_mode |= text.contains("synchronous");
+        self.round.changes_mode |= text.contains("synchronous") || text.contains("max_loss");
         self.round.replaces_data |= effect == Effect::Copies;
         // A setting that a command may have changed is not compared any more.
         self.settings.retain(|(_, name), _| !text.contains(name.as_str()));

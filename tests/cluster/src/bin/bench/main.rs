@@ -10,12 +10,14 @@ mod etcd;
 mod failover;
 mod fence;
 mod idle;
+mod load;
 mod machine;
 mod moves;
 mod outages;
 mod patroni;
 mod pgbench;
 mod primary;
+mod promises;
 mod proposal;
 mod ramd;
 mod read;
@@ -38,7 +40,7 @@ type Measure = fn() -> Result<Vec<Row>>;
 
 /// The measurements, in the order of the table. The idle cluster is the first one, because it needs
 /// a quiet machine, and the writes of the others reach the disk with a delay.
-const FIGURES: [(&str, Measure); 15] = [
+const FIGURES: [(&str, Measure); 18] = [
     ("idle", idle::measure),
     ("core", core::measure),
     ("proposal", proposal::measure),
@@ -51,6 +53,9 @@ const FIGURES: [(&str, Measure); 15] = [
     ("switchovers", primary::switchovers),
     ("application", application::measure),
     ("patroni", outages::measure),
+    ("load", load::measure),
+    ("loss", promises::loss),
+    ("fresh", promises::fresh),
     ("fence", fence::measure),
     ("ramd", ramd::measure),
     ("scale", scale::measure),

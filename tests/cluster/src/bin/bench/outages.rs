@@ -32,9 +32,15 @@ pub trait Daemons {
     fn kill(&mut self, node: &Node);
     /// Starts them again. They start the server.
     fn start(&mut self, node: &Node) -> Result<()>;
+    /// Moves the primary, and waits for the end of that.
+    fn switch_over(&self, from: &Node, to: u32) -> Result<()>;
 }
 
 impl Daemons for Vec<Ramd> {
+    fn switch_over(&self, from: &Node, to: u32) -> Result<()> {
+        from.change(&["switchover", "--to", &to.to_string(), "--yes"]).map(drop)
+    }
+
     fn kill(&mut self, node: &Node) {
         self[node.id() as usize - 1].kill();
     }
@@ -72,7 +78,7 @@ pub fn measure() -> Result<Vec<Row>> {
 }
 
 /// Starts a ramd with default settings on each node.
-fn start_ramds(cluster: &Cluster) -> Result<Vec<Ramd>> {
+pub fn start_ramds(cluster: &Cluster) -> Result<Vec<Ramd>> {
     let urls = Vec::from_iter(cluster.nodes().iter().map(Node::api_url)).join(", ");
     let start = |node: &Node| {
         node.configure_ramd(&format!("http_cluster_urls = \"{urls}\""))?;
@@ -162,7 +168,7 @@ fn kill(
 }
 
 /// Waits for a primary from which both standbys stream, and returns its id.
-fn await_healthy(cluster: &Cluster) -> Result<u32> {
+pub fn await_healthy(cluster: &Cluster) -> Result<u32> {
     let sql = "SELECT NOT pg_is_in_recovery() AND count(*) = 2 FROM pg_stat_replication \
                WHERE state = 'streaming' AND replay_lsn IS NOT NULL";
     let is_followed = |node: &&Node| {

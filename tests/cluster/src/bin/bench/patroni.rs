@@ -46,6 +46,12 @@ pub fn fetch() -> Result<PathBuf> {
     fetch_tool("fetch-patroni", &[]).map(PathBuf::from)
 }
 
+/// The same folder, if an earlier benchmark has downloaded them.
+pub fn installed() -> Option<PathBuf> {
+    let mut programs = std::fs::read_dir(".pg/python").ok()?.flatten();
+    programs.any(|it| it.file_name().to_string_lossy().starts_with("patroni")).then(fetch)?.ok()
+}
+
 /// Patroni and etcd on all nodes. They are killed when the value is dropped.
 pub struct Patroni {
     /// The versions of both, as they print them.
@@ -107,6 +113,13 @@ impl Patroni {
 }
 
 impl Daemons for Patroni {
+    fn switch_over(&self, from: &Node, to: u32) -> Result<()> {
+        let (file, to) = (from.place.folder.join("patroni.yml"), format!("node{to}"));
+        let arguments =
+            ["-c", &file.to_string_lossy(), "switchover", "--force", "--candidate", &to];
+        from.account.run(self.program.with_file_name("patronictl"), &arguments).map(drop)
+    }
+
     fn kill(&mut self, node: &Node) {
         let index = node.id() as usize - 1;
         crate::etcd::kill(&mut self.daemons[index]);
@@ -138,6 +151,7 @@ fn reap_servers(stopped: &Receiver<()>) {
 /// The text of patroni.yml. JSON is valid YAML.
 fn configuration(node: &Node, etcd: &Etcd, settings: Settings) -> String {
     let user = json!({ "username": "postgres" });
+    let parameters = json!({ "wal_keep_size": "3GB", "max_connections": 600 });
     json!({
         "scope": "bench",
         "name": format!("node{}", node.id()),
@@ -150,7 +164,7 @@ fn configuration(node: &Node, etcd: &Etcd, settings: Settings) -> String {
                 "retry_timeout": settings.retry_timeout,
                 "primary_start_timeout": settings.primary_start_timeout,
                 // A former primary must become a standby again for the next repetition.
-                "postgresql": { "use_pg_rewind": true, "parameters": { "wal_keep_size": "512MB" } },
+                "postgresql": { "use_pg_rewind": true, "parameters": parameters },
             },
         },
         "postgresql": {

@@ -31,7 +31,6 @@ impl Pgbench {
         let mut all = vec![at_most.as_str(), &self.program];
         all.extend(["-h", "127.0.0.1", "-p", &self.port, "-U", "postgres"]);
         all.extend(arguments);
-        all.push("postgres");
         self.account.run("/usr/bin/timeout", &all)
     }
 
@@ -43,6 +42,17 @@ impl Pgbench {
     /// Runs TPC-B and returns the transactions per second. pgbench vacuums the small tables first.
     pub fn tpcb(&self, clients: u32, seconds: u32) -> Result<f64> {
         self.tps(clients, seconds, &[])
+    }
+
+    /// Runs queries for single accounts, with this value of `pgraft.read`. Returns their number per
+    /// second.
+    pub fn select(&self, read: Option<&str>, clients: u32, seconds: u32) -> Result<f64> {
+        let option = read.map_or(String::new(), |read| format!("-cpgraft.read={read}"));
+        self.tps(
+            clients,
+            seconds,
+            &["-nS", "-j", "1", &format!("dbname=postgres options='{option}'")],
+        )
     }
 
     /// Runs the statement in this file with one client. Returns the transactions per second.

@@ -30,3 +30,8 @@ pub fn make_leader(cluster: &Cluster, id: u32) -> Result<()> {
         Ok(None)
     })
 }
+
+/// `pg_config` of an installation with the last release of pgraft.
+pub fn release() -> Option<std::path::PathBuf> {
+    std::env::var_os("RELEASE_PG_CONFIG").filter(|path| !path.is_empty()).map(Into::into)
+}

@@ -1,0 +1,90 @@
+//! `pgraft.read`: statements see the commits that were acknowledged before they began
+//! (docs/decisions/fresh-reads.md).
+//!
+//! A backend waits when a message of its client arrives, before PostgreSQL takes a snapshot or a
+//! lock for it. It cannot raise an error there. So it remembers a failure, and raises it for each
+//! statement of that message that would read data.
+//!
+//! - `setting` — the values of the setting
+//! - `input` — notices the messages of the client
+//! - `wait` — the wait
+//! - `failure` — the errors
+
+mod failure;
+mod input;
+mod setting;
+mod wait;
+
+pub(super) use setting::define;
+
+use std::cell::Cell;
+use std::ffi::CStr;
+
+use pgrx::pg_sys;
+
+use failure::Failure;
+
+thread_local! {
+    /// Whether the backend has waited for its present input, under the present setting.
+    static IS_CHECKED: Cell<bool> = const { Cell::new(false) };
+    /// Why the last wait has failed.
+    static FAILURE: Cell<Option<Failure>> = const { Cell::new(None) };
+}
+
+/// Waits unless that was done, or the transaction keeps the snapshot that it has.
+#[pgrx::pg_guard]
+extern "C-unwind" fn check() {
+    let Some(age_ns) = setting::age_ns().filter(|_| !IS_CHECKED.get()) else { return };
+    // SAFETY: variables and settings of this process. The name is never null.
+    let is_needless = unsafe {
+        pg_sys::MyBackendType != pg_sys::BackendType::B_BACKEND
+            || pg_sys::Mode != pg_sys::ProcessingMode::NormalProcessing
+            || (pg_sys::FirstSnapshotSet && pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32)
+            || pg_sys::IsAbortedTransactionBlockState()
+            // pgraft's own sessions look at this server as it is.
+            || [c"ramd", c"pgraft"].contains(&CStr::from_ptr(pg_sys::application_name))
+    };
+    if !is_needless {
+        IS_CHECKED.set(true);
+        FAILURE.set(wait::wait(age_ns).inspect_err(|_| failure::replace_other_errors()).err());
+    }
+}
+
+/// A command has ended. It may have changed the setting or ended a transaction, and the client may
+/// have sent the next one with it.
+pub(super) fn after_command() {
+    if setting::age_ns().is_some() && !IS_CHECKED.get() && input::has_more() {
+        check();
+    }
+}
+
+fn failure() -> Option<Failure> {
+    setting::age_ns().and_then(|_| FAILURE.get())
+}
+
+/// Raises an error if the data may be too old.
+#[inline]
+pub(super) fn before_reading() {
+    if let Some(failure) = failure() {
+        failure::raise(failure);
+    }
+}
+
+/// The same for a utility statement, unless it needs no new snapshot.
+#[inline]
+pub(super) fn before_utility(statement: pg_sys::NodeTag) {
+    use pg_sys::NodeTag::*;
+    const WITHOUT_DATA: [pg_sys::NodeTag; 8] = [
+        T_TransactionStmt,
+        T_VariableSetStmt,
+        T_VariableShowStmt,
+        T_DiscardStmt,
+        T_DeallocateStmt,
+        T_FetchStmt,
+        T_ClosePortalStmt,
+        T_AlterSystemStmt,
+    ];
+    if !WITHOUT_DATA.contains(&statement) {
+        before_reading();
+    }
+}

@@ -1,0 +1,130 @@
+//! Waits until this server is recent enough. PostgreSQL takes the session for idle meanwhile, and
+//! nothing here may raise an error.
+
+use std::ffi::c_int;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use pgrx::pg_sys;
+
+use super::{Failure, setting};
+use crate::pg::{shared, wait_events};
+use crate::shmem::{Counter, StatusPage, Verdict};
+use crate::sys::now_boottime_ns;
+
+/// The interval at which a request is repeated, and the reasons to give up are checked.
+const PAUSE_NS: u64 = 20_000_000;
+/// The replay may wait for another session, which soon ends its statement.
+const CONFLICT_NS_MAX: u64 = 100_000_000;
+/// A message that comes so soon after a failed wait continues it, as a query after `BEGIN` does.
+const CONTINUES_NS: u64 = 200_000_000;
+/// `IDLE_IN_TRANSACTION_SESSION_TIMEOUT` and `IDLE_SESSION_TIMEOUT`, the same in 17 to 19.
+const IDLE_TIMEOUTS: [c_int; 2] = [7, 9];
+
+/// When the last wait has reached its limit, unless the client has got the error.
+pub(super) static TIMED_OUT_NS: AtomicU64 = AtomicU64::new(0);
+
+// pgrx has no bindings for utils/timeout.h, and the others set a jump buffer at each call.
+unsafe extern "C-unwind" {
+    fn disable_timeout(id: c_int, keep_indicator: bool);
+    fn RecoveryInProgress() -> bool;
+}
+
+pub(super) fn wait(age_ns: u64) -> Result<(), Failure> {
+    let Some(page) = shared::get().map(|shared| shared.page()) else { return Ok(()) };
+    let (freshness, began_ns) = (&shared::worker_area().freshness, now_boottime_ns());
+    let needed_ns = began_ns.saturating_sub(age_ns);
+    if is_recent(page, freshness.fresh_ns(), needed_ns)? {
+        if freshness.fresh_ns() + age_ns / 2 < began_ns && is_standby() {
+            // Later statements need not wait then.
+            freshness.request(began_ns - age_ns / 8);
+        }
+        return Ok(());
+    }
+    // SAFETY: the timers and the wait event of this process, whose main thread this is.
+    let outcome = unsafe {
+        IDLE_TIMEOUTS.into_iter().for_each(|id| disable_timeout(id, true));
+        pg_sys::my_wait_event_info.write_volatile(wait_event());
+        let outcome = go_on_waiting(page, began_ns, needed_ns);
+        pg_sys::my_wait_event_info.write_volatile(0);
+        outcome
+    };
+    page.add(Counter::ReadWaits, 1);
+    page.add(Counter::ReadWaitNs, now_boottime_ns() - began_ns);
+    outcome
+}
+
+fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(), Failure> {
+    let freshness = &shared::worker_area().freshness;
+    let continues = began_ns < TIMED_OUT_NS.swap(0, Relaxed) + CONTINUES_NS;
+    let until_ns = began_ns + if continues { PAUSE_NS } else { setting::timeout_ns() };
+    let mut without_conflict_ns = began_ns;
+    loop {
+        let (fresh_ns, now_ns) = (freshness.fresh_ns(), now_boottime_ns());
+        if is_recent(page, fresh_ns, needed_ns)? {
+            return Ok(());
+        } else if is_canceled() {
+            return Err(Failure::Canceled);
+        } else if now_ns >= until_ns {
+            TIMED_OUT_NS.store(if continues { 0 } else { now_ns }, Relaxed);
+            return Err(if is_standby() { Failure::Behind } else { Failure::NoLease });
+        } else if now_ns >= began_ns + PAUSE_NS {
+            if !may_hold_up_replay() {
+                without_conflict_ns = now_ns;
+            } else if now_ns >= without_conflict_ns + CONFLICT_NS_MAX {
+                return Err(Failure::Conflict);
+            }
+        }
+        freshness.request(needed_ns.max(now_ns.saturating_sub(PAUSE_NS)));
+        freshness.await_change(fresh_ns, Duration::from_nanos(PAUSE_NS.min(until_ns - now_ns)));
+    }
+}
+
+fn is_standby() -> bool {
+    // SAFETY: reads a flag in shared memory.
+    unsafe { RecoveryInProgress() }
+}
+
+/// Whether this server has all commits from before `needed_ns`.
+fn is_recent(page: &StatusPage, fresh_ns: u64, needed_ns: u64) -> Result<bool, Failure> {
+    let lease_time_ns = shared::lease_time_ns();
+    if is_standby() {
+        // The clock has not counted the time for which the machine was stopped.
+        return Ok(fresh_ns > needed_ns && lease_time_ns <= now_boottime_ns());
+    }
+    match page.may_commit(lease_time_ns) {
+        Verdict::Refuse => Err(Failure::FormerPrimary),
+        verdict => Ok(matches!(verdict, Verdict::Pass { .. })),
+    }
+}
+
+fn is_canceled() -> bool {
+    // SAFETY: flags that signal handlers set on this thread.
+    unsafe {
+        // The replay of DROP DATABASE waits until all processes have closed their files.
+        pg_sys::ProcessProcSignalBarrier();
+        (&raw const pg_sys::QueryCancelPending).read_volatile() != 0
+            || (&raw const pg_sys::ProcDiePending).read_volatile() != 0
+    }
+}
+
+/// Whether the replay waits for a lock of this transaction, or for a snapshot while it has one.
+fn may_hold_up_replay() -> bool {
+    // SAFETY: processes and locks stay in shared memory. At worst, a lock that was released
+    // meanwhile has the tag of its next use.
+    wait_events::conflict().is_some_and(|(startup, event)| unsafe {
+        if !wait_events::is_lock(event) {
+            return (*pg_sys::MyProc).xmin != pg_sys::TransactionId::INVALID;
+        }
+        let tag = (&raw const (*startup).waitLock).read_volatile().as_ref().map(|lock| lock.tag);
+        tag.is_some_and(|tag| pg_sys::LockHeldByMe(&tag, pg_sys::AccessShareLock as c_int, true))
+    })
+}
+
+/// The wait event Extension / PgraftRead in pg_stat_activity.
+fn wait_event() -> u32 {
+    static EVENT: OnceLock<u32> = OnceLock::new();
+    // SAFETY: this is the main thread of a backend. PostgreSQL copies the name.
+    *EVENT.get_or_init(|| unsafe { pg_sys::WaitEventExtensionNew(c"PgraftRead".as_ptr()) })
+}

@@ -1,0 +1,155 @@
+//! The time and the loss of a failover on a busy database (docs/busy.md).
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use pgraft_cluster::check::{SOON, await_log, await_value, await_version, equal, expect};
+use pgraft_cluster::check::{await_streams, metric, pause_sender};
+use pgraft_cluster::writer::{Kind, Pace, Writers};
+use pgraft_cluster::{Cluster, Node, Options, Result, Session, repetitions, wait_for, with};
+
+/// Writes about 20 MB of WAL.
+const BULK: &str = "INSERT INTO t SELECT generate_series(1, 300000)";
+
+fn formed(name: &str, pgraft: &str, network: bool) -> Result<Cluster> {
+    let (pgraft, postgresql) = (pgraft.into(), "max_standby_streaming_delay = -1".into());
+    let options = Options { failover: true, network, pgraft, postgresql, ..Options::default() };
+    let cluster = Cluster::form_with_table(name, options)?;
+    cluster.nodes().iter().try_for_each(await_version)?;
+    cluster.settled_primary(SOON).map(|_| cluster)
+}
+
+/// Lets a report on each of these standbys hold up the replay, until they are so far behind.
+fn hold_back(cluster: &Cluster, standbys: &[u32], seconds: f64) -> Result<Vec<Session>> {
+    let begin = |id: &u32| {
+        await_value(cluster.node(*id), "SELECT count(*) FROM t", "0")?;
+        let mut report = cluster.node(*id).session()?;
+        Ok(report.run("BEGIN; TABLE t").map(|()| report)?)
+    };
+    let reports = standbys.iter().map(begin).collect::<Result<_>>()?;
+    let mut writer = cluster.node(1).session()?;
+    writer.run("TRUNCATE t")?;
+    wait_for("a backlog", 3 * SOON, || {
+        writer.run(BULK)?;
+        Ok((backlog(cluster.node(standbys[0]))? >= seconds).then_some(()))
+    })?;
+    Ok(reports)
+}
+
+fn backlog(standby: &Node) -> Result<f64> {
+    metric(standby, "pgraft_replay_backlog_seconds")
+}
+
+#[test]
+fn the_standbys_replay_before_a_switchover_holds_any_commit() {
+    with(formed("catch-up", "synchronous_mode = quorum", false), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let mut reports = hold_back(cluster, &[2, 3], 0.6)?;
+        wait_for("the estimate has the backlog", SOON, || {
+            Ok((metric(cluster.node(1), "pgraft_failover_estimate_seconds")? > 0.9).then_some(()))
+        })?;
+        cluster.node(3).await_output(&["status"], "a failover after a crash would take about")?;
+        cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
+        for (node, report) in cluster.nodes()[1..].iter().zip(&mut reports) {
+            report.error("SELECT 1")?;
+            let order =
+                [await_log(node, "conflict with recovery")?, await_log(node, "node 2 is to be")?];
+            expect(order.is_sorted(), || "the report has ended only in the pause".into())?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_standby_that_is_ready_fetches_the_wal_of_one_that_is_far_behind_with_its_replay() {
+    with(formed("ready-first", "", false), |cluster| {
+        let _report = hold_back(cluster, &[2], 0.8)?;
+        let mut writer = cluster.node(1).session()?;
+        writer.run("CREATE TABLE last (a int)")?;
+        await_value(cluster.node(3), "SELECT count(*) FROM last", "0")?;
+        pause_sender(cluster.node(1), 3)?;
+        writer.run("INSERT INTO last VALUES (1)")?;
+        let end = writer.value("SELECT pg_current_wal_flush_lsn()")?.unwrap_or_default();
+        await_value(cluster.node(2), &format!("SELECT pg_last_wal_receive_lsn() >= '{end}'"), "t")?;
+        cluster.node_mut(1).kill_all();
+        equal(cluster.primary_after_within(1, SOON)?, 3, "the next primary")?;
+        await_value(cluster.node(3), "SELECT count(*) FROM last", "1")
+    });
+}
+
+#[test]
+fn max_replay_lag_slows_commits_only_while_the_best_standby_is_behind() {
+    with(formed("replay-lag", "max_replay_lag = 500ms", false), |cluster| {
+        let primary = cluster.node(1);
+        let is_slowed = || {
+            let before = metric(primary, "pgraft_brake_seconds_total")?;
+            primary.session()?.run("INSERT INTO t SELECT generate_series(1, 20000)")?;
+            metric(primary, "pgraft_brake_seconds_total").map(|after| after > before)
+        };
+        let mut reports = hold_back(cluster, &[2, 3], 0.35)?;
+        wait_for("commits are slowed", SOON, || Ok(is_slowed()?.then_some(())))?;
+        reports.pop();
+        wait_for("commits go on", SOON, || Ok((!is_slowed()?).then_some(())))?;
+        expect(backlog(cluster.node(2))? > 0.3, || "node 2 has replayed, too".into())
+    });
+}
+
+#[test]
+fn with_max_loss_commits_do_without_standbys_only_for_that_time() {
+    with(formed("max-loss", "max_loss = 2s", false), |cluster| {
+        await_log(cluster.node(1), "except for those of the last 2000 ms")?;
+        let pause = Duration::from_millis(20);
+        let pace = Pace { pause, pause_after_failure: pause };
+        let writers = Writers::start(cluster, cluster.node(1), &[Kind::Insert, Kind::Block], pace)?;
+        writers.ledger().await_commit(1, SOON)?;
+        let shown = "BEGIN; INSERT INTO t VALUES (1); COMMIT; SHOW synchronous_commit";
+        equal(cluster.node(1).session()?.value(shown)?.as_deref(), Some("on"), "the setting")?;
+        pause_sender(cluster.node(1), 2).and(pause_sender(cluster.node(1), 3))?;
+        sleep(Duration::from_secs(4));
+        cluster.node_mut(1).kill_all();
+        let new = cluster.primary_after_within(1, SOON)?;
+        let verdict = writers.stop()?.compare(cluster.node(new))?;
+        let is_bounded = verdict.windows_ms.values().all(|ms| *ms <= 2250.0);
+        expect(verdict.lost.len() > 2 && is_bounded, || verdict.to_string())?;
+        equal(metric(cluster.node(new), "pgraft_max_loss_seconds")?, 2.0, "the promise")
+    });
+}
+
+#[test]
+fn a_primary_is_replaced_if_a_tablespace_is_read_only_or_its_data_is_gone() {
+    with(formed("data-gone", "stall_timeout_ms = 2000", false), |cluster| {
+        let old = cluster.node(1);
+        let space = old.data().join("pg_tblspc/99999");
+        let disk = cluster.small_disk_at(1, &space, 1)?;
+        sleep(Duration::from_secs(2));
+        let mount =
+            std::process::Command::new("mount").args(["-o", "remount,ro"]).arg(&space).status();
+        expect(mount.is_ok_and(|it| it.success()), || "could not remount the disk".into())?;
+        let second = cluster.primary_after_within(1, Duration::from_secs(8))?;
+        await_log(old, "resigns as the primary: its data directory or a tablespace")?;
+        disk.remove()?;
+        await_streams(cluster.node(5 - second), cluster.node(second))?;
+        std::fs::remove_dir_all(cluster.node(second).data().join("global")).expect("a directory");
+        equal(cluster.primary_after_within(second, Duration::from_secs(8))?, 5 - second, "the last")
+    });
+}
+
+#[test]
+fn a_short_network_failure_does_not_move_the_primary() {
+    with(formed("blip", "", true), |cluster| {
+        for _ in 0..repetitions(3, 30) {
+            let (primary, began) = (cluster.await_primary(SOON)?, Instant::now());
+            cluster.isolate(primary)?;
+            let commands = began.elapsed();
+            sleep(Duration::from_millis(850).saturating_sub(2 * commands));
+            cluster.heal()?;
+            let took = began.elapsed();
+            sleep(Duration::from_secs(2));
+            let now = cluster.await_primary(SOON)?;
+            // A busy machine may have made it longer.
+            let is_right = now == primary || took >= Duration::from_millis(900);
+            expect(is_right, || format!("{took:?} have moved the primary"))?;
+        }
+        Ok(())
+    });
+}

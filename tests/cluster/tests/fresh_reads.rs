@@ -1,0 +1,161 @@
+//! `pgraft.read` (docs/reads.md).
+
+use std::io::Read;
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use pgraft_cluster::check::{SOON, await_fenced, await_process, await_value, equal, expect};
+use pgraft_cluster::check::{is_error, metric, others};
+use pgraft_cluster::readers::Readers;
+use pgraft_cluster::{Cluster, Node, Options, Result, Session, repetitions, wait_for, with};
+
+const COUNT: &str = "SELECT count(*) FROM t";
+const INSERT: &str = "INSERT INTO t VALUES (1)";
+
+fn formed(name: &str, postgresql: &str) -> Result<Cluster> {
+    let (pgraft, postgresql) = ("drain_timeout_ms = 0".into(), postgresql.into());
+    let options =
+        Options { failover: true, network: true, pgraft, postgresql, ..Options::default() };
+    let cluster = Cluster::form_with_table(name, options)?;
+    cluster.settled_primary(SOON).map(|_| cluster)
+}
+
+fn reader(node: &Node, read: &str, timeout: &str) -> Result<Session> {
+    let mut session = node.application()?;
+    session.run(&format!("SET pgraft.read_timeout = '{timeout}'"))?;
+    Ok(session.run(&format!("SET pgraft.read = '{read}'")).map(|()| session)?)
+}
+
+fn is_stale(session: &mut Session, sql: &str, why: &str) -> Result<()> {
+    let error = session.error(sql)?;
+    is_error(&error, "57R01", &["pgraft.read"])?;
+    expect(error.detail.as_ref().is_some_and(|it| it.contains(why)), || format!("{error:?}"))
+}
+
+#[test]
+fn no_read_is_stale_through_switchovers_crashes_cuts_and_pauses() {
+    with(formed("fresh-faults", ""), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let await_reads = |readers: &Readers, count| {
+            wait_for("reads", 4 * SOON, || Ok((readers.reads() >= count).then_some(())))
+        };
+        let readers = Readers::start(cluster, cluster.node(1), "any")?;
+        await_reads(&readers, 1000)?;
+        expect(readers.stop(cluster.node(1))? > 0, || "the test finds no stale read".into())?;
+        let readers = Readers::start(cluster, cluster.node(1), "latest")?;
+        let (rounds, reads) = (repetitions(5, 20) as u64, repetitions(1000, 5000) as u64);
+        for round in 1..=rounds {
+            let primary = cluster.await_primary(SOON)?;
+            let standby = others(primary)[0];
+            match round % 5 {
+                0 => cluster.node(primary).change(&["switchover", "--yes"]).map(drop)?,
+                1 => cluster.node_mut(primary).kill_all(),
+                2 => cluster.isolate(primary)?,
+                3 => cluster.node(primary).pause(),
+                _ => {
+                    await_process(cluster.node(standby), "startup")?.pause();
+                    cluster.cut_both(primary, others(primary)[1])?;
+                }
+            }
+            sleep(Duration::from_secs(2));
+            cluster.nodes().iter().for_each(Node::resume);
+            cluster.heal()?;
+            cluster.node(standby).await_healthy_cluster()?;
+            await_reads(&readers, round * reads)?;
+        }
+        println!("{} reads", readers.reads());
+        equal(readers.stop(cluster.node(cluster.await_primary(SOON)?))?, 0, "stale reads")
+    });
+}
+
+#[test]
+fn each_kind_of_statement_sees_the_last_commit() {
+    with(formed("fresh-kinds", "recovery_min_apply_delay = 100ms"), |cluster| {
+        let mut writer = cluster.node(1).session()?;
+        writer.run(&format!(
+            "SET synchronous_commit = off; CREATE FUNCTION f() RETURNS int8 LANGUAGE plpgsql \
+             AS 'BEGIN RETURN ({COUNT}); END'"
+        ))?;
+        let mut rows = 0;
+        let mut write = |sql: &str| {
+            rows += 1;
+            writer.run(&format!("{INSERT}; {sql}")).map(|()| rows)
+        };
+        // What the session does before the commit, and after it.
+        for (before, after) in [
+            ("", "COUNT"),
+            ("", "SELECT f()"),
+            ("PREPARE p AS COUNT", "EXECUTE p"),
+            ("BEGIN; COUNT", "COUNT"),
+            ("BEGIN", "DECLARE c CURSOR FOR COUNT; FETCH c"),
+            ("SET debug_parallel_query = on", "COUNT"),
+            ("BEGIN ISOLATION LEVEL REPEATABLE READ", "COUNT"),
+            ("BEGIN ISOLATION LEVEL REPEATABLE READ; COUNT", "COMMIT; COUNT"),
+            ("SET default_transaction_isolation = 'repeatable read'", "COUNT"),
+            ("RESET pgraft.read", "BEGIN; SET LOCAL pgraft.read = latest; COUNT"),
+        ] {
+            let mut session = reader(cluster.node(2), "latest", "20s")?;
+            session.run(&before.replace("COUNT", COUNT))?;
+            let rows = Some(write("")?.to_string());
+            equal(
+                session.value(&after.replace("COUNT", COUNT))?,
+                rows,
+                &format!("{before}: {after}"),
+            )?;
+        }
+        let mut session = reader(cluster.node(2), "latest", "20s")?;
+        let client = session.client();
+        let rows = write("CREATE SCHEMA s; CREATE VIEW s.v AS TABLE t")?;
+        let count = client.prepare("SELECT count(*) FROM s.v").expect("a new schema");
+        equal(client.query_one(&count, &[]).expect("a row").get::<_, i64>(0), rows, "parsed")?;
+        let rows = write("")?;
+        equal(client.query_one(&count, &[]).expect("a row").get::<_, i64>(0), rows, "prepared")?;
+        let (rows, mut text) = (write("")?, String::new());
+        client
+            .copy_out("COPY t TO STDOUT")
+            .expect("a copy")
+            .read_to_string(&mut text)
+            .expect("rows");
+        equal(text.lines().count() as i64, rows, "copied")
+    });
+}
+
+#[test]
+fn a_server_that_may_be_behind_says_so() {
+    with(formed("fresh-errors", "max_standby_streaming_delay = -1"), |cluster| {
+        let (mut writer, standby) = (cluster.node(1).session()?, cluster.node(2));
+        let [mut patient, mut lax] =
+            ["latest", "1h"].map(|read| reader(standby, read, "1min").expect("a session"));
+        is_error(&lax.error("SET pgraft.read = soon")?, "22023", &["invalid value"])?;
+        lax.run(COUNT)?;
+        // The replay needs a lock that the reader has.
+        patient.run(&format!("BEGIN; {COUNT}"))?;
+        writer.run("TRUNCATE t")?;
+        is_stale(&mut patient, COUNT, "Replay waits")?;
+        patient.run(&format!("ROLLBACK; {COUNT}; SELECT pg_wal_replay_pause()"))?;
+        await_value(standby, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
+        writer.run(&format!("{INSERT}; CREATE TABLE young ()"))?;
+        equal(lax.value(COUNT)?.as_deref(), Some("0"), "within its age")?;
+        for (read, sql) in
+            [("latest", "TABLE young"), ("latest", "COPY t TO STDOUT"), ("50ms", COUNT)]
+        {
+            let mut session = reader(standby, read, "200ms")?;
+            is_stale(&mut session, sql, "has not replayed")?;
+            session.run(&format!("RESET pgraft.read; {COUNT}"))?;
+        }
+        equal(metric(standby, "pgraft_read_failures_total")?, 4.0, "failures")?;
+        scope(|threads| {
+            let waiting = threads.spawn(|| patient.error(COUNT));
+            let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
+                          WHERE wait_event = 'PgraftRead'";
+            await_value(standby, cancel, "t")?;
+            is_error(&waiting.join().expect("a thread")?, "57014", &["user request"])
+        })?;
+        standby.session()?.run("SELECT pg_wal_replay_resume()")?;
+        let mut former = reader(cluster.node(1), "latest", "200ms")?;
+        cluster.isolate(1)?;
+        equal(patient.value(COUNT)?.as_deref(), Some("1"), "during a failover")?;
+        await_fenced(cluster.node(1))?;
+        is_stale(&mut former, COUNT, "lease")
+    });
+}
