@@ -127,7 +127,7 @@ pub(super) fn not_taken_over(to: NodeId, reason: &str) -> Failure {
         "",
         match reason {
             _ if reason.contains(crate::primary::IS_CATCHING_UP) => "Repeat the command.",
-            _ if reason.contains("catch up") => {
+            _ if reason.contains(crate::primary::DOES_NOT_CATCH_UP) => {
                 "Wait for the statements that write much WAL, or cancel them."
             }
             _ => "See pgraft_status() for the present leader, and the log of that node.",

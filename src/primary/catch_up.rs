@@ -9,6 +9,8 @@ use crate::raft::NodeId;
 
 /// Part of the reason for a cancellation if a further attempt is likely to succeed.
 pub const IS_CATCHING_UP: &str = "is catching up";
+/// The same if the standby has not gained on the primary in this attempt.
+pub const DOES_NOT_CATCH_UP: &str = "does not catch up";
 
 /// The backlog at which the switchover goes on at once.
 const READY_MS: u32 = 50;
@@ -110,7 +112,7 @@ impl CatchUp {
             Next::Done
         } else if is_late {
             let gains = backlog.bytes().saturating_add(NEAR_BYTES) < self.peak;
-            let trend = if gains { IS_CATCHING_UP } else { "does not catch up" };
+            let trend = if gains { IS_CATCHING_UP } else { DOES_NOT_CATCH_UP };
             let seconds = f64::from(backlog.ms) / 1000.0;
             Next::Behind(format!("node {node} {trend}, and commits would wait for {seconds:.1} s"))
         } else if is_received && now.now_ns >= self.probed_ns + PROBE_EVERY_NS {

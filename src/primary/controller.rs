@@ -27,6 +27,8 @@ use crate::raft::NodeId;
 const LEADERSHIP_OFFERS_MAX: u32 = 3;
 /// The interval of the switchovers away from a primary that refuses clients. Commits wait for each.
 const LEAVE_EVERY_NS: u64 = 30_000_000_000;
+/// ramd repeats a switchover within this time if the next primary is still catching up.
+const REPEATED_WITHIN_NS: u64 = 1_000_000_000;
 
 /// An occurrence that the observation does not show.
 #[derive(Debug)]
@@ -153,6 +155,8 @@ pub struct Controller {
     pub(super) awaited_standby: Option<(NodeId, u64)>,
     /// Why the last switchover was cancelled; empty if it was not.
     pub(super) cancellation: String,
+    /// Its brake, which stays until this time, in case the switchover is repeated.
+    brake: (Option<u64>, u64),
     clients: Clients,
 }
 
@@ -269,11 +273,12 @@ impl Controller {
 
     /// The time of a failover, and the brake for commits.
     pub fn pace(&self, now: &Observed<'_>) -> Pace {
+        let last = self.brake.0.filter(|_| now.now_ns < self.brake.1);
         match &self.phase {
             // The clients wait for the last commits.
             _ if self.clients.is_draining() => Pace { brake: 0, ..Pace::of(now, None) },
-            Phase::SwitchingOver(switchover) => Pace::of(now, switchover.brake()),
-            _ => Pace::of(now, None),
+            Phase::SwitchingOver(switchover) => Pace::of(now, switchover.brake().or(last)),
+            _ => Pace::of(now, last),
         }
     }
 
@@ -414,6 +419,7 @@ impl Controller {
                 let text = format!("the switchover to node {to} is cancelled: {reason}");
                 actions.push(Action::Log(Level::Warn, text));
                 self.cancellation = reason;
+                self.brake = (switchover.brake(), now.now_ns + REPEATED_WITHIN_NS);
                 Phase::Serving
             }
         };

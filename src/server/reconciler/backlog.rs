@@ -64,7 +64,7 @@ impl Replay {
         if ns >= INTERVAL_NS_MIN {
             let busy_ns = ns / 2 * (u64::from(worked) + u64::from(recovery.is_replaying));
             if self.is_moving && (busy_ns > 0 || bytes < LEAP_BYTES) {
-                self.speed.add(bytes, busy_ns, 2.0);
+                self.speed.add(bytes, busy_ns, 10.0);
             }
             self.last = (server.now_ns, server.record_lsn, recovery.is_replaying);
             self.is_moving = bytes.max(recovery.unreplayed_bytes) >= LITTLE_BYTES;
@@ -154,12 +154,12 @@ mod tests {
         server.recovery.unreplayed_bytes = 100_000_000;
         for (is_replaying, step) in [(true, 2_000_000), (false, 0), (false, 16 << 20)] {
             server.recovery.is_replaying = is_replaying;
-            let backlogs = (0..100).map(|_| {
+            let backlogs = (0..500).map(|_| {
                 server.now_ns += 100 * MS;
                 server.record_lsn += step;
                 replay.observe(&server, &mut Changes::default()).ms
             });
-            let ms = Vec::from_iter(backlogs)[99];
+            let ms = Vec::from_iter(backlogs)[499];
             assert!((4800..5200).contains(&ms), "{ms} ms with steps of {step}");
         }
     }

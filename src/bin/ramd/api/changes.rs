@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::{Address, PgRole};
 use pgraft::http::{Request, Response};
-use pgraft::primary::IS_CATCHING_UP;
+use pgraft::primary::{DOES_NOT_CATCH_UP, IS_CATCHING_UP};
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
@@ -37,6 +37,8 @@ const CANNOT_CONNECT_NOW: &str = "57P03";
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// For the replay before a switchover.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+/// A checkpoint or a large transaction may undo the gain of so many attempts in a row.
+const SETBACKS_MAX: u32 = 3;
 /// For the election of another Raft leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a stop and a start of the server.
@@ -252,14 +254,18 @@ fn leader_server(api: &Api) -> Option<Target> {
 
 /// Calls pgraft on this node's server. A switchover is repeated while its next primary catches up.
 fn call_local(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcome {
-    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    let (deadline, mut setbacks) = (Instant::now() + CATCH_UP_TIMEOUT, 0);
     loop {
-        match call_pgraft(api, plan, sql, Target::local(&api.daemon)?, operation) {
-            Err(error) if error.message.contains(IS_CATCHING_UP) && Instant::now() < deadline => {
-                operation.add_step(error.message.rsplit(": ").next().unwrap_or_default());
-            }
+        let error = match call_pgraft(api, plan, sql, Target::local(&api.daemon)?, operation) {
+            Err(error) if Instant::now() < deadline => error,
             outcome => return outcome,
-        }
+        };
+        setbacks = match &error.message {
+            text if text.contains(IS_CATCHING_UP) => 0,
+            text if text.contains(DOES_NOT_CATCH_UP) && setbacks < SETBACKS_MAX => setbacks + 1,
+            _ => return Err(error),
+        };
+        operation.add_step(error.message.rsplit(": ").next().unwrap_or_default());
     }
 }
 

@@ -55,7 +55,13 @@ pub struct Probe {
 
 pub fn probe(client: &Client, target: &Target, timeout: Duration) -> Probe {
     let started = Instant::now();
-    let result = client.query(target, SQL, timeout).and_then(|rows| {
+    let ask = || client.query(target, SQL, timeout);
+    let rows = ask().or_else(|error| match error {
+        // A conflict with recovery says nothing about the server.
+        SqlError::Server { sqlstate, .. } if sqlstate == "40001" => ask(),
+        error => Err(error),
+    });
+    let result = rows.and_then(|rows| {
         parse(&rows).ok_or_else(|| SqlError::Local("unexpected answer of the server".into()))
     });
     Probe { took: started.elapsed(), ended_ns: now_boottime_ns(), result }
