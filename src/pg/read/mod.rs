@@ -8,10 +8,12 @@
 //! - `setting` — the values of the setting
 //! - `input` — notices the messages of the client
 //! - `wait` — the wait
+//! - `portal` — releases the snapshot of the last query before it
 //! - `failure` — the errors
 
 mod failure;
 mod input;
+mod portal;
 mod setting;
 mod wait;
 
@@ -50,10 +52,17 @@ extern "C-unwind" fn check() {
     }
 }
 
-/// A command has ended. It may have changed the setting or ended a transaction, and the client may
-/// have sent the next one with it.
-pub(super) fn after_command() {
-    if setting::age_ns().is_some() && !IS_CHECKED.get() && input::has_more() {
+/// A message of this type is about to be sent. A command that ends may have changed the setting or
+/// ended a transaction, and the client may have sent the next one with it.
+pub(super) fn before_output(kind: u8) {
+    const COMMAND_COMPLETE: u8 = b'C';
+    const READY_FOR_QUERY: u8 = b'Z';
+    portal::IS_SYNCHRONIZED.set(kind == READY_FOR_QUERY);
+    if matches!(kind, COMMAND_COMPLETE | READY_FOR_QUERY)
+        && setting::age_ns().is_some()
+        && !IS_CHECKED.get()
+        && input::has_more()
+    {
         check();
     }
 }

@@ -20,8 +20,6 @@ const COPY_BOTH_RESPONSE: u8 = b'W';
 const COPY_DATA: u8 = b'd';
 const COPY_DONE: u8 = b'c';
 const DATA_ROW: u8 = b'D';
-const COMMAND_COMPLETE: u8 = b'C';
-const READY_FOR_QUERY: u8 = b'Z';
 
 /// `PQcommMethods` in libpq/libpq.h, the same in 17 to 19; pgrx has no binding.
 #[repr(C)]
@@ -75,7 +73,7 @@ unsafe extern "C-unwind" fn putmessage(kind: c_char, data: *const c_char, bytes:
         (COPY_BOTH_RESPONSE, Some(true)) => consumers::start(),
         (COPY_BOTH_RESPONSE, Some(false)) => members::start(),
         (DATA_ROW | COPY_DATA, None) => consumers::before_row(),
-        (COMMAND_COMPLETE | READY_FOR_QUERY, None) => super::read::after_command(),
+        (kind, None) => super::read::before_output(kind),
         _ => {}
     }
     // SAFETY: the arguments are unchanged.

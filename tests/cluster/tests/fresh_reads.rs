@@ -128,6 +128,13 @@ fn a_server_that_may_be_behind_says_so() {
             ["latest", "1h"].map(|read| reader(standby, read, "1min").expect("a session"));
         is_error(&lax.error("SET pgraft.read = soon")?, "22023", &["invalid value"])?;
         lax.run(COUNT)?;
+        // A query of the extended protocol has left its snapshot, whose rows VACUUM removes.
+        writer.run("CREATE TABLE other AS SELECT 1")?;
+        patient.run("BEGIN")?;
+        patient.client().query_one(COUNT, &[]).expect("a row");
+        writer.run("DELETE FROM other").and(writer.run("VACUUM other")).and(writer.run(INSERT))?;
+        equal(patient.value(COUNT)?.as_deref(), Some("1"), "after VACUUM")?;
+        patient.run("COMMIT")?;
         // The replay needs a lock that the reader has.
         patient.run(&format!("BEGIN; {COUNT}"))?;
         writer.run("TRUNCATE t")?;
