@@ -232,6 +232,9 @@ fn a_follower_that_dies_or_hangs_leaves_no_pause_and_prevents_no_switchover() {
         cluster.node(1).await_output(&["status"], " (silent)")?;
         cluster
             .node(1)
+            .await_output(&["switchover", "--dry-run"], "may not redirect its clients")?;
+        cluster
+            .node(1)
             .account
             .write_file(&pool.ini.with_extension("ini.pgraft").join("paused"), "[")?;
         pool.signal_follower(Signal::KILL);

@@ -180,7 +180,11 @@ fn clients_of_pgbouncer_see_no_error_in_a_switchover() {
         expect(refusal.contains("hook: cannot write to /"), || format!("not refused: {refusal}"))?;
         equal(cluster.await_primary(SOON)?, 1, "the primary")?;
         set_mode(0o644)?;
+        const OTHER: &str = "\n[databases]\nother = host=127.0.0.1 port=1\n";
+        let text = || fs::read_to_string(&ini).expect("the file of PgBouncer");
+        fs::write(&ini, text() + OTHER).expect("a further database");
         run(&mut hook)?;
+        expect(text().ends_with(OTHER), text)?;
         await_writes_on(cluster, 2)?;
         // If the client has ended, its error follows.
         let _ = stop.send(());

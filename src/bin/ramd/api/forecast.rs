@@ -58,6 +58,10 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         return Ok(plan);
     }
     plan.remark = long_transactions(api, &cluster).unwrap_or_default();
+    for follower in cluster.followers.iter().filter(|it| it.is_silent || it.is_failing) {
+        plan.remark +=
+            &format!("; WARNING: follower {} may not redirect its clients", follower.name);
+    }
     let facts = facts(api, &cluster);
     let is_outage = |next: &Member| {
         forecast::of(&cluster, &facts, next).iter().any(|(it, _)| *it == Severity::Outage)

@@ -18,12 +18,16 @@ const PAUSING_INTERVAL: Duration = Duration::from_millis(20);
 const REMEMBERED: Duration = Duration::from_secs(5);
 /// If the primary has crashed, the other nodes say so within this time.
 const DOUBT: Duration = Duration::from_millis(200);
+/// A follower that has read no news for so long waits for a PgBouncer that hangs.
+const HANGS_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct News {
     /// The last answer of each node, unless a later request has failed.
     answers: Vec<Option<Watch>>,
     is_read: bool,
+    /// When they were last read.
+    read: Option<Instant>,
     paused_for: u32,
     is_failing: bool,
     is_closed: bool,
@@ -63,7 +67,7 @@ impl Watcher {
         let (news, changed) = &*self.shared;
         drop(changed.wait_timeout_while(lock(news), timeout, |news| news.is_read));
         let mut news = lock(news);
-        news.is_read = true;
+        (news.is_read, news.read) = (true, Some(Instant::now()));
         let Some(best) = Watch::best(news.answers.iter().flatten(), &self.cluster) else {
             return Watch::default();
         };
@@ -116,7 +120,8 @@ fn poll(node: &Client, at: usize, shared: &Shared, follower: Option<&str>) {
             if is_pausing(news) {
                 query = "wait_ms=0".to_owned();
             }
-            let (paused_for, failing) = (news.paused_for, u8::from(news.is_failing));
+            let hangs = news.read.is_some_and(|at| at.elapsed() >= HANGS_AFTER);
+            let (paused_for, failing) = (news.paused_for, u8::from(news.is_failing || hangs));
             query += &format!("&follower={name}&paused_for={paused_for}&failing={failing}");
         }
         let answer = node.read::<Watch>(&format!("/api/v1/watch?{query}"));

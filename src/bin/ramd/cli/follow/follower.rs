@@ -111,10 +111,11 @@ impl Follower {
             if watch.state != State::Unknown {
                 known = Instant::now();
             }
+            let is_unknown = known.elapsed() >= UNKNOWN_MAX;
             let mut outcome = self.round(&watch);
             let is_left = watch.is_standby_site
                 && self.outage.is_some_and(|(since, _)| since.elapsed() >= PAUSE_MAX);
-            if is_left || known.elapsed() >= UNKNOWN_MAX {
+            if is_left || is_unknown {
                 outcome = Err(Failure::refused("no node of the followed site knows a primary")
                     .hint("To follow another site, repeat --set-up with its --url."));
             }

@@ -139,7 +139,10 @@ fn warnings(
         let is_moved = |name: &String| name == other.strip_suffix(OF_STANDBYS).unwrap_or(other);
         let is_beside = |name: &String| host(name).is_some() && host(name) == host(other);
         if !followed.contains(other) && !names.iter().any(is_moved) && names.iter().any(is_beside) {
-            all.push(format!("database {} has the same server, but stays there", text(other)));
+            all.push(format!(
+                "database {} has the same server, but stays there without --set-up",
+                text(other)
+            ));
         }
     }
     all
