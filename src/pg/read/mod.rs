@@ -8,13 +8,13 @@
 //! - `setting` — the values of the setting
 //! - `input` — notices the messages of the client
 //! - `wait` — the wait
-//! - `portal` — releases the snapshot of the last query before it
+//! - `snapshots` — releases those of earlier statements before it
 //! - `failure` — the errors
 
 mod failure;
 mod input;
-mod portal;
 mod setting;
+mod snapshots;
 mod wait;
 
 pub(super) use setting::define;
@@ -57,7 +57,7 @@ extern "C-unwind" fn check() {
 pub(super) fn before_output(kind: u8) {
     const COMMAND_COMPLETE: u8 = b'C';
     const READY_FOR_QUERY: u8 = b'Z';
-    portal::IS_SYNCHRONIZED.set(kind == READY_FOR_QUERY);
+    snapshots::IS_SYNCHRONIZED.set(kind == READY_FOR_QUERY);
     if matches!(kind, COMMAND_COMPLETE | READY_FOR_QUERY)
         && setting::age_ns().is_some()
         && !IS_CHECKED.get()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pgrx::pg_sys;
 
-use super::{Failure, portal, setting};
+use super::{Failure, setting, snapshots};
 use crate::pg::{facts, shared, wait_events};
 use crate::shmem::{Counter, StatusPage, Verdict};
 use crate::sys::now_boottime_ns;
@@ -60,7 +60,7 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
     let continues = began_ns < TIMED_OUT_NS.swap(0, Relaxed) + CONTINUES_NS;
     let until_ns = began_ns + if continues { PAUSE_NS } else { setting::timeout_ns() };
     let mut without_conflict_ns = began_ns;
-    release_snapshot(false);
+    snapshots::release(false);
     loop {
         let (fresh_ns, now_ns) = (freshness.fresh_ns(), now_boottime_ns());
         if is_recent(page, fresh_ns, needed_ns)? {
@@ -71,9 +71,10 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
             TIMED_OUT_NS.store(if continues { 0 } else { now_ns }, Relaxed);
             return Err(if is_standby() { Failure::Behind } else { Failure::NoLease });
         } else if now_ns >= began_ns + PAUSE_NS {
+            snapshots::release(may_hold_up_replay());
             if is_client_gone() {
                 return Err(Failure::Canceled);
-            } else if !may_hold_up_replay() || release_snapshot(true) {
+            } else if !may_hold_up_replay() {
                 without_conflict_ns = now_ns;
             } else if now_ns >= without_conflict_ns + CONFLICT_NS_MAX {
                 return Err(Failure::Conflict);
@@ -120,16 +121,6 @@ fn is_client_gone() -> bool {
             libc::poll(&mut libc::pollfd { fd, events: libc::POLLRDHUP, revents: 0 }, 1, 0) > 0
         }
     })
-}
-
-/// See [`portal::drop_unnamed`].
-fn release_snapshot(is_urgent: bool) -> bool {
-    let is_released = portal::drop_unnamed(is_urgent);
-    if is_released && let Some((startup, _)) = wait_events::conflict() {
-        // SAFETY: the startup process checks again after up to a second, or after any signal.
-        unsafe { libc::kill((*startup).pid, libc::SIGUSR1) };
-    }
-    is_released
 }
 
 /// Whether the replay waits for a lock of this transaction, or for a snapshot while it has one.

@@ -1,0 +1,75 @@
+//! Keeps the snapshots of earlier statements in a transaction from holding up the replay for which
+//! the next one waits.
+
+use std::cell::Cell;
+
+use pgrx::pg_sys;
+use pgrx::pg_sys::WaitEventIPC::WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT;
+
+use crate::pg::wait_events;
+
+thread_local! {
+    /// Whether the last output was `ReadyForQuery`. Clients that fetch further rows after it use
+    /// portals with names.
+    pub(super) static IS_SYNCHRONIZED: Cell<bool> = const { Cell::new(false) };
+}
+
+// storage/sinvaladt.h; pgrx has no binding.
+unsafe extern "C-unwind" {
+    fn GetNextLocalTransactionId() -> u32;
+}
+
+/// Gives up what the transaction no longer needs. `is_urgent`: the replay may be waiting for it.
+pub(super) fn release(is_urgent: bool) {
+    drop_unnamed_portal(is_urgent);
+    release_replay();
+}
+
+/// With the extended protocol, the last query keeps its snapshot until the next one replaces its
+/// portal. This drops the portal if it has returned all rows, or in urgent cases some.
+fn drop_unnamed_portal(is_urgent: bool) {
+    // SAFETY: between two messages, nothing else refers to a portal that is ready. No interrupt
+    // may raise an error while PostgreSQL reads from the client.
+    unsafe {
+        if (*pg_sys::MyProc).xmin == pg_sys::TransactionId::INVALID
+            || !pg_sys::debug_query_string.is_null()
+        {
+            return;
+        }
+        let portal = pg_sys::GetPortalByName(c"".as_ptr());
+        let is_over = portal.as_ref().is_some_and(|it| {
+            it.status == pg_sys::PortalStatus::PORTAL_READY
+                && (it.atEnd || (is_urgent && !it.atStart && IS_SYNCHRONIZED.get()))
+        });
+        if is_over {
+            pg_sys::InterruptHoldoffCount += 1;
+            pg_sys::PortalDrop(portal, false);
+            pg_sys::InvalidateCatalogSnapshotConditionally();
+            pg_sys::InterruptHoldoffCount -= 1;
+        }
+    }
+}
+
+/// A replay that has met a snapshot waits for the end of its transaction, which it knows by the
+/// virtual transaction id. A transaction without any snapshot takes a new id to let it go on.
+fn release_replay() {
+    // SAFETY: these are the steps of `StartTransaction()`, between two statements. On a standby,
+    // only the startup process waits for such an id, and looks for the holders of a lock anew.
+    unsafe {
+        let own = pg_sys::MyProc;
+        if pg_sys::FirstSnapshotSet
+            && (*own).xmin == pg_sys::TransactionId::INVALID
+            && let Some((startup, WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT)) = wait_events::conflict()
+        {
+            let id = GetNextLocalTransactionId();
+            pg_sys::VirtualXactLockTableCleanup();
+            pg_sys::VirtualXactLockTableInsert(pg_sys::VirtualTransactionId {
+                procNumber: pg_sys::MyProcNumber,
+                localTransactionId: id,
+            });
+            (&raw mut (*own).vxid.lxid).write_volatile(id);
+            // It checks again after up to a second, or after any signal.
+            libc::kill((*startup).pid, libc::SIGUSR1);
+        }
+    }
+}
