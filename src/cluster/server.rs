@@ -161,7 +161,7 @@ pub struct WalStatusRequest {
     pub pause_replication: bool,
     /// A standby that must not be promoted, and whose WAL the paused server is to fetch.
     pub source: Option<NodeId>,
-    /// Whether the server is to cancel the queries that hold up its replay.
+    /// Whether the server is to end the queries or the pause that hold up its replay.
     pub hurries: bool,
 }
 

@@ -16,6 +16,8 @@ pub const NO_ROLES: [&str; 2] = [
     "commits wait for a synchronous standby, but the roles allow none",
     "commits wait for a synchronous standby in another zone, but the roles name none",
 ];
+/// The problem of a primary for which [`Goal::is_stuck`] holds.
+pub const STUCK: &str = "commits wait for standbys that are connected, but receive no WAL";
 
 /// Finds the rule for this node's server. A standby needs it as soon as it is promoted.
 #[derive(Debug, Default)]
@@ -32,6 +34,16 @@ impl Goal {
             false => now.cluster.loss_ms(),
         };
         self.without_loss(now).map(|rule| rule.with_loss(loss_ms))
+    }
+
+    /// Whether commits wait because standbys hang.
+    pub fn is_stuck(&self, now: &Observed<'_>) -> bool {
+        now.goal.as_ref().is_some_and(|goal| {
+            let streaming = goal.standbys.iter().copied().filter(|node| now.streams(*node));
+            let (hanging, working): (Vec<_>, Vec<_>) =
+                streaming.partition(|node| self.standbys.hangs(now, *node));
+            !hanging.is_empty() && working.len() < goal.needed as usize
+        })
     }
 
     fn without_loss(&mut self, now: &Observed<'_>) -> Option<Rule> {

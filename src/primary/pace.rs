@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use super::observed::Observed;
-use crate::cluster::{Backlog, PgRole};
+use crate::cluster::{Backlog, Impairment, PgRole};
 use crate::raft::NodeId;
 
 /// The time from a crash to the next commit if there is nothing to replay: the lease must end.
@@ -27,15 +27,19 @@ impl Pace {
         if !now.is_leading_primary() || now.own_report().pg_role != Some(PgRole::Primary) {
             return Pace::default();
         }
-        let able = now.voters.iter().filter(|it| now.stands_by(**it) && now.is_candidate(**it));
-        let next = able.max_by_key(|node| (merit(now, **node), Reverse(backlog(now, **node))));
-        let replay = next.map(|&next| {
-            let others = confirmers(now, next).into_iter().map(|node| backlog(now, node));
-            others.fold(backlog(now, next), Backlog::max)
-        });
+        let able = now.voters.iter().filter(|it| can_follow(now, **it) && now.is_candidate(**it));
+        let next = able
+            .max_by_key(|it| (now.stands_by(**it), merit(now, **it), Reverse(backlog(now, **it))));
+        let is_alone = now.cluster.rule.as_ref().is_some_and(|rule| rule.needed == 0);
+        let next = next.filter(|_| !is_alone).into_iter();
+        let awaited =
+            Vec::from_iter(next.flat_map(|&it| confirmers(now, it).into_iter().chain([it])));
+        let replay = awaited.iter().map(|node| backlog(now, *node)).max();
+        // Slower commits do not end a pause.
+        let running = awaited.iter().filter(|it| now.stands_by(**it)).map(|it| backlog(now, *it));
         let brakes = [
             switchover,
-            replay.and_then(|replay| brake(replay, now.settings.max_replay_lag_ms)),
+            running.max().and_then(|replay| brake(replay, now.settings.max_replay_lag_ms)),
             brake(now.own_report().backlog, now.goal.as_ref().map_or(0, |goal| goal.loss_ms)),
         ];
         Pace {
@@ -47,6 +51,12 @@ impl Pace {
 
 fn backlog(now: &Observed<'_>, node: NodeId) -> Backlog {
     now.report_of(node).backlog
+}
+
+/// Whether the standby is healthy, or only has a pause that a failover ends.
+fn can_follow(now: &Observed<'_>, node: NodeId) -> bool {
+    let is_paused = now.report_of(node).impairment == Some(Impairment::ReplayPaused);
+    now.stands_by(node) || (is_paused && now.is_alive(node) && now.streams(node))
 }
 
 /// What counts more in the choice of a primary than the time of its promotion.
@@ -62,9 +72,9 @@ pub(super) fn confirmers(now: &Observed<'_>, next: NodeId) -> Vec<NodeId> {
     let counts = |node: &NodeId| {
         !now.settings.demand.spans_zones || members.roles(*node).zone != members.roles(next).zone
     };
-    let works = |node: &NodeId| now.stands_by(*node) && !now.report_of(*node).is_delayed;
+    let works = |node: &NodeId| can_follow(now, *node) && !now.report_of(*node).is_delayed;
     let mut all = Vec::from_iter(members.confirmers(next).filter(counts).filter(works));
-    all.sort_by_key(|node| backlog(now, *node));
+    all.sort_by_key(|node| (!now.stands_by(*node), backlog(now, *node)));
     all.truncate(goal.needed as usize);
     all
 }

@@ -16,6 +16,8 @@ struct Progress {
     awaited_lsn: u64,
     since_ns: u64,
     keeps_up: bool,
+    /// The end of its WAL, and since when it has streamed without getting further.
+    stuck: (u64, u64),
 }
 
 impl Standbys {
@@ -25,8 +27,12 @@ impl Standbys {
 
     pub(super) fn keeps_up(&mut self, now: &Observed<'_>, node: NodeId) -> bool {
         let (own, report) = (now.own_report(), now.report_of(node));
-        let from_now =
-            |keeps_up| Progress { awaited_lsn: own.wal_lsn, since_ns: now.now_ns, keeps_up };
+        let from_now = |keeps_up| Progress {
+            awaited_lsn: own.wal_lsn,
+            since_ns: now.now_ns,
+            keeps_up,
+            stuck: (report.wal_lsn, now.now_ns),
+        };
         // A standby counts as current at first, unless commits waited for no standby before.
         let was_alone = now.cluster.rule.as_ref().is_some_and(|rule| rule.needed == 0);
         let progress = self.0.entry(node).or_insert_with(|| from_now(!was_alone));
@@ -38,6 +44,15 @@ impl Standbys {
         } else if is_late || !now.is_connected(node) || report.pg_role != Some(PgRole::Standby) {
             progress.keeps_up = false;
         }
+        if progress.stuck.0 != report.wal_lsn || !now.streams(node) {
+            progress.stuck = (report.wal_lsn, now.now_ns);
+        }
         progress.keeps_up
+    }
+
+    /// Whether a standby that does not keep up seems to stream, but receives nothing.
+    pub(super) fn hangs(&self, now: &Observed<'_>, node: NodeId) -> bool {
+        let limit_ns = u64::from(now.settings.stall_timeout_ms) * 1_000_000;
+        self.0.get(&node).is_some_and(|it| !it.keeps_up && now.now_ns >= it.stuck.1 + limit_ns)
     }
 }

@@ -600,7 +600,9 @@ impl Failover {
             ),
             _ => String::new(),
         };
-        let shortfall = goal::shortfall(&self.observe(cx)).unwrap_or_default();
+        let now = self.observe(cx);
+        let stuck = self.goal_finder.is_stuck(&now).then_some(goal::STUCK);
+        let shortfall = stuck.or_else(|| goal::shortfall(&now)).unwrap_or_default();
         let parts = [mode.as_str(), shortfall, blocker, &impairment];
         parts
             .into_iter()

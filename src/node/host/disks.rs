@@ -1,7 +1,6 @@
 //! The thread that checks whether the server can use its data directory and its tablespaces. It
 //! takes no lock of PostgreSQL, and needs no login.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -36,10 +35,9 @@ impl Disks {
 
     /// Checks the disks until `stop` is closed.
     pub fn watch(self: Arc<Disks>, data: &Path, stop: &Receiver<()>) {
-        let mut working = BTreeSet::new();
         while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
             self.is_in_doubt.store(true, Relaxed);
-            if check(data, &mut working) {
+            if check(data) {
                 self.has_passed.store(true, Relaxed);
                 self.is_in_doubt.store(false, Relaxed);
             }
@@ -47,17 +45,10 @@ impl Disks {
     }
 }
 
-/// Only directories count that have been `working`: a tablespace may be read-only on purpose.
-fn check(data: &Path, working: &mut BTreeSet<PathBuf>) -> bool {
+fn check(data: &Path) -> bool {
     let is_fault = |error: io::Error| error.raw_os_error().is_some_and(|it| FAULTS.contains(&it));
     let tablespaces = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
-    let mut passes = |directory: PathBuf| match write_in(&directory).is_err_and(is_fault) {
-        true => !working.contains(&directory),
-        false => {
-            working.insert(directory);
-            true
-        }
-    };
+    let passes = |directory: PathBuf| !write_in(&directory).is_err_and(is_fault);
     // This also works on file systems that have no files without a name.
     !File::options().write(true).open(data.join("global/pg_control")).is_err_and(is_fault)
         && passes(data.join("base"))
@@ -77,17 +68,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_loss_of_what_has_worked_is_a_fault() {
-        let (dir, mut working) = (tempfile::tempdir().unwrap(), BTreeSet::new());
+    fn a_missing_control_file_or_tablespace_is_a_fault() {
+        let dir = tempfile::tempdir().unwrap();
         let path = |name| dir.path().join(name);
-        let mut passes = || check(dir.path(), &mut working);
+        let passes = || check(dir.path());
         for name in ["global", "base", "pg_tblspc"] {
             fs::create_dir(path(name)).unwrap();
         }
         assert!(!passes(), "without a control file");
         fs::write(path("global/pg_control"), "").unwrap();
         std::os::unix::fs::symlink(path("space"), path("pg_tblspc/1")).unwrap();
-        assert!(passes(), "a tablespace that was never there");
         fs::create_dir(path("space")).unwrap();
         assert!(passes());
         fs::remove_dir(path("space")).unwrap();

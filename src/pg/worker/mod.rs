@@ -46,7 +46,7 @@ use crate::node::host::logger::{Logger, Record};
 use crate::node::host::real::TO_MAIN_MAX;
 use crate::node::host::wake::{self, WakeSource};
 use crate::node::{MainQueue, NodeHandle, STOP_MAX, ToMain};
-use crate::shmem::{Limiter, RequestServer, Shared};
+use crate::shmem::{FenceMode, Limiter, RequestServer, Shared};
 use crate::storage::Claim;
 use crate::sys;
 
@@ -279,6 +279,7 @@ impl Worker {
             ToMain::WantReport => {
                 self.reconciliation.request_report();
                 self.label_primary();
+                self.end_server_without_data();
             }
             ToMain::PrimarySlots(slots) => self.reconciliation.set_primary_slots(slots),
             ToMain::WantWalStatus(request) => self.reconciliation.request_wal_status(request),
@@ -298,6 +299,17 @@ impl Worker {
                 self.broken = true;
             }
             ToMain::StorageFailed(text) => self.storage_failed(&text),
+        }
+    }
+
+    /// PostgreSQL shuts down if its lock file is gone, but checks that only once a minute. Until
+    /// then, ramd would not find the server. A primary stays until it has been replaced.
+    fn end_server_without_data(&self) {
+        let is_gone = || std::fs::exists("postmaster.pid").is_ok_and(|exists| !exists);
+        if self.shared.page().fence().mode == FenceMode::Closed && is_gone() {
+            pgrx::log!("pgraft: shutting down, because file \"postmaster.pid\" is gone");
+            // SAFETY: the postmaster is there, or this process would not run on.
+            unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGQUIT) };
         }
     }
 

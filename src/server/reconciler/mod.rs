@@ -363,6 +363,10 @@ impl Reconciler {
         if server.is_standby() {
             self.backlog = self.replay.observe(server, &mut to_do);
             if self.request.is_some_and(|(request, _)| request.hurries) {
+                let resumes = server.recovery.is_paused && server.recovery.can_finish();
+                to_do
+                    .actions
+                    .extend((resumes && self.backlog.ms > 0).then_some(Action::ResumeReplay));
                 to_do.actions.push(Action::CancelConflictingQueries);
             }
         }

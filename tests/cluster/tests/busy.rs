@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::check::{SOON, await_log, await_value, await_version, equal, expect};
-use pgraft_cluster::check::{await_streams, metric, pause_sender};
+use pgraft_cluster::check::{await_streams, await_trouble, metric, pause_sender};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Node, Options, Result, Session, repetitions, wait_for, with};
 
@@ -45,6 +45,7 @@ fn the_standbys_replay_before_a_switchover_holds_any_commit() {
     with(formed("catch-up", "synchronous_mode = quorum", false), |cluster| {
         let _ramds = cluster.start_healthy("")?;
         let mut reports = hold_back(cluster, &[2, 3], 0.6)?;
+        cluster.node(3).session()?.run("SELECT pg_wal_replay_pause()")?;
         wait_for("the estimate has the backlog", SOON, || {
             Ok((metric(cluster.node(1), "pgraft_failover_estimate_seconds")? > 0.9).then_some(()))
         })?;
@@ -105,7 +106,7 @@ fn with_max_loss_commits_do_without_standbys_only_for_that_time() {
         let shown = "BEGIN; INSERT INTO t VALUES (1); COMMIT; SHOW synchronous_commit";
         equal(cluster.node(1).session()?.value(shown)?.as_deref(), Some("on"), "the setting")?;
         pause_sender(cluster.node(1), 2).and(pause_sender(cluster.node(1), 3))?;
-        sleep(Duration::from_secs(4));
+        await_trouble(cluster.node(1), "connected, but receive no WAL")?;
         cluster.node_mut(1).kill_all();
         let new = cluster.primary_after_within(1, SOON)?;
         let verdict = writers.stop()?.compare(cluster.node(new))?;
@@ -129,8 +130,15 @@ fn a_primary_is_replaced_if_a_tablespace_is_read_only_or_its_data_is_gone() {
         await_log(old, "resigns as the primary: its data directory or a tablespace")?;
         disk.remove()?;
         await_streams(cluster.node(5 - second), cluster.node(second))?;
-        std::fs::remove_dir_all(cluster.node(second).data().join("global")).expect("a directory");
-        equal(cluster.primary_after_within(second, Duration::from_secs(8))?, 5 - second, "the last")
+        let data = cluster.node(second).data();
+        std::fs::remove_dir_all(data.join("global")).expect("a directory");
+        std::fs::remove_file(data.join("postmaster.pid")).expect("a file");
+        equal(
+            cluster.primary_after_within(second, Duration::from_secs(8))?,
+            5 - second,
+            "the last",
+        )?;
+        await_log(cluster.node(second), "received immediate shutdown request").map(drop)
     });
 }
 

@@ -1,7 +1,7 @@
 //! The answer to the first question in an incident: can clients write, and if not, what helps?
 
 use pgraft::cluster::ranking::Occasion;
-use pgraft::primary::goal::NO_ROLES;
+use pgraft::primary::goal::{NO_ROLES, STUCK};
 use pgraft::server::reconciler::not_vouched;
 use pgraft::shmem::NodeState;
 
@@ -16,13 +16,6 @@ impl Verdict {
     /// `pgraft` is the status of the node that knows most of the cluster.
     pub fn of(cluster: &Cluster, pgraft: &Pgraft) -> Verdict {
         if let Some(member) = writer(cluster).filter(|_| !cluster.is_standby_site()) {
-            if let Some(why) =
-                pgraft.server_problems.iter().find(|it| NO_ROLES.contains(&it.as_str()))
-            {
-                let text = format!("NO WRITES: on {}, {why}", member.name);
-                let command = "pgraftctl node --help".to_owned();
-                return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
-            }
             if let Some(standby) = awaited_standby(cluster, pgraft) {
                 return Verdict {
                     writes: Writes::None,
@@ -30,6 +23,15 @@ impl Verdict {
                     text: format!("NO WRITES: commits on {} wait for a standby", member.name),
                     command: findings::command(standby),
                 };
+            }
+            let stops = |it: &&String| *it == STUCK || NO_ROLES.contains(&it.as_str());
+            if let Some(why) = pgraft.server_problems.iter().find(stops) {
+                let text = format!("NO WRITES: on {}, {why}", member.name);
+                let standby = cluster.members.iter().find(|it| it.confirms_commits == Some(true));
+                let command = standby
+                    .filter(|_| why == STUCK)
+                    .map_or("pgraftctl node --help".to_owned(), findings::command);
+                return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
             }
             if cluster.lacks_named_standbys && cluster.standbys_needed.unwrap_or(0) == 0 {
                 let text = format!(
