@@ -156,7 +156,7 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 	StaleRead TruncateCommitted ApplyTwice SnapshotWithoutMembership WipedVotes VoteForShorterLog \
 	FenceBeforeFormerLease FenceWithoutLease FenceOpenInSwitchover NoSecondLook \
 	RuleNotWeakened RuleOffByOne StrictIgnored RolesIgnored HandOverForgetsVote ServerlessForgetsLease \
-	TwoOnOneDirectory TrialOnAll FailedValueStays \
+	TwoOnOneDirectory TrialOnAll FailedValueStays LossFromConfirmation FreshWithoutLease FreshOnOtherTimeline \
 	RecoveryByLog RecoveryOnNextTimeline GivenUpGoesOn \
 	RewindNotRecorded RewindFromAnySource OwnFilesNotRestored LaterCommitsUndone SourceNotConfirmed \
 	PromotionWithoutWal LastOfSiteRewound UnarchivedDropped OtherSiteNotRead LeaderAlwaysTrusted RewindForEver

@@ -121,7 +121,7 @@ fn the_folders_of_ramd_use_only_earlier_ones() {
 fn components_do_not_know_the_event_loop() {
     let found = product_places(&["event_loop", "EventLoop"], |source| {
         source.is_below(&["src/node/"])
-            && !source.is_below(&["src/node/mod.rs", "src/node/event_loop.rs"])
+            && !source.is_below(&["src/node/mod.rs", "src/node/event_loop"])
     });
     assert_none("a component of the event loop names the event loop", found);
 }
@@ -139,7 +139,9 @@ fn unsafe_code_is_only_in_pg_shmem_and_sys() {
 fn threads_are_started_in_one_place() {
     const SPAWNS: [&str; 3] = ["thread::spawn", "thread::Builder", "thread::scope"];
     // ramd has no signal handlers of PostgreSQL, and starts its threads in its own way.
-    const ALLOWED: [&str; 2] = ["src/node/host/spawn.rs", "src/bin/ramd/base/threads.rs"];
+    // The attempts of a probe inherit the blocked signals of its thread.
+    const ALLOWED: [&str; 3] =
+        ["src/node/host/spawn.rs", "src/bin/ramd/base/threads.rs", "src/net/probe.rs"];
     let found = product_places(&SPAWNS, |source| !source.is_below(&ALLOWED));
     assert_none("a thread is started outside spawn.rs and ramd's threads.rs", found);
 }

@@ -322,6 +322,9 @@ impl ClusterState {
             {
                 Applied::Nothing
             }
+            Some(Command::SetRule { rule }) if rule.loss_ms > 0 && self.version < Version::V1_3 => {
+                Applied::Nothing
+            }
             Some(Command::SetRule { rule }) => {
                 self.synchronous = true;
                 Applied::Ruled(self.rule.insert(rule.among(&self.members)).clone())

@@ -137,7 +137,7 @@ impl Keys {
 
     /// Returns the limit in milliseconds that `key` is set to; 0 for `off`.
     pub fn time_limit(&self, key: &'static str) -> Result<Option<u32>, Fault> {
-        const ALLOWED: &str = "off, or a time from 500ms to 1h as a whole number with its unit";
+        const ALLOWED: &str = "off, or a time from 500ms to 1h, as a whole number with its unit";
         let Some(text) = self.word(key, ALLOWED)?.map(str::trim) else { return Ok(None) };
         // A limit of 0 would look like the strictest one.
         match with_unit(text, MILLISECONDS, 1) {

@@ -41,7 +41,8 @@ extern "C-unwind" fn check() {
     let is_needless = unsafe {
         pg_sys::MyBackendType != pg_sys::BackendType::B_BACKEND
             || pg_sys::Mode != pg_sys::ProcessingMode::NormalProcessing
-            || (pg_sys::FirstSnapshotSet && pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32)
+            || (pg_sys::FirstSnapshotSet
+                && pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32)
             || pg_sys::IsAbortedTransactionBlockState()
             // pgraft's own sessions look at this server as it is.
             || [c"ramd", c"pgraft"].contains(&CStr::from_ptr(pg_sys::application_name))

@@ -64,7 +64,7 @@ where
 fn values_survive_encoding_and_parts_of_them_are_refused() {
     let first = |bytes: &[u8]| bytes[0];
     let first_two = |bytes: &[u8]| (bytes[0], bytes[1]);
-    check_kind::<Packet, _>(10, first);
+    check_kind::<Packet, _>(12, first);
     // The kind of a Raft message follows its term.
     check_kind::<Message, _>(11, |bytes| bytes[8]);
     check_kind::<Command, _>(20, first);

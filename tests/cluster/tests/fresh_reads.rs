@@ -12,10 +12,9 @@ use pgraft_cluster::{Cluster, Node, Options, Result, Session, repetitions, wait_
 const COUNT: &str = "SELECT count(*) FROM t";
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 
-fn formed(name: &str, postgresql: &str) -> Result<Cluster> {
+fn formed(name: &str, postgresql: &str, network: bool) -> Result<Cluster> {
     let (pgraft, postgresql) = ("drain_timeout_ms = 0".into(), postgresql.into());
-    let options =
-        Options { failover: true, network: true, pgraft, postgresql, ..Options::default() };
+    let options = Options { failover: true, network, pgraft, postgresql, ..Options::default() };
     let cluster = Cluster::form_with_table(name, options)?;
     cluster.settled_primary(SOON).map(|_| cluster)
 }
@@ -34,7 +33,7 @@ fn is_stale(session: &mut Session, sql: &str, why: &str) -> Result<()> {
 
 #[test]
 fn no_read_is_stale_through_switchovers_crashes_cuts_and_pauses() {
-    with(formed("fresh-faults", ""), |cluster| {
+    with(formed("fresh-faults", "", true), |cluster| {
         let _ramds = cluster.start_healthy("")?;
         let await_reads = |readers: &Readers, count| {
             wait_for("reads", 4 * SOON, || Ok((readers.reads() >= count).then_some(())))
@@ -70,7 +69,7 @@ fn no_read_is_stale_through_switchovers_crashes_cuts_and_pauses() {
 
 #[test]
 fn each_kind_of_statement_sees_the_last_commit() {
-    with(formed("fresh-kinds", "recovery_min_apply_delay = 100ms"), |cluster| {
+    with(formed("fresh-kinds", "recovery_min_apply_delay = 100ms", false), |cluster| {
         let mut writer = cluster.node(1).session()?;
         writer.run(&format!(
             "SET synchronous_commit = off; CREATE FUNCTION f() RETURNS int8 LANGUAGE plpgsql \
@@ -122,7 +121,7 @@ fn each_kind_of_statement_sees_the_last_commit() {
 
 #[test]
 fn a_server_that_may_be_behind_says_so() {
-    with(formed("fresh-errors", "max_standby_streaming_delay = -1"), |cluster| {
+    with(formed("fresh-errors", "max_standby_streaming_delay = -1", true), |cluster| {
         let (mut writer, standby) = (cluster.node(1).session()?, cluster.node(2));
         let [mut patient, mut lax] =
             ["latest", "1h"].map(|read| reader(standby, read, "1min").expect("a session"));

@@ -8,6 +8,7 @@ use pgraft::shmem::Verdict;
 
 use crate::host::Host;
 use crate::postgres::{Postgres, Receiver, Record, Sender, Step, conninfo};
+use crate::themes::Theme;
 use crate::world::{What, World};
 
 const MS: u64 = 1_000_000;
@@ -123,6 +124,8 @@ impl World {
     fn wal_latency(&mut self) -> u64 {
         let mix = &self.mix;
         let (spread, sync) = (mix.latency_spread_ns, mix.sync_ns.0);
+        let is_slow = mix.theme == Theme::Loss && self.now_ns < mix.chaos_ns;
+        let spread = if is_slow { 400_000_000 } else { spread };
         mix.latency_ns + self.random.below(spread + 1) + sync
     }
 

@@ -118,7 +118,7 @@ fn named_files(line: &str) -> Vec<OsString> {
     paths.into_iter().filter_map(|path| Some(Path::new(path).file_name()?.to_owned())).collect()
 }
 
-fn create_dir(dir: &Path) -> Result<()> {
+pub(super) fn create_dir(dir: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file("create", dir))
 }
 

@@ -18,7 +18,7 @@ use super::rejoin::{self, Rejoin};
 use super::replaced::forget_interrupted;
 use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
-use super::{control, join, settings};
+use super::{control, join, own_files, settings};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::threads;
@@ -166,6 +166,7 @@ impl Reconciler {
         let primary = self.search.find(&self.daemon, Some(&self.monitor.latest()))?;
         let (from, request) =
             (primary.to_string(), rejoin::request(&self.daemon.settings, Goal::Reinit));
+        own_files::create_dir(&self.daemon.settings.data)?;
         self.repair(Ok(primary), reason, &request)?;
         let started = self.act("start", reason, Reconciler::start_for_user)?;
         Ok(format!("copied {from}; {started}"))

@@ -240,6 +240,10 @@ impl Error {
                 "The server runs with the former values. Correct the new ones with `pgraftctl \
                  config set` or `unset`."
             }
+            Error::NoDataDirectory(_) => {
+                "Check that its disk is mounted. If the data is lost, `pgraftctl reinit` copies \
+                 the primary."
+            }
             Error::Libpq(_) => {
                 "Install PostgreSQL's client library, for example Debian's package libpq5."
             }

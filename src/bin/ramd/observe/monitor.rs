@@ -350,10 +350,10 @@ fn state_after(error: &SqlError) -> ServerState {
 
 /// How much WAL of the primary a standby has not replayed. While it streams, the primary tells the
 /// WAL receiver the end of its WAL. pgraft's reports are up to a second older or newer than the
-/// probe.
+/// probe, and serve if the receiver has heard nothing lately.
 fn lag_bytes(info: &ServerInfo, page: &Page) -> Option<u64> {
     let reported = page.member(page.primary_id).map_or(0, |primary| primary.wal_lsn);
-    let end = if info.streaming { info.primary_lsn } else { reported };
+    let end = if info.streaming && info.primary_lsn != 0 { info.primary_lsn } else { reported };
     let is_known = info.in_recovery && end != 0;
     is_known.then(|| end.max(info.received_lsn).saturating_sub(info.lsn))
 }
@@ -390,6 +390,8 @@ mod tests {
         };
         // pgraft's report is newer than the probe.
         assert_eq!(lag_bytes(&standby, &page(700_000)), Some(100));
+        let hung = ServerInfo { primary_lsn: 0, ..standby.clone() };
+        assert_eq!(lag_bytes(&hung, &page(2000)), Some(1100));
         let lost = ServerInfo { streaming: false, ..standby };
         assert_eq!(lag_bytes(&lost, &page(2000)), Some(1100));
         assert_eq!(lag_bytes(&lost, &page(0)), None);

@@ -25,7 +25,8 @@ const SQL: &str = "\
       CASE WHEN streams AND pg_last_wal_receive_lsn() <= pg_last_wal_replay_lsn() THEN 0 \
       ELSE extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) END END, \
     (extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint, \
-    (SELECT latest_end_lsn FROM pg_stat_get_wal_receiver()), \
+    (SELECT latest_end_lsn FROM pg_stat_get_wal_receiver() \
+      WHERE last_msg_receipt_time > now() - interval '2 s'), \
     EXISTS (SELECT FROM pg_settings WHERE pending_restart \
       AND NOT (r AND source = 'command line')), \
     EXISTS (SELECT FROM pg_settings WHERE name = 'shared_preload_libraries' \

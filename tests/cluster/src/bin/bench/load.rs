@@ -17,7 +17,8 @@ use crate::{primary, setup};
 const SETTINGS: &str =
     "max_connections = 600\nmax_standby_streaming_delay = -1\nwal_keep_size = 3GB";
 const TABLES: &str = "CREATE INDEX ON pgbench_accounts (abalance); \
-    CREATE INDEX ON pgbench_accounts (md5(aid::text)); CREATE TABLE probe (); CREATE TABLE report ()";
+    CREATE INDEX ON pgbench_accounts (md5(aid::text)); \
+    CREATE TABLE probe (); CREATE TABLE report ()";
 const BULK: &str = "UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid <= 100000";
 const BACKLOG: &str = "SELECT min(flush_lsn - replay_lsn) > 2 ^ 31 FROM pg_stat_replication";
 /// The time of the load before the event. The reports last twice as long, as PostgreSQL allows.

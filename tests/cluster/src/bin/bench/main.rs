@@ -5,6 +5,7 @@
 //! all of them. `moves=N` sets the number of repetitions of each fault of the primary.
 
 mod application;
+mod cold;
 mod core;
 mod etcd;
 mod failover;
@@ -40,7 +41,7 @@ type Measure = fn() -> Result<Vec<Row>>;
 
 /// The measurements, in the order of the table. The idle cluster is the first one, because it needs
 /// a quiet machine, and the writes of the others reach the disk with a delay.
-const FIGURES: [(&str, Measure); 18] = [
+const FIGURES: [(&str, Measure); 19] = [
     ("idle", idle::measure),
     ("core", core::measure),
     ("proposal", proposal::measure),
@@ -54,6 +55,7 @@ const FIGURES: [(&str, Measure); 18] = [
     ("application", application::measure),
     ("patroni", outages::measure),
     ("load", load::measure),
+    ("cold", cold::measure),
     ("loss", promises::loss),
     ("fresh", promises::fresh),
     ("fence", fence::measure),
