@@ -55,7 +55,7 @@ unsafe fn describe(failure: Failure) {
         Failure::FormerPrimary => c"This server is a former primary.",
         Failure::Conflict => c"Replay waits for a lock or a cursor of this transaction.",
     };
-    super::wait::TIMED_OUT_NS.store(0, Relaxed);
+    super::wait::FAILED_NS.store(0, Relaxed);
     // SAFETY: as the caller's promise. No text has a percent sign.
     unsafe {
         errdetail_internal(detail.as_ptr());

@@ -22,8 +22,8 @@ const CONTINUES_NS: u64 = 200_000_000;
 /// `IDLE_IN_TRANSACTION_SESSION_TIMEOUT` and `IDLE_SESSION_TIMEOUT`, the same in 17 to 19.
 const IDLE_TIMEOUTS: [c_int; 2] = [7, 9];
 
-/// When the last wait has reached its limit, unless the client has got the error.
-pub(super) static TIMED_OUT_NS: AtomicU64 = AtomicU64::new(0);
+/// When the last wait has reached its limit or was canceled, unless the client has got the error.
+pub(super) static FAILED_NS: AtomicU64 = AtomicU64::new(0);
 
 // pgrx has no bindings for utils/timeout.h, and the others set a jump buffer at each call.
 unsafe extern "C-unwind" {
@@ -57,7 +57,10 @@ pub(super) fn wait(age_ns: u64) -> Result<(), Failure> {
 
 fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(), Failure> {
     let freshness = &shared::worker_area().freshness;
-    let continues = began_ns < TIMED_OUT_NS.swap(0, Relaxed) + CONTINUES_NS;
+    let continues = began_ns < FAILED_NS.swap(0, Relaxed) + CONTINUES_NS;
+    if continues && matches!(super::failure(), Some(Failure::Canceled)) {
+        return Err(Failure::Canceled);
+    }
     let until_ns = began_ns + if continues { PAUSE_NS } else { setting::timeout_ns() };
     let mut without_conflict_ns = began_ns;
     snapshots::release(false);
@@ -66,9 +69,10 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
         if is_recent(page, fresh_ns, needed_ns)? {
             return Ok(());
         } else if is_canceled() {
+            FAILED_NS.store(now_ns, Relaxed);
             return Err(Failure::Canceled);
         } else if now_ns >= until_ns {
-            TIMED_OUT_NS.store(if continues { 0 } else { now_ns }, Relaxed);
+            FAILED_NS.store(if continues { 0 } else { now_ns }, Relaxed);
             return Err(if is_standby() { Failure::Behind } else { Failure::NoLease });
         } else if now_ns >= began_ns + PAUSE_NS {
             snapshots::release(may_hold_up_replay());

@@ -151,7 +151,11 @@ fn a_server_that_may_be_behind_says_so() {
         }
         equal(metric(standby, "pgraft_read_failures_total")?, 4.0, "failures")?;
         scope(|threads| {
-            let waiting = threads.spawn(|| patient.error(COUNT));
+            // Drivers send such a message of their own before the statement.
+            let waiting = threads.spawn(|| {
+                patient.run("SHOW port")?;
+                patient.error(COUNT)
+            });
             let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
                           WHERE wait_event = 'PgraftRead'";
             await_value(standby, cancel, "t")?;
