@@ -201,6 +201,16 @@ fn sizes_can_have_the_units_of_postgresql() {
 }
 
 #[test]
+fn a_limit_of_the_loss_is_a_time_or_off() {
+    for (text, ms) in [("off", 0), ("OFF", 0), ("500ms", 500), ("'2 s'", 2000), ("1h", 3_600_000)] {
+        assert_eq!(with(&format!("max_loss = {text}\n")).unwrap().max_loss_ms, ms, "{text}");
+    }
+    for bad in ["0", "1", "-1", "499ms", "2h", "1MB", "on"] {
+        with(&format!("max_loss = {bad}\n")).unwrap_err();
+    }
+}
+
+#[test]
 fn all_optional_keys_are_read() {
     let config = with(OPTIONAL).unwrap();
     assert_eq!(config.advertise_address, Some(Address::parse("db1.example.net:7500").unwrap()));
