@@ -198,7 +198,7 @@ pub(super) unsafe fn setting(value: *const c_char) -> String {
 
 /// Does what `pg_reload_conf()` does.
 pub(super) fn request_reload() {
-    // SAFETY: the postmaster is there, or this process would not run on.
+    // SAFETY: the pid is valid, because this process exits when the postmaster does.
     unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGHUP) };
 }
 

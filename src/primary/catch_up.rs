@@ -9,7 +9,7 @@ use crate::raft::NodeId;
 
 /// Part of the reason for a cancellation if a further attempt is likely to succeed.
 pub const IS_CATCHING_UP: &str = "is catching up";
-/// The same if the standby has not gained on the primary in this attempt.
+/// Part of the reason for a cancellation if the lag of the standby has not decreased.
 pub const DOES_NOT_CATCH_UP: &str = "does not catch up";
 
 /// The backlog at which the switchover goes on at once.
@@ -18,7 +18,7 @@ const READY_MS: u32 = 50;
 const TOLERABLE_MS: u32 = 400;
 /// A standby receives so much WAL in a moment.
 const NEAR_BYTES: u64 = 4 << 20;
-/// The least interval of the new records.
+/// The minimum interval between the WAL records that test whether the standby receives WAL.
 const PROBE_EVERY_NS: u64 = 20_000_000;
 /// The time after which a standby that receives nothing is taken to hang.
 const SILENCE_NS_MAX: u64 = 4_000_000_000;

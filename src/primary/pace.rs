@@ -22,7 +22,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// `switchover`: the brake that a switchover needs.
+    /// Computes the pace. `switchover` is the limit that a switchover sets, in bytes per second.
     pub(super) fn of(now: &Observed<'_>, switchover: Option<u64>) -> Pace {
         if !now.is_leading_primary() || now.own_report().pg_role != Some(PgRole::Primary) {
             return Pace::default();

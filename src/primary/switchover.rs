@@ -41,7 +41,7 @@ const ANSWER_NS_MAX: u64 = 1_000_000_000;
 
 /// The time for failover slots, half of the default of `pgraft.command_timeout`.
 const SLOTS_NS_MAX: u64 = 5_000_000_000;
-/// The further time for catching up. The rest of that timeout is for the clients.
+/// The time that the next primary has to catch up, in addition to `SLOTS_NS_MAX`.
 const CATCH_UP_NS: u64 = 2_000_000_000;
 
 /// A switchover in progress.

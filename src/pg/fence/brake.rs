@@ -12,7 +12,7 @@ use crate::pg::{latch, shared};
 use crate::shmem::{Counter, StatusPage};
 use crate::sys;
 
-/// A shorter wait is added to that of the next commit.
+/// The shortest wait of a commit. A shorter one is added to the wait of the next commit.
 const PAUSE_NS_MIN: u64 = 1_000_000;
 const PAUSE_NS_MAX: u64 = 10_000_000;
 /// The standbys have probably replayed most of a transaction that would wait longer.

@@ -42,7 +42,7 @@ pub(super) fn wait(age_ns: u64) -> Result<(), Failure> {
         }
         return Ok(());
     }
-    // SAFETY: the timers and the wait event of this process, whose main thread this is.
+    // SAFETY: this is the main thread, which owns the timers and the wait event of the process.
     let outcome = unsafe {
         IDLE_TIMEOUTS.into_iter().for_each(|id| disable_timeout(id, true));
         pg_sys::my_wait_event_info.write_volatile(wait_event());

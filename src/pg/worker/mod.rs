@@ -308,7 +308,7 @@ impl Worker {
         let is_gone = || std::fs::exists("postmaster.pid").is_ok_and(|exists| !exists);
         if self.shared.page().fence().mode == FenceMode::Closed && is_gone() {
             pgrx::log!("pgraft: shutting down, because file \"postmaster.pid\" is gone");
-            // SAFETY: the postmaster is there, or this process would not run on.
+            // SAFETY: the pid is valid, because this process exits when the postmaster does.
             unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGQUIT) };
         }
     }

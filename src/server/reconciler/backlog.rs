@@ -81,7 +81,7 @@ impl Replay {
 pub(super) struct Unconfirmed {
     /// The rule to which the other fields belong.
     rule: Option<SynchronousStandbys>,
-    /// Each commit before the time ends at or before the position.
+    /// Pairs of a time and a WAL position that includes all commits before that time.
     marks: VecDeque<(u64, u64)>,
     /// The time of the last mark that the standbys have reached.
     confirmed_ns: Option<u64>,
