@@ -190,8 +190,8 @@ fn clients_of_pgbouncer_see_no_error_in_a_switchover() {
         let _ = stop.send(());
         let (written, longest) =
             writer.join().map_err(|_| Failure::new("the client panicked"))??;
-        // Other tests keep the machine busy.
-        expect(longest < Duration::from_secs(2), || format!("a statement took {longest:?}"))?;
+        // Less than any timeout of the script or of PgBouncer. Other tests keep the machine busy.
+        expect(longest < Duration::from_secs(8), || format!("a statement took {longest:?}"))?;
         let sql = "SELECT count(*) || ' ' || count(DISTINCT server) FROM passed";
         let found = cluster.node(2).session()?.value(sql)?;
         equal(found, Some(format!("{written} 2")), "rows, and servers that wrote them")

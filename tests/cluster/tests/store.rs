@@ -246,7 +246,8 @@ fn long_lists_are_complete_and_canceled_ones_free_their_slots() {
                 Ok(true) => whole += 1,
                 Ok(false) => return Err(Failure::new("another list")),
                 Err(error) => {
-                    is_error(&error, "57014", &["statement timeout"])?;
+                    // PostgreSQL reports a timeout during the parsing as a request of the user.
+                    is_error(&error, "57014", &["canceling statement"])?;
                     cancelled += 1;
                 }
             }
