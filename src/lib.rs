@@ -3,6 +3,7 @@
 pub mod backoff;
 pub mod bugs;
 pub mod calendar;
+pub mod client_messages;
 pub mod cluster;
 pub mod config;
 pub mod conninfo;

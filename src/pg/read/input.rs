@@ -1,19 +1,21 @@
 //! Notices the messages of the client. PostgreSQL has no hook before it takes the snapshot of a
 //! statement and looks up its tables. But all input, encrypted or not, comes from `recv()`, which
-//! pgraft wraps in the processes that have `pgraft.read`.
+//! pgraft wraps in the processes that have `pgraft.read`. It also wraps `SSL_read()`, to see which
+//! messages need no wait. With GSSAPI encryption, all of them wait.
 
 use std::cell::Cell;
-use std::ffi::{CStr, c_int, c_void};
+use std::ffi::{CStr, CString, c_int, c_void};
 use std::sync::OnceLock;
 
 use pgrx::pg_sys;
 
 use super::{IS_CHECKED, check, setting};
+use crate::client_messages;
 use crate::pg::{facts, sender};
 use crate::sys::imports;
 
-/// The last message of a session. `Sync` has the same length.
-const TERMINATE: &[u8] = b"X\0\0\0\x04";
+/// The length of a `Sync` message.
+const SYNC_BYTES: usize = 5;
 /// `PQ_RECV_BUFFER_SIZE`
 const BUFFER_BYTES: usize = 8192;
 
@@ -22,7 +24,14 @@ thread_local! {
     static QUEUED_BYTES: Cell<usize> = const { Cell::new(0) };
     /// Whether the last input was so long that TLS or GSSAPI may hold a part of it.
     static WAS_LONG: Cell<bool> = const { Cell::new(false) };
+    /// Whether no message of the last input takes a snapshot.
+    static NEEDS_NO_DATA: Cell<bool> = const { Cell::new(false) };
+    /// Whether `recv()` is called by `SSL_read()`.
+    static IS_DECRYPTING: Cell<bool> = const { Cell::new(false) };
 }
+
+type SslRead = unsafe extern "C-unwind" fn(*mut c_void, *mut c_void, c_int) -> c_int;
+static SSL_READ: OnceLock<SslRead> = OnceLock::new();
 
 // libpq/libpq.h; pgrx has no binding.
 unsafe extern "C-unwind" {
@@ -35,8 +44,29 @@ pub(super) fn install() -> bool {
     if facts::client_socket().is_some() {
         sender::wrap_output();
     }
-    // SAFETY: `receive` has the signature of `recv()`, and PostgreSQL unloads no library.
-    *IS_INSTALLED.get_or_init(|| unsafe { imports::replace(c"recv", receive as *const ()) }.is_ok())
+    // SAFETY: the functions have the signatures of the originals. PostgreSQL unloads no library.
+    *IS_INSTALLED.get_or_init(|| unsafe {
+        let original = libc::dlsym(libc::RTLD_DEFAULT, c"SSL_read".as_ptr());
+        if !original.is_null() {
+            SSL_READ.get_or_init(|| std::mem::transmute::<*mut c_void, SslRead>(original));
+            // Without it, each encrypted message waits.
+            let _ = imports::replace(c"SSL_read", decrypt as *const ());
+        }
+        imports::replace(c"recv", receive as *const ()).is_ok()
+    })
+}
+
+unsafe extern "C-unwind" fn decrypt(session: *mut c_void, to: *mut c_void, room: c_int) -> c_int {
+    // SAFETY: the arguments are unchanged, and OpenSSL has written so many bytes.
+    unsafe {
+        IS_DECRYPTING.set(true);
+        let bytes = SSL_READ.wait()(session, to, room);
+        IS_DECRYPTING.set(false);
+        if bytes > 0 {
+            on_messages(std::slice::from_raw_parts(to.cast(), bytes as usize));
+        }
+        bytes
+    }
 }
 
 unsafe extern "C-unwind" fn receive(
@@ -59,7 +89,7 @@ fn on_input(socket: c_int, data: &[u8], room: usize) {
     WAS_LONG.set(data.len() > BUFFER_BYTES);
     if let Some(left) = QUEUED_BYTES.take().checked_sub(data.len()) {
         QUEUED_BYTES.set(left);
-    } else if setting::age_ns().is_some() && data != TERMINATE {
+    } else if setting::age_ns().is_some() {
         let mut queued: c_int = 0;
         if data.len() == room {
             // SAFETY: the kernel writes one number. After a failure, the rest is checked again.
@@ -70,9 +100,26 @@ fn on_input(socket: c_int, data: &[u8], room: usize) {
         // The process may have inherited the setting.
         sender::wrap_output();
     }
+    if !IS_DECRYPTING.get() {
+        on_messages(data);
+    }
+}
+
+fn on_messages(data: &[u8]) {
     // During a statement, this is the data of COPY.
-    if running_text().is_none() && data != TERMINATE {
+    let may_wait = setting::age_ns().is_some() && running_text().is_none();
+    NEEDS_NO_DATA.set(may_wait && client_messages::need_no_data(data, prepared_text));
+    if may_wait && !NEEDS_NO_DATA.get() {
         check();
+    }
+}
+
+fn prepared_text(name: &[u8]) -> Option<&'static [u8]> {
+    let name = CString::new(name).ok()?;
+    // SAFETY: a lookup that raises no error. The text lasts until PostgreSQL handles a message.
+    unsafe {
+        let statement = pg_sys::FetchPreparedStatement(name.as_ptr(), false).as_ref()?;
+        Some(CStr::from_ptr((*statement.plansource).query_string).to_bytes())
     }
 }
 
@@ -81,12 +128,15 @@ fn running_text() -> Option<&'static [u8]> {
     unsafe { pg_sys::debug_query_string.as_ref().map(|text| CStr::from_ptr(text).to_bytes()) }
 }
 
-/// Whether another command may follow the present one without further input.
+/// Whether a command that reads data may follow the present one without further input.
 pub(super) fn has_more() -> bool {
+    if NEEDS_NO_DATA.get() {
+        return false;
+    }
     let text = running_text().unwrap_or_default().trim_ascii_end();
     // SAFETY: reads variables of this process.
     let buffered = unsafe { pq_buffer_remaining_data() } as usize;
     text.strip_suffix(b";").unwrap_or(text).contains(&b';')
-        || buffered > TERMINATE.len()
+        || buffered > SYNC_BYTES
         || WAS_LONG.get()
 }

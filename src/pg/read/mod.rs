@@ -48,8 +48,10 @@ extern "C-unwind" fn check() {
             || [c"ramd", c"pgraft"].contains(&CStr::from_ptr(pg_sys::application_name))
     };
     if !is_needless {
-        IS_CHECKED.set(true);
-        FAILURE.set(wait::wait(age_ns).inspect_err(|_| failure::replace_other_errors()).err());
+        let outcome = wait::wait(age_ns).inspect_err(|_| failure::replace_other_errors());
+        // The next command may end the transaction, and with it the conflict.
+        IS_CHECKED.set(!matches!(outcome, Err(Failure::Conflict)));
+        FAILURE.set(outcome.err());
     }
 }
 
@@ -84,12 +86,13 @@ pub(super) fn before_reading() {
 #[inline]
 pub(super) fn before_utility(statement: pg_sys::NodeTag) {
     use pg_sys::NodeTag::*;
-    const WITHOUT_DATA: [pg_sys::NodeTag; 8] = [
+    const WITHOUT_DATA: [pg_sys::NodeTag; 9] = [
         T_TransactionStmt,
         T_VariableSetStmt,
         T_VariableShowStmt,
         T_DiscardStmt,
         T_DeallocateStmt,
+        T_UnlistenStmt,
         T_FetchStmt,
         T_ClosePortalStmt,
         T_AlterSystemStmt,

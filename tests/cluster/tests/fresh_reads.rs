@@ -7,7 +7,8 @@ use std::time::Duration;
 use pgraft_cluster::check::{SOON, await_fenced, await_process, await_value, equal, expect};
 use pgraft_cluster::check::{is_error, metric, others};
 use pgraft_cluster::readers::Readers;
-use pgraft_cluster::{Cluster, Node, Options, Result, Session, repetitions, wait_for, with};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Pgbouncer, Result, Session};
+use pgraft_cluster::{repetitions, wait_for, with};
 
 const COUNT: &str = "SELECT count(*) FROM t";
 const INSERT: &str = "INSERT INTO t VALUES (1)";
@@ -137,6 +138,12 @@ fn a_server_that_may_be_behind_says_so() {
         // The replay needs a lock that the reader has.
         patient.run(&format!("BEGIN; {COUNT}"))?;
         writer.run("TRUNCATE t")?;
+        patient.run(&format!("COMMIT; BEGIN; DECLARE c CURSOR FOR {COUNT}"))?;
+        writer.run("TRUNCATE t")?;
+        let waits = metric(standby, "pgraft_read_waits_total")?;
+        patient.run("FETCH c; UNLISTEN *")?;
+        patient.client().query("FETCH c", &[]).expect("no further row");
+        equal(metric(standby, "pgraft_read_waits_total")?, waits, "waits after FETCH")?;
         is_stale(&mut patient, COUNT, "Replay waits")?;
         patient.run(&format!("ROLLBACK; {COUNT}; SELECT pg_wal_replay_pause()"))?;
         await_value(standby, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
@@ -153,7 +160,7 @@ fn a_server_that_may_be_behind_says_so() {
         scope(|threads| {
             // Drivers send such a message of their own before the statement.
             let waiting = threads.spawn(|| {
-                patient.run("SHOW port")?;
+                patient.run("SET application_name = driver")?;
                 patient.error(COUNT)
             });
             let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
@@ -167,5 +174,33 @@ fn a_server_that_may_be_behind_says_so() {
         equal(patient.value(COUNT)?.as_deref(), Some("1"), "during a failover")?;
         await_fenced(cluster.node(1))?;
         is_stale(&mut former, COUNT, "lease")
+    });
+}
+
+#[test]
+fn the_example_with_pgbouncer_works_with_tls_and_only_queries_wait() {
+    with(formed("fresh-pool", "", false), |cluster| {
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        let settings = Pgbouncer::secure(cluster)?;
+        primary.session()?.run("GRANT ALL ON t TO app; ALTER ROLE app SET pgraft.read = latest")?;
+        let standbys = &cluster.nodes()[1..];
+        standbys
+            .iter()
+            .try_for_each(|it| Ok::<_, Failure>(reader(it, "latest", "20s")?.run(COUNT)?))?;
+        let pool = Pgbouncer::start_following(cluster, 0, &settings)?;
+        let psql = |database: &str, commands: &[&str]| {
+            let url = format!("postgresql://app:secret@127.0.0.1:{}/{database}", pool.port);
+            let commands = commands.iter().flat_map(|sql| ["-c", sql]);
+            primary.run_program("psql", &Vec::from_iter(commands.chain(["-XAqt", &url])))
+        };
+        let waits = || -> Result<f64> {
+            standbys.iter().map(|it| metric(it, "pgraft_read_waits_total")).sum()
+        };
+        psql("postgres", &[INSERT])?;
+        let (before, declare) = (waits()?, format!("DECLARE c CURSOR FOR {COUNT}"));
+        let rows = psql("postgres_ro", &["BEGIN", &declare, "FETCH c", "CLOSE c", "COMMIT"])?;
+        equal(rows.trim(), "1", "the rows")?;
+        // PgBouncer also sets the application_name.
+        equal(waits()? - before, 2.0, "waits")
     });
 }

@@ -1,0 +1,120 @@
+//! Recognizes the messages of a client for which `pgraft.read` need not wait (PostgreSQL
+//! documentation, "Message Formats").
+
+/// The beginnings of statements that take no new snapshot.
+const WITHOUT_DATA: [&str; 19] = [
+    "abort",
+    "begin",
+    "close",
+    "commit",
+    "deallocate",
+    "discard",
+    "end",
+    "fetch",
+    "move",
+    "release",
+    "reset",
+    "rollback",
+    "savepoint",
+    "set local pgraft.",
+    "set pgraft.",
+    "set transaction",
+    "show",
+    "start",
+    "unlisten",
+];
+
+/// Whether `input` consists of whole messages of which none takes a new snapshot. `prepared`
+/// returns the text of a statement that was prepared earlier under a name.
+pub fn need_no_data<'a>(mut input: &[u8], prepared: impl Fn(&[u8]) -> Option<&'a [u8]>) -> bool {
+    let mut parsed = None;
+    while let Some((kind, body)) = take_message(&mut input) {
+        let mut strings = body.split(|byte| *byte == 0);
+        let mut next = || strings.next().unwrap_or_default();
+        let is_without_data = match kind {
+            // Close, Execute, Flush, Sync and Terminate. A portal has its snapshot since its Bind.
+            b'C' | b'E' | b'H' | b'S' | b'X' => true,
+            b'Q' => reads_nothing(next()),
+            b'P' => {
+                parsed = Some(next());
+                reads_nothing(next())
+            }
+            b'B' => {
+                let (_portal, statement) = (next(), next());
+                parsed == Some(statement) || prepared(statement).is_some_and(reads_nothing)
+            }
+            // Describe, of a portal or a statement.
+            b'D' => body.starts_with(b"P") || (parsed.is_some() && parsed == next().get(1..)),
+            _ => false,
+        };
+        if !is_without_data {
+            return false;
+        }
+    }
+    input.is_empty()
+}
+
+fn take_message<'a>(input: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let (kind, rest) = input.split_first()?;
+    let (length, rest) = rest.split_first_chunk()?;
+    let (body, rest) = rest.split_at_checked(u32::from_be_bytes(*length).checked_sub(4)? as _)?;
+    *input = rest;
+    Some((*kind, body))
+}
+
+/// Each statement begins after a semicolon. One in quotes or in a comment only adds a part.
+fn reads_nothing(sql: &[u8]) -> bool {
+    let is_comment = sql.starts_with(b"--") && !sql.iter().any(|byte| b"\r\n".contains(byte));
+    is_comment
+        || sql.split(|byte| *byte == b';').map(<[u8]>::trim_ascii_start).all(|part| {
+            let begins = |words: &str| {
+                part.get(..words.len()).is_some_and(|it| it.eq_ignore_ascii_case(words.as_bytes()))
+            };
+            part.is_empty() || WITHOUT_DATA.into_iter().any(begins)
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `|` separates messages, each with its type as the first letter.
+    fn encode(messages: &str) -> Vec<u8> {
+        let one = |text: &str| {
+            let (kind, body) = text.as_bytes().split_at(1);
+            [kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat()
+        };
+        messages.split('|').flat_map(one).collect()
+    }
+
+    #[test]
+    fn only_whole_messages_of_known_kinds_need_no_data() {
+        let prepared = |name: &[u8]| match name {
+            b"end" => Some(&b"COMMIT"[..]),
+            b"query" => Some(&b"TABLE t"[..]),
+            _ => None,
+        };
+        for (messages, expected) in [
+            ("Q Fetch 10 FROM c;\n\0", true),
+            ("QCLOSE ALL; UNLISTEN *; RESET ALL\0", true),
+            ("Q\0|Q-- ping\0|X", true),
+            ("E\0\0\0\0\x05|S", true),
+            ("P\0BEGIN\0\0\0|DS\0|B\0\0|DP\0|E\0|S", true),
+            ("B\0end\0|E\0|S", true),
+            ("QCOMMIT; TABLE t\0", false),
+            ("Q-- ; COMMIT\nTABLE t\0", false),
+            ("QBEGIN; /* ; END */ TABLE t\0", false),
+            ("QSET ROLE young\0", false),
+            ("P\0BEGIN\0\0\0|B\0\0|E\0|B\0query\0", false),
+            ("Pend\0TABLE t\0\0\0|B\0end\0", false),
+            ("B\0\0|E\0|S", false),
+            ("DSquery\0", false),
+            ("F", false),
+        ] {
+            let input = encode(messages);
+            assert_eq!(need_no_data(&input, prepared), expected, "{messages:?}");
+            assert!(!need_no_data(&input[..input.len() - 1], prepared), "a part of {messages:?}");
+        }
+        assert!(!need_no_data(b"S\0\0\0\0", prepared), "an invalid length");
+    }
+}
