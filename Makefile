@@ -359,7 +359,7 @@ bench:
 	@$(if $(filter application,$(or $(FIGURES),application)),.ci/need-test-tools)
 	@pg_config='$(DEV_PG_CONFIG)'; test -n "$$pg_config"; \
 	$(MAKE) install PG_CONFIG="$$pg_config" DESTDIR=; \
-	$(if $(filter load fresh,$(or $(FIGURES),load)), \
+	$(if $(filter application load fresh,$(or $(FIGURES),load)), \
 		RELEASE_PG_CONFIG="$$(.ci/install-released $(FROM) '$(TARGET)')") \
 	PG_CONFIG="$$pg_config" cargo run --release --locked -p pgraft-cluster --bin bench -- $(FIGURES)
 

@@ -130,6 +130,9 @@ fn after_login() {
     if let Some(state) = own_state() {
         let next = if is_ramd { EXEMPT } else { ORDINARY };
         let _ = state.compare_exchange(LOGGING_IN, next, SeqCst, SeqCst); // it may be exempt
+        if !is_ramd {
+            super::session::await_promotion();
+        }
     }
 }
 

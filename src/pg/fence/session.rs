@@ -1,4 +1,4 @@
-//! Read-only sessions on a former primary. Clients that look for a server that accepts writes
+//! Logins on a former primary and on the next one. Clients that look for a server that accepts writes
 //! (libpq's `target_session_attrs`) check whether the server is in recovery and whether
 //! `default_transaction_read_only` is off. A former primary is not in recovery. So pgraft turns
 //! that setting on in each new session there. If a statement fails for this reason, the error's
@@ -7,6 +7,7 @@
 use std::ffi::{CString, c_int, c_void};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys};
 
@@ -17,6 +18,9 @@ use super::{admission, refusal};
 
 /// The level ERROR as a number in C.
 const ERROR: c_int = PgLogLevel::ERROR as c_int;
+/// Longer than a promotion without a backlog, and shorter than the `connect_timeout` of clients.
+const PROMOTION_MAX: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(5);
 
 type AuthenticationHook = Option<unsafe extern "C-unwind" fn(*mut c_void, c_int)>;
 
@@ -24,6 +28,8 @@ unsafe extern "C-unwind" {
     /// From libpq/auth.h; pgrx has no binding. PostgreSQL calls it after the authentication and
     /// before it reports the settings of the session to the client.
     static mut ClientAuthentication_hook: AuthenticationHook;
+    /// From access/xlogrecovery.h.
+    fn PromoteIsTriggered() -> bool;
 }
 
 static mut PREVIOUS_AUTHENTICATION: AuthenticationHook = None;
@@ -87,6 +93,18 @@ extern "C-unwind" fn begin_session() {
     }
     READ_ONLY.store(true, Ordering::Relaxed);
     admission::exempt_session();
+}
+
+/// Delays the end of a login while this standby is being promoted. Otherwise its client would try
+/// all servers again and again, which slows the promotion. The login has no snapshot any more.
+pub(super) fn await_promotion() {
+    let began = Instant::now();
+    // SAFETY: both functions read a flag in shared memory.
+    while unsafe { pg_sys::RecoveryInProgress() && PromoteIsTriggered() }
+        && began.elapsed() < PROMOTION_MAX
+    {
+        std::thread::sleep(PAUSE);
+    }
 }
 
 /// Ends a read-only session after a failed transaction, if this server is no longer a former

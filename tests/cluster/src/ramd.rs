@@ -276,7 +276,7 @@ impl Ramd {
     }
 
     /// Does not print the log at the end.
-    pub(crate) fn quiet(mut self) -> Ramd {
+    pub fn quiet(mut self) -> Ramd {
         self.is_quiet = true;
         self
     }

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{await_process, equal, expect};
+use pgraft_cluster::check::{await_log, await_process, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, wait_for, with};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
@@ -280,5 +280,21 @@ fn a_promotion_does_not_write_the_second_segment_of_its_timeline() {
             }
         }
         Err(Failure::new("each promotion has written its second segment"))
+    });
+}
+
+#[test]
+fn a_login_waits_for_a_promotion() {
+    let postgresql = "recovery_end_command = 'sleep 0.4'".into();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form("login-waits", options), |cluster| {
+        let next = cluster.node(2);
+        let mut admin = cluster.node(cluster.settled_primary(SOON)?).session()?;
+        std::thread::spawn(move || admin.run("SELECT pgraft_transfer_leadership(2)"));
+        await_log(next, "archive recovery complete")?;
+        let began = Instant::now();
+        let is_standby = next.application()?.is_true("SELECT pg_is_in_recovery()")?;
+        let has_waited = !is_standby || began.elapsed() >= Duration::from_millis(500);
+        expect(has_waited, || "the client has found a standby".into())
     });
 }

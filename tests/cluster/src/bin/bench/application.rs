@@ -45,14 +45,24 @@ const CASES: [(Way, Event, f64, &str); 7] = [
 ];
 
 pub fn measure() -> Result<Vec<Row>> {
-    CASES.into_iter().map(measure_case).collect()
+    let mut rows: Vec<_> = CASES.map(|case| measure_case(case, None)).into();
+    // The aim for this case is the pause of the last release.
+    rows.extend(setup::release().map(|release| {
+        let row = measure_case(CASES[1], Some(release))?;
+        Ok(Row::plain(format!("the last release: {}", row.figure), row.measured))
+    }));
+    rows.into_iter().collect()
 }
 
-fn measure_case((way, event, seconds, aim): (Way, Event, f64, &'static str)) -> Result<Row> {
+fn measure_case(
+    (way, event, seconds, aim): (Way, Event, f64, &'static str),
+    pg_config: Option<std::path::PathBuf>,
+) -> Result<Row> {
     let postgresql = setup::postgresql("");
-    let options = Options { failover: true, network: true, postgresql, ..Options::default() };
+    let options =
+        Options { failover: true, network: true, postgresql, pg_config, ..Options::default() };
     let runs = Cluster::form_with_table("bench-application", options)?.run(|cluster| {
-        let mut ramds = cluster.start_healthy("")?;
+        let mut ramds = Vec::from_iter(cluster.start_healthy("")?.into_iter().map(Ramd::quiet));
         let haproxy = (way == Way::Haproxy).then(|| Haproxy::start(cluster)).transpose()?;
         haproxy.iter().try_for_each(Haproxy::await_checks)?;
         let pool = (way == Way::Pgbouncer).then(|| Pgbouncer::start_following(cluster, 0, ""));
@@ -104,7 +114,7 @@ fn run(cluster: &mut Cluster, ramds: &mut [Ramd], conninfo: &str, event: Event) 
     })?;
     cluster.heal()?;
     if !ramd.is_running() {
-        *ramd = cluster.node(old).start_ramd()?;
+        *ramd = cluster.node(old).start_ramd()?.quiet();
     }
     cluster.node(old).await_healthy_cluster().map(|()| noticed)
 }
