@@ -170,7 +170,8 @@ fn report(net: &Inner, from: SocketAddr, failed: Failed) {
         Failed::Lost(why) => {
             count(&net.counters.handshakes_failed);
             if let Some(more) = may_log(Kind::NoHandshake) {
-                log::warn!(
+                // A node that starts or stops also does this.
+                log::info!(
                     "closed a connection from {from} before the handshake was complete: {why}{more}"
                 );
             }
