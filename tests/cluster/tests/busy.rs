@@ -36,6 +36,13 @@ fn hold_back(cluster: &Cluster, standbys: &[u32], seconds: f64) -> Result<Vec<Se
     Ok(reports)
 }
 
+/// The server first gets the time to find the disk writable.
+fn make_read_only(disk: &std::path::Path) -> Result<()> {
+    sleep(Duration::from_secs(2));
+    let mount = std::process::Command::new("mount").args(["-o", "remount,ro"]).arg(disk).status();
+    expect(mount.is_ok_and(|it| it.success()), || "could not remount the disk".into())
+}
+
 fn backlog(standby: &Node) -> Result<f64> {
     metric(standby, "pgraft_replay_backlog_seconds")
 }
@@ -122,10 +129,7 @@ fn a_primary_is_replaced_if_a_tablespace_is_read_only_or_its_data_is_gone() {
         let old = cluster.node(1);
         let space = old.data().join("pg_tblspc/99999");
         let disk = cluster.small_disk_at(1, &space, 1)?;
-        sleep(Duration::from_secs(2));
-        let mount =
-            std::process::Command::new("mount").args(["-o", "remount,ro"]).arg(&space).status();
-        expect(mount.is_ok_and(|it| it.success()), || "could not remount the disk".into())?;
+        make_read_only(&space)?;
         let second = cluster.primary_after_within(1, Duration::from_secs(8))?;
         await_log(old, "resigns as the primary: its data directory or a tablespace")?;
         disk.remove()?;
@@ -159,5 +163,26 @@ fn a_short_network_failure_does_not_move_the_primary() {
             expect(is_right, || format!("{took:?} have moved the primary"))?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn the_history_has_lost_disks_and_commits_without_standbys() {
+    let settings = "max_loss = 1s\nsynchronous_mode_strict = false\nstall_timeout_ms = 2000";
+    with(formed("history-of-loss", settings, false), |cluster| {
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        primary.await_output(&["status"], "at most 1s of commits are not yet on 1 of")?;
+        primary.change(&["stop", "node2", "--yes"])?;
+        std::fs::remove_dir_all(cluster.node(2).data()).expect("a directory");
+        let space = cluster.node(3).data().join("pg_tblspc/99999");
+        let disk = cluster.small_disk_at(3, &space, 1)?;
+        make_read_only(&space)?;
+        primary.await_output(&["history"], "node3 is impaired: its data directory or a")?;
+        disk.remove()?;
+        pause_sender(primary, 3)?;
+        primary.session()?.run("INSERT INTO t VALUES (1)")?;
+        primary.await_output(&["history"], "node1 acknowledges commits without any standby")?;
+        primary.change(&["reinit", "node2", "--yes"])?;
+        primary.await_output(&["history"], "standbys confirm the commits of node1")
     });
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use pgraft::cluster::Address;
 use pgraft::repair::{CopyMethod, Primary, check_backup};
 
+use super::new_directory::{self, OwnSettings};
 use super::own_files::copy_own;
 use super::progress::{watch_copy, watch_restore};
 use super::standby::{self, RESTORE_COMMAND};
@@ -184,25 +185,40 @@ impl Copier<'_> {
                 rename(&original, &file)?;
             }
         }
-        let own = super::new_directory::own_settings(&settings.data)?;
+        let mut own = new_directory::own_settings(&settings.data)?;
         let (mut more, is_new) = (Vec::new(), self.daemon.state.get().joining.is_some());
-        if is_new {
-            // A new member has no files of its own, only these settings.
+        if !is_new {
+            copy_own(&self.own, copy)?;
+        }
+        let has_settings = |data: &Path| data.join("postgresql.conf").exists();
+        // A new member has no files of its own, and neither has one that has lost its disk.
+        if is_new || (has_settings(copy) && !has_settings(&self.own)) {
             more.push(("pgraft.config_file", settings.pgraft_config.display().to_string()));
             let of_copy = Settings { data: copy.to_owned(), ..Settings::clone(settings) };
-            for (name, value) in &own {
-                if !configuration::value(&of_copy, self.server, name).is_ok_and(|now| now == *value)
-                {
-                    more.push((name, value.clone()));
-                }
+            let copied = |name: &str| configuration::value(&of_copy, self.server, name).ok();
+            if !is_new {
+                own.extend(self.own_address(copied("listen_addresses")));
             }
-        } else {
-            copy_own(&self.own, copy)?;
+            let differing = own.iter().filter(|(name, value)| copied(name).as_ref() != Some(value));
+            more.extend(differing.map(|(name, value)| (name.as_str(), value.clone())));
         }
         if !standby::enable_restore(self.daemon, self.server, copy)? || is_new {
             more.extend(of_program.map(|command| (RESTORE_COMMAND, command)));
         }
         standby::configure(self.daemon, copy, self.primary, &more)
+    }
+
+    /// The settings by which a copy that listens on `hosts` gets this member's known address.
+    fn own_address(&self, hosts: Option<String>) -> OwnSettings {
+        let Ok(own) = self.member(self.daemon.pgraft.node_id.get()) else { return [].into() };
+        let hosts = hosts.map(|hosts| {
+            let hosts = hosts.split(',').map(|host| match host.trim() {
+                host if host == self.primary.address.host() => own.address.host(),
+                _ => host,
+            });
+            ("listen_addresses".to_owned(), Vec::from_iter(hosts).join(","))
+        });
+        hosts.into_iter().chain([("port".to_owned(), own.address.port().to_string())]).collect()
     }
 
     /// The server of a member as the source of a copy.

@@ -21,7 +21,7 @@ pub struct Event {
     pub kind: Kind,
     /// Actions: `start`, `stop`, `restart`, `reload`, `demote`, `rewind`, `clone`, `save_wal`,
     /// `rejoin`, `join`, and the changes requested through the API. Changes: `primary`, `leader`,
-    /// `postgres`, `role`, `failover`, `writes`, `silent`, `answers`.
+    /// `postgres`, `role`, `failover`, `writes`, `silent`, `answers`, `impaired`, `guarantee`.
     pub name: String,
     /// The reason of an action; the old and the new value of a change.
     pub detail: String,
@@ -88,6 +88,14 @@ pub enum Occurrence {
     Site {
         text: String,
     },
+    /// The server runs, but would be a poor primary.
+    Impaired {
+        text: String,
+    },
+    /// The primary has begun or ceased to keep its commits on standbys.
+    Guarantee {
+        holds: bool,
+    },
     #[default]
     #[serde(other)]
     Unknown,
@@ -122,6 +130,10 @@ impl Occurrence {
             Occurrence::Writes { ref text } => ("writes", text.clone()),
             Occurrence::Settings { ref text } => ("settings", text.clone()),
             Occurrence::Site { ref text } => ("site", text.clone()),
+            Occurrence::Impaired { ref text } => ("impaired", text.clone()),
+            Occurrence::Guarantee { holds } => {
+                ("guarantee", if holds { "resumed" } else { "suspended" }.into())
+            }
             Occurrence::Done { .. } | Occurrence::Failed | Occurrence::Unknown => {
                 ("", String::new())
             }

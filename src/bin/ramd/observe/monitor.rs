@@ -9,6 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
+use pgraft::cluster::Impairment;
 use pgraft::repair::policy::{Orders, ServerState};
 use pgraft::shmem::StatusPage;
 use pgraft::sys::{is_stopped, now_boottime_ns};
@@ -74,6 +75,7 @@ impl Monitor {
             primary_id: None,
             leader_id: None,
             paused: false,
+            guarantee: None,
             outage,
             silent: BTreeSet::new(),
             seen: Seen::default(),
@@ -160,6 +162,8 @@ struct Observer {
     primary_id: Option<u32>,
     leader_id: Option<u32>,
     paused: bool,
+    /// On a primary with a rule for commits, whether that needs standbys.
+    guarantee: Option<bool>,
     outage: Outage,
     silent: BTreeSet<u32>,
     seen: Seen,
@@ -284,6 +288,13 @@ impl Observer {
                 history.change(Occurrence::Role { was_standby, is_standby, timeline });
             }
         }
+        let impairment = |it: &Snapshot| it.page.as_ref().ok()?.impairment;
+        // A shutdown is recorded as such.
+        if let Some(now) = impairment(new).filter(|it| *it != Impairment::RefusesClients)
+            && impairment(previous) != Some(now)
+        {
+            history.change(Occurrence::Impaired { text: now.name().to_owned() });
+        }
         // After a restart, a server shows an old part of the log until it hears from the leader.
         let Some(page) = new.page.as_ref().ok().filter(|page| page.leader != 0) else { return };
         if let Some(from) = changed(&mut self.primary_id, page.primary_id) {
@@ -307,6 +318,13 @@ impl Observer {
         }
         for text in self.seen.changes(&self.daemon, page) {
             history.change(Occurrence::Settings { text });
+        }
+        let is_primary = page.primary_id == page.node_id && page.leader == page.node_id;
+        let holds = page.standbys_needed.filter(|_| is_primary).map(|needed| needed > 0);
+        if let (Some(held), Some(holds)) = (std::mem::replace(&mut self.guarantee, holds), holds)
+            && held != holds
+        {
+            history.change(Occurrence::Guarantee { holds });
         }
         if std::mem::replace(&mut self.paused, page.paused) != page.paused {
             history.change(Occurrence::Failover { paused: page.paused });

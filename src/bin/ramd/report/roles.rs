@@ -88,7 +88,7 @@ pub fn summary(cluster: &Cluster) -> Vec<String> {
         let names = names.join(", ");
         match cluster.max_loss_ms.map(|ms| SignedDuration::from_millis(ms.into())) {
             Some(loss) => {
-                format!("all commits but those of the last {loss:#} are on {some}{names}{but}")
+                format!("at most {loss:#} of commits are not yet on {some}{names}{but}")
             }
             None => format!("every commit is on the primary and on {some}{names}{but}"),
         }

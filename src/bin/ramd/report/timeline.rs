@@ -141,6 +141,15 @@ impl Teller<'_> {
                 }
                 is_new.then(|| (Mood::Neutral, text.clone()))
             }
+            Occurrence::Impaired { ref text } => {
+                Some((Mood::Bad, format!("{name} is impaired: {text}")))
+            }
+            Occurrence::Guarantee { holds: false } => {
+                Some((Mood::Bad, format!("{name} acknowledges commits without any standby")))
+            }
+            Occurrence::Guarantee { holds: true } => {
+                Some((Mood::Good, format!("standbys confirm the commits of {name}")))
+            }
             Occurrence::Writes { ref text } => Some((Mood::Bad, text.clone())),
             Occurrence::Postgres { to: ServerState::Running, .. } => {
                 let since = self.down.remove(&node)?;
