@@ -1,14 +1,14 @@
 //! Recognizes the messages of a client for which `pgraft.read` need not wait (PostgreSQL
 //! documentation, "Message Formats").
 
-/// The beginnings of statements that take no new snapshot.
-const WITHOUT_DATA: [&str; 19] = [
+/// The beginnings of statements that take no snapshot, by `PlannedStmtRequiresSnapshot()`.
+/// `CLOSE` and `DEALLOCATE` take one, which `REPEATABLE READ` keeps. That of `DISCARD ALL` ends
+/// with the statement.
+const WITHOUT_DATA: [&str; 18] = [
     "abort",
     "begin",
-    "close",
     "commit",
-    "deallocate",
-    "discard",
+    "discard all",
     "end",
     "fetch",
     "move",
@@ -18,6 +18,7 @@ const WITHOUT_DATA: [&str; 19] = [
     "savepoint",
     "set local pgraft.",
     "set pgraft.",
+    "set session pgraft.",
     "set transaction",
     "show",
     "start",
@@ -25,7 +26,8 @@ const WITHOUT_DATA: [&str; 19] = [
 ];
 
 /// Whether `input` consists of whole messages of which none takes a new snapshot. `prepared`
-/// returns the text of a statement that was prepared earlier under a name.
+/// returns the text of a statement that was prepared earlier under a name, unless it has
+/// parameters. PostgreSQL takes a snapshot to bind those.
 pub fn need_no_data<'a>(mut input: &[u8], prepared: impl Fn(&[u8]) -> Option<&'a [u8]>) -> bool {
     let mut parsed = None;
     while let Some((kind, body)) = take_message(&mut input) {
@@ -37,7 +39,8 @@ pub fn need_no_data<'a>(mut input: &[u8], prepared: impl Fn(&[u8]) -> Option<&'a
             b'Q' => reads_nothing(next()),
             b'P' => {
                 parsed = Some(next());
-                reads_nothing(next())
+                // The number of parameters follows the text, and is zero.
+                reads_nothing(next()) && strings.eq([b""; 3])
             }
             b'B' => {
                 let (_portal, statement) = (next(), next());
@@ -96,7 +99,7 @@ mod tests {
         };
         for (messages, expected) in [
             ("Q Fetch 10 FROM c;\n\0", true),
-            ("QCLOSE ALL; UNLISTEN *; RESET ALL\0", true),
+            ("QDISCARD ALL; UNLISTEN *; RESET ALL\0", true),
             ("Q\0|Q-- ping\0|X", true),
             ("E\0\0\0\0\x05|S", true),
             ("P\0BEGIN\0\0\0|DS\0|B\0\0|DP\0|E\0|S", true),
@@ -110,6 +113,9 @@ mod tests {
             ("B\0\0|E\0|S", false),
             ("DSquery\0", false),
             ("F", false),
+            ("QCLOSE ALL\0", false),
+            ("QDISCARD PLANS\0", false),
+            ("P\0SHOW port\0\0\x01\0\0\0\0", false),
         ] {
             let input = encode(messages);
             assert_eq!(need_no_data(&input, prepared), expected, "{messages:?}");

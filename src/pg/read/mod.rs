@@ -82,7 +82,7 @@ pub(super) fn before_reading() {
     }
 }
 
-/// The same for a utility statement, unless it needs no new snapshot.
+/// The same for a utility statement, unless it reads no data.
 #[inline]
 pub(super) fn before_utility(statement: pg_sys::NodeTag) {
     use pg_sys::NodeTag::*;

@@ -104,6 +104,13 @@ fn each_kind_of_statement_sees_the_last_commit() {
             )?;
         }
         let mut session = reader(cluster.node(2), "latest", "20s")?;
+        // Some of these take the snapshot of the transaction.
+        for first in ["CLOSE ALL", "DEALLOCATE ALL", "DISCARD PLANS", "SHOW port", "UNLISTEN *"] {
+            let rows = Some(write("")?.to_string());
+            session.run("BEGIN ISOLATION LEVEL REPEATABLE READ").and(session.run(first))?;
+            equal(session.value(COUNT)?, rows, first)?;
+            session.run("COMMIT")?;
+        }
         let client = session.client();
         let rows = write("CREATE SCHEMA s; CREATE VIEW s.v AS TABLE t")?;
         let count = client.prepare("SELECT count(*) FROM s.v").expect("a new schema");
@@ -198,7 +205,7 @@ fn the_example_with_pgbouncer_works_with_tls_and_only_queries_wait() {
         };
         psql("postgres", &[INSERT])?;
         let (before, declare) = (waits()?, format!("DECLARE c CURSOR FOR {COUNT}"));
-        let rows = psql("postgres_ro", &["BEGIN", &declare, "FETCH c", "CLOSE c", "COMMIT"])?;
+        let rows = psql("postgres_ro", &["BEGIN", &declare, "FETCH c", "COMMIT"])?;
         equal(rows.trim(), "1", "the rows")?;
         // PgBouncer also sets the application_name.
         equal(waits()? - before, 2.0, "waits")
