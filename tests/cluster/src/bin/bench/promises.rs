@@ -12,7 +12,7 @@ use crate::samples::Pairs;
 use crate::setup;
 
 const SECONDS: u32 = 2;
-const PAIRS: usize = 8;
+const PAIRS: usize = 20;
 const SETTINGS: &str = "shared_buffers = 256MB\nmax_wal_size = 8GB\ncheckpoint_timeout = 1h";
 
 fn form(pg_config: Option<std::path::PathBuf>) -> Result<Cluster> {
@@ -69,7 +69,7 @@ pub fn fresh() -> Result<Vec<Row>> {
         let readers = Pgbench::on(cluster, cluster.node(2))?;
         let read =
             |value, is_on: bool, clients| readers.select(is_on.then_some(value), clients, SECONDS);
-        let [idle] = compare(PAIRS / 2, |is_on: bool| Ok([read("latest", is_on, 1)?]))?;
+        let [idle] = compare(PAIRS / 4, |is_on: bool| Ok([read("latest", is_on, 1)?]))?;
         let ms = 1000.0 / idle.ours().median() - 1000.0 / idle.other().median();
         let figure = "'latest' with an idle primary: added to a statement";
         let mut rows = vec![Row::aimed(figure, format!("{ms:.2} ms"), "0.3 ms", ms <= 0.3)];

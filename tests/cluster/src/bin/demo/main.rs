@@ -81,7 +81,7 @@ fn show(cluster: &mut Cluster) -> Result<()> {
 
 fn show_pgbouncer(cluster: &Cluster) -> Result<()> {
     println!("\nEight clients write through PgBouncer, which follows the primary ...");
-    let _ramds = cluster.start_healthy("")?;
+    let _ramds = Vec::from_iter(cluster.start_healthy("")?.into_iter().map(|ramd| ramd.quiet()));
     cluster.node(cluster.await_primary(READY_AT_MOST)?).session()?.run("CREATE TABLE t (a int)")?;
     let pgbouncer = Pgbouncer::start_following(cluster, 0, "")?;
     println!();
