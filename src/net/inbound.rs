@@ -170,8 +170,7 @@ fn report(net: &Inner, from: SocketAddr, failed: Failed) {
         Failed::Lost(why) => {
             count(&net.counters.handshakes_failed);
             if let Some(more) = may_log(Kind::NoHandshake) {
-                // A node that starts or stops also does this.
-                log::info!(
+                log::warn!(
                     "closed a connection from {from} before the handshake was complete: {why}{more}"
                 );
             }
