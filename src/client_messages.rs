@@ -2,13 +2,11 @@
 //! documentation, "Message Formats").
 
 /// The beginnings of statements that take no snapshot, by `PlannedStmtRequiresSnapshot()`.
-/// `CLOSE` and `DEALLOCATE` take one, which `REPEATABLE READ` keeps. That of `DISCARD ALL` ends
-/// with the statement.
-const WITHOUT_DATA: [&str; 18] = [
+/// All others take one even if they fail, and `REPEATABLE READ` keeps it.
+const WITHOUT_DATA: [&str; 17] = [
     "abort",
     "begin",
     "commit",
-    "discard all",
     "end",
     "fetch",
     "move",
@@ -99,7 +97,7 @@ mod tests {
         };
         for (messages, expected) in [
             ("Q Fetch 10 FROM c;\n\0", true),
-            ("QDISCARD ALL; UNLISTEN *; RESET ALL\0", true),
+            ("QEND; UNLISTEN *; RESET ALL\0", true),
             ("Q\0|Q-- ping\0|X", true),
             ("E\0\0\0\0\x05|S", true),
             ("P\0BEGIN\0\0\0|DS\0|B\0\0|DP\0|E\0|S", true),
@@ -114,7 +112,7 @@ mod tests {
             ("DSquery\0", false),
             ("F", false),
             ("QCLOSE ALL\0", false),
-            ("QDISCARD PLANS\0", false),
+            ("QDISCARD ALL\0", false),
             ("P\0SHOW port\0\0\x01\0\0\0\0", false),
         ] {
             let input = encode(messages);

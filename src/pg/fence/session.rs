@@ -1,4 +1,4 @@
-//! Logins on a former primary and on the next one. Clients that look for a server that accepts writes
+//! Logins on the former and the next primary. Clients that look for a server that accepts writes
 //! (libpq's `target_session_attrs`) check whether the server is in recovery and whether
 //! `default_transaction_read_only` is off. A former primary is not in recovery. So pgraft turns
 //! that setting on in each new session there. If a statement fails for this reason, the error's
