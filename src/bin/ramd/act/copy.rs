@@ -190,9 +190,10 @@ impl Copier<'_> {
         if !is_new {
             copy_own(&self.own, copy)?;
         }
-        let has_settings = |data: &Path| data.join("postgresql.conf").exists();
+        let is_lost = |name| matches!(self.own.join(name).try_exists(), Ok(false));
+        let has_lost_files = is_lost("postgresql.conf") && is_lost("postgresql.auto.conf");
         // A new member has no files of its own, and neither has one that has lost its disk.
-        if is_new || (has_settings(copy) && !has_settings(&self.own)) {
+        if is_new || (has_lost_files && copy.join("postgresql.conf").exists()) {
             more.push(("pgraft.config_file", settings.pgraft_config.display().to_string()));
             let of_copy = Settings { data: copy.to_owned(), ..Settings::clone(settings) };
             let copied = |name: &str| configuration::value(&of_copy, self.server, name).ok();
