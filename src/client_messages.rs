@@ -1,8 +1,8 @@
 //! Recognizes the messages of a client for which `pgraft.read` need not wait (PostgreSQL
 //! documentation, "Message Formats").
 
-/// The beginnings of statements that take no snapshot, by `PlannedStmtRequiresSnapshot()`.
-/// All others take one even if they fail, and `REPEATABLE READ` keeps it.
+/// The first words of statements for which `PlannedStmtRequiresSnapshot()` returns false.
+/// Other statements take a snapshot even if they fail, and `REPEATABLE READ` keeps it.
 const WITHOUT_DATA: [&str; 17] = [
     "abort",
     "begin",
@@ -32,7 +32,7 @@ pub fn need_no_data<'a>(mut input: &[u8], prepared: impl Fn(&[u8]) -> Option<&'a
         let mut strings = body.split(|byte| *byte == 0);
         let mut next = || strings.next().unwrap_or_default();
         let is_without_data = match kind {
-            // Close, Execute, Flush, Sync and Terminate. A portal has its snapshot since its Bind.
+            // Close, Execute, Flush, Sync and Terminate. Execute uses the snapshot that Bind took.
             b'C' | b'E' | b'H' | b'S' | b'X' => true,
             b'Q' => reads_nothing(next()),
             b'P' => {
@@ -44,7 +44,7 @@ pub fn need_no_data<'a>(mut input: &[u8], prepared: impl Fn(&[u8]) -> Option<&'a
                 let (_portal, statement) = (next(), next());
                 parsed == Some(statement) || prepared(statement).is_some_and(reads_nothing)
             }
-            // Describe, of a portal or a statement.
+            // Describe needs no data for a portal, or for the statement that was just parsed.
             b'D' => body.starts_with(b"P") || (parsed.is_some() && parsed == next().get(1..)),
             _ => false,
         };
@@ -79,7 +79,7 @@ fn reads_nothing(sql: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// `|` separates messages, each with its type as the first letter.
+    /// Encodes messages that are separated by `|`. The first letter of each is its type.
     fn encode(messages: &str) -> Vec<u8> {
         let one = |text: &str| {
             let (kind, body) = text.as_bytes().split_at(1);

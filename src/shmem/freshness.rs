@@ -77,39 +77,18 @@ impl Freshness {
         self.fresh_ns.load(SeqCst)
     }
 
-    /// Sets that time, and wakes the backends for which it is late enough.
+    /// Sets that time, and wakes the backends.
     pub fn publish(&self, fresh_ns: u64) {
-        let before_ns = self.fresh_ns.swap(fresh_ns, SeqCst);
+        self.fresh_ns.store(fresh_ns, SeqCst);
         self.changes.fetch_add(1, SeqCst);
-        futex::wake_groups(&self.changes, groups(before_ns, fresh_ns));
+        futex::wake(&self.changes);
     }
 
-    /// Waits until that time has moved from `seen_ns` past `needed_ns`. May end early.
-    pub fn await_later(&self, needed_ns: u64, seen_ns: u64, timeout: Duration) {
+    /// Waits until that time is another than `seen_ns`. May end early.
+    pub fn await_change(&self, seen_ns: u64, timeout: Duration) {
         let changes = self.changes.load(SeqCst);
         if self.fresh_ns() == seen_ns {
-            futex::wait_in(&self.changes, groups(needed_ns, needed_ns), changes, timeout);
+            futex::wait(&self.changes, changes, timeout);
         }
-    }
-}
-
-/// Backends wait in 32 groups, by the time that they need. Returns the groups of a span of time.
-fn groups(from_ns: u64, to_ns: u64) -> u32 {
-    const GROUP_NS: u64 = 200_000;
-    let (first, last) = (from_ns / GROUP_NS, to_ns / GROUP_NS);
-    (u32::MAX >> 31u64.saturating_sub(last.wrapping_sub(first))).rotate_left(first as u32)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::groups;
-
-    #[test]
-    fn a_span_of_time_has_the_group_of_each_time_in_it() {
-        let times = |from: u64, to: u64| (from..=to).step_by(130_000);
-        for (from, to) in times(0, 9_000_000).flat_map(|it| [(it, it + 700_000), (it, 2 * it)]) {
-            assert!(times(from, to).all(|ns| groups(ns, ns) & groups(from, to) != 0));
-        }
-        assert_eq!(groups(6_000_000, 6_500_000).count_ones(), 3);
     }
 }

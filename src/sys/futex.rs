@@ -6,19 +6,12 @@ use std::time::Duration;
 
 /// Waits until [`wake`] is called, unless the word has another value than `seen`. May end early.
 pub fn wait(word: &AtomicU32, seen: u32, timeout: Duration) {
-    wait_in(word, u32::MAX, seen, timeout);
-}
-
-/// The same as a member of the groups whose bits are set.
-pub fn wait_in(word: &AtomicU32, groups: u32, seen: u32, timeout: Duration) {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the kernel writes only the time, and reads the word.
-    let result = unsafe {
-        libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time);
-        let until = Duration::new(time.tv_sec as u64, time.tv_nsec as u32) + timeout;
-        (time.tv_sec, time.tv_nsec) = (until.as_secs() as _, until.subsec_nanos().into());
-        libc::syscall(libc::SYS_futex, word, libc::FUTEX_WAIT_BITSET, seen, &time, 0, groups)
+    let time = libc::timespec {
+        tv_sec: timeout.as_secs() as libc::time_t,
+        tv_nsec: timeout.subsec_nanos().into(),
     };
+    // SAFETY: the kernel only reads the word and the time.
+    let result = unsafe { libc::syscall(libc::SYS_futex, word, libc::FUTEX_WAIT, seen, &time) };
     // The zeros after the segment of an earlier version are no shared memory.
     if result < 0 && io::Error::last_os_error().raw_os_error() == Some(libc::EFAULT) {
         std::thread::sleep(timeout);
@@ -27,13 +20,6 @@ pub fn wait_in(word: &AtomicU32, groups: u32, seen: u32, timeout: Duration) {
 
 /// Wakes all threads that wait for the word.
 pub fn wake(word: &AtomicU32) {
-    wake_groups(word, u32::MAX);
-}
-
-/// Wakes those in one of these groups.
-pub fn wake_groups(word: &AtomicU32, groups: u32) {
     // SAFETY: the kernel uses the address only as a key.
-    unsafe {
-        libc::syscall(libc::SYS_futex, word, libc::FUTEX_WAKE_BITSET, i32::MAX, 0, 0, groups)
-    };
+    unsafe { libc::syscall(libc::SYS_futex, word, libc::FUTEX_WAKE, i32::MAX) };
 }

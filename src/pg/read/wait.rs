@@ -17,7 +17,7 @@ use crate::sys::now_boottime_ns;
 const PAUSE_NS: u64 = 20_000_000;
 /// The replay may wait for another session, which soon ends its statement.
 const CONFLICT_NS_MAX: u64 = 100_000_000;
-/// A message that comes so soon after a failed wait continues it, as a query after `SET` does.
+/// A message that arrives within this time after a failed wait gets no new timeout.
 const CONTINUES_NS: u64 = 200_000_000;
 /// `IDLE_IN_TRANSACTION_SESSION_TIMEOUT` and `IDLE_SESSION_TIMEOUT`, the same in 17 to 19.
 const IDLE_TIMEOUTS: [c_int; 2] = [7, 9];
@@ -85,11 +85,7 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
             }
         }
         freshness.request(needed_ns.max(now_ns.saturating_sub(PAUSE_NS)));
-        freshness.await_later(
-            needed_ns,
-            fresh_ns,
-            Duration::from_nanos(PAUSE_NS.min(until_ns - now_ns)),
-        );
+        freshness.await_change(fresh_ns, Duration::from_nanos(PAUSE_NS.min(until_ns - now_ns)));
     }
 }
 

@@ -104,7 +104,7 @@ fn each_kind_of_statement_sees_the_last_commit() {
             )?;
         }
         let mut session = reader(cluster.node(2), "latest", "20s")?;
-        // Some of these take the snapshot of the transaction.
+        // CLOSE, DEALLOCATE and DISCARD take the snapshot of the transaction.
         for first in ["CLOSE ALL", "DEALLOCATE ALL", "DISCARD PLANS", "SHOW port", "UNLISTEN *"] {
             let rows = Some(write("")?.to_string());
             session.run("BEGIN ISOLATION LEVEL REPEATABLE READ").and(session.run(first))?;

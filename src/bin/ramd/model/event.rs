@@ -88,7 +88,7 @@ pub enum Occurrence {
     Site {
         text: String,
     },
-    /// The server runs, but would be a poor primary.
+    /// The server runs, but has a problem such as a failed disk or a paused replay.
     Impaired {
         text: String,
     },
