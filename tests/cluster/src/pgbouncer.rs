@@ -109,6 +109,11 @@ impl Pgbouncer {
         Ok(())
     }
 
+    /// Sends a signal to PgBouncer.
+    pub fn signal(&self, signal: Signal) {
+        let _ = kill_process(Pid::from_child(&self.server), signal); // it may have ended
+    }
+
     /// Sends a signal to the follower, if there is one.
     pub fn signal_follower(&self, signal: Signal) {
         if let Some(follower) = &self.follower {

@@ -247,6 +247,32 @@ fn a_follower_that_dies_or_hangs_leaves_no_pause_and_prevents_no_switchover() {
 }
 
 #[test]
+fn after_pgbouncer_has_hung_its_clients_are_redirected_before_they_go_on() {
+    with(formed("pool-hangs", PATIENT, false), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let pool = Pgbouncer::start_following(cluster, 0, "")?;
+        let (mut long, mut client) = (pool.session("postgres")?, pool.session("postgres")?);
+        long.run("BEGIN")?;
+        scope(|threads| {
+            let switchover = threads.spawn(|| cluster.node(1).change(&["switchover", "--yes"]));
+            wait_for("a pause", SOON, || {
+                Ok(pool.log().contains("new transactions wait").then_some(()))
+            })?;
+            pool.signal(Signal::STOP);
+            let write = threads.spawn(|| client.run(INSERT));
+            let switched = switchover.join().expect("a thread");
+            // The second process of the follower gets a head start.
+            pool.signal_follower(Signal::STOP);
+            pool.signal(Signal::CONT);
+            sleep(Duration::from_millis(100));
+            pool.signal_follower(Signal::CONT);
+            switched.and(write.join().expect("a thread").map_err(Failure::from))
+        })?;
+        expect(!pool.log().contains("because the follower is silent"), || pool.log())
+    });
+}
+
+#[test]
 fn a_follower_tolerates_a_typing_error_and_reports_a_failed_redirection() {
     with(formed("pool-files", "", false), |cluster| {
         let _ramds = cluster.start_healthy("")?;

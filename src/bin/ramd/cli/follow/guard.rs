@@ -76,7 +76,13 @@ pub fn run(files: &Files, mut console: Console) -> Result<Exit, Failure> {
     })?;
     let mut paused: Vec<String> = Vec::new();
     loop {
-        let line = lines.recv_timeout(SILENCE_MAX);
+        let mut line = lines.recv_timeout(SILENCE_MAX / 2);
+        if line == Err(RecvTimeoutError::Timeout) && !paused.is_empty() {
+            // The follower may be waiting for a PgBouncer that hangs. When that answers again, the
+            // follower needs time to redirect the clients. `resume` reports any error.
+            let _ = console.databases(&paused);
+            line = lines.recv_timeout(SILENCE_MAX / 2);
+        }
         if let Ok(line) = &line {
             paused = serde_json::from_str(line).unwrap_or(paused);
         } else if !paused.is_empty() {
