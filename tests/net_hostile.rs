@@ -415,6 +415,19 @@ fn a_connection_to_the_node_itself_is_refused_without_a_message() {
     node.stop();
 }
 
+#[test]
+fn a_node_does_not_report_its_own_incomplete_handshake() {
+    let _turn = turn();
+    let node = Node::start(1, &[1]);
+    for microseconds in (0..3000).step_by(100) {
+        node.net.dial(&node.address);
+        thread::sleep(Duration::from_micros(microseconds));
+        node.net.hang_up(&node.address);
+    }
+    assert_eq!(node.counters.handshakes_failed.load(Ordering::Relaxed), 0);
+    node.stop();
+}
+
 /// Starts a listener that passes each connection to `answer`.
 fn answering(answer: impl Fn(Raw) + Send + 'static) -> pgraft::cluster::Address {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -13,7 +13,7 @@ use super::peer::weight;
 use super::{BUFFER_BYTES, ConnId, Inner, NetEvent};
 use crate::cluster::Address;
 use crate::raft::NodeId;
-use crate::tcp::Accepted;
+use crate::tcp::{Accepted, lock};
 use crate::wire::{
     self, DecodeError, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, HANDSHAKE_BYTES_MAX, Hello, Refusal,
 };
@@ -167,6 +167,8 @@ fn report(net: &Inner, from: SocketAddr, failed: Failed) {
                 log::warn!("closed a connection from {from}: {error}{more}");
             }
         }
+        // A node that starts dials all configured addresses, until its log tells it the members.
+        Failed::Lost(_) if lock(&net.opened).contains(&from) => {}
         Failed::Lost(why) => {
             count(&net.counters.handshakes_failed);
             if let Some(more) = may_log(Kind::NoHandshake) {

@@ -23,9 +23,9 @@ mod log_limiter;
 mod peer;
 pub mod probe;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub use inbounds::{
 pub use peer::{QUEUE_PACKETS_MAX, STEADY, backoff};
 
 use crate::cluster::Address;
-use crate::raft::NodeId;
+use crate::raft::{MEMBERS_MAX, NodeId};
 use crate::security::Security;
 use crate::sys;
 use crate::tcp::lock;
@@ -161,6 +161,8 @@ struct Inner {
     log_limiter: LogLimiter,
     inbounds: Arc<Inbounds>,
     peers: Mutex<BTreeMap<Address, Peer>>,
+    /// The local addresses of the latest connections that this node has opened.
+    opened: Mutex<VecDeque<SocketAddr>>,
 }
 
 impl Inner {
@@ -179,6 +181,13 @@ impl Inner {
         /// Short compared with the time that the receiver needs for a full queue.
         const PAUSE: Duration = Duration::from_millis(2);
         while !(self.sink)(event.clone()) && !self.inbounds.stopping_within(PAUSE) {}
+    }
+
+    /// Records a connection that this node has opened, and that may lead to itself.
+    fn note_opened(&self, local: SocketAddr) {
+        let mut opened = lock(&self.opened);
+        opened.truncate(MEMBERS_MAX);
+        opened.push_front(local);
     }
 
     /// A node has connected: it is up, so connect to it without a pause.
@@ -238,6 +247,7 @@ impl Net {
             log_limiter: LogLimiter::default(),
             inbounds: Arc::default(),
             peers: Mutex::default(),
+            opened: Mutex::default(),
         });
         let listener = Arc::new(listener);
         let body = {

@@ -451,6 +451,7 @@ impl Dialler {
         };
         // Only latency is lost if it fails.
         let _ = stream.set_nodelay(true);
+        stream.local_addr().into_iter().for_each(|local| self.net.note_opened(local));
         if !self.shared.open(&stream) {
             return;
         }
