@@ -431,15 +431,10 @@ fn run(
             true => inbox.recv_timeout(POLL),
             false => inbox.recv().map_err(RecvTimeoutError::from),
         };
-        let event = match next {
-            Ok(event) => event,
-            Err(RecvTimeoutError::Timeout) => {
-                consensus.process_ready();
-                continue;
-            }
-            Err(RecvTimeoutError::Disconnected) => return,
-        };
-        let batch = std::iter::once(event).chain(inbox.try_iter().take(EVENTS_PER_BATCH));
+        if matches!(next, Err(RecvTimeoutError::Disconnected)) {
+            return;
+        }
+        let batch = next.into_iter().chain(inbox.try_iter().take(EVENTS_PER_BATCH));
         let mut is_for_reads = true;
         for event in batch {
             is_for_reads &= event.is_for_reads();

@@ -71,6 +71,8 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
         } else if is_canceled() {
             FAILED_NS.store(now_ns, Relaxed);
             return Err(Failure::Canceled);
+        } else if is_asked_to_yield() {
+            return Err(Failure::Conflict);
         } else if now_ns >= until_ns {
             FAILED_NS.store(if continues { 0 } else { now_ns }, Relaxed);
             return Err(if is_standby() { Failure::Behind } else { Failure::NoLease });
@@ -118,6 +120,22 @@ fn is_canceled() -> bool {
     }
 }
 
+/// Whether the replay waits for the end of this session, as it does for `DROP DATABASE`. PostgreSQL
+/// ends the session only after this wait.
+fn is_asked_to_yield() -> bool {
+    // SAFETY: flags of this process, which the startup process and a signal handler set.
+    unsafe {
+        #[cfg(feature = "pg19")]
+        let is_asked = (&raw const (*pg_sys::MyProc).pendingRecoveryConflicts.value)
+            .read_volatile()
+            & (1 << pg_sys::RecoveryConflictReason::RECOVERY_CONFLICT_DATABASE)
+            != 0;
+        #[cfg(not(feature = "pg19"))]
+        let is_asked = (&raw const (*pg_sys::MyProc).recoveryConflictPending).read_volatile();
+        is_asked && (&raw const pg_sys::InterruptPending).read_volatile() != 0
+    }
+}
+
 fn is_client_gone() -> bool {
     facts::client_socket().is_some_and(|fd| {
         // SAFETY: one valid entry, and no wait.
@@ -127,12 +145,15 @@ fn is_client_gone() -> bool {
     })
 }
 
-/// Whether the replay waits for a lock of this transaction, or for a snapshot while it has one.
+/// Whether the replay waits for a lock of this transaction, for a snapshot while it has one, or for
+/// the end of all transactions.
 fn may_hold_up_replay() -> bool {
     // SAFETY: processes and locks stay in shared memory. At worst, a lock that was released
     // meanwhile has the tag of its next use.
     wait_events::conflict().is_some_and(|(startup, event)| unsafe {
-        if !wait_events::is_lock(event) {
+        if event == pg_sys::WaitEventIPC::WAIT_EVENT_RECOVERY_CONFLICT_TABLESPACE {
+            return (*pg_sys::MyProc).vxid.lxid != 0;
+        } else if !wait_events::is_lock(event) {
             return (*pg_sys::MyProc).xmin != pg_sys::TransactionId::INVALID;
         }
         let tag = (&raw const (*startup).waitLock).read_volatile().as_ref().map(|lock| lock.tag);

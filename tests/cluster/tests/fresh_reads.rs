@@ -185,6 +185,28 @@ fn a_server_that_may_be_behind_says_so() {
 }
 
 #[test]
+fn a_waiting_session_does_not_hold_up_the_replay_of_drop_database() {
+    with(formed("fresh-drop", "", false), |cluster| {
+        let (mut writer, standby) = (cluster.node(1).session()?, cluster.node(2));
+        writer.run("CREATE DATABASE doomed")?;
+        let mut other = reader(standby, "latest", "20s")?;
+        other.run("SELECT pg_wal_replay_pause()")?;
+        await_value(standby, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
+        let mut doomed = Session::connect_to(standby.place.pg_port, "postgres", "doomed")?;
+        doomed.run("SET pgraft.read_timeout = '1min'; SET pgraft.read = latest")?;
+        writer.run("DROP DATABASE doomed")?;
+        scope(|threads| {
+            let waiting = threads.spawn(|| doomed.error("SELECT 1"));
+            let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgraftRead'";
+            await_value(standby, waits, "1")?;
+            standby.session()?.run("SELECT pg_wal_replay_resume()")?;
+            other.run(COUNT)?;
+            waiting.join().expect("a thread").map(drop)
+        })
+    });
+}
+
+#[test]
 fn the_example_with_pgbouncer_works_with_tls_and_only_queries_wait() {
     with(formed("fresh-pool", "", false), |cluster| {
         let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
