@@ -1,10 +1,10 @@
 //! The first step of a switchover, in which commits go on: the next primary receives a new WAL
-//! record, which shows that it does not hang, and replays what it has. Meanwhile it cancels queries
-//! that hold up its replay, and commits write at most half as fast as it proceeds.
+//! record and replays it, which shows that it does not hang. Meanwhile it cancels queries that hold
+//! up its replay, and commits write at most half as fast as it proceeds.
 
 use super::observed::Observed;
 use super::pace;
-use crate::cluster::{Backlog, WalStatus};
+use crate::cluster::{Backlog, Version, WalStatus};
 use crate::raft::NodeId;
 
 /// Part of the reason for a cancellation if a further attempt is likely to succeed.
@@ -45,7 +45,10 @@ pub(super) struct CatchUp {
     probed_ns: u64,
     /// The end of the last new record, once it is flushed.
     lsn: Option<u64>,
-    /// Whether the next primary lacked much when that was written.
+    /// The end of the first new record, and whether the next primary has replayed that far.
+    first_lsn: Option<u64>,
+    has_replayed: bool,
+    /// Whether the next primary lacked much when the last record was written.
     was_far: bool,
     /// The time and the end of its WAL in its first answer, and when that last advanced.
     first: Option<(u64, u64)>,
@@ -66,6 +69,7 @@ impl CatchUp {
 
     pub(super) fn flushed(&mut self, lsn: u64) {
         self.lsn = Some(lsn);
+        self.first_lsn.get_or_insert(lsn);
     }
 
     pub(super) fn answered(&mut self, now_ns: u64, status: &WalStatus) {
@@ -75,6 +79,8 @@ impl CatchUp {
         }
         self.first.get_or_insert((now_ns, end));
         (self.received.1, self.replay) = (end, status.backlog);
+        let replayed = end.saturating_sub(status.unreplayed_bytes);
+        self.has_replayed |= self.first_lsn.is_some_and(|lsn| lsn <= replayed);
         self.was_far |= self.lsn.is_some_and(|lsn| lsn.saturating_sub(end) > NEAR_BYTES);
     }
 
@@ -101,7 +107,13 @@ impl CatchUp {
         }
         let is_received = self.first.is_some() && self.lsn.is_some_and(|it| it <= self.received.1);
         let is_late = now.now_ns >= self.until_ns;
-        if is_received && !self.was_far && backlog.ms <= READY_MS {
+        let gains = backlog.bytes().saturating_add(NEAR_BYTES) < self.peak;
+        // A delayed standby goes on only in its promotion, and so may one of pgraft 1.2.
+        let replays = self.has_replayed
+            || gains
+            || now.report_of(to).is_delayed
+            || now.common_version < Version::V1_3;
+        if is_received && replays && !self.was_far && backlog.ms <= READY_MS {
             Next::Done
         } else if now.now_ns >= self.received.0 + SILENCE_NS_MAX && !is_received {
             Next::Failed(match self.lsn {
@@ -109,9 +121,8 @@ impl CatchUp {
                 Some(_) => format!("node {to} did not receive all WAL in time"),
             })
         } else if is_late && backlog.ms <= TOLERABLE_MS {
-            Next::Done
+            if replays { Next::Done } else { Next::Failed(format!("node {to} replays no WAL")) }
         } else if is_late {
-            let gains = backlog.bytes().saturating_add(NEAR_BYTES) < self.peak;
             let trend = if gains { IS_CATCHING_UP } else { DOES_NOT_CATCH_UP };
             let seconds = f64::from(backlog.ms) / 1000.0;
             Next::Behind(format!("node {node} {trend}, and commits would wait for {seconds:.1} s"))

@@ -15,7 +15,8 @@ const SLOWEST: f64 = 0.05;
 /// What the primary concludes from the backlogs. Both values are 0 on other servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Pace {
-    /// The time without commits if the primary crashed now; 0 if no standby would take over.
+    /// The time without commits if the primary crashed now; 0 if no standby would take over, or
+    /// if its commits would lack standbys.
     pub failover_ms: u32,
     /// The bytes of WAL that all commits together may write in a second; 0: no limit.
     pub brake: u64,
@@ -34,7 +35,9 @@ impl Pace {
         let next = next.filter(|_| !is_alone).into_iter();
         let awaited =
             Vec::from_iter(next.flat_map(|&it| confirmers(now, it).into_iter().chain([it])));
-        let replay = awaited.iter().map(|node| backlog(now, *node)).max();
+        let needed = now.goal.as_ref().filter(|_| now.settings.demand.is_strict);
+        let can_commit = needed.is_none_or(|goal| awaited.len() > goal.needed as usize);
+        let replay = awaited.iter().map(|node| backlog(now, *node)).max().filter(|_| can_commit);
         // Slower commits do not end a pause.
         let running = awaited.iter().filter(|it| now.stands_by(**it)).map(|it| backlog(now, *it));
         let brakes = [

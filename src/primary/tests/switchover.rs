@@ -229,3 +229,28 @@ fn commits_go_on_more_slowly_until_the_next_primary_has_replayed() {
         assert_eq!(backlog.ms == 0, reason.is_empty());
     }
 }
+
+#[test]
+fn no_client_is_held_for_a_standby_whose_replay_hangs() {
+    let mut cluster = Cluster::with_primary(1);
+    cluster.state.version = crate::cluster::Version::V1_3;
+    cluster.start_transfer(2);
+    while let actions @ [Action::FlushWal(_)] = &cluster.after(100)[..] {
+        cluster.flush(actions, 100);
+        let requests = cluster.after(0);
+        cluster.answer_with(&requests, 2, WalStatus { unreplayed_bytes: 50, ..standby_at(100) });
+        assert!(!cluster.controller.holds_commits());
+    }
+    assert!(cluster.controller.cancellation.contains("node 2 replays no WAL"));
+}
+
+#[test]
+fn there_is_no_estimate_of_a_failover_after_which_commits_would_lack_standbys() {
+    let mut cluster = Cluster::with_primary(1);
+    for is_delayed in [false, true] {
+        cluster.nodes.get_mut(&id(3)).unwrap().report.as_mut().unwrap().is_delayed = is_delayed;
+        let goal = Some(crate::cluster::Rule::majority(&cluster.state.members, id(1)));
+        let pace = cluster.controller.pace(&Observed { goal, ..cluster.observed() });
+        assert_eq!(pace.failover_ms == 0, is_delayed);
+    }
+}
