@@ -136,6 +136,13 @@ fn a_directory_that_was_founded_by_pgraft_1_3_opens_with_its_version() {
 }
 
 #[test]
+fn a_directory_of_pgraft_1_3_opens_with_its_limits_of_loss_and_lag() {
+    let (_, state) = open(&samples().join("1.3/max-loss"));
+    assert_eq!(state.settings.pgraft()["max_replay_lag"], "5s");
+    assert_eq!(state.rule.map(|rule| (rule.needed, rule.loss_ms)), Some((1, 1500)));
+}
+
+#[test]
 fn the_files_of_a_recovery_by_pgraft_1_3_open() {
     let state = pgraft::cluster::StateCopy::load(&samples().join("1.3"), "lab3").unwrap().state;
     assert_eq!((state.members.len(), state.settings.common.len()), (1, 2));
