@@ -50,10 +50,11 @@ fn kind(failure: &Failure) -> String {
 fn run() -> Result<()> {
     let (wishes, is_repeated) = (wishes()?, variable("SEED").is_some());
     let minutes: f64 = number("MINUTES", if is_repeated { 0.0 } else { 10.0 })?;
-    let until = Instant::now() + Duration::from_secs_f64(minutes * 60.0);
+    let until = Instant::now() + Duration::from_secs_f64(minutes.clamp(0.0, 1e6) * 60.0);
     let first = if is_repeated { number("SEED", 0)? } else { seed() };
+    let only = variable("ONLY").map(|parts| parts.split(',').map(str::parse).collect());
     let only: Option<Vec<usize>> =
-        variable("ONLY").map(|parts| parts.split(',').filter_map(|it| it.parse().ok()).collect());
+        only.transpose().map_err(|_| Failure::new("ONLY must be numbers, such as 3,12"))?;
     let (mut played, mut faults) = (0, BTreeMap::<String, Vec<u64>>::new());
     for seed in (first..).take_while(|seed| *seed == first || Instant::now() < until) {
         let story = Story::draw(seed, &wishes);
@@ -68,7 +69,8 @@ fn run() -> Result<()> {
             break;
         }
     }
-    println!("\nsoak: {played} seeds from {first} on");
+    let failed: usize = faults.values().map(Vec::len).sum();
+    println!("\nsoak: {played} seeds from {first} on, of which {failed} have found a fault");
     let lines = Vec::from_iter(faults.iter().map(|(kind, seeds)| format!("{kind}: {seeds:?}")));
     if lines.is_empty() { Ok(()) } else { Err(Failure::new(lines.join("\nsoak: "))) }
 }
