@@ -115,3 +115,19 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
         doctor_says(cluster, 0, is_clean)
     });
 }
+
+#[test]
+fn a_dropped_extension_is_reported_before_and_after_a_failover() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("doctor-dropped", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        run(cluster.node(1), "DROP EXTENSION pgraft")?;
+        doctor_says(cluster, 4, |text| has(text, ("pgraft_status() does not exist", "Run ")))?;
+        cluster.node(1).await_output(&["pause", "--dry-run"], "does not exist")?;
+        cluster.node_mut(1).kill_all();
+        cluster.node(2).await_output(&["status"], "the database needs the extension pgraft")?;
+        let create = |id| run(cluster.node(id), "CREATE EXTENSION pgraft");
+        create(2).or_else(|_| create(3))?;
+        cluster.node(2).await_healthy_cluster()
+    });
+}

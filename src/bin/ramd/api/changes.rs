@@ -31,6 +31,8 @@ use crate::report::plan::{Executor, Plan};
 pub const SQL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a change waits for a server that is starting. pgraftctl waits 5 s for the answer.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
+/// For a check that a server which hangs must not delay.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The SQLSTATE of a server that is starting or stopping.
 const CANNOT_CONNECT_NOW: &str = "57P03";
 /// For the promotion after a successful call of pgraft.
@@ -83,6 +85,7 @@ pub fn answer(
                 query(&Target::local(&api.daemon)?, sql, SQL_TIMEOUT)
                     .map_err(|error| api_error(&error))?;
             }
+            (None, Executor::LocalServer(_) | Executor::LeaderServer(_)) => check_extension(api)?,
             (None, _) => {}
         }
         let is_restart = plan.executor == Executor::Reconciler(Command::Restart);
@@ -114,6 +117,17 @@ pub fn answer(
     })?;
     let location = format!("/api/v1/operations/{id}");
     Ok(envelope::answer(202, &text, data()).with("Location", &location))
+}
+
+/// Fails if the local server says that ramd cannot call the functions of pgraft.
+pub fn check_extension(api: &Api) -> Result<(), ApiError> {
+    let Ok(target) = Target::local(&api.daemon) else { return Ok(()) };
+    match query(&target, "SELECT FROM pgraft_status()", CHECK_TIMEOUT) {
+        Err(error @ SqlError::Server { .. }) if api_error(&error).reason == "not_set_up" => {
+            Err(api_error(&error))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Waits until the local server accepts connections and has found the leader, if it is starting:

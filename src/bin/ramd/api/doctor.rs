@@ -14,6 +14,7 @@ use pgraft::repair::policy::ServerState;
 use pgraft::size;
 use pgraft::tls::Identity;
 
+use super::changes::check_extension;
 use super::{Api, forecast, repairs, settings};
 use crate::act::unarchived;
 use crate::base::clock::unix_ms;
@@ -143,6 +144,12 @@ fn findings(api: &Api) -> Vec<Finding> {
                 },
             )),
         }
+    }
+    if let Err(error) = check_extension(api) {
+        found.push(Finding::new(
+            format!("ramd can neither repair servers nor execute commands: {}", error.message),
+            "Run CREATE EXTENSION pgraft on the primary, or repeat the grants of conf/role.sql.",
+        ));
     }
     found.extend(connections(api, &status));
     found.extend(successors(api, &status));

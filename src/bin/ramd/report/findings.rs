@@ -42,16 +42,9 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         if let Some((problem, command)) = site.problem().filter(|_| !is_explained) {
             add(&problem, command);
         } else if let Some(leader) = leader {
-            let own = reporters.iter().find(|own| own.node_id == leader.id);
-            let mut problem =
-                format!("{} does not receive WAL from site {}", leader.name, site.other);
-            let error = own
-                .map(|Reporter { activity, .. }| match activity.name.as_str() {
-                    "wait" => &activity.reason,
-                    _ => &activity.last_error,
-                })
-                .filter(|error| !error.is_empty());
-            problem.extend(error.map(|error| format!(": {error}")));
+            let why = why_not_repaired(leader, reporters);
+            let problem =
+                format!("{} does not receive WAL from site {}{why}", leader.name, site.other);
             add(&problem, &command(leader));
         }
     }
@@ -70,7 +63,10 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         .map_or(0, |primary| primary.failover_slots);
     let has_primary = cluster.members.iter().any(|m| m.is_primary() && m.is_up());
     for member in cluster.members.iter().chain(&cluster.witnesses) {
-        if let Some(problem) = problem(member, has_primary) {
+        if let Some(mut problem) = problem(member, has_primary) {
+            if member.role == Role::Deposed && member.repair.is_none() {
+                problem += &why_not_repaired(member, reporters);
+            }
             add(&problem, &command(member));
         } else if member.failover_slots < slots && obstacle(member).is_none() {
             let Member { name, failover_slots, .. } = member;
@@ -135,6 +131,16 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         add("if the majority is lost for good, \"pgraftctl recover\" shows how to go on", "");
     }
     found
+}
+
+/// What keeps the ramd of this member from its work, after a colon; empty if that is unknown.
+fn why_not_repaired(member: &Member, reporters: &[&Reporter]) -> String {
+    let own = reporters.iter().find(|own| own.node_id == member.id);
+    let why = own.map(|Reporter { activity, .. }| match activity.name.as_str() {
+        "wait" => &activity.reason,
+        _ => &activity.last_error,
+    });
+    why.filter(|why| !why.is_empty()).map_or(String::new(), |why| format!(": {why}"))
 }
 
 fn problem(member: &Member, has_primary: bool) -> Option<String> {
