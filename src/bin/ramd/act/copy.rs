@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use pgraft::cluster::Address;
 use pgraft::repair::{CopyMethod, Primary, check_backup};
@@ -16,7 +17,7 @@ use super::tablespaces::{Layout, mapping};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::{remove_tree, rename};
-use crate::base::program::Program;
+use crate::base::program::{Program, last_part};
 use crate::base::settings::Settings;
 use crate::observe::checkpoint::with_label;
 use crate::observe::server::Server;
@@ -90,12 +91,18 @@ impl Copier<'_> {
     ) -> Result<()> {
         let _progress = watch_copy(self.daemon, &source.address);
         let rate = self.daemon.settings.copy_max_rate.map(|rate| format!("--max-rate={rate}"));
-        self.client(&self.server.program("pg_basebackup"), "--dbname", source)?
+        let ended = self
+            .client(&self.server.program("pg_basebackup"), "--dbname", source)?
             .args(["-X", "stream", "-c", "fast", "--no-password", "-D"])
             .arg(&to.data)
             .args(to.mappings().chain(rate).chain(more))
-            .run(self.daemon)
-            .map(drop)
+            .run_with(self.daemon, Duration::MAX, last_part)?;
+        let lacks_database = names_database(&ended.stderr);
+        ended.output()?;
+        match lacks_database {
+            true => Err(Error::UnusableCopy("it lacks a database whose directory is a link")),
+            false => Ok(()),
+        }
     }
 
     /// Combines a backup of this node's own server with the blocks that have changed since.
@@ -234,4 +241,12 @@ impl Copier<'_> {
 /// Writes all files of a data directory to disk.
 pub fn sync(daemon: &Daemon, server: &Server, data: &Path) -> Result<()> {
     Program::new(&server.program("initdb")).arg("--sync-only").arg(data).run(daemon).map(drop)
+}
+
+/// Whether `pg_basebackup` warns, in any language, that it has skipped the directory of a database.
+fn names_database(warnings: &str) -> bool {
+    warnings.split("./base/").skip(1).any(|rest| {
+        let after = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+        after.len() < rest.len() && !after.starts_with('/')
+    })
 }

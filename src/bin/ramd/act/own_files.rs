@@ -25,6 +25,9 @@ const DATA: &str = "base global lost+found PG_VERSION backup_label backup_label.
 /// The beginnings of other such names. Extensions with their own storage use some.
 const DATA_PREFIXES: [&str; 4] = ["pgsql_tmp", ".s.PGSQL", "orioledb_", "xlogtemp"];
 
+/// Directories for temporary files, which users replace by links to another disk.
+const TEMPORARY: [&str; 2] = ["base/pgsql_tmp", "pg_stat_tmp"];
+
 /// What a data directory has of its own.
 #[derive(Default)]
 struct Own {
@@ -39,6 +42,7 @@ struct Own {
 impl Own {
     fn find(data: &Path) -> Result<Own> {
         let (mut own, mut others) = (Own::default(), entries(data, Path::new(""))?);
+        others.extend(TEMPORARY.iter().map(PathBuf::from).filter(|it| data.join(it).is_symlink()));
         // Each file may name further ones.
         while let Some(at) = others.iter().position(|path| own.includes(data, path)) {
             let path = others.swap_remove(at);
@@ -330,7 +334,7 @@ mod tests {
     fn links_to_files_outside_the_data_directory_remain_links() {
         let dir = tempfile::tempdir().unwrap();
         let (data, saved) = (dir.path().join("data"), dir.path().join("state/saved"));
-        for folder in ["data/sub", "state", "etc"] {
+        for folder in ["data/sub", "data/base", "state", "etc"] {
             fs::create_dir_all(dir.path().join(folder)).unwrap();
         }
         let outside = dir.path().canonicalize().unwrap().join("etc/server.crt");
@@ -349,6 +353,8 @@ mod tests {
             ("missing.crt", "../etc/missing.crt"),
             ("lost.crt", "sub/missing.crt"),
             ("folder.conf", "../etc"),
+            ("base/pgsql_tmp", "../../etc"),
+            ("pg_stat_tmp", "../etc"),
         ] {
             symlink(target, data.join(name)).unwrap();
         }
@@ -359,6 +365,7 @@ mod tests {
             assert_eq!(fs::read_to_string(data.join(name)).unwrap(), text);
         }
         assert!(fs::symlink_metadata(data.join("missing.crt")).is_err());
+        assert!(fs::symlink_metadata(data.join("pg_stat_tmp")).unwrap().is_dir());
         remove_tree(&data.join("sub")).unwrap();
         copy_own(&saved, &data).unwrap();
         for (name, target) in [
@@ -367,6 +374,7 @@ mod tests {
             ("own.crt", PathBuf::from("node1.crt")),
             ("missing.crt", outside.with_file_name("missing.crt")),
             ("folder.conf", outside.parent().unwrap().to_owned()),
+            ("base/pgsql_tmp", outside.parent().unwrap().to_owned()),
         ] {
             assert_eq!(fs::read_link(data.join(name)).unwrap(), target, "{name}");
         }

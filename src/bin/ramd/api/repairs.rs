@@ -44,11 +44,41 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
         let problem = format!("pg_basebackup cannot copy this server: {location:?} is too long");
         Finding::new(problem, "Move the tablespace to a path of at most 70 bytes.")
     });
-    let library = missing_library(daemon, server);
-    [privileges, copy, tablespace, special_file(server.data()), library]
-        .into_iter()
-        .flatten()
-        .collect()
+    let (data, library) = (server.data(), missing_library(daemon, server));
+    [
+        privileges,
+        copy,
+        tablespace,
+        inner_tablespace(data),
+        linked_database(data),
+        special_file(data),
+        library,
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+/// A copy gets a directory in each tablespace, and then the data directory is renamed.
+fn inner_tablespace(data: &Path) -> Option<Finding> {
+    let links = fs::read_dir(data.join("pg_tblspc")).ok()?.flatten();
+    let path =
+        links.filter_map(|it| fs::read_link(it.path()).ok()).find(|it| it.starts_with(data))?;
+    Some(Finding::new(
+        format!("no new copy could replace the data directory: it contains tablespace {path:?}"),
+        "Move the tablespace out of the data directory.",
+    ))
+}
+
+/// `pg_basebackup` skips all links except those of tablespaces.
+fn linked_database(data: &Path) -> Option<Finding> {
+    let entries = fs::read_dir(data.join("base")).ok()?.flatten().map(|entry| entry.path());
+    let mut all = entries.chain([data.join("base")]);
+    let path = all.find(|path| path.is_symlink() && !path.ends_with("pgsql_tmp"))?;
+    Some(Finding::new(
+        format!("pg_basebackup cannot copy this server: {path:?} is a link"),
+        "Move the directory back, and use a tablespace instead.",
+    ))
 }
 
 /// `pg_rewind` takes a socket or a pipe of its source for a file, and cannot read it.
@@ -108,6 +138,18 @@ mod tests {
         assert_eq!(no_copy(&data, 1), None);
         assert!(no_copy(&data, u64::MAX).unwrap().problem.ends_with("are free"));
         assert!(no_copy(Path::new("/proc"), 1).unwrap().problem.ends_with("a mount point"));
+    }
+
+    #[test]
+    fn a_tablespace_in_the_data_directory_is_found() {
+        let data = tempfile::tempdir().unwrap();
+        let link =
+            |oid, to| std::os::unix::fs::symlink(to, data.path().join("pg_tblspc").join(oid));
+        fs::create_dir(data.path().join("pg_tblspc")).unwrap();
+        link("1", "/elsewhere".into()).unwrap();
+        assert_eq!(inner_tablespace(data.path()), None);
+        link("2", data.path().join("inner")).unwrap();
+        assert!(inner_tablespace(data.path()).unwrap().problem.ends_with("/inner\""));
     }
 
     #[test]

@@ -202,7 +202,8 @@ pub struct Ended<T> {
 }
 
 impl Ended<String> {
-    fn output(self) -> Result<String> {
+    /// Its standard output, if it has succeeded.
+    pub fn output(self) -> Result<String> {
         match self.status.success() {
             true => Ok(self.stdout),
             // pgBackRest and Barman report errors there.
