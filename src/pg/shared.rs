@@ -175,6 +175,7 @@ unsafe extern "C-unwind" fn create_areas() {
     fence::set_session_area(named_memory(c"pgraft sessions", fence::session_bytes()).0);
     // PostgreSQL creates shared memory before each recovery, also after a crash.
     fence::allow_start();
+    fence::keep_standby();
     if let Err(text) = timelines::remove_stray() {
         pgrx::log!("pgraft: {text}");
     }

@@ -113,6 +113,8 @@ pub struct Node {
     pub in_standby_site: bool,
     /// No server could commit while this one is down.
     pub is_needed_for_majority: bool,
+    /// pgraft reports that the data directory or a tablespace has failed.
+    pub has_failed_disk: bool,
     /// The number of standbys with lower ids.
     pub earlier_standbys: u32,
 }
@@ -124,7 +126,7 @@ pub enum Action {
     Watch(String),
     /// Start the server.
     Start(String),
-    /// Stop the server immediately, because it hangs, and start it.
+    /// Stop the server immediately, because it hangs or has lost its disk, and start it.
     Restart(String),
     /// Stop the server.
     Stop(String),
@@ -172,6 +174,12 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
                 false => watch("the server does not respond"),
             }
         }
+        // libpq does not try the next host after a failed login, so such a server must not stay.
+        ServerState::Rejecting if let Some(node) = locks_clients_out(now) => match node.role {
+            Some(PgRole::Primary) => running(now, node, orders),
+            _ if may_restart => Action::Restart("the server cannot use its disk".to_owned()),
+            _ => watch(&now.reason),
+        },
         ServerState::Rejecting if now.in_state >= CHECK_RECOVERY_AFTER && may_rejoin(orders) => {
             Action::CheckStandby("the server does not accept connections".to_owned())
         }
@@ -189,6 +197,15 @@ fn serves_sessions(now: &Situation, orders: &Orders) -> bool {
         Some(PgRole::Primary) if node.primary != node.id => false,
         Some(PgRole::Primary) if now.without_wal < orders.hung_timeout => true,
         _ => now.is_ready,
+    })
+}
+
+/// The node of a former primary, or of a standby with a failed disk, if its postmaster is ready.
+fn locks_clients_out(now: &Situation) -> Option<&Node> {
+    now.node.as_ref().filter(|node| {
+        now.is_ready
+            && ![0, node.id].contains(&node.primary)
+            && (node.role == Some(PgRole::Primary) || node.has_failed_disk)
     })
 }
 

@@ -47,6 +47,8 @@ pub struct Request {
     pub site_end: Option<Switch>,
     /// The data directory does not exist.
     pub lacks_directory: bool,
+    /// A directory with tables is gone or empty. A rewind would replace only the changed pages.
+    pub has_lost_files: bool,
     /// The last start has failed because of the data.
     pub cannot_start: bool,
     /// The method of the last repair, if the server has not worked since.
@@ -134,7 +136,12 @@ impl Repair<'_> {
         // If the server cannot start after a rewind or a restore, only another copy helps.
         let was_repaired = request.last_method == Some(Method::Rewind)
             || !self.progress.unproven_methods.is_empty();
-        let is_unusable = is_damaged || (request.cannot_start && was_repaired);
+        let has_lost_files = request.has_lost_files && stage == Stage::None;
+        if has_lost_files {
+            // During the copy, its errors would keep clients from trying the next host.
+            self.facts.run(Step::Stop(Shutdown::Immediate))?;
+        }
+        let is_unusable = is_damaged || has_lost_files || (request.cannot_start && was_repaired);
         let may_rewind =
             request.goal == Goal::Standby && !is_unusable && !self.shares_timeline()?;
         if stage == Stage::None
@@ -250,11 +257,14 @@ impl Repair<'_> {
     }
 
     /// Whether this server and the primary have two timelines of one number. `pg_rewind` would find
-    /// nothing to do.
+    /// nothing to do. A standby that starts without `standby.signal` writes on its former timeline.
     fn shares_timeline(&mut self) -> Next<bool> {
-        let Ok(own) = self.facts.control()?.map(|own| own.position()) else { return Ok(false) };
-        let is_other =
-            |theirs: WalPosition| own.timeline == theirs.timeline && has_diverged(&own, &theirs);
+        let Ok(control) = self.facts.control()? else { return Ok(false) };
+        let both_write = control.needs_crash_recovery() && !self.facts.primary.clone()?.is_standby;
+        let own = control.position();
+        let is_other = |theirs: WalPosition| {
+            own.timeline == theirs.timeline && (both_write || has_diverged(&own, &theirs))
+        };
         Ok(self.facts.primary_timeline()?.is_ok_and(is_other))
     }
 

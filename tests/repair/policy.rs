@@ -38,6 +38,7 @@ fn action(words: &str) -> String {
             "just_started" => node.is_current = false,
             "standby_site" => node.in_standby_site = true,
             "needed" => node.is_needed_for_majority = true,
+            "failed_disk" => node.has_failed_disk = true,
             "earlier" => node.earlier_standbys = number,
             "no_page" => {}
             "paused" => orders.paused = true,
@@ -98,6 +99,19 @@ fn a_standby_is_checked_when_it_has_not_followed_for_some_time() {
         ("not_following=5 primary=1 standby_site", "CheckStandby"),
         ("rejecting=19", "Watch"),
         ("rejecting=20", "CheckStandby"),
+    ]);
+}
+
+#[test]
+fn only_the_primary_may_go_on_refusing_all_logins_because_of_its_disk() {
+    check(&[
+        ("rejecting ready promoted", "Rejoin"),
+        ("rejecting ready promoted paused", "Watch"),
+        ("rejecting ready promoted failed_disk primary=1", "Watch"),
+        ("rejecting promoted", "Watch"),
+        ("rejecting ready", "Watch"),
+        ("rejecting ready failed_disk", "Restart"),
+        ("rejecting ready failed_disk paused", "Watch"),
     ]);
 }
 

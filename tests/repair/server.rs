@@ -28,18 +28,19 @@ pub fn position(timeline: u32, lsn: u64, ends: &[u64]) -> WalPosition {
 }
 
 /// The control file of a server that is `crashed`, `stopped`, `behind` the fork, on a timeline with
-/// the `same_number` as the primary's, on a `later` one, `foreign`, or `rewound` to the primary.
+/// the `same_number` as the primary's, on a `later` one, `foreign`, `rewound` to the primary,
+/// or `writing` on the primary's own timeline.
 pub fn control(kind: &str) -> Control {
     let WalPosition { timeline, lsn, history } = match kind {
         "behind" => position(1, 0x50, &[]),
         "same_number" => position(2, 0x200, &[0x180]),
-        "rewound" => position(2, 0x200, &[0x100]),
+        "rewound" | "writing" => position(2, 0x200, &[0x100]),
         "later" => position(3, 0x300, &[0x100, 0x200]),
         _ => position(1, 0x200, &[]),
     };
     Control {
         state: match kind {
-            "crashed" => "in production",
+            "crashed" | "writing" => "in production",
             "rewound" => "in archive recovery",
             _ => "shut down",
         }
@@ -150,6 +151,7 @@ fn repairs_take_the_steps_in_their_script() {
                 .value("site_end")
                 .map(|end| Switch { timeline: 1, ends: Lsn::parse(&end).unwrap().0 }),
             lacks_directory: case.has("no_directory"),
+            has_lost_files: case.has("lost_files"),
             cannot_start: case.has("cannot_start"),
             last_method: case.value("after").map(|method| match method.as_str() {
                 "rewind" => Method::Rewind,

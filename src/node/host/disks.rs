@@ -47,12 +47,30 @@ impl Disks {
 
 fn check(data: &Path) -> bool {
     let is_fault = |error: io::Error| error.raw_os_error().is_some_and(|it| FAULTS.contains(&it));
-    let tablespaces = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
-    let passes = |directory: PathBuf| !write_in(&directory).is_err_and(is_fault);
+    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     // This also works on file systems that have no files without a name.
-    !File::options().write(true).open(data.join("global/pg_control")).is_err_and(is_fault)
-        && passes(data.join("base"))
-        && tablespaces.map(|entry| entry.path()).all(passes)
+    let control = File::options().write(true).open(data.join("global/pg_control"));
+    !control.is_err_and(|error| is_denied(&error) || is_fault(error))
+        && !has_lost_directory(data)
+        && directories(data).all(|(directory, _)| !write_in(&directory).is_err_and(is_fault))
+}
+
+/// Whether `base` or a tablespace has lost its contents, for example by `umount`.
+pub fn has_lost_directory(data: &Path) -> bool {
+    directories(data).any(|(directory, prefix)| match fs::read_dir(directory) {
+        Ok(mut entries) => !entries.any(|entry| {
+            entry.map_or(true, |it| it.file_name().to_string_lossy().starts_with(prefix))
+        }),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    })
+}
+
+/// The directories with tables, each with the beginning of a name that it always contains.
+fn directories(data: &Path) -> impl Iterator<Item = (PathBuf, &'static str)> {
+    let has_oid = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().parse::<u32>().is_ok();
+    let tablespaces = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
+    let tablespaces = tablespaces.filter(has_oid).map(|entry| (entry.path(), "PG_"));
+    [(data.join("base"), "")].into_iter().chain(tablespaces)
 }
 
 /// Writes a block to a file without a name, which no backup sees. A direct write reaches the disk,
@@ -72,17 +90,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = |name| dir.path().join(name);
         let passes = || check(dir.path());
-        for name in ["global", "base", "pg_tblspc"] {
-            fs::create_dir(path(name)).unwrap();
+        for name in ["global", "base/1", "pg_tblspc"] {
+            fs::create_dir_all(path(name)).unwrap();
         }
         assert!(!passes(), "without a control file");
         fs::write(path("global/pg_control"), "").unwrap();
         std::os::unix::fs::symlink(path("space"), path("pg_tblspc/1")).unwrap();
-        fs::create_dir(path("space")).unwrap();
+        fs::create_dir_all(path("space/PG_18_1")).unwrap();
         assert!(passes());
+        fs::rename(path("space/PG_18_1"), path("space/lost+found")).unwrap();
+        assert!(!passes(), "an empty tablespace");
+        fs::remove_dir(path("space/lost+found")).unwrap();
         fs::remove_dir(path("space")).unwrap();
         assert!(!passes(), "a lost tablespace");
         fs::remove_file(path("pg_tblspc/1")).unwrap();
         assert!(passes(), "a dropped tablespace");
+        fs::remove_dir(path("base/1")).unwrap();
+        assert!(!passes(), "no database");
     }
 }

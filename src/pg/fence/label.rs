@@ -104,7 +104,8 @@ pub(in crate::pg) fn allow_start() {
         true => guc::data_directory().join("postmaster.opts").exists(),
         false => fs::metadata(path()).is_ok_and(|file| identity(&file) == recorded),
     };
-    if !is_original && !was_shut_down() {
+    // No backup of a running server has this state.
+    if !is_original && control_state() != Some(pg_sys::DBState::DB_SHUTDOWNED) {
         report::fail_with_copied_label();
     }
     if let Err(error) = remove_file(&path()) {
@@ -112,13 +113,13 @@ pub(in crate::pg) fn allow_start() {
     }
 }
 
-/// Whether `pg_control` says so. No backup of a running server has such a file.
-fn was_shut_down() -> bool {
+/// The state in `pg_control`.
+pub(super) fn control_state() -> Option<pg_sys::DBState::Type> {
     const AT: usize = offset_of!(pg_sys::ControlFileData, state);
     let mut start = [0; AT + 4];
     let file = File::open(guc::data_directory().join("global/pg_control"));
-    file.and_then(|mut file| file.read_exact(&mut start)).is_ok()
-        && start[AT..] == pg_sys::DBState::DB_SHUTDOWNED.to_ne_bytes()
+    file.and_then(|mut file| file.read_exact(&mut start)).ok()?;
+    start.last_chunk().copied().map(u32::from_ne_bytes)
 }
 
 /// This session is about to call `pg_backup_start()`.

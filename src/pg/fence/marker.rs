@@ -9,6 +9,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
+use pgrx::pg_sys;
+
+use super::label::control_state;
 use crate::config::Config;
 use crate::pg::guc;
 use crate::server::release::LEFT_FILE;
@@ -68,6 +71,27 @@ pub(in crate::pg) fn mode_at_start() -> FenceMode {
         FenceMode::Paused
     } else {
         FenceMode::Off
+    }
+}
+
+/// Creates `standby.signal` again for a member that was shut down as a standby. Without it, the
+/// server would write WAL of its own on the timeline of the primary, which no rewind can undo.
+pub(in crate::pg) fn keep_standby() {
+    let data = guc::data_directory();
+    // SAFETY: set when the process starts. It is false in single-user mode.
+    let is_needed = unsafe { pg_sys::IsPostmasterEnvironment }
+        && control_state() == Some(pg_sys::DBState::DB_SHUTDOWNED_IN_RECOVERY)
+        && !["standby.signal", "recovery.signal"].iter().any(|name| data.join(name).exists())
+        && !has_left()
+        && is_member_by_directory();
+    if is_needed {
+        match replace_file(&data.join("standby.signal"), "", Marker::of_server().file_mode()) {
+            Ok(()) => pgrx::warning!(
+                "pgraft: created file \"standby.signal\" again, because only the cluster promotes \
+                 its standbys"
+            ),
+            Err(error) => pgrx::log!("pgraft: {error}"),
+        }
     }
 }
 

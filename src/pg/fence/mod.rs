@@ -49,7 +49,7 @@ pub(super) use admission::{
     end_idle_sessions, exempt_session, is_drained, session_bytes, set_session_area,
 };
 pub(super) use label::{Label, allow_start, before_backup};
-pub(super) use marker::{Marker, has_left, mode_at_start};
+pub(super) use marker::{Marker, has_left, keep_standby, mode_at_start};
 
 use std::ffi::c_void;
 use std::ptr;

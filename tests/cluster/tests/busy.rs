@@ -38,6 +38,7 @@ fn hold_back(cluster: &Cluster, standbys: &[u32], seconds: f64) -> Result<Vec<Se
 
 /// The server first gets the time to find the disk writable.
 fn make_read_only(disk: &std::path::Path) -> Result<()> {
+    std::fs::create_dir(disk.join("PG_18_1")).expect("the directory of a tablespace");
     sleep(Duration::from_secs(2));
     let mount = std::process::Command::new("mount").args(["-o", "remount,ro"]).arg(disk).status();
     expect(mount.is_ok_and(|it| it.success()), || "could not remount the disk".into())
@@ -143,6 +144,28 @@ fn a_primary_is_replaced_if_a_tablespace_is_read_only_or_its_data_is_gone() {
             "the last",
         )?;
         await_log(cluster.node(second), "received immediate shutdown request").map(drop)
+    });
+}
+
+#[test]
+fn a_primary_that_has_lost_its_tables_is_replaced_and_gets_them_back() {
+    let (pgraft, postgresql) =
+        ("stall_timeout_ms = 2000".into(), "allow_in_place_tablespaces = on".into());
+    let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
+    with(Cluster::form("tables-gone", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let mut admin = cluster.node(1).session()?;
+        admin.run("CREATE TABLESPACE space LOCATION ''")?;
+        admin.run("CREATE TABLE spaced TABLESPACE space AS SELECT 1 a; CHECKPOINT")?;
+        for lost in ["pg_tblspc/*/PG_*", "base"] {
+            let old = cluster.node(cluster.await_primary(SOON)?);
+            old.account
+                .run("/bin/sh", &["-c", &format!("rm -r '{}'/{lost}", old.data().display())])?;
+            let new = cluster.primary_after_within(old.id(), SOON)?;
+            cluster.node(new).await_healthy_cluster()?;
+            await_value(old, "SELECT a FROM spaced", "1")?;
+        }
+        Ok(())
     });
 }
 

@@ -6,8 +6,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
-use pgraft::cluster::{Switch, WalPosition};
+use pgraft::cluster::{Impairment, Switch, WalPosition};
 use pgraft::lsn::Lsn;
+use pgraft::node::host::disks::has_lost_directory;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
 use pgraft::repair::{self, Goal, Method, Outcome, Primary, Shutdown, Stage};
@@ -307,6 +308,7 @@ impl Reconciler {
                 is_current: page.is_current(),
                 in_standby_site: page.site.follows(),
                 is_needed_for_majority: page.is_needed_for_majority(&self.daemon.settings),
+                has_failed_disk: page.impairment == Some(Impairment::DiskFailed),
                 earlier_standbys: standbys.filter(|member| member.id < page.node_id).count() as u32,
             }
         };
@@ -397,7 +399,13 @@ impl Reconciler {
     fn rejoin(&mut self, snapshot: &Snapshot, reason: &str, goal: Goal) {
         let Some(primary) = self.find_primary(snapshot) else { return };
         let (settings, page) = (&self.daemon.settings, snapshot.page.as_ref());
+        let has_lost_files = self.server.has_data() && has_lost_directory(&settings.data);
+        if has_lost_files {
+            // A recovery would create the directories again, and hide the loss.
+            self.unusable_data = Some("it has lost a directory with tables".to_owned());
+        }
         let request = repair::Request {
+            has_lost_files,
             is_needed_for_majority: page.is_ok_and(|page| page.is_needed_for_majority(settings)),
             is_last_of_site: page.is_ok_and(Page::is_last_of_site),
             site_end: Some(self.site_end(snapshot)).filter(|_| self.server.has_data()),

@@ -1,0 +1,53 @@
+//! ramd with servers that an administrator has changed by hand: their files, or their logins.
+
+use pgraft_cluster::check::{SOON, await_log, await_value, expect};
+use pgraft_cluster::{Cluster, Options, Result, wait_for, with};
+
+fn formed(name: &str) -> Result<Cluster> {
+    Cluster::form_with_table(name, Options { failover: true, ..Options::default() })
+}
+
+#[test]
+fn a_standby_without_its_signal_file_keeps_no_wal_of_its_own() {
+    with(formed("no-signal"), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let signal = cluster.node(2).data().join("standby.signal");
+        std::fs::remove_file(&signal).expect("a standby");
+        cluster.node(2).change(&["restart", "node2", "--yes"])?;
+        await_log(cluster.node(2), "created file \"standby.signal\" again")?;
+        // After a crash, the server starts as a primary.
+        std::fs::remove_file(&signal).expect("a standby");
+        cluster.node_mut(2).kill_all();
+        let standby = cluster.node(2);
+        wait_for("a copy", SOON, || Ok((standby.ramd_did("clone", "") > 0).then_some(())))?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
+        await_value(standby, "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
+fn a_former_primary_that_refuses_the_login_of_ramd_is_rewound() {
+    with(formed("login-fails"), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        cluster.node(1).session()?.run(
+            "CREATE FUNCTION record() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN \
+             IF NOT pg_is_in_recovery() THEN INSERT INTO public.t VALUES (1); END IF; END $$; \
+             CREATE EVENT TRIGGER record ON login EXECUTE FUNCTION record()",
+        )?;
+        cluster.node_mut(1).kill_all();
+        let new = cluster.primary_after_within(1, SOON)?;
+        cluster.node(new).await_healthy_cluster()
+    });
+}
+
+#[test]
+fn a_copy_that_lacks_a_linked_database_is_not_used() {
+    with(formed("linked-database"), |cluster| {
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        let script = "cd \"$0\" && mv base/1 ../disk && ln -s ../../disk base/1";
+        primary.account.run("/bin/sh", &["-c", script, &primary.data().to_string_lossy()])?;
+        primary.await_output(&["doctor"], "/base/1\" is a link")?;
+        let (code, text) = primary.pgraftctl(&["reinit", "node2", "--yes"])?;
+        expect(code == 1 && text.contains("it lacks a database"), || text.clone())
+    });
+}
