@@ -120,8 +120,8 @@ fn is_canceled() -> bool {
     }
 }
 
-/// Whether the replay waits for the end of this session, as it does for `DROP DATABASE`. PostgreSQL
-/// ends the session only after this wait.
+/// Whether the replay waits for the end of this session, as it does for `DROP DATABASE`, or for its
+/// temporary slot. PostgreSQL ends the session only after this wait.
 fn is_asked_to_yield() -> bool {
     // SAFETY: flags of this process, which the startup process and a signal handler set.
     unsafe {
@@ -132,7 +132,10 @@ fn is_asked_to_yield() -> bool {
             != 0;
         #[cfg(not(feature = "pg19"))]
         let is_asked = (&raw const (*pg_sys::MyProc).recoveryConflictPending).read_volatile();
-        is_asked && (&raw const pg_sys::InterruptPending).read_volatile() != 0
+        let awaits_slot =
+            |(_, event)| event == pg_sys::WaitEventIPC::WAIT_EVENT_REPLICATION_SLOT_DROP;
+        (is_asked || wait_events::of_auxiliary_processes().any(awaits_slot))
+            && (&raw const pg_sys::InterruptPending).read_volatile() != 0
     }
 }
 
@@ -145,19 +148,25 @@ fn is_client_gone() -> bool {
     })
 }
 
-/// Whether the replay waits for a lock of this transaction, for a snapshot while it has one, or for
-/// the end of all transactions.
+/// Whether the replay waits for this session, or perhaps for another one that waits for its locks.
 fn may_hold_up_replay() -> bool {
     // SAFETY: processes and locks stay in shared memory. At worst, a lock that was released
     // meanwhile has the tag of its next use.
     wait_events::conflict().is_some_and(|(startup, event)| unsafe {
-        if event == pg_sys::WaitEventIPC::WAIT_EVENT_RECOVERY_CONFLICT_TABLESPACE {
-            return (*pg_sys::MyProc).vxid.lxid != 0;
-        } else if !wait_events::is_lock(event) {
-            return (*pg_sys::MyProc).xmin != pg_sys::TransactionId::INVALID;
-        }
-        let tag = (&raw const (*startup).waitLock).read_volatile().as_ref().map(|lock| lock.tag);
-        tag.is_some_and(|tag| pg_sys::LockHeldByMe(&tag, pg_sys::AccessShareLock as c_int, true))
+        let waits_for_own_lock = |process: *mut pg_sys::PGPROC| {
+            let tag = (&raw const (*process).waitLock).read_volatile().as_ref().map(|it| it.tag);
+            tag.is_some_and(|tag| {
+                pg_sys::LockHeldByMe(&tag, pg_sys::AccessShareLock as c_int, true)
+            })
+        };
+        let is_direct = match event {
+            pg_sys::WaitEventIPC::WAIT_EVENT_RECOVERY_CONFLICT_TABLESPACE => {
+                (*pg_sys::MyProc).vxid.lxid != 0
+            }
+            _ if wait_events::is_lock(event) => waits_for_own_lock(startup),
+            _ => (*pg_sys::MyProc).xmin != pg_sys::TransactionId::INVALID,
+        };
+        is_direct || wait_events::of_backends().any(|(process, _)| waits_for_own_lock(process))
     })
 }
 

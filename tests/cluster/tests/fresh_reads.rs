@@ -207,6 +207,24 @@ fn a_waiting_session_does_not_hold_up_the_replay_of_drop_database() {
 }
 
 #[test]
+fn a_waiting_session_does_not_hold_up_the_replay_by_a_lock_that_another_one_needs() {
+    with(formed("fresh-cycle", "", false), |cluster| {
+        let standby = cluster.node(2);
+        let (mut holder, mut other) = (reader(standby, "latest", "20s")?, standby.session()?);
+        holder.run("SELECT pg_advisory_lock(1)")?;
+        scope(|threads| {
+            let waiting =
+                threads.spawn(|| other.run("SELECT count(*), pg_advisory_lock(1) FROM t"));
+            await_value(standby, "SELECT count(*) FROM pg_locks WHERE NOT granted", "1")?;
+            cluster.node(1).session()?.run("TRUNCATE t")?;
+            let outcome = is_stale(&mut holder, "SELECT 1", "Replay waits");
+            drop(holder);
+            outcome.and(waiting.join().expect("a thread").map_err(Failure::from))
+        })
+    });
+}
+
+#[test]
 fn the_example_with_pgbouncer_works_with_tls_and_only_queries_wait() {
     with(formed("fresh-pool", "", false), |cluster| {
         let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
