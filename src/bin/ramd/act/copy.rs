@@ -97,10 +97,10 @@ impl Copier<'_> {
             .arg(&to.data)
             .args(to.mappings().chain(rate).chain(more))
             .run_with(self.daemon, Duration::MAX, last_part)?;
-        let lacks_database = names_database(&ended.stderr);
+        let lacks_table = names_table(&ended.stderr);
         ended.output()?;
-        match lacks_database {
-            true => Err(Error::UnusableCopy("it lacks a database whose directory is a link")),
+        match lacks_table {
+            true => Err(Error::UnusableCopy("it lacks a database or table that is a link")),
             false => Ok(()),
         }
     }
@@ -243,10 +243,8 @@ pub fn sync(daemon: &Daemon, server: &Server, data: &Path) -> Result<()> {
     Program::new(&server.program("initdb")).arg("--sync-only").arg(data).run(daemon).map(drop)
 }
 
-/// Whether `pg_basebackup` warns, in any language, that it has skipped the directory of a database.
-fn names_database(warnings: &str) -> bool {
-    warnings.split("./base/").skip(1).any(|rest| {
-        let after = rest.trim_start_matches(|c: char| c.is_ascii_digit());
-        after.len() < rest.len() && !after.starts_with('/')
-    })
+/// Whether `pg_basebackup` warns, in any language, that it has skipped a database or a table.
+fn names_table(warnings: &str) -> bool {
+    let has_oid = |rest: &str| rest.starts_with(|c: char| c.is_ascii_digit());
+    warnings.split("./base/").skip(1).any(has_oid)
 }

@@ -50,7 +50,7 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
         copy,
         tablespace,
         inner_tablespace(data),
-        linked_database(data),
+        linked_table(data),
         special_file(data),
         library,
     ]
@@ -71,13 +71,14 @@ fn inner_tablespace(data: &Path) -> Option<Finding> {
 }
 
 /// `pg_basebackup` skips all links except those of tablespaces.
-fn linked_database(data: &Path) -> Option<Finding> {
-    let entries = fs::read_dir(data.join("base")).ok()?.flatten().map(|entry| entry.path());
-    let mut all = entries.chain([data.join("base")]);
-    let path = all.find(|path| path.is_symlink() && !path.ends_with("pgsql_tmp"))?;
+fn linked_table(data: &Path) -> Option<Finding> {
+    let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
+    let databases = entries(&data.join("base")).filter(|it| it.file_name() != "pgsql_tmp");
+    let mut all = databases.flat_map(|it| entries(&it.path()).chain([it]));
+    let path = all.find(|it| it.file_type().is_ok_and(|kind| kind.is_symlink()))?.path();
     Some(Finding::new(
         format!("pg_basebackup cannot copy this server: {path:?} is a link"),
-        "Move the directory back, and use a tablespace instead.",
+        "Move it back, and use a tablespace instead.",
     ))
 }
 
