@@ -45,19 +45,23 @@ const CASES: [(Way, Event, f64, &str); 7] = [
 ];
 
 pub fn measure() -> Result<Vec<Row>> {
-    let mut rows: Vec<_> = CASES.map(|case| measure_case(case, None)).into();
-    // The aim for this case is the pause of the last release.
-    rows.extend(setup::release().map(|release| {
-        let row = measure_case(CASES[1], Some(release))?;
-        Ok(Row::plain(format!("the last release: {}", row.figure), row.measured))
-    }));
-    rows.into_iter().collect()
+    let mut cases = CASES;
+    let release = setup::release().map(|it| measure_case(cases[1], Some(it))).transpose()?;
+    // The lease determines this pause, so its aim is that of the last release on the same machine.
+    if let Some((_, seconds)) = release {
+        (cases[1].2, cases[1].3) = (seconds, "as the last release; one for each connection");
+    }
+    let rows = cases.into_iter().map(|case| Ok(measure_case(case, None)?.0));
+    let release = release
+        .map(|(row, _)| Ok(Row::plain(format!("the last release: {}", row.figure), row.measured)));
+    rows.chain(release).collect()
 }
 
+/// Also returns the median of the pauses.
 fn measure_case(
     (way, event, seconds, aim): (Way, Event, f64, &'static str),
     pg_config: Option<std::path::PathBuf>,
-) -> Result<Row> {
+) -> Result<(Row, f64)> {
     let postgresql = setup::postgresql("");
     let options =
         Options { failover: true, network: true, postgresql, pg_config, ..Options::default() };
@@ -94,7 +98,7 @@ fn measure_case(
         failed.most(),
     );
     let is_met = pause.median() <= seconds && runs.iter().all(is_harmless);
-    Ok(Row::aimed(format!("{way_name}: {event_name}"), measured, aim, is_met))
+    Ok((Row::aimed(format!("{way_name}: {event_name}"), measured, aim, is_met), pause.median()))
 }
 
 fn run(cluster: &mut Cluster, ramds: &mut [Ramd], conninfo: &str, event: Event) -> Result<Noticed> {
