@@ -2,6 +2,8 @@
 //! always ends with status 0 or 1; any other would restart the whole server.
 
 use std::ffi::{CStr, CString, c_int};
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::panic::AssertUnwindSafe;
 use std::ptr;
 
@@ -11,6 +13,7 @@ use pgrx::pg_sys::panic::CaughtError;
 
 use super::{Lane, login};
 use crate::pg::{facts, shared, slots, synchronous};
+use crate::server::auto_conf;
 use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, decode};
 use crate::text::one_line;
 
@@ -127,6 +130,12 @@ fn set(name: &str, value: &str) -> Result<(), String> {
 /// Runs ALTER SYSTEM by PostgreSQL's own function, with its lock and its checks.
 fn alter_system(action: &str) -> Result<(), String> {
     let sql = c_string(&format!("ALTER SYSTEM {action}"))?;
+    // Users also forbid ALTER SYSTEM by the mode of its file. It reports any error itself.
+    if let Ok(mode) = fs::metadata(auto_conf::FILE).map(|file| file.mode())
+        && mode & 0o200 == 0
+    {
+        let _ = fs::set_permissions(auto_conf::FILE, fs::Permissions::from_mode(mode | 0o200));
+    }
     // SAFETY: within a transaction, in whose memory the parse tree lives. One statement of this
     // form gives a list of one RawStmt around an AlterSystemStmt.
     unsafe {
