@@ -5,6 +5,7 @@ use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use crate::cluster::{Done, Failure, FailureKind, Switch};
 use crate::lsn::Lsn;
+use crate::server::OWN_WAL;
 
 /// The SQLSTATE of each kind of failure.
 fn sqlstate(kind: FailureKind) -> PgSqlErrorCode {
@@ -106,6 +107,15 @@ pub(super) fn fail_with_copied_label() {
                 another server is the primary, \"pgraftctl reinit\" replaces the data.";
     let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
     let report = ErrorReport::new(code, message, "pgraft").set_detail(detail).set_hint(hint);
+    report.report(PgLogLevel::FATAL);
+}
+
+/// FATAL: a standby has run as a primary without a promotion.
+pub(super) fn fail_with_own_wal() {
+    let detail = "It has run without file \"standby.signal\", so it cannot follow the primary.";
+    let hint = "Replace its data by a new copy, for example with \"pgraftctl reinit\".";
+    let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
+    let report = ErrorReport::new(code, OWN_WAL, "pgraft").set_detail(detail).set_hint(hint);
     report.report(PgLogLevel::FATAL);
 }
 

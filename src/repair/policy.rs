@@ -82,6 +82,8 @@ pub struct Situation {
     pub has_failed_settings: bool,
     /// Why the data directory cannot be used, if a start has failed for that reason.
     pub unusable_data: Option<String>,
+    /// The server refuses logins, and has lost a directory with tables.
+    pub has_lost_files: bool,
     /// How long the standby has received no WAL that it can replay.
     pub not_following: Duration,
     /// How long the server has written no WAL.
@@ -177,6 +179,9 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
         // libpq does not try the next host after a failed login, so such a server must not stay.
         ServerState::Rejecting if let Some(node) = locks_clients_out(now) => match node.role {
             Some(PgRole::Primary) => running(now, node, orders),
+            _ if now.has_lost_files && may_rejoin(orders) => {
+                Action::Rejoin("the server has lost its tables".to_owned())
+            }
             _ if may_restart => Action::Restart("the server cannot use its disk".to_owned()),
             _ => watch(&now.reason),
         },

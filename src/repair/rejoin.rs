@@ -47,8 +47,9 @@ pub struct Request {
     pub site_end: Option<Switch>,
     /// The data directory does not exist.
     pub lacks_directory: bool,
-    /// A directory with tables is gone or empty. A rewind would replace only the changed pages.
-    pub has_lost_files: bool,
+    /// The server has lost a directory with tables, or has written WAL without a promotion. A
+    /// rewind would replace only the pages that have changed since the last promotion.
+    pub is_beyond_rewind: bool,
     /// The last start has failed because of the data.
     pub cannot_start: bool,
     /// The method of the last repair, if the server has not worked since.
@@ -136,12 +137,12 @@ impl Repair<'_> {
         // If the server cannot start after a rewind or a restore, only another copy helps.
         let was_repaired = request.last_method == Some(Method::Rewind)
             || !self.progress.unproven_methods.is_empty();
-        let has_lost_files = request.has_lost_files && stage == Stage::None;
-        if has_lost_files {
+        let is_beyond_rewind = request.is_beyond_rewind && stage == Stage::None;
+        if is_beyond_rewind {
             // During the copy, its errors would keep clients from trying the next host.
             self.facts.run(Step::Stop(Shutdown::Immediate))?;
         }
-        let is_unusable = is_damaged || has_lost_files || (request.cannot_start && was_repaired);
+        let is_unusable = is_damaged || is_beyond_rewind || (request.cannot_start && was_repaired);
         let may_rewind =
             request.goal == Goal::Standby && !is_unusable && !self.shares_timeline()?;
         if stage == Stage::None

@@ -26,6 +26,9 @@ use crate::raft::NodeId;
 pub const DIVERGED: &str = "this server has WAL that is not in the primary's history: rewind it \
                             with pg_rewind, see docs/failover.md";
 
+/// Why a standby refuses to start. ramd copies such a server.
+pub const OWN_WAL: &str = "this standby has written WAL of its own";
+
 /// The name of a standby on its primary: of its replication slot, and its `application_name`.
 pub fn standby_name(node: NodeId) -> String {
     format!("pgraft_{node}")

@@ -39,6 +39,7 @@ fn action(words: &str) -> String {
             "standby_site" => node.in_standby_site = true,
             "needed" => node.is_needed_for_majority = true,
             "failed_disk" => node.has_failed_disk = true,
+            "lost_files" => now.has_lost_files = true,
             "earlier" => node.earlier_standbys = number,
             "no_page" => {}
             "paused" => orders.paused = true,
@@ -111,6 +112,7 @@ fn only_the_primary_may_go_on_refusing_all_logins_because_of_its_disk() {
         ("rejecting promoted", "Watch"),
         ("rejecting ready", "Watch"),
         ("rejecting ready failed_disk", "Restart"),
+        ("rejecting ready failed_disk lost_files", "Rejoin"),
         ("rejecting ready failed_disk paused", "Watch"),
     ]);
 }

@@ -151,7 +151,7 @@ fn repairs_take_the_steps_in_their_script() {
                 .value("site_end")
                 .map(|end| Switch { timeline: 1, ends: Lsn::parse(&end).unwrap().0 }),
             lacks_directory: case.has("no_directory"),
-            has_lost_files: case.has("lost_files"),
+            is_beyond_rewind: case.has("beyond_rewind"),
             cannot_start: case.has("cannot_start"),
             last_method: case.value("after").map(|method| match method.as_str() {
                 "rewind" => Method::Rewind,

@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,25 +53,32 @@ fn check(data: &Path) -> bool {
     let control = File::options().write(true).open(data.join("global/pg_control"));
     !control.is_err_and(|error| is_denied(&error) || is_fault(error))
         && !has_lost_directory(data)
-        && directories(data).all(|(directory, _)| !write_in(&directory).is_err_and(is_fault))
+        && tablespaces(data)
+            .chain([data.join("base")])
+            .all(|directory| !write_in(&directory).is_err_and(is_fault))
 }
 
 /// Whether `base` or a tablespace has lost its contents, for example by `umount`.
 pub fn has_lost_directory(data: &Path) -> bool {
-    directories(data).any(|(directory, prefix)| match fs::read_dir(directory) {
-        Ok(mut entries) => !entries.any(|entry| {
-            entry.map_or(true, |it| it.file_name().to_string_lossy().starts_with(prefix))
-        }),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    })
+    use io::ErrorKind::{NotADirectory, NotFound};
+    let is_gone = |error: &io::Error| matches!(error.kind(), NotFound | NotADirectory);
+    let lacks = |directory: &Path, is_wanted: &dyn Fn(fs::DirEntry) -> bool| {
+        let has = fs::read_dir(directory).map(|mut all| all.any(|it| it.map_or(true, is_wanted)));
+        has.map_or_else(|error| is_gone(&error), |has| !has)
+    };
+    // The replay creates missing directories again, but not this file.
+    let is_database = |entry: fs::DirEntry| {
+        !fs::metadata(entry.path().join("PG_VERSION")).is_err_and(|it| is_gone(&it))
+    };
+    let is_of_version = |entry: fs::DirEntry| entry.file_name().as_bytes().starts_with(b"PG_");
+    lacks(&data.join("base"), &is_database)
+        || tablespaces(data).any(|directory| lacks(&directory, &is_of_version))
 }
 
-/// The directories with tables, each with the beginning of a name that it always contains.
-fn directories(data: &Path) -> impl Iterator<Item = (PathBuf, &'static str)> {
+fn tablespaces(data: &Path) -> impl Iterator<Item = PathBuf> {
     let has_oid = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().parse::<u32>().is_ok();
-    let tablespaces = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
-    let tablespaces = tablespaces.filter(has_oid).map(|entry| (entry.path(), "PG_"));
-    [(data.join("base"), "")].into_iter().chain(tablespaces)
+    let entries = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
+    entries.filter(has_oid).map(|entry| entry.path())
 }
 
 /// Writes a block to a file without a name, which no backup sees. A direct write reaches the disk,
@@ -93,6 +101,7 @@ mod tests {
         for name in ["global", "base/1", "pg_tblspc"] {
             fs::create_dir_all(path(name)).unwrap();
         }
+        fs::write(path("base/1/PG_VERSION"), "").unwrap();
         assert!(!passes(), "without a control file");
         fs::write(path("global/pg_control"), "").unwrap();
         std::os::unix::fs::symlink(path("space"), path("pg_tblspc/1")).unwrap();
@@ -105,7 +114,7 @@ mod tests {
         assert!(!passes(), "a lost tablespace");
         fs::remove_file(path("pg_tblspc/1")).unwrap();
         assert!(passes(), "a dropped tablespace");
-        fs::remove_dir(path("base/1")).unwrap();
+        fs::remove_file(path("base/1/PG_VERSION")).unwrap();
         assert!(!passes(), "no database");
     }
 }

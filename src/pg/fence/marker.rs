@@ -9,9 +9,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use pgrx::pg_sys;
-
-use super::label::control_state;
 use crate::config::Config;
 use crate::pg::guc;
 use crate::server::release::LEFT_FILE;
@@ -54,7 +51,7 @@ impl Marker {
     }
 
     /// The mode of PostgreSQL's own files: the group may read them if it may read the directory.
-    fn file_mode(&self) -> u32 {
+    pub(super) fn file_mode(&self) -> u32 {
         let dir = self.path.parent().and_then(|dir| fs::metadata(dir).ok());
         dir.map_or(0o600, |dir| 0o600 | dir.permissions().mode() & 0o040)
     }
@@ -74,30 +71,9 @@ pub(in crate::pg) fn mode_at_start() -> FenceMode {
     }
 }
 
-/// Creates `standby.signal` again for a member that was shut down as a standby. Without it, the
-/// server would write WAL of its own on the timeline of the primary, which no rewind can undo.
-pub(in crate::pg) fn keep_standby() {
-    let data = guc::data_directory();
-    // SAFETY: set when the process starts. It is false in single-user mode.
-    let is_needed = unsafe { pg_sys::IsPostmasterEnvironment }
-        && control_state() == Some(pg_sys::DBState::DB_SHUTDOWNED_IN_RECOVERY)
-        && !["standby.signal", "recovery.signal"].iter().any(|name| data.join(name).exists())
-        && !has_left()
-        && is_member_by_directory();
-    if is_needed {
-        match replace_file(&data.join("standby.signal"), "", Marker::of_server().file_mode()) {
-            Ok(()) => pgrx::warning!(
-                "pgraft: created file \"standby.signal\" again, because only the cluster promotes \
-                 its standbys"
-            ),
-            Err(error) => pgrx::log!("pgraft: {error}"),
-        }
-    }
-}
-
 /// Whether the directory in pgraft.conf belongs to a member; the marker may be lost. An identity
 /// file that cannot be read may belong to one.
-fn is_member_by_directory() -> bool {
+pub(super) fn is_member_by_directory() -> bool {
     let Ok(config) = Config::load(&guc::config_file()) else { return false };
     config.integration_enabled
         && match Identity::load(&config.data_dir) {

@@ -30,6 +30,7 @@
 //! - `foreign` — the check before commits on other servers
 //! - `marker` — the file that closes the fence at the start of the server
 //! - `label` — the file that keeps the server from starting without pgraft
+//! - `recovery` — the files that keep a standby from writing WAL of its own
 
 mod admission;
 mod brake;
@@ -38,6 +39,7 @@ mod foreign;
 mod label;
 mod lost_lease;
 mod marker;
+mod recovery;
 mod refusal;
 mod session;
 mod standbys;
@@ -49,7 +51,8 @@ pub(super) use admission::{
     end_idle_sessions, exempt_session, is_drained, session_bytes, set_session_area,
 };
 pub(super) use label::{Label, allow_start, before_backup};
-pub(super) use marker::{Marker, has_left, keep_standby, mode_at_start};
+pub(super) use marker::{Marker, has_left, mode_at_start};
+pub(super) use recovery::{forget_standby, keep_standby, mark_standby};
 
 use std::ffi::c_void;
 use std::ptr;

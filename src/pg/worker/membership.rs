@@ -1,12 +1,10 @@
 //! The marker in a member's data directory, and its fence while consensus does not run. While it
 //! runs, the consensus thread opens and closes the fence.
 
-use pgrx::pg_sys;
-
-use crate::cluster::{StateCopy, Version};
+use crate::cluster::{PgRole, StateCopy, Version};
 use crate::config::Config;
-use crate::pg::fence::Marker;
-use crate::pg::{guc, shared};
+use crate::pg::fence::{self, Marker};
+use crate::pg::{facts, guc, shared};
 use crate::shmem::{Fence, FenceMode, NodeState};
 use crate::storage::Identity;
 
@@ -61,12 +59,15 @@ impl Worker {
     }
 
     /// Keeps a primary that another server may replace from starting without pgraft. Builds before
-    /// 1.1 do not remove the file.
-    pub(super) fn label_primary(&self) {
+    /// 1.1 do not remove the file. A standby gets its own mark.
+    pub(super) fn label_server(&self) {
         let Some(core) = self.shared.page().consensus() else { return };
+        let role = facts::role();
         let needed = match core.state {
-            // SAFETY: reads a flag in shared memory.
-            NodeState::Member if unsafe { pg_sys::RecoveryInProgress() } => return,
+            NodeState::Member if role == Some(PgRole::Standby) && facts::has_standby_signal() => {
+                return fence::mark_standby();
+            }
+            NodeState::Member if role != Some(PgRole::Primary) => return,
             NodeState::Member => core.voters > 1 && core.cluster_version >= Some(Version::V1_1),
             NodeState::Removed => false,
             _ => return,

@@ -278,7 +278,7 @@ impl Worker {
             ToMain::Answer { token, answer } => self.take_answer(token, answer),
             ToMain::WantReport => {
                 self.reconciliation.request_report();
-                self.label_primary();
+                self.label_server();
                 self.end_server_without_data();
             }
             ToMain::PrimarySlots(slots) => self.reconciliation.set_primary_slots(slots),

@@ -6,7 +6,7 @@ use std::fs::File;
 
 use pgrx::pg_sys;
 
-use crate::pg::{facts, guc, timelines, wal_segment};
+use crate::pg::{facts, fence, guc, timelines, wal_segment};
 use crate::timeline_history;
 
 unsafe extern "C-unwind" {
@@ -36,6 +36,9 @@ pub(super) fn request(timeline: u32) -> Result<(), String> {
 /// archived are left out: most archive commands refuse to replace a file, and then archive nothing
 /// more.
 pub(super) fn complete_history(archive: bool) {
+    if facts::has_standby_signal() {
+        fence::forget_standby();
+    }
     let placeholders = match timelines::complete(facts::flushed().1) {
         Ok(placeholders) => placeholders,
         Err(error) => return log::warn!("could not complete the history files in pg_wal: {error}"),

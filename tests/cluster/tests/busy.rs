@@ -148,7 +148,7 @@ fn a_primary_is_replaced_if_a_tablespace_is_read_only_or_its_data_is_gone() {
 }
 
 #[test]
-fn a_primary_that_has_lost_its_tables_is_replaced_and_gets_them_back() {
+fn a_server_that_has_lost_its_tables_gets_them_back() {
     let (pgraft, postgresql) =
         ("stall_timeout_ms = 2000".into(), "allow_in_place_tablespaces = on".into());
     let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
@@ -165,7 +165,12 @@ fn a_primary_that_has_lost_its_tables_is_replaced_and_gets_them_back() {
             cluster.node(new).await_healthy_cluster()?;
             await_value(old, "SELECT a FROM spaced", "1")?;
         }
-        Ok(())
+        // The replay of a standby creates some directories again.
+        let primary = cluster.await_primary(SOON)?;
+        let standby = cluster.node(primary % 3 + 1);
+        std::fs::remove_dir_all(standby.data().join("base")).expect("a directory");
+        cluster.node(primary).session()?.run("CREATE TABLE young AS SELECT 1 a")?;
+        await_value(standby, "SELECT a FROM young", "1")
     });
 }
 

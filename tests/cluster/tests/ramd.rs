@@ -280,11 +280,12 @@ fn a_copy_that_cannot_start_is_replaced_and_the_original_directory_stays() {
 #[test]
 fn a_standby_with_wal_that_the_primary_lacks_is_repaired() {
     with(formed("ramd-diverged"), |cluster| {
-        // Node 3 writes WAL of its own and becomes a standby again.
+        // Node 3 writes WAL of its own and becomes a standby again, without the mark of one.
         let signal = cluster.node(3).data().join("standby.signal");
         let peers = cluster.raft_addresses();
         cluster.node_mut(3).stop(Stop::Fast)?;
         cluster.node(3).configure_pgraft(&peers, false, "")?;
+        let _ = fs::remove_file(signal.with_file_name("pgraft.standby")); // it may not exist yet
         fs::remove_file(&signal).map_err(Failure::while_doing("remove standby.signal"))?;
         cluster.node_mut(3).start()?;
         write(cluster.node(3), 10_000)?;

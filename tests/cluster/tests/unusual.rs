@@ -1,6 +1,6 @@
 //! ramd with servers that an administrator has changed by hand: their files, or their logins.
 
-use pgraft_cluster::check::{SOON, await_log, await_value, expect};
+use pgraft_cluster::check::{SOON, await_log, await_streams, await_value, expect};
 use pgraft_cluster::{Cluster, Options, Result, wait_for, with};
 
 fn formed(name: &str) -> Result<Cluster> {
@@ -22,6 +22,41 @@ fn a_standby_without_its_signal_file_keeps_no_wal_of_its_own() {
         wait_for("a copy", SOON, || Ok((standby.ramd_did("clone", "") > 0).then_some(())))?;
         cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
         await_value(standby, "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
+fn a_standby_that_has_run_in_single_user_mode_is_copied() {
+    with(formed("single-user"), |cluster| {
+        let (_ramds, standby) = (cluster.start_healthy("")?, cluster.node(2));
+        let mark = standby.data().join("pgraft.standby");
+        wait_for("the mark of a standby", SOON, || Ok(mark.exists().then_some(())))?;
+        standby.change(&["stop", "node2", "--yes"])?;
+        let script =
+            "cd \"$0\" && rm standby.signal && \"$1\" --single -D . && touch standby.signal";
+        let (data, postgres) = (standby.data(), standby.install.program("postgres"));
+        let [data, postgres] = [&data, &postgres].map(|path| path.to_string_lossy());
+        standby.account.run("/bin/sh", &["-c", script, &data, &postgres])?;
+        let (_, text) = standby.pgraftctl(&["start", "node2"])?;
+        expect(text.contains("has written WAL of its own"), || text.clone())?;
+        wait_for("a copy", SOON, || Ok((standby.ramd_did("clone", "") > 0).then_some(())))?;
+        standby.await_healthy_cluster()?;
+        standby.change(&["switchover", "--to", "node2", "--yes"])?;
+        wait_for("the primary has no mark", SOON, || Ok((!mark.exists()).then_some(())))
+    });
+}
+
+#[test]
+fn a_failover_does_not_depend_on_the_mode_of_postgresql_auto_conf() {
+    with(formed("read-only-conf"), |cluster| {
+        cluster.settled_primary(SOON)?;
+        for node in cluster.nodes() {
+            let file = node.data().join("postgresql.auto.conf");
+            node.account.run("/bin/chmod", &["400", &file.to_string_lossy()])?;
+        }
+        cluster.node_mut(1).kill_all();
+        let new = cluster.primary_after_within(1, SOON)?;
+        await_streams(cluster.node(5 - new), cluster.node(new))
     });
 }
 

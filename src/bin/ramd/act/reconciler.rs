@@ -12,6 +12,7 @@ use pgraft::node::host::disks::has_lost_directory;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
 use pgraft::repair::{self, Goal, Method, Outcome, Primary, Shutdown, Stage};
+use pgraft::server::OWN_WAL;
 use pgraft::sys::now_boottime_ns;
 
 use super::commands::Request;
@@ -325,6 +326,8 @@ impl Reconciler {
                 && control::is_member(&self.daemon),
             has_failed_settings: settings::ledger(&self.daemon).needs_restart,
             unusable_data: self.unusable_data.clone(),
+            has_lost_files: server.state == ServerState::Rejecting
+                && has_lost_directory(self.server.data()),
             not_following: self.trends.not_following(snapshot),
             without_wal: self.trends.without_wal(snapshot),
             with_low_settings: self.trends.with_low_settings(snapshot),
@@ -367,7 +370,9 @@ impl Reconciler {
         }
         let result = self.act("start", reason, |this| control::start(&this.daemon, &this.server));
         self.start_backoff.schedule(now_boottime_ns());
-        if let Err(Error::StartFailed { .. }) = result {
+        if matches!(&result, Err(Error::StartFailed { reason, .. }) if reason.contains(OWN_WAL)) {
+            self.unusable_data = Some(OWN_WAL.to_owned());
+        } else if let Err(Error::StartFailed { .. }) = result {
             let (primary, progress) =
                 (self.search.find(&self.daemon, None), self.daemon.state.get().progress);
             let mut examination = Rejoin::new(&self.daemon, &self.server, primary, reason);
@@ -405,7 +410,7 @@ impl Reconciler {
             self.unusable_data = Some("it has lost a directory with tables".to_owned());
         }
         let request = repair::Request {
-            has_lost_files,
+            is_beyond_rewind: has_lost_files || self.unusable_data.as_deref() == Some(OWN_WAL),
             is_needed_for_majority: page.is_ok_and(|page| page.is_needed_for_majority(settings)),
             is_last_of_site: page.is_ok_and(Page::is_last_of_site),
             site_end: Some(self.site_end(snapshot)).filter(|_| self.server.has_data()),

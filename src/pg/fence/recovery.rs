@@ -1,0 +1,64 @@
+//! Keeps a standby from leaving recovery without a promotion. Without `standby.signal`, it would
+//! write WAL of its own on the timeline of the primary, which no rewind can undo. As a standby
+//! again, it would confirm commits that it cannot replay.
+//!
+//! A copy of a stopped primary has the same state in `pg_control` as such a server. So the file
+//! `pgraft.standby` marks a data directory from its time as a standby until its promotion.
+
+use pgrx::pg_sys::{self, DBState};
+
+use super::label::control_state;
+use super::marker::{Marker, has_left, is_member_by_directory};
+use crate::pg::{guc, report};
+use crate::storage::{StorageError, remove_file, replace_file};
+
+const SIGNAL: &str = "standby.signal";
+const MARK: &str = "pgraft.standby";
+
+/// Runs before each recovery. Ends the postmaster if this standby has written WAL.
+pub(in crate::pg) fn keep_standby() {
+    // SAFETY: set when the process starts. It is false in single-user mode.
+    if !unsafe { pg_sys::IsPostmasterEnvironment } || has_left() {
+        return;
+    }
+    if has("backup_label") || has("recovery.signal") {
+        // The mark is that of another data directory.
+        forget_standby();
+    } else if is_member_by_directory() {
+        match control_state() {
+            Some(DBState::DB_SHUTDOWNED_IN_RECOVERY) if !has(SIGNAL) => {
+                create(SIGNAL).unwrap_or_else(|error| pgrx::error!("pgraft: {error}"));
+                let detail = "Only the cluster promotes its standbys.";
+                report::warn("pgraft: created file \"standby.signal\" again", detail);
+            }
+            None | Some(DBState::DB_SHUTDOWNED_IN_RECOVERY | DBState::DB_IN_ARCHIVE_RECOVERY) => {}
+            Some(_) if has(SIGNAL) && has(MARK) => report::fail_with_own_wal(),
+            Some(_) => {}
+        }
+    }
+}
+
+/// The server of this member is in standby mode.
+pub(in crate::pg) fn mark_standby() {
+    if !has(MARK)
+        && let Err(error) = create(MARK)
+    {
+        log::debug!("{error}");
+    }
+}
+
+/// The server has been promoted.
+pub(in crate::pg) fn forget_standby() {
+    if let Err(error) = remove_file(&guc::data_directory().join(MARK)) {
+        pgrx::log!("pgraft: {error}");
+    }
+}
+
+fn has(name: &str) -> bool {
+    guc::data_directory().join(name).exists()
+}
+
+fn create(name: &str) -> Result<(), StorageError> {
+    let mode = Marker::of_server().file_mode();
+    replace_file(&guc::data_directory().join(name), "", mode)
+}
