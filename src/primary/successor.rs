@@ -269,7 +269,11 @@ impl LostPrimary<'_> {
     pub(super) fn reported_lsn(&self, answers: &BTreeMap<NodeId, WalStatus>) -> u64 {
         match self.now.cluster.synchronous {
             true => self.remembered(|known| known.primary_unawaited_lsn),
-            false => answers.values().map(|status| status.primary_lsn).fold(self.lsn, u64::max),
+            // A node whose server hangs votes, but does not answer.
+            false => {
+                let known = self.lsn.max(self.remembered(|known| known.primary_lsn));
+                answers.values().map(|status| status.primary_lsn).fold(known, u64::max)
+            }
         }
     }
 

@@ -81,6 +81,14 @@ fn it_is_also_awaited_between_its_stand_in_and_its_worker() {
 }
 
 #[test]
+fn the_limit_of_the_loss_counts_what_a_node_remembers_whose_server_does_not_answer() {
+    for (primary_lsn, is_promoted) in [(1100, true), (1101, false)] {
+        let positions = WalPositions { primary_lsn, ..WalPositions::default() };
+        assert_eq!(choice(&mut remembering(3, positions, false)).is_ok(), is_promoted);
+    }
+}
+
+#[test]
 fn in_synchronous_mode_the_limit_applies_to_commits_that_have_not_waited() {
     for (primary_unawaited_lsn, is_promoted) in [(0, true), (1100, true), (1101, false)] {
         let positions =
