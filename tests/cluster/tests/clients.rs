@@ -106,7 +106,8 @@ fn libpq_finds_the_primary_among_all_servers() {
 /// The session started while the server was not the primary.
 #[test]
 fn errors_in_read_only_sessions_tell_clients_to_reconnect() {
-    let options = Options { failover: true, ..Options::default() };
+    let postgresql = "recovery_end_command = 'sleep 60'".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
     with(Cluster::form("clients-again", options), |cluster| {
         let primary = cluster.settled_primary(SOON)?;
         cluster.node(primary).session()?.run("CREATE TABLE t (a int)")?;
@@ -116,9 +117,6 @@ fn errors_in_read_only_sessions_tell_clients_to_reconnect() {
         // The third server would be as good as the first one.
         let never = format!("SELECT pgraft_alter_node({}, 0)", 6 - primary - next);
         cluster.node(primary).session()?.run(&never)?;
-        let processes = cluster.node(next).processes();
-        let startup = processes.into_iter().find(|process| process.title().contains("startup"));
-        startup.expect("a startup process").signal(rustix::process::Signal::STOP);
         let mut asking = cluster.node(primary).session()?;
         asking.run("SET pgraft.command_timeout = '30s'")?;
         let sql = format!("SELECT pgraft_transfer_leadership({next})");
