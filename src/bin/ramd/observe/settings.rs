@@ -85,7 +85,9 @@ pub struct Seen {
 impl Seen {
     /// A sentence for each change since the last call.
     pub fn changes(&mut self, daemon: &Daemon, page: &Page) -> Vec<String> {
-        let name = |id: u32| page.member(id).map_or(format!("node {id}"), |m| m.name.clone());
+        // A node that has just been added has no name yet.
+        let named = |id: u32| page.member(id).filter(|member| !member.name.is_empty());
+        let name = |id: u32| named(id).map_or(format!("node {id}"), |it| it.name.clone());
         let (mut sentences, mut rejection) = (Vec::new(), None);
         let mut say = |old: &SettingValues, new: &SettingValues, of: &str| {
             sentences.extend(compare(old, new).map(|(setting, values)| match values {
