@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bugs::{self, Bug};
 use crate::cluster::ranking::{self, Contender, Occasion};
-use crate::cluster::{ClusterState, Demand, PgRole, Primary, Rule, ServerReport, Version};
+use crate::cluster::{
+    ClusterState, Demand, Impairment, PgRole, Primary, Rule, ServerReport, Version,
+};
 use crate::raft::{NodeId, Term};
 
 /// The knowledge of one node at one moment. Times are CLOCK_BOOTTIME nanoseconds.
@@ -218,9 +220,16 @@ impl Observed<'_> {
 
     /// The successor, if the cluster can do without this node's server.
     pub fn substitute(&self) -> Option<NodeId> {
+        // A former primary cannot be repaired from a server whose disk has failed.
+        let awaits_repair = |node: NodeId| {
+            let report = self.report_of(node);
+            self.own_report().impairment == Some(Impairment::DiskFailed)
+                && self.is_alive(node)
+                && (report.pg_role, report.impairment) == (Some(PgRole::Primary), None)
+        };
         let is_needed = self.own_report().pg_role == Some(PgRole::Primary)
             && self.cluster.synchronous
-            && !self.have_all_commits(|node| self.stands_by(node));
+            && !self.have_all_commits(|node| self.stands_by(node) || awaits_repair(node));
         self.successor().filter(|_| !is_needed)
     }
 

@@ -45,6 +45,16 @@ fn a_primary_resigns_only_if_it_is_stalled_and_can_be_replaced() {
 }
 
 #[test]
+fn a_primary_whose_disk_has_failed_does_not_wait_for_the_repair_of_a_former_one() {
+    let mut cluster = Cluster::with_primary(1);
+    cluster.state.synchronous = true;
+    cluster.set_role(3, Some(PgRole::Primary));
+    assert_eq!(cluster.observed().substitute(), None);
+    report(&mut cluster, 1).impairment = Some(Impairment::DiskFailed);
+    assert_eq!(cluster.observed().substitute(), Some(id(2)));
+}
+
+#[test]
 fn an_impaired_standby_is_passed_over_within_failover_max_lag() {
     for (lsn, chosen) in [(100, 1), (1100, 1), (1101, 3)] {
         let mut cluster = Cluster::with_primary(2);

@@ -175,6 +175,24 @@ fn a_server_that_has_lost_its_tables_gets_them_back() {
 }
 
 #[test]
+fn a_primary_without_tables_is_replaced_once_the_former_one_has_returned() {
+    let settings = "synchronous_mode = quorum\nstall_timeout_ms = 2000";
+    with(formed("no-source", settings, false), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[0]);
+        let new = cluster.primary_after_within(1, SOON)?;
+        let (broken, last) = (cluster.node(new), cluster.node(5 - new));
+        await_streams(last, broken)?;
+        broken.session()?.run("INSERT INTO t VALUES (1)")?;
+        std::fs::remove_dir_all(broken.data().join("base")).expect("a directory");
+        broken.await_output(&["status"], &format!("NO WRITES: the disk of node{new} has"))?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        last.await_healthy_cluster()?;
+        await_value(broken, "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
 fn a_short_network_failure_does_not_move_the_primary() {
     with(formed("blip", "", true), |cluster| {
         for _ in 0..repetitions(3, 30) {

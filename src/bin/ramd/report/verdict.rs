@@ -1,5 +1,6 @@
 //! The answer to the first question in an incident: can clients write, and if not, what helps?
 
+use pgraft::cluster::Impairment;
 use pgraft::cluster::ranking::Occasion;
 use pgraft::primary::goal::{NO_ROLES, STUCK};
 use pgraft::server::reconciler::not_vouched;
@@ -31,6 +32,12 @@ impl Verdict {
                 let command = standby
                     .filter(|_| why == STUCK)
                     .map_or("pgraftctl node --help".to_owned(), findings::command);
+                return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
+            }
+            let is_of_disk = |it: &String| it.ends_with(Impairment::DiskFailed.name());
+            if member.state == State::Rejecting && pgraft.server_problems.iter().any(is_of_disk) {
+                let text = format!("NO WRITES: the disk of {} has failed", member.name);
+                let command = findings::command(member);
                 return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
             }
             if cluster.lacks_named_standbys && cluster.standbys_needed.unwrap_or(0) == 0 {
