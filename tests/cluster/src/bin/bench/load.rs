@@ -151,12 +151,16 @@ fn longest_pause(
     event: impl FnOnce(&mut Cluster) -> Result<()>,
 ) -> Result<f64> {
     let (ends, began) = (&AtomicBool::new(false), Instant::now());
+    let ports = &Vec::from_iter(cluster.nodes().iter().map(|node| node.place.pg_port));
     let probe = |id: u32, mut session: Session| {
         let mut commits = vec![0.0];
         while !ends.load(Relaxed) && began.elapsed() < AT_MOST {
             if session.run("INSERT INTO probe DEFAULT VALUES").is_ok() {
                 commits.push(began.elapsed().as_secs_f64());
                 ends.fetch_or(id != old, Relaxed);
+            } else if id != old && session.client().is_closed() {
+                // A commit that outlasts the lease ends its session.
+                session = Session::connect(ports[id as usize - 1]).unwrap_or(session);
             }
             sleep(Duration::from_millis(5));
         }
