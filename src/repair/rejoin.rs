@@ -139,7 +139,7 @@ impl Repair<'_> {
             || !self.progress.unproven_methods.is_empty();
         let is_beyond_rewind = request.is_beyond_rewind && stage == Stage::None;
         if is_beyond_rewind {
-            // During the copy, its errors would keep clients from trying the next host.
+            // The server may refuse logins, after which clients do not try the next host.
             self.facts.run(Step::Stop(Shutdown::Immediate))?;
         }
         let is_unusable = is_damaged || is_beyond_rewind || (request.cannot_start && was_repaired);

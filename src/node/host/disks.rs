@@ -66,7 +66,7 @@ pub fn has_lost_directory(data: &Path) -> bool {
         let has = fs::read_dir(directory).map(|mut all| all.any(|it| it.map_or(true, is_wanted)));
         has.map_or_else(|error| is_gone(&error), |has| !has)
     };
-    // The replay creates missing directories again, but not this file.
+    // The replay creates the directory of a lost database again, but not its `PG_VERSION`.
     let is_database = |entry: fs::DirEntry| {
         !fs::metadata(entry.path().join("PG_VERSION")).is_err_and(|it| is_gone(&it))
     };

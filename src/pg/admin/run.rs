@@ -130,7 +130,8 @@ fn set(name: &str, value: &str) -> Result<(), String> {
 /// Runs ALTER SYSTEM by PostgreSQL's own function, with its lock and its checks.
 fn alter_system(action: &str) -> Result<(), String> {
     let sql = c_string(&format!("ALTER SYSTEM {action}"))?;
-    // Users also forbid ALTER SYSTEM by the mode of its file. It reports any error itself.
+    // Some users forbid ALTER SYSTEM by making the file read-only. If the mode cannot be changed,
+    // ALTER SYSTEM reports the error.
     if let Ok(mode) = fs::metadata(auto_conf::FILE).map(|file| file.mode())
         && mode & 0o200 == 0
     {

@@ -1,6 +1,6 @@
 //! Keeps a standby from leaving recovery without a promotion. Without `standby.signal`, it would
-//! write WAL of its own on the timeline of the primary, which no rewind can undo. As a standby
-//! again, it would confirm commits that it cannot replay.
+//! write WAL of its own on the timeline of the primary, which no rewind can undo. If it then
+//! started as a standby, it would confirm commits that it cannot replay.
 //!
 //! A copy of a stopped primary has the same state in `pg_control` as such a server. So the file
 //! `pgraft.standby` marks a data directory from its time as a standby until its promotion.
@@ -38,7 +38,7 @@ pub(in crate::pg) fn keep_standby() {
     }
 }
 
-/// The server of this member is in standby mode.
+/// Creates `pgraft.standby`. The server must be a member in standby mode.
 pub(in crate::pg) fn mark_standby() {
     if !has(MARK)
         && let Err(error) = create(MARK)
@@ -47,7 +47,7 @@ pub(in crate::pg) fn mark_standby() {
     }
 }
 
-/// The server has been promoted.
+/// Removes `pgraft.standby`, after a promotion or a restore.
 pub(in crate::pg) fn forget_standby() {
     if let Err(error) = remove_file(&guc::data_directory().join(MARK)) {
         pgrx::log!("pgraft: {error}");

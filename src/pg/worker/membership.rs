@@ -59,7 +59,7 @@ impl Worker {
     }
 
     /// Keeps a primary that another server may replace from starting without pgraft. Builds before
-    /// 1.1 do not remove the file. A standby gets its own mark.
+    /// 1.1 do not remove the file. On a standby, creates the file `pgraft.standby` instead.
     pub(super) fn label_server(&self) {
         let Some(core) = self.shared.page().consensus() else { return };
         let role = facts::role();
