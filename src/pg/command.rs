@@ -11,7 +11,7 @@ use crate::cluster::{Answer, Done, Failure, FailureKind, NodeRequest, Request};
 use crate::shmem::{Call, Poll, SLOTS, Shared, SubmitError};
 use crate::{sys, wire};
 
-use super::{fence, guc, latch, report, shared};
+use super::{fence, guc, latch, report, shared, snapshots};
 
 /// The backend waits this much longer than the worker, because the worker's answer at the end of
 /// the timeout explains the problem better.
@@ -33,6 +33,7 @@ pub(super) fn carry_out(request: impl Into<Request>) -> Done {
     if !matches!(request, Request::Node(NodeRequest::Read(_) | NodeRequest::Change(_))) {
         // This session may be the one that waits for a switchover.
         fence::exempt_session();
+        snapshots::release_for_call();
     }
     ask(shared, &request).unwrap_or_else(|failure| report::raise(of_store(&request, failure)))
 }

@@ -39,6 +39,7 @@ mod segment_end;
 mod sender;
 mod shared;
 mod slots;
+mod snapshots;
 mod startup;
 mod synchronous;
 mod timelines;

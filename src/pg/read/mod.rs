@@ -8,13 +8,11 @@
 //! - `setting` — the values of the setting
 //! - `input` — notices the messages of the client
 //! - `wait` — the wait
-//! - `snapshots` — releases those of earlier statements before it
 //! - `failure` — the errors
 
 mod failure;
 mod input;
 mod setting;
-mod snapshots;
 mod wait;
 
 pub(super) use setting::define;
@@ -24,6 +22,7 @@ use std::ffi::CStr;
 
 use pgrx::pg_sys;
 
+use super::snapshots;
 use failure::Failure;
 
 thread_local! {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use pgrx::pg_sys;
 
-use super::{Failure, setting, snapshots};
-use crate::pg::{facts, shared, wait_events};
+use super::{Failure, setting};
+use crate::pg::{facts, shared, snapshots, wait_events};
 use crate::shmem::{Counter, StatusPage, Verdict};
 use crate::sys::now_boottime_ns;
 

@@ -70,6 +70,25 @@ fn the_standbys_replay_before_a_switchover_holds_any_commit() {
 }
 
 #[test]
+fn a_session_that_waits_for_a_switchover_does_not_conflict_with_the_replay() {
+    with(formed("own-conflict", "drain_timeout_ms = 4000", false), |cluster| {
+        let (mut writer, mut caller) = (cluster.node(1).session()?, cluster.node(2).session()?);
+        // The switchover waits for this transaction, which has no snapshot.
+        let mut open = cluster.node(1).application()?;
+        open.run("BEGIN; SELECT 1")?;
+        writer.run("SELECT pgraft_resume()")?;
+        let call = std::thread::spawn(move || caller.run("SELECT pgraft_transfer_leadership(2)"));
+        let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgraftCommand'";
+        await_value(cluster.node(2), waits, "1")?;
+        for sql in ["INSERT INTO t VALUES (1)", "DELETE FROM t", "VACUUM (TRUNCATE off) t"] {
+            writer.run(sql)?;
+        }
+        open.run("COMMIT")?;
+        Ok(call.join().expect("a thread")?)
+    });
+}
+
+#[test]
 fn a_standby_that_is_ready_fetches_the_wal_of_one_that_is_far_behind_with_its_replay() {
     with(formed("ready-first", "", false), |cluster| {
         let _report = hold_back(cluster, &[2], 0.8)?;

@@ -1,5 +1,4 @@
-//! Keeps the snapshots of earlier statements in a transaction from holding up the replay for which
-//! the next one waits.
+//! Keeps the snapshots of a session from holding up the replay for which it waits.
 
 use std::cell::Cell;
 
@@ -23,6 +22,50 @@ unsafe extern "C-unwind" {
 pub(super) fn release(is_urgent: bool) {
     drop_unnamed_portal(is_urgent);
     release_replay();
+}
+
+/// On a standby, gives up the snapshot of a statement that only calls a function of pgraft. The
+/// function may wait for a switchover, which would cancel its caller for a conflict with recovery.
+pub(super) fn release_for_call() {
+    // SAFETY: neither this statement nor another one reads a table with a snapshot that exists now.
+    // PostgreSQL sets `xmin` again when it takes the next one.
+    unsafe {
+        if pg_sys::RecoveryInProgress()
+            && !pg_sys::IsTransactionBlock()
+            && pg_sys::XactIsoLevel < pg_sys::XACT_REPEATABLE_READ as i32
+            && pg_sys::ThereAreNoReadyPortals()
+            && only_function().is_some_and(|function| is_of_pgraft(function))
+        {
+            pg_sys::InvalidateCatalogSnapshot();
+            (&raw mut (*pg_sys::MyProc).xmin).write_volatile(pg_sys::TransactionId::INVALID);
+            release_replay();
+        }
+    }
+}
+
+/// The function of the present statement, if that is `SELECT function(...)` and nothing else.
+unsafe fn only_function() -> Option<pg_sys::Oid> {
+    // SAFETY: the plan of the active portal lasts until the end of the statement.
+    unsafe {
+        let statement = pg_sys::ActivePortal.as_ref()?.queryDesc.as_ref()?.plannedstmt.as_ref()?;
+        let plan = statement.planTree.as_ref().filter(|_| statement.relationOids.is_null())?;
+        let columns = plan.targetlist.as_ref().filter(|list| list.length == 1)?;
+        let value = (*(*columns.elements).ptr_value.cast::<pg_sys::TargetEntry>()).expr;
+        let is_call = plan.type_ == pg_sys::NodeTag::T_Result
+            && plan.lefttree.is_null()
+            && (*value).type_ == pg_sys::NodeTag::T_FuncExpr;
+        is_call.then(|| (*value.cast::<pg_sys::FuncExpr>()).funcid)
+    }
+}
+
+/// Any other function may read tables after its call of pgraft.
+unsafe fn is_of_pgraft(function: pg_sys::Oid) -> bool {
+    // SAFETY: lookups in a transaction.
+    unsafe {
+        let extension = pg_sys::getExtensionOfObject(pg_sys::ProcedureRelationId, function);
+        extension != pg_sys::Oid::INVALID
+            && extension == pg_sys::get_extension_oid(c"pgraft".as_ptr(), true)
+    }
 }
 
 /// With the extended protocol, the last query keeps its snapshot until the next one replaces its
