@@ -26,6 +26,14 @@ pub(super) const BEHIND_ITS_BACK: [(&str, bool); 7] = [
     ("pg_ctl -D . logrotate", false),
 ];
 
+/// Commands after which a standby may need a copy.
+pub(super) const DAMAGES: [&str; 4] = [
+    "rm standby.signal; pg_ctl -D \"$PWD\" -t 10 -l ../postgres.log restart",
+    "rm standby.signal; pg_ctl -D . -t 10 stop -m immediate",
+    "pg_ctl -D . stop; rm standby.signal; postgres --single -D . </dev/null; touch standby.signal",
+    "find pg_tblspc -type l -exec sh -c 'rm -r {}/PG_*' ';'",
+];
+
 /// The faults of `make chaos`. A power cut, a restore and a new copy have their own steps.
 pub(super) const FAULTS: [(Fault, &str); 32] = [
     (Fault::KillPostmaster, "kill -KILL $POSTMASTER"),
@@ -81,12 +89,13 @@ impl Soak<'_> {
             Action::Disaster => self.disaster(id)?,
             Action::TrustDoctor => self.trust_doctor()?,
             Action::Shell(command, may_lose) => {
-                self.say(id, command);
                 self.allow_loss(may_lose);
-                // A server that pg_ctl starts needs the network of its machine.
-                let node = self.node(id);
-                let output = node.in_namespace(|| shell(node, &format!("{command} || true")))?;
-                self.note(output.unwrap_or_default().lines().last().unwrap_or_default());
+                self.type_in_shell(id, command)?;
+            }
+            Action::Damage(command) => {
+                self.round.replaces_data = true;
+                let id = self.resolve(Who::Standby(random.index(12)));
+                (id != self.primary()).then(|| self.type_in_shell(id, command)).transpose()?;
             }
             Action::Fault(fault, command) => {
                 self.say(id, command);
@@ -122,6 +131,15 @@ impl Soak<'_> {
             }
         }
         self.round.is_calm = false;
+        Ok(())
+    }
+
+    fn type_in_shell(&self, id: u32, command: &str) -> Result<()> {
+        self.say(id, command);
+        // A server that pg_ctl starts needs the network of its machine.
+        let node = self.node(id);
+        let output = node.in_namespace(|| shell(node, &format!("({command}) || true")))?;
+        self.note(output.unwrap_or_default().lines().last().unwrap_or_default());
         Ok(())
     }
 

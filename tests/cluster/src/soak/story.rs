@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::commands::{COMMANDS, Command};
 use super::habits::{self, Habit};
 use super::layout::{Layout, Wishes};
-use super::steps::{BEHIND_ITS_BACK, FAULTS};
+use super::steps::{BEHIND_ITS_BACK, DAMAGES, FAULTS};
 use crate::chaos::Fault;
 use crate::random::Random;
 
@@ -59,6 +59,8 @@ pub enum Action {
     InterruptRepair,
     /// A standby gets an earlier snapshot of its data directory.
     RestoreSnapshot,
+    /// A shell command damages the data directory of a standby.
+    Damage(&'static str),
     /// The witness is killed, or the link between the sites is cut.
     LoseLink,
     /// The WAL archive refuses all files.
@@ -183,6 +185,7 @@ fn actions(random: &mut Random, layout: &Layout) -> Vec<Action> {
         2 => return vec![Action::Disaster],
         3 | 4 if layout.sites.len() > 1 && !layout.shares_archive => Some(Action::Drill),
         5 => Some(Action::RestoreSnapshot),
+        6 => Some(Action::Damage(random.pick(&DAMAGES))),
         _ => None,
     };
     let count = random.between(1, 4) - u64::from(first.is_some());
