@@ -246,5 +246,22 @@ pub fn sync(daemon: &Daemon, server: &Server, data: &Path) -> Result<()> {
 /// Whether `pg_basebackup` warns, in any language, that it has skipped a database or a table.
 fn names_table(warnings: &str) -> bool {
     let has_oid = |rest: &str| rest.starts_with(|c: char| c.is_ascii_digit());
-    warnings.split("./base/").skip(1).any(has_oid)
+    let mut in_tablespaces = warnings.split("/PG_").skip(1).filter_map(|it| it.split_once('/'));
+    warnings.split("./base/").skip(1).any(has_oid) || in_tablespaces.any(|(_, rest)| has_oid(rest))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_skipped_databases_and_tables_spoil_a_copy() {
+        for (path, spoils) in [
+            ("./base/5/16400", true),
+            ("/disk/PG_18_202506291/5", true),
+            ("/disk/PG_18_202506291/pgsql_tmp", false),
+            ("./server.key", false),
+        ] {
+            let warning = format!("WARNING:  skipping special file \"{path}\"");
+            assert_eq!(super::names_table(&warning), spoils, "{path}");
+        }
+    }
 }

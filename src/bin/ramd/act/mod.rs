@@ -21,7 +21,7 @@ pub mod new_directory;
 mod own_files;
 mod progress;
 pub mod reconciler;
-mod rejoin;
+pub mod rejoin;
 mod replaced;
 mod saved_wal;
 pub mod settings;

@@ -10,13 +10,13 @@ use pgraft::repair::{
 
 use super::copy::{Copier, sync};
 use super::own_files::{copy_own, release, resolve_links, save_own};
-use super::replaced::Replaced;
+use super::replaced::{Replaced, check_not_needed};
 use super::saved_wal::{self, Saved};
 use super::swap::{
     copy_dir, finish_replacement, own_files_dir, remove_failed_copy, remove_old_copies,
     remove_own_files, replace_data_directory,
 };
-use super::tablespaces::remove_incomplete;
+use super::tablespaces::{Layout, remove_incomplete};
 use super::{control, slots, standby, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result};
@@ -24,7 +24,9 @@ use crate::base::files::{is_mount_point, remove_tree};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
 use crate::observe::checkpoint::missing_record;
+use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
+use crate::observe::snapshot::Snapshot;
 use crate::observe::sql::{Target, query};
 use crate::observe::{control_data, primary, recovery, site};
 
@@ -121,10 +123,7 @@ impl<'a> Rejoin<'a> {
                 let control = control_data::read(server);
                 return facts.records.add(control.map(|own| missing_record(daemon, server, &own)));
             }
-            Question::CanRename => {
-                let refusal = is_mount_point(data).then(|| Error::MountPoint(data.to_owned()));
-                return facts.outcomes.add(refusal.map_or(Ok(()), Err));
-            }
+            Question::CanRename => return facts.outcomes.add(check_rename(data)),
             Question::IsStillPrimary => return facts.outcomes.add(self.check_still_primary()),
             Question::HasData => Ok(server.has_data()),
             Question::LacksControl => control_data::is_damaged(data),
@@ -299,6 +298,20 @@ impl<'a> Rejoin<'a> {
         }
         result.map(drop)
     }
+}
+
+fn check_rename(data: &Path) -> Result<()> {
+    if is_mount_point(data) { Err(Error::MountPoint(data.to_owned())) } else { Ok(()) }
+}
+
+/// Fails if a copy would be refused before it begins.
+pub fn check_copy(daemon: &Daemon, snapshot: &Snapshot) -> Result<()> {
+    check_rename(&daemon.settings.data)?;
+    let primary = PrimarySearch::default().find(daemon, Some(snapshot))?;
+    if !daemon.state.get().site.follows {
+        check_not_needed(daemon, &primary)?;
+    }
+    Layout::plan(daemon, &primary, copy_dir(&daemon.settings)).map(drop)
 }
 
 /// Replaces the data directory by the complete copy.

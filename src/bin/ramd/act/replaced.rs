@@ -37,10 +37,7 @@ impl Replaced {
         if server.postmaster().is_none() || daemon.state.get().site.follows {
             return Ok(None);
         }
-        let (needed, streaming) = synchronous_standbys(daemon, primary)?;
-        if streaming.contains(&own) && streaming.len() <= needed && daemon.is_strict() {
-            return Err(Error::NeededByCommits);
-        }
+        check_not_needed(daemon, primary)?;
         let file = daemon.settings.data.join(REPLACED_FILE);
         fs::write(&file, "").map_err(Error::file("write", &file))?;
         let replaced = Replaced(file);
@@ -64,6 +61,14 @@ impl Drop for Replaced {
             log::warn!("{}", Error::file("remove", &self.0)(error));
         }
     }
+}
+
+/// Fails if commits would wait without this standby.
+pub fn check_not_needed(daemon: &Daemon, primary: &Primary) -> Result<()> {
+    let (needed, streaming) = synchronous_standbys(daemon, primary)?;
+    let is_needed =
+        streaming.contains(&standby_name(daemon.pgraft.node_id)) && streaming.len() <= needed;
+    if is_needed && daemon.is_strict() { Err(Error::NeededByCommits) } else { Ok(()) }
 }
 
 /// Removes the file of an attempt that was interrupted.

@@ -39,6 +39,15 @@ impl Layout {
     /// Chooses the directories for a copy of `source`. The state file lists them until the copy is
     /// complete, so that they are used again or removed after an interruption.
     pub fn choose(daemon: &Daemon, source: &Primary, copy: PathBuf) -> Result<Layout> {
+        let layout = Layout::plan(daemon, source, copy)?;
+        daemon.state.update(|state| {
+            state.copied_tablespaces.extend(layout.directories().skip(1).cloned())
+        })?;
+        Ok(layout)
+    }
+
+    /// The same without any change.
+    pub fn plan(daemon: &Daemon, source: &Primary, copy: PathBuf) -> Result<Layout> {
         let data = &daemon.settings.data;
         let earlier = daemon
             .state
@@ -65,11 +74,7 @@ impl Layout {
             });
         }
         let wal = wal_location(data).map(|wal| chosen_by_user(&wal).join(&folder));
-        let layout = Layout { data: copy, tablespaces, wal };
-        daemon.state.update(|state| {
-            state.copied_tablespaces.extend(layout.directories().skip(1).cloned())
-        })?;
-        Ok(layout)
+        Ok(Layout { data: copy, tablespaces, wal })
     }
 
     /// Further directories beside these, for a copy of `source` that is needed only for a time.

@@ -15,7 +15,7 @@ use pgraft::sys::now_boottime_ns;
 use super::operations::{Outcome, Running};
 use super::{Api, doctor, envelope, forecast, recovery, settings};
 use crate::act::control::check_restart;
-use crate::act::site;
+use crate::act::{rejoin, site};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::SqlError;
 use crate::base::threads;
@@ -86,6 +86,7 @@ pub fn answer(
                     .map_err(|error| api_error(&error))?;
             }
             (None, Executor::LocalServer(_) | Executor::LeaderServer(_)) => check_extension(api)?,
+            (None, Executor::Reconciler(Command::Reinit)) => check_copy(api)?,
             (None, _) => {}
         }
         let is_restart = plan.executor == Executor::Reconciler(Command::Restart);
@@ -128,6 +129,13 @@ pub fn check_extension(api: &Api) -> Result<(), ApiError> {
         }
         _ => Ok(()),
     }
+}
+
+/// Fails if a copy would be refused. Servers that hang do not delay the answer.
+fn check_copy(api: &Api) -> Result<(), ApiError> {
+    let (daemon, snapshot) = (api.daemon.clone(), api.monitor.latest());
+    let answer = threads::ask("ramd query", move || rejoin::check_copy(&daemon, &snapshot))?;
+    Ok(answer.recv_timeout(2 * CHECK_TIMEOUT).unwrap_or(Ok(()))?)
 }
 
 /// Waits until the local server accepts connections and has found the leader, if it is starting:
@@ -324,8 +332,9 @@ pub fn api_error(error: &SqlError) -> ApiError {
                 // statement_completion_unknown, which pgraft itself reports.
                 "40003" => (504, OUTCOME_UNKNOWN),
                 // The statement was cancelled, or its backend ended: query_canceled,
-                // admin_shutdown, crash_shutdown, transaction_timeout, database_dropped.
-                "57014" | "57P01" | "57P02" | "25P04" | "57P04" => {
+                // admin_shutdown, crash_shutdown, transaction_timeout, database_dropped, or a
+                // conflict with recovery.
+                "57014" | "57P01" | "57P02" | "25P04" | "57P04" | "40001" => {
                     let hint = if hint.is_empty() { UNKNOWN_HINT } else { hint };
                     return ApiError::new(504, OUTCOME_UNKNOWN, message.clone()).hint(hint);
                 }
@@ -444,7 +453,7 @@ mod tests {
             hint: String::new(),
         };
         let lost = SqlError::ConnectionLost("connection closed".to_owned());
-        let unknown = ["40003", "57014", "57P01", "57P02", "57P04", "25P04"].map(server);
+        let unknown = ["40001", "40003", "57014", "57P01", "57P02", "57P04", "25P04"].map(server);
         for error in unknown.into_iter().chain([lost, SqlError::Timeout]) {
             let converted = api_error(&error);
             assert_eq!((converted.status, converted.reason), (504, OUTCOME_UNKNOWN), "{error:?}");

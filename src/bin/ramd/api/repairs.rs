@@ -50,7 +50,7 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
         copy,
         tablespace,
         inner_tablespace(data),
-        linked_table(data),
+        linked_data(data),
         special_file(data),
         library,
     ]
@@ -70,15 +70,25 @@ fn inner_tablespace(data: &Path) -> Option<Finding> {
     ))
 }
 
-/// `pg_basebackup` skips all links except those of tablespaces.
-fn linked_table(data: &Path) -> Option<Finding> {
+/// `pg_basebackup` skips most links, and `pg_rewind` refuses them.
+fn linked_data(data: &Path) -> Option<Finding> {
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
-    let databases = entries(&data.join("base")).filter(|it| it.file_name() != "pgsql_tmp");
-    let mut all = databases.flat_map(|it| entries(&it.path()).chain([it]));
+    let tablespaces = entries(&data.join("pg_tblspc")).flat_map(|it| entries(&it.path()));
+    let tablespaces = tablespaces.filter(|it| it.file_name().to_string_lossy().starts_with("PG_"));
+    let databases = tablespaces.map(|it| it.path()).chain([data.join("base")]);
+    let databases =
+        databases.flat_map(|it| entries(&it)).filter(|it| it.file_name() != "pgsql_tmp");
+    let is_of_server = |entry: &fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        (["base", "global"].contains(&&*name) || (name.starts_with("pg_") && entry.path().is_dir()))
+            && !["pg_wal", "pg_stat_tmp", "pg_log"].contains(&&*name)
+    };
+    let tables = databases.flat_map(|it| entries(&it.path()).chain([it]));
+    let mut all = entries(data).filter(is_of_server).chain(tables);
     let path = all.find(|it| it.file_type().is_ok_and(|kind| kind.is_symlink()))?.path();
     Some(Finding::new(
-        format!("pg_basebackup cannot copy this server: {path:?} is a link"),
-        "Move it back, and use a tablespace instead.",
+        format!("a copy or a rewind may fail, because {path:?} is a link"),
+        "Move it back. Only pg_wal, tablespaces and temporary files may be on other disks.",
     ))
 }
 
@@ -151,6 +161,23 @@ mod tests {
         assert_eq!(inner_tablespace(data.path()), None);
         link("2", data.path().join("inner")).unwrap();
         assert!(inner_tablespace(data.path()).unwrap().problem.ends_with("/inner\""));
+    }
+
+    #[test]
+    fn links_are_found_where_postgresql_does_not_expect_them() {
+        for (name, is_found) in [
+            ("pg_replslot", true),
+            ("base/5", true),
+            ("pg_tblspc/9/PG_18_1/5/16400", true),
+            ("pg_wal", false),
+            ("base/pgsql_tmp", false),
+        ] {
+            let (data, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let link = data.path().join(name);
+            fs::create_dir_all(link.parent().unwrap()).unwrap();
+            std::os::unix::fs::symlink(disk.path(), link).unwrap();
+            assert_eq!(linked_data(data.path()).is_some(), is_found, "{name}");
+        }
     }
 
     #[test]
