@@ -18,6 +18,8 @@
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `wal_segment` — the files of WAL segments
 //! - `segment_end` — received WAL that ends with a segment, within a record
+//! - `snapshots` — releases those of a session that waits for the replay
+//! - `lost_files` — keeps the replay from hiding the loss of a disk
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in
 //! - `admin` — a process for commands that need a database connection
 
@@ -30,6 +32,7 @@ mod function_calls;
 mod functions;
 mod guc;
 mod latch;
+mod lost_files;
 mod memory;
 mod read;
 mod receiver;
@@ -72,6 +75,7 @@ pub fn init() {
         reload_errors::install();
         fence::install();
         function_calls::install();
+        lost_files::install();
         startup::install();
         worker::register();
     }

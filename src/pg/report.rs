@@ -1,11 +1,13 @@
 //! Reports failures to PostgreSQL. Only this file knows SQLSTATEs.
 
+use std::path::Path;
+
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use crate::cluster::{Done, Failure, FailureKind, Switch};
 use crate::lsn::Lsn;
-use crate::server::OWN_WAL;
+use crate::server::{LOST_FILES, OWN_WAL};
 
 /// The SQLSTATE of each kind of failure.
 fn sqlstate(kind: FailureKind) -> PgSqlErrorCode {
@@ -117,6 +119,14 @@ pub(super) fn fail_with_own_wal() {
     let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
     let report = ErrorReport::new(code, OWN_WAL, "pgraft").set_detail(detail).set_hint(hint);
     report.report(PgLogLevel::FATAL);
+}
+
+/// FATAL: the replay is about to write to a directory that has lost its contents.
+pub(super) fn fail_with_lost_files(directory: &Path) {
+    let message = format!("{LOST_FILES}: \"{}\" is empty", directory.display());
+    let hint = "Mount its disk, or replace the data by a new copy with \"pgraftctl reinit\".";
+    let report = ErrorReport::new(PgSqlErrorCode::ERRCODE_UNDEFINED_FILE, message, "pgraft");
+    report.set_hint(hint).report(PgLogLevel::FATAL);
 }
 
 /// WARNING with a detail.

@@ -60,9 +60,14 @@ fn check(data: &Path) -> bool {
 
 /// Whether `base` or a tablespace has lost its contents, for example by `umount`.
 pub fn has_lost_directory(data: &Path) -> bool {
+    lost_directories(data).next().is_some()
+}
+
+/// The paths of these directories.
+pub fn lost_directories(data: &Path) -> impl Iterator<Item = PathBuf> {
     use io::ErrorKind::{NotADirectory, NotFound};
     let is_gone = |error: &io::Error| matches!(error.kind(), NotFound | NotADirectory);
-    let lacks = |directory: &Path, is_wanted: &dyn Fn(fs::DirEntry) -> bool| {
+    let lacks = move |directory: &Path, is_wanted: &dyn Fn(fs::DirEntry) -> bool| {
         let has = fs::read_dir(directory).map(|mut all| all.any(|it| it.map_or(true, is_wanted)));
         has.map_or_else(|error| is_gone(&error), |has| !has)
     };
@@ -71,8 +76,8 @@ pub fn has_lost_directory(data: &Path) -> bool {
         !fs::metadata(entry.path().join("PG_VERSION")).is_err_and(|it| is_gone(&it))
     };
     let is_of_version = |entry: fs::DirEntry| entry.file_name().as_bytes().starts_with(b"PG_");
-    lacks(&data.join("base"), &is_database)
-        || tablespaces(data).any(|directory| lacks(&directory, &is_of_version))
+    let base = Some(data.join("base")).filter(|base| lacks(base, &is_database));
+    base.into_iter().chain(tablespaces(data).filter(move |it| lacks(it, &is_of_version)))
 }
 
 fn tablespaces(data: &Path) -> impl Iterator<Item = PathBuf> {

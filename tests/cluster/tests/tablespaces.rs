@@ -5,7 +5,7 @@ mod layouts;
 use std::time::Duration;
 
 use layouts::{lose_slot, with_tablespace};
-use pgraft_cluster::check::{SOON, await_did, equal};
+use pgraft_cluster::check::{SOON, await_did, await_value, equal};
 use pgraft_cluster::{Cluster, Node, Result, Stop, wait_for, with};
 
 /// The time limit of a rewind or a copy, with starts and pauses, on a busy machine.
@@ -59,5 +59,44 @@ fn a_server_with_tablespaces_is_rewound_and_cloned_when_its_slot_has_lost_its_wa
         }
         drop(ramd);
         Ok(())
+    });
+}
+
+#[test]
+fn the_replay_does_not_hide_that_a_standby_has_lost_a_tablespace() {
+    with(with_tablespace("lost-tablespace", ""), |cluster| {
+        write(cluster.node(1), 1000)?;
+        cluster.node(1).session()?.run("CREATE TABLE cold TABLESPACE outside AS TABLE t")?;
+        let _ramds = cluster.start_healthy("")?;
+        let standby = cluster.node(2);
+        await_value(standby, "SELECT count(*) FROM cold", "1000")?;
+        standby.change(&["restart", "node2", "--yes"])?;
+        standby.change(&["stop", "node2", "--yes"])?;
+        let script = "rm -r \"$0\"/pg_tblspc/*/PG_*";
+        standby.account.run("/bin/sh", &["-c", script, &standby.data().to_string_lossy()])?;
+        cluster.node(1).session()?.run("CREATE TABLE new (a int) TABLESPACE outside")?;
+        standby.pgraftctl(&["start", "node2"])?;
+        await_did(standby, "clone", "\"ok")?;
+        await_rows(cluster, 2, 1)?;
+        await_value(standby, "SELECT count(*) FROM cold", "1000")
+    });
+}
+
+#[test]
+fn status_says_why_a_standby_cannot_replay_the_creation_of_a_tablespace() {
+    with(with_tablespace("no-location", ""), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let (primary, standby) = (cluster.node(1), cluster.node(2));
+        cluster.node(3).change(&["stop", "node3", "--yes"])?;
+        standby.change(&["stop", "node2", "--yes"])?;
+        let location = primary.place.folder.join("more").to_string_lossy().into_owned();
+        primary.account.run("/bin/mkdir", &[&location])?;
+        primary.session()?.run(&format!("CREATE TABLESPACE more LOCATION '{location}'"))?;
+        primary.session()?.run("DROP TABLESPACE more")?;
+        primary.account.run("/bin/rmdir", &[&location])?;
+        standby.pgraftctl(&["start", "node2"])?;
+        primary.await_output(&["status"], "/more\" does not exist")?;
+        primary.account.run("/bin/mkdir", &[&location])?;
+        await_rows(cluster, 2, 1)
     });
 }

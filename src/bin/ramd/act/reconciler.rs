@@ -12,7 +12,7 @@ use pgraft::node::host::disks::has_lost_directory;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
 use pgraft::repair::{self, Goal, Method, Outcome, Primary, Shutdown, Stage};
-use pgraft::server::OWN_WAL;
+use pgraft::server::{LOST_FILES, OWN_WAL};
 use pgraft::sys::now_boottime_ns;
 
 use super::commands::Request;
@@ -23,6 +23,7 @@ use super::tablespaces::remove_incomplete;
 use super::{control, join, own_files, settings};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
+use crate::base::settings::Settings;
 use crate::base::threads;
 use crate::model::change::Command;
 use crate::observe::monitor::Monitor;
@@ -30,6 +31,7 @@ use crate::observe::page::Page;
 use crate::observe::primary::PrimarySearch;
 use crate::observe::recovery::Startup;
 use crate::observe::server::Server;
+use crate::observe::server_log;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
 use crate::observe::wal::history_of;
@@ -231,6 +233,7 @@ impl Reconciler {
         match decide(&situation, &orders) {
             Action::Watch(reason) => self.daemon.set_activity("watch", &reason),
             Action::Start(_) if self.has_missed_pause() => {}
+            Action::Start(_) if self.has_failed_for_lost_files() => {}
             Action::Start(reason) => self.start(&reason),
             Action::Restart(reason) => self.restart(&reason, |this| {
                 control::stop(&this.daemon, &this.server, Shutdown::Immediate)?;
@@ -258,6 +261,21 @@ impl Reconciler {
             && self.daemon.state.update(|state| state.paused = true).is_ok()
     }
 
+    /// Reports why the replay has ended the server, which may be long after a successful start.
+    /// Returns whether another start would be in vain.
+    fn has_failed_for_lost_files(&mut self) -> bool {
+        let Settings { data, server_log, .. } = &*self.daemon.settings;
+        let Some(error) = server_log::replay_error(data, server_log) else { return false };
+        let is_lost = error.contains(LOST_FILES) && has_lost_directory(data);
+        if self.daemon.activity().last_error.is_empty() {
+            self.daemon.set_last_error::<()>(&Err(Error::ReplayFailed(error)));
+        }
+        if is_lost {
+            self.unusable_data = Some(LOST_FILES.to_owned());
+        }
+        is_lost
+    }
+
     /// The cluster may have been resumed while this server was down.
     fn check_pause(&mut self) {
         if is_due(self.next_pause_check) {
@@ -276,6 +294,9 @@ impl Reconciler {
         if self.trends.is_working() {
             (self.unusable_data, self.last_method) = (None, None);
         }
+        // The disk may have been mounted meanwhile.
+        self.unusable_data
+            .take_if(|it| it == LOST_FILES && !has_lost_directory(self.server.data()));
         // The repair after a switchover is no repetition of the last one.
         let is_primary = self.trends.is_working() && snapshot.primary_id() == snapshot.node_id;
         if is_primary {
@@ -406,8 +427,7 @@ impl Reconciler {
         let (settings, page) = (&self.daemon.settings, snapshot.page.as_ref());
         let has_lost_files = self.server.has_data() && has_lost_directory(&settings.data);
         if has_lost_files {
-            // A recovery would create the directories again, and hide the loss.
-            self.unusable_data = Some("it has lost a directory with tables".to_owned());
+            self.unusable_data = Some(LOST_FILES.to_owned());
         }
         let request = repair::Request {
             is_beyond_rewind: has_lost_files || self.unusable_data.as_deref() == Some(OWN_WAL),
@@ -526,7 +546,6 @@ fn is_due(next: Option<Instant>) -> bool {
 mod tests {
     use super::*;
     use crate::base::history::History;
-    use crate::base::settings::Settings;
     use crate::base::state_file::StateFile;
     use crate::observe::snapshot::{ServerInfo, ServerStatus};
     use pgraft::config::Config;

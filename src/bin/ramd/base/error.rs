@@ -118,6 +118,8 @@ pub enum Error {
     HbaFile(String),
     #[error("the server did not start: {reason}; see {log:?}")]
     StartFailed { reason: String, log: PathBuf },
+    #[error("its replay has failed: {0}")]
+    ReplayFailed(String),
     /// The settings of the cluster could not be changed.
     #[error("{0}")]
     Settings(String),

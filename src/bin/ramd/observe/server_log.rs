@@ -1,9 +1,9 @@
-//! The messages that the server logged while it started.
+//! The messages that the server logged while it started, or when it ended.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// How much of the end of the log is read.
 const BYTES_MAX: u64 = 16 << 10;
@@ -46,6 +46,26 @@ pub fn fatal_line(text: &str) -> Option<&str> {
     text.lines().rfind(is_fatal)
 }
 
+/// The error with which the replay has ended the server after its last start, if it has.
+pub fn replay_error(data: &Path, log: &Path) -> Option<String> {
+    let started = fs::metadata(data.join("postmaster.opts")).ok()?.modified().ok()?;
+    // The list of files may be written before or after `postmaster.opts`.
+    let text = collected_since(data, started - Duration::from_secs(1)).or_else(|| {
+        let is_recent = fs::metadata(log).ok()?.modified().ok()? >= started;
+        is_recent.then(|| logged_since(log, 0))
+    })?;
+    error_of_startup_process(&text).map(str::to_owned)
+}
+
+/// Returns the error without the prefix of its line.
+fn error_of_startup_process(text: &str) -> Option<&str> {
+    let last_run = text.rsplit("starting PostgreSQL").next()?;
+    let (before, end) = last_run.rsplit_once("startup process (PID ")?;
+    end.lines().next().filter(|it| it.contains("exit code 1") || it.contains("signal 6"))?;
+    let line = fatal_line(before)?;
+    line.split_once("FATAL:").or(line.split_once("PANIC:")).map(|(_, error)| error.trim())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -62,5 +82,16 @@ mod tests {
         let log = format!("[1] FATAL:  sorry\n{full}\n{REFUSED}");
         assert_eq!(fatal_line(&log), Some(full));
         assert_eq!(fatal_line(REFUSED), None);
+    }
+
+    #[test]
+    fn only_an_error_of_the_last_startup_process_has_ended_the_replay() {
+        let log = |end: &str| format!("[7] FATAL:  no disk\n{REFUSED}[1] LOG:  {end}\n");
+        let failed = log("startup process (PID 7) exited with exit code 1");
+        assert_eq!(error_of_startup_process(&failed), Some("no disk"));
+        let killed = log("startup process (PID 7) was terminated by signal 9: Killed");
+        for other in [failed + "[2] LOG:  starting PostgreSQL", killed, log("shut down")] {
+            assert_eq!(error_of_startup_process(&other), None, "{other}");
+        }
     }
 }

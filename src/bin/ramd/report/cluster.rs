@@ -320,7 +320,7 @@ mod tests {
             (true, "watch", "", "node2 is being started", WATCH),
             (true, "demote", "", "node2 is being started", WATCH),
             (true, "rewind", "", "node2 is being rewound", WATCH),
-            (true, "start", "no space left", "node2 is stopped", "pgraftctl logs node2"),
+            (true, "start", "no space", "node2 is stopped: no space", "pgraftctl logs node2"),
             (true, "wait", "", "node2 is stopped", "pgraftctl logs node2"),
         ] {
             let mut view = stopped(standby());

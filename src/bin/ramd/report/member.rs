@@ -94,7 +94,8 @@ impl Member {
         if own.outdated.is_some() {
             return;
         }
-        self.reason.clone_from(&postgres.reason);
+        let has_ended = has_failed && postgres.state == ServerState::Stopped;
+        self.reason.clone_from(if has_ended { last_error } else { &postgres.reason });
         self.state = match postgres.state {
             ServerState::Running if postgres.streaming => State::Streaming,
             ServerState::Running => State::Running,
