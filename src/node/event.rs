@@ -105,6 +105,8 @@ pub enum ToMain {
     WantFlush(u64),
     /// A standby waits for the last commit, which is not flushed or not known.
     FlushLastCommit,
+    /// `base` or a tablespace has lost its tables.
+    LostTables,
     /// This is a former primary now, which ends its idle sessions.
     EndSessions,
     /// The new desired state of the server.

@@ -207,8 +207,8 @@ impl NodeHandle {
             lock,
         };
         if let Some(data) = setup.data_directory.filter(|_| config.integration_enabled) {
-            let disks = effects.disks.clone();
-            handle.watch("pgraft disks", move |stop| disks.watch(&data, stop));
+            let (disks, main) = (effects.disks.clone(), effects.main.clone());
+            handle.watch("pgraft disks", move |stop| disks.watch(&data, &main, stop));
         }
         if let Some(freshness) = setup.freshness {
             let events = handle.events.clone();

@@ -1,15 +1,17 @@
-//! Keeps the replay from hiding the loss of a disk. If `base` or a tablespace is empty, for example
-//! because it is not mounted, the startup process creates the directories that its WAL names, and
-//! goes on without the other tables. So pgraft wraps `mkdir()`, and ends the recovery instead.
+//! Keeps a member from running without its tables. If `base` or a tablespace is empty, for example
+//! because it is not mounted, PostgreSQL starts all the same. Its replay creates the directories that
+//! the WAL names, which hides the loss. So pgraft refuses the start, and wraps `mkdir()`.
 
 use std::ffi::{CStr, OsStr, c_char, c_int};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pgrx::pg_sys;
 
-use super::{fence, report};
-use crate::node::host::disks::lost_directories;
+use super::{facts, fence, report};
+use crate::cluster::PgRole;
+use crate::node::host::tables::lost_directories;
+use crate::server::LOST_FILES;
 use crate::shmem::FenceMode;
 use crate::sys::imports;
 
@@ -34,8 +36,29 @@ unsafe extern "C-unwind" fn create_directory(path: *const c_char, mode: libc::mo
 /// The paths of tables are relative to the working directory. Without a link, a tablespace is one
 /// that later WAL drops.
 fn check(path: &Path) {
-    let mut lost = lost_directories(Path::new("")).filter(|it| it.is_symlink() || it == "base");
-    if let Some(directory) = lost.find(|it| path.starts_with(it))
+    let lost = lost_directories(Path::new("")).filter(|it| it.is_symlink() || it == "base");
+    fail_for(lost.filter(|it| path.starts_with(it)));
+}
+
+/// Runs before each recovery.
+pub(super) fn check_start() {
+    // SAFETY: set when the process starts. It is false in single-user mode.
+    if unsafe { pg_sys::IsPostmasterEnvironment } {
+        fail_for(lost_directories(Path::new("")));
+    }
+}
+
+/// Stops a standby that has lost tables, so that it cannot be promoted. A primary resigns instead.
+pub(super) fn stop_standby() {
+    if facts::role() == Some(PgRole::Standby) && fence::mode_at_start() != FenceMode::Off {
+        pgrx::log!("pgraft: {LOST_FILES}, so it stops");
+        // SAFETY: the postmaster runs, or this process would have ended.
+        unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGQUIT) };
+    }
+}
+
+fn fail_for(mut lost: impl Iterator<Item = PathBuf>) {
+    if let Some(directory) = lost.next()
         && fence::mode_at_start() != FenceMode::Off
     {
         report::fail_with_lost_files(&directory);

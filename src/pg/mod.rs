@@ -19,7 +19,7 @@
 //! - `wal_segment` — the files of WAL segments
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `snapshots` — releases those of a session that waits for the replay
-//! - `lost_files` — keeps the replay from hiding the loss of a disk
+//! - `lost_files` — keeps a member from running without its tables
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in
 //! - `admin` — a process for commands that need a database connection
 

@@ -121,10 +121,11 @@ pub(super) fn fail_with_own_wal() {
     report.report(PgLogLevel::FATAL);
 }
 
-/// FATAL: the replay is about to write to a directory that has lost its contents.
+/// FATAL: a directory has lost its contents.
 pub(super) fn fail_with_lost_files(directory: &Path) {
     let message = format!("{LOST_FILES}: \"{}\" is empty", directory.display());
-    let hint = "Mount its disk, or replace the data by a new copy with \"pgraftctl reinit\".";
+    let hint = "Mount its disk, or run \"pgraftctl reinit\". If no server has these tables, \
+                delete \"pgraft.tablespaces\" in the data directory to start without them.";
     let report = ErrorReport::new(PgSqlErrorCode::ERRCODE_UNDEFINED_FILE, message, "pgraft");
     report.set_hint(hint).report(PgLogLevel::FATAL);
 }

@@ -176,6 +176,7 @@ unsafe extern "C-unwind" fn create_areas() {
     // PostgreSQL creates shared memory before each recovery, also after a crash.
     fence::allow_start();
     fence::keep_standby();
+    super::lost_files::check_start();
     if let Err(text) = timelines::remove_stray() {
         pgrx::log!("pgraft: {text}");
     }

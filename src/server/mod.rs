@@ -29,7 +29,7 @@ pub const DIVERGED: &str = "this server has WAL that is not in the primary's his
 /// Why a standby refuses to start. ramd copies such a server.
 pub const OWN_WAL: &str = "this standby has written WAL of its own";
 
-/// Why a server ends its recovery. ramd copies such a server, too.
+/// Why a server refuses to start, or ends its recovery. ramd copies it, too.
 pub const LOST_FILES: &str = "this server has lost a directory with tables";
 
 /// The name of a standby on its primary: of its replication slot, and its `application_name`.

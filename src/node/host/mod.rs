@@ -3,7 +3,7 @@
 
 pub mod certificate_expiry;
 pub mod directory;
-pub mod disks;
+pub(super) mod disks;
 pub mod endpoint;
 pub mod local;
 pub mod logger;
@@ -11,5 +11,6 @@ pub(super) mod quota;
 pub mod real;
 pub mod serverless;
 pub mod spawn;
+pub mod tables;
 pub mod ticker;
 pub mod wake;

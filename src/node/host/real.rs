@@ -50,7 +50,7 @@ impl MainQueue {
     /// Queues `message` and wakes the main thread.
     pub fn push(&self, message: ToMain) {
         // These are repeated, and must not fill the queue of a main thread that hangs.
-        if matches!(message, ToMain::Heard(..) | ToMain::FlushLastCommit)
+        if matches!(message, ToMain::Heard(..) | ToMain::FlushLastCommit | ToMain::LostTables)
             && self.sender.len() > TO_MAIN_MAX / 16
         {
             return;

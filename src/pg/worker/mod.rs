@@ -290,6 +290,7 @@ impl Worker {
                 }
             }
             ToMain::FlushLastCommit => flush::flush_last_commit(),
+            ToMain::LostTables => super::lost_files::stop_standby(),
             ToMain::EndSessions => fence::end_idle_sessions(),
             ToMain::DesiredState(desired) => self.reconciliation.set_desired_state(*desired),
             ToMain::Keep(copy) => self.keep_state(&copy),

@@ -178,6 +178,8 @@ fn a_server_that_has_lost_its_tables_gets_them_back() {
         admin.run("CREATE TABLE spaced TABLESPACE space AS SELECT 1 a; CHECKPOINT")?;
         for lost in ["pg_tblspc/*/PG_*", "base"] {
             let old = cluster.node(cluster.await_primary(SOON)?);
+            let list = old.data().join("pgraft.tablespaces");
+            wait_for("the tablespace is listed", SOON, || Ok(list.exists().then_some(())))?;
             old.account
                 .run("/bin/sh", &["-c", &format!("rm -r '{}'/{lost}", old.data().display())])?;
             let new = cluster.primary_after_within(old.id(), SOON)?;

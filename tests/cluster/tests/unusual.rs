@@ -1,6 +1,9 @@
 //! ramd with servers that an administrator has changed by hand: their files, or their logins.
 
-use pgraft_cluster::check::{SOON, await_log, await_streams, await_value, expect};
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+
+use pgraft_cluster::check::{SOON, await_log, await_streams, await_value, equal, expect};
 use pgraft_cluster::{Cluster, Options, Result, wait_for, with};
 
 fn formed(name: &str) -> Result<Cluster> {
@@ -15,13 +18,13 @@ fn a_standby_without_its_signal_file_keeps_no_wal_of_its_own() {
         std::fs::remove_file(&signal).expect("a standby");
         cluster.node(2).change(&["restart", "node2", "--yes"])?;
         await_log(cluster.node(2), "created file \"standby.signal\" again")?;
-        // After a crash, the server starts as a primary.
+        let mark = signal.with_file_name("pgraft.standby");
+        wait_for("the mark of a standby", SOON, || Ok(mark.exists().then_some(())))?;
         std::fs::remove_file(&signal).expect("a standby");
         cluster.node_mut(2).kill_all();
-        let standby = cluster.node(2);
-        wait_for("a copy", SOON, || Ok((standby.ramd_did("clone", "") > 0).then_some(())))?;
         cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
-        await_value(standby, "SELECT count(*) FROM t", "1")
+        await_value(cluster.node(2), "SELECT count(*) FROM t", "1")?;
+        equal(cluster.node(2).ramd_did("clone", ""), 0, "copies after a crash")
     });
 }
 
@@ -82,6 +85,9 @@ fn a_copy_that_lacks_a_linked_database_is_not_used() {
         let script = "cd \"$0\" && mv base/1 ../disk && ln -s ../../disk base/1";
         primary.account.run("/bin/sh", &["-c", script, &primary.data().to_string_lossy()])?;
         primary.await_output(&["doctor"], "/base/1\" is a link")?;
+        let of_root = cluster.node(3).data().join("lost+found");
+        DirBuilder::new().mode(0o700).create(of_root).expect("a directory");
+        primary.await_output(&["doctor"], "because it cannot read")?;
         let (code, text) = primary.pgraftctl(&["reinit", "node2", "--yes"])?;
         expect(code == 1 && text.contains("it lacks a database"), || text.clone())
     });

@@ -492,6 +492,7 @@ impl Effects for Hands {
             | ToMain::Heard(..)
             | ToMain::WantFlush(_)
             | ToMain::FlushLastCommit
+            | ToMain::LostTables
             | ToMain::EndSessions
             | ToMain::DesiredState(_) => Deed::Main(Box::new(message)),
             ToMain::Panicked(text) => panic!("a thread panicked: {text}"),

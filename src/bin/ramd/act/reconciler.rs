@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use pgraft::backoff::Backoff;
 use pgraft::cluster::{Impairment, Switch, WalPosition};
 use pgraft::lsn::Lsn;
-use pgraft::node::host::disks::has_lost_directory;
+use pgraft::node::host::tables::has_lost_directory;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
 use pgraft::repair::{self, Goal, Method, Outcome, Primary, Shutdown, Stage};
@@ -233,8 +233,10 @@ impl Reconciler {
         match decide(&situation, &orders) {
             Action::Watch(reason) => self.daemon.set_activity("watch", &reason),
             Action::Start(_) if self.has_missed_pause() => {}
-            Action::Start(_) if self.has_failed_for_lost_files() => {}
-            Action::Start(reason) => self.start(&reason),
+            Action::Start(reason) => {
+                self.examine_replay(&snapshot);
+                self.start(&reason);
+            }
             Action::Restart(reason) => self.restart(&reason, |this| {
                 control::stop(&this.daemon, &this.server, Shutdown::Immediate)?;
                 control::start(&this.daemon, &this.server)
@@ -262,18 +264,21 @@ impl Reconciler {
     }
 
     /// Reports why the replay has ended the server, which may be long after a successful start.
-    /// Returns whether another start would be in vain.
-    fn has_failed_for_lost_files(&mut self) -> bool {
+    /// A former primary needs a repair in any case, so it does not wait for an administrator.
+    fn examine_replay(&mut self, snapshot: &Snapshot) {
         let Settings { data, server_log, .. } = &*self.daemon.settings;
-        let Some(error) = server_log::replay_error(data, server_log) else { return false };
-        let is_lost = error.contains(LOST_FILES) && has_lost_directory(data);
+        let Some(error) = server_log::replay_error(data, server_log) else { return };
+        let was_primary = self.last_method == Some(Method::Rewind)
+            || self.server.is_standby().is_ok_and(|is_standby| !is_standby);
+        let is_hopeless = was_primary && !error.contains("No space left");
+        let error = Error::ReplayFailed(error);
+        if is_hopeless && matches!(self.find_primary(snapshot), Some(Ok(_))) {
+            self.next_search = None;
+            self.unusable_data = Some(error.to_string());
+        }
         if self.daemon.activity().last_error.is_empty() {
-            self.daemon.set_last_error::<()>(&Err(Error::ReplayFailed(error)));
+            self.daemon.set_last_error::<()>(&Err(error));
         }
-        if is_lost {
-            self.unusable_data = Some(LOST_FILES.to_owned());
-        }
-        is_lost
     }
 
     /// The cluster may have been resumed while this server was down.
@@ -391,14 +396,15 @@ impl Reconciler {
         }
         let result = self.act("start", reason, |this| control::start(&this.daemon, &this.server));
         self.start_backoff.schedule(now_boottime_ns());
-        if matches!(&result, Err(Error::StartFailed { reason, .. }) if reason.contains(OWN_WAL)) {
-            self.unusable_data = Some(OWN_WAL.to_owned());
-        } else if let Err(Error::StartFailed { .. }) = result {
+        let Err(Error::StartFailed { reason: error, .. }) = result else { return };
+        if let Some(cause) = [OWN_WAL, LOST_FILES].into_iter().find(|it| error.contains(it)) {
+            self.unusable_data = Some(cause.to_owned());
+        } else {
             let (primary, progress) =
                 (self.search.find(&self.daemon, None), self.daemon.state.get().progress);
             let mut examination = Rejoin::new(&self.daemon, &self.server, primary, reason);
             let found = examination.run(|facts| diagnosis::of_failed_start(facts, &progress));
-            self.unusable_data = found.ok().flatten();
+            self.unusable_data = found.ok().flatten().or(self.unusable_data.take());
         }
     }
 

@@ -16,7 +16,7 @@ use super::swap::{
     copy_dir, finish_replacement, own_files_dir, remove_failed_copy, remove_old_copies,
     remove_own_files, replace_data_directory,
 };
-use super::tablespaces::{Layout, remove_incomplete};
+use super::tablespaces::{Layout, check_source, remove_incomplete};
 use super::{control, slots, standby, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result};
@@ -237,7 +237,10 @@ impl<'a> Rejoin<'a> {
             Ok(now) => primary.why_unusable(&now).map(NotPrimary::Changed),
             Err(reason) => Some(reason),
         };
-        reason.map_or(Ok(()), |reason| Err(Error::PrimaryChanged { node: primary.id, reason }))
+        match reason {
+            Some(reason) => Err(Error::PrimaryChanged { node: primary.id, reason }),
+            None => check_source(self.daemon, primary),
+        }
     }
 
     /// Returns whether it is certain that nothing is lost.
@@ -311,7 +314,8 @@ pub fn check_copy(daemon: &Daemon, snapshot: &Snapshot) -> Result<()> {
     if !daemon.state.get().site.follows {
         check_not_needed(daemon, &primary)?;
     }
-    Layout::plan(daemon, &primary, copy_dir(&daemon.settings)).map(drop)
+    check_source(daemon, &primary)?;
+    Layout::plan(daemon, &primary, copy_dir(&daemon.settings))?.check_access()
 }
 
 /// Replaces the data directory by the complete copy.

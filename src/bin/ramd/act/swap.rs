@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use pgraft::repair::Stage;
 
-use super::tablespaces::remove_data_directory;
+use super::tablespaces::{remove_data_directory, set_aside};
 use crate::base::clock::unix_ms;
 use crate::base::error::{Error, Result};
 use crate::base::files::{remove_tree, rename};
@@ -60,6 +60,7 @@ pub fn replace_data_directory(settings: &Settings, untested: bool) -> Result<()>
         if old.exists() {
             return Err(Error::Exists(old));
         }
+        set_aside(&settings.data, &copy).unwrap_or_else(|error| log::warn!("{error}"));
         rename(&settings.data, &old)?;
         log::info!("the previous data directory is now \"{}\"", old.display());
     }

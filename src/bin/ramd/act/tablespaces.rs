@@ -3,15 +3,20 @@
 //! are in the old location, and so on the same file system.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use nix::unistd::{AccessFlags, access};
+use pgraft::node::host::tables::with_tables;
 use pgraft::repair::Primary;
 
+use super::own_files::create_dir;
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::{entries, read, remove_tree};
+use crate::base::files::{entries, read, remove, remove_tree, rename};
 use crate::base::settings::beside;
 use crate::base::state_file::StateFile;
 use crate::observe::primary;
@@ -96,6 +101,16 @@ impl Layout {
         [&self.data].into_iter().chain(tablespaces).chain(&self.wal)
     }
 
+    /// Fails if ramd could not create one of them.
+    pub fn check_access(&self) -> Result<()> {
+        let mut existing =
+            self.directories().filter_map(|it| it.ancestors().find(|it| it.exists()));
+        existing.try_for_each(|directory| {
+            let result = access(directory, AccessFlags::W_OK).map_err(Into::into);
+            result.map_err(Error::file("write", directory))
+        })
+    }
+
     /// Arguments for `pg_basebackup`.
     pub fn mappings(&self) -> impl Iterator<Item = String> {
         self.tablespaces.iter().map(|tablespace| mapping(&tablespace.source, &tablespace.directory))
@@ -111,6 +126,24 @@ impl Layout {
             .collect();
         Ok(wanted == Some(locations(&self.data)?)
             && read(&self.data.join("tablespace_map"))?.is_none_or(|map| map.is_empty()))
+    }
+}
+
+/// Fails if a tablespace in which this server has had tables is empty on the source of a repair.
+pub fn check_source(daemon: &Daemon, source: &Primary) -> Result<()> {
+    let oids = with_tables(&daemon.settings.data);
+    // ramd's role needs this privilege only for rewinds.
+    let may_look = "SELECT has_function_privilege('pg_ls_dir(text, boolean, boolean)', 'EXECUTE')";
+    if oids.is_empty() || primary::value(daemon, source, may_look)? != "t" {
+        return Ok(());
+    }
+    let sql = format!(
+        "SELECT spcname FROM pg_tablespace WHERE oid = ANY ('{oids:?}') AND NOT EXISTS \
+         (SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false) name WHERE name ~ '^PG_')"
+    );
+    match primary::value(daemon, source, &sql)? {
+        name if name.is_empty() => Ok(()),
+        name => Err(Error::SourceLacksTablespace { node: source.id, name }),
     }
 }
 
@@ -153,16 +186,40 @@ pub fn remove_incomplete(state: &StateFile) -> Result<()> {
     state.update(|state| state.copied_tablespaces.clear())
 }
 
+/// Moves the tablespaces of a data directory that `copy` replaces to directories of their own. Their
+/// locations could not be used by `CREATE TABLESPACE` otherwise.
+pub fn set_aside(data: &Path, copy: &Path) -> Result<()> {
+    let used = locations(copy)?;
+    for entry in entries(&data.join("pg_tblspc"))? {
+        let link = entry.path();
+        let Ok(location) = link.canonicalize() else { continue };
+        if !link.is_symlink() || is_from_copy(&location) || used.contains(&location) {
+            continue;
+        }
+        let aside = location.join(format!("{PREFIX}-old-{}", entry.file_name().display()));
+        create_dir(&aside)?;
+        for name in own_directories(data, &location)? {
+            rename(&location.join(&name), &aside.join(&name))?;
+        }
+        remove(&link)?;
+        symlink(&aside, &link).map_err(Error::file("create", &link))?;
+    }
+    Ok(())
+}
+
+/// The names in a location that belong to this server. Other major versions may use it, too.
+fn own_directories(data: &Path, location: &Path) -> Result<Vec<OsString>> {
+    let version = fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
+    let version = format!("PG_{}_", version.trim());
+    let names = entries(location)?.into_iter().map(|entry| entry.file_name());
+    Ok(names.filter(|name| name.to_string_lossy().starts_with(&version)).collect())
+}
+
 /// Removes a data directory with its tablespaces, except those that `current` uses.
 pub fn remove_data_directory(data: &Path, current: &Path) -> Result<()> {
-    let version = fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
-    // Servers of other major versions may use the same location.
-    let version = format!("PG_{}_", version.trim());
     for location in locations(data)?.difference(&locations(current)?) {
-        for entry in fs::read_dir(location).map_err(Error::file("read", location))?.flatten() {
-            if entry.file_name().to_string_lossy().starts_with(&version) {
-                remove_tree(&entry.path())?;
-            }
+        for name in own_directories(data, location)? {
+            remove_tree(&location.join(name))?;
         }
         if is_from_copy(location) {
             let _ = fs::remove_dir(location); // fails if it is not empty
@@ -183,7 +240,6 @@ fn locations(data: &Path) -> Result<BTreeSet<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::symlink;
 
     #[test]
     fn a_data_directory_is_removed_with_the_tablespaces_that_only_it_uses() {
@@ -206,7 +262,11 @@ mod tests {
             data
         };
         let current = make("data", &[&shared]);
-        remove_data_directory(&make("old", &[&shared, &own]), &current).unwrap();
+        let old = make("old", &[&shared, &own]);
+        set_aside(&old, &current).unwrap();
+        assert!(!own.join("PG_18_1").exists() && old.join("pg_tblspc/3/PG_18_1").exists());
+        remove_data_directory(&old, &current).unwrap();
+        assert!(!own.join(format!("{PREFIX}-old-3")).exists());
         assert!(shared.join("PG_18_1").exists() && !folder.join("old").exists());
         assert!(!own.join("PG_18_1").exists() && own.join("PG_17_1").exists());
         assert!(own.join(&copy).join("PG_18_1").exists());

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::time::Duration;
 
+use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use pgraft::size;
 
@@ -52,6 +53,7 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
         inner_tablespace(data),
         linked_data(data),
         special_file(data),
+        unreadable_file(data),
         library,
     ]
     .into_iter()
@@ -100,6 +102,17 @@ fn special_file(data: &Path) -> Option<Finding> {
     Some(Finding::new(
         format!("a former primary would need a copy, because pg_rewind cannot read {path:?}"),
         "Keep sockets and pipes outside the data directory.",
+    ))
+}
+
+/// For example `lost+found`, or a backup of a configuration file that root has made.
+fn unreadable_file(data: &Path) -> Option<Finding> {
+    let mut paths = fs::read_dir(data).ok()?.flatten().map(|entry| entry.path());
+    let path =
+        paths.find(|it| !it.is_symlink() && access(it, AccessFlags::R_OK) == Err(Errno::EACCES))?;
+    Some(Finding::new(
+        format!("no server could be repaired from this one, because it cannot read {path:?}"),
+        "Move it out of the data directory, or give it to the server's user.",
     ))
 }
 

@@ -169,6 +169,8 @@ pub enum Error {
     Exists(PathBuf),
     #[error("cannot copy the tablespace in {0:?}, because it is in the data directory")]
     TablespaceInDataDirectory(PathBuf),
+    #[error("node {node} has lost the contents of tablespace {name:?}, so it cannot be copied")]
+    SourceLacksTablespace { node: u32, name: String },
     #[error("not enough space to save the WAL of {transactions}")]
     NoSpaceForWal { transactions: String },
 }
@@ -276,6 +278,7 @@ impl Error {
                 "Add pgraft to shared_preload_libraries. SELECT * FROM pg_file_settings and \
                  postgresql.auto.conf show where it is set."
             }
+            Error::SourceLacksTablespace { .. } => "Mount its disk, or stop its server.",
             Error::NeededByCommits => "Start another standby first.",
             Error::CommandTimeout => "GET /api/v1/history will show its outcome.",
             Error::MountPoint(_) => "Use a subdirectory of the mount point as the data directory.",

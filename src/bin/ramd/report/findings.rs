@@ -1,8 +1,8 @@
 //! What is wrong in the cluster, and the next command for each problem. `pgraftctl status`,
 //! `pgraftctl doctor` and the web page show these sentences.
 
+use pgraft::cluster::SiteRole;
 use pgraft::cluster::recovery::RECOVERED_WITHOUT;
-use pgraft::cluster::{Impairment, SiteRole};
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::repair::AFTER_PROMOTION;
 use pgraft::server::ledger::TAKEN_BACK;
@@ -167,9 +167,6 @@ pub fn command(member: &Member) -> String {
         _ if member.repair.is_some() => WATCH.to_owned(),
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
-        _ if member.is_standby() && member.reason.ends_with(Impairment::DiskFailed.name()) => {
-            format!("pgraftctl reinit {name}  # if its files are lost")
-        }
         _ => format!("pgraftctl logs {name}"),
     }
 }

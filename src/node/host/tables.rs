@@ -1,0 +1,124 @@
+//! Whether `base` or a tablespace has lost its tables, for example by `umount`.
+//!
+//! A tablespace for temporary files may be empty after each reboot, which does no harm. So the file
+//! `pgraft.tablespaces` lists the OIDs of those that have had tables.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirEntry};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::storage::replace_file;
+
+const LIST: &str = "pgraft.tablespaces";
+
+/// Whether any directory is lost.
+pub fn has_lost_directory(data: &Path) -> bool {
+    lost_directories(data).next().is_some()
+}
+
+/// The paths of the lost directories.
+pub fn lost_directories(data: &Path) -> impl Iterator<Item = PathBuf> {
+    // The replay creates the directory of a lost database again, but not its `PG_VERSION`.
+    let is_database =
+        |entry: &DirEntry| !fs::metadata(entry.path().join("PG_VERSION")).is_err_and(is_gone);
+    let base = Some(data.join("base")).filter(|base| lacks(base, is_database));
+    let tablespaces = with_tables(data).into_iter().map(|oid| tablespace(data, oid));
+    base.into_iter().chain(tablespaces.filter(|it| lacks(it, is_of_version)))
+}
+
+/// The tablespaces that exist and have had tables.
+pub fn with_tables(data: &Path) -> BTreeSet<u32> {
+    &listed(data) & &tablespaces(data).collect()
+}
+
+/// Updates the list. If that fails, the next call tries again.
+pub(super) fn record(data: &Path) {
+    let before = listed(data);
+    let has_tables = |oid: &u32| {
+        let versions = entries(tablespace(data, *oid)).filter(is_of_version);
+        let databases =
+            versions.flat_map(|it| entries(it.path())).filter(|it| oid_of(it).is_some());
+        // The names of temporary tables begin with a letter.
+        databases.flat_map(|it| entries(it.path())).any(|it| oid_of(&it).is_some())
+    };
+    let now =
+        BTreeSet::from_iter(tablespaces(data).filter(|it| before.contains(it) || has_tables(it)));
+    if !now.is_subset(&before)
+        && let Ok(model) = fs::metadata(data.join("PG_VERSION"))
+    {
+        let text: String = now.iter().map(|oid| format!("{oid}\n")).collect();
+        let _ = replace_file(&data.join(LIST), text, model.mode() & 0o777);
+    }
+}
+
+/// The OIDs of all tablespaces.
+pub(super) fn tablespaces(data: &Path) -> impl Iterator<Item = u32> {
+    entries(data.join("pg_tblspc")).filter_map(|it| oid_of(&it))
+}
+
+pub(super) fn tablespace(data: &Path, oid: u32) -> PathBuf {
+    data.join(format!("pg_tblspc/{oid}"))
+}
+
+fn listed(data: &Path) -> BTreeSet<u32> {
+    let text = fs::read_to_string(data.join(LIST)).unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+/// Whether it is certain that the directory has no such entry.
+fn lacks(directory: &Path, is_wanted: impl Fn(&DirEntry) -> bool) -> bool {
+    let has =
+        fs::read_dir(directory).map(|mut all| all.any(|it| it.map_or(true, |it| is_wanted(&it))));
+    has.map_or_else(is_gone, |has| !has)
+}
+
+fn is_gone(error: io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+fn entries(directory: PathBuf) -> impl Iterator<Item = DirEntry> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
+}
+
+fn is_of_version(entry: &DirEntry) -> bool {
+    entry.file_name().as_bytes().starts_with(b"PG_")
+}
+
+fn oid_of(entry: &DirEntry) -> Option<u32> {
+    entry.file_name().to_str()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_tablespace_is_lost_only_if_it_has_had_tables() {
+        for (file, is_lost) in [("5/16400", true), ("5/t3_16400", false), ("pgsql_tmp/7", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = |name: &str| dir.path().join(name);
+            for name in ["PG_VERSION", "base/1/PG_VERSION", &format!("disk/PG_18_1/{file}")] {
+                fs::create_dir_all(path(name).parent().unwrap()).unwrap();
+                fs::write(path(name), "").unwrap();
+            }
+            fs::create_dir(path("pg_tblspc")).unwrap();
+            std::os::unix::fs::symlink(path("disk"), path("pg_tblspc/9")).unwrap();
+            let has_lost = || {
+                record(dir.path());
+                has_lost_directory(dir.path())
+            };
+            assert!(!has_lost());
+            fs::rename(path("disk/PG_18_1"), path("disk/lost+found")).unwrap();
+            assert_eq!(has_lost(), is_lost, "{file}: an empty disk");
+            fs::remove_dir_all(path("disk")).unwrap();
+            assert_eq!(has_lost(), is_lost, "{file}: no disk");
+            fs::remove_file(path("pg_tblspc/9")).unwrap();
+            assert!(!has_lost(), "a dropped tablespace");
+            fs::remove_file(path("base/1/PG_VERSION")).unwrap();
+            assert!(has_lost(), "no database");
+        }
+    }
+}
