@@ -208,3 +208,11 @@ pub(super) fn client_socket() -> Option<pg_sys::pgsocket> {
     // in all supported releases the socket is the first one.
     unsafe { pg_sys::MyProcPort.cast::<pg_sys::pgsocket>().as_ref().copied() }
 }
+
+/// The contents of `pg_control`. Unlike the other facts, they need no shared memory.
+pub(super) fn control_file() -> Option<pg_sys::ControlFileData> {
+    let bytes = std::fs::read(super::guc::data_directory().join("global/pg_control")).ok()?;
+    // SAFETY: PostgreSQL has written the file from this type, and has checked its version.
+    (bytes.len() >= size_of::<pg_sys::ControlFileData>())
+        .then(|| unsafe { bytes.as_ptr().cast::<pg_sys::ControlFileData>().read_unaligned() })
+}

@@ -20,12 +20,14 @@
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `snapshots` — releases those of a session that waits for the replay
 //! - `lost_files` — keeps a member from running without its tables
+//! - `database_copy` — keeps a repeated replay from destroying a database that was moved
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in
 //! - `admin` — a process for commands that need a database connection
 
 mod admin;
 mod command;
 mod configuration;
+mod database_copy;
 mod facts;
 mod fence;
 mod function_calls;
@@ -76,6 +78,7 @@ pub fn init() {
         fence::install();
         function_calls::install();
         lost_files::install();
+        database_copy::install();
         startup::install();
         worker::register();
     }

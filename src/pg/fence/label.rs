@@ -11,8 +11,7 @@
 //! server was shut down.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::mem::offset_of;
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
@@ -21,7 +20,7 @@ use std::time::UNIX_EPOCH;
 use pgrx::pg_sys;
 
 use crate::cluster::Version;
-use crate::pg::{guc, report, shared};
+use crate::pg::{facts, guc, report, shared};
 use crate::storage::remove_file;
 
 const TEXT: &str = "\
@@ -115,11 +114,7 @@ pub(in crate::pg) fn allow_start() {
 
 /// The state in `pg_control`.
 pub(super) fn control_state() -> Option<pg_sys::DBState::Type> {
-    const AT: usize = offset_of!(pg_sys::ControlFileData, state);
-    let mut start = [0; AT + 4];
-    let file = File::open(guc::data_directory().join("global/pg_control"));
-    file.and_then(|mut file| file.read_exact(&mut start)).ok()?;
-    start.last_chunk().copied().map(u32::from_ne_bytes)
+    facts::control_file().map(|control| control.state)
 }
 
 /// This session is about to call `pg_backup_start()`.

@@ -5,8 +5,8 @@ mod layouts;
 use std::time::Duration;
 
 use layouts::{lose_slot, with_tablespace};
-use pgraft_cluster::check::{SOON, await_did, await_value, equal};
-use pgraft_cluster::{Cluster, Node, Result, Stop, wait_for, with};
+use pgraft_cluster::check::{SOON, await_did, await_value, equal, expect};
+use pgraft_cluster::{Cluster, Node, Options, Result, Stop, wait_for, with};
 
 /// The time limit of a rewind or a copy, with starts and pauses, on a busy machine.
 const BACK_AT_MOST: Duration = Duration::from_secs(90);
@@ -62,23 +62,100 @@ fn a_server_with_tablespaces_is_rewound_and_cloned_when_its_slot_has_lost_its_wa
     });
 }
 
+/// Waits until pgraft knows that the tablespace has tables.
+fn await_listed(node: &Node) -> Result<()> {
+    let list = node.data().join("pgraft.tablespaces");
+    wait_for("the tablespace is listed", SOON, || Ok(list.exists().then_some(())))
+}
+
+/// Removes or restores the contents of the tablespace.
+fn set_mounted(node: &Node, is_mounted: bool) -> Result<()> {
+    await_listed(node)?;
+    let script = if is_mounted { "mv hidden/* ." } else { "mkdir -p hidden; mv PG_* hidden" };
+    let script = format!("cd \"$0\"/pg_tblspc/* && {script}");
+    node.account.run("/bin/sh", &["-c", &script, &node.data().to_string_lossy()]).map(drop)
+}
+
 #[test]
-fn the_replay_does_not_hide_that_a_standby_has_lost_a_tablespace() {
+fn a_standby_that_has_lost_a_tablespace_is_copied_with_and_without_wal_for_it() {
     with(with_tablespace("lost-tablespace", ""), |cluster| {
         write(cluster.node(1), 1000)?;
-        cluster.node(1).session()?.run("CREATE TABLE cold TABLESPACE outside AS TABLE t")?;
         let _ramds = cluster.start_healthy("")?;
-        let standby = cluster.node(2);
-        await_value(standby, "SELECT count(*) FROM cold", "1000")?;
-        standby.change(&["restart", "node2", "--yes"])?;
-        standby.change(&["stop", "node2", "--yes"])?;
-        let script = "rm -r \"$0\"/pg_tblspc/*/PG_*";
-        standby.account.run("/bin/sh", &["-c", script, &standby.data().to_string_lossy()])?;
-        cluster.node(1).session()?.run("CREATE TABLE new (a int) TABLESPACE outside")?;
-        standby.pgraftctl(&["start", "node2"])?;
-        await_did(standby, "clone", "\"ok")?;
+        for (id, sql) in [(2, "CREATE TABLE new () TABLESPACE outside"), (3, "SELECT")] {
+            await_rows(cluster, id, 1)?;
+            let mut session = cluster.node(1).session()?;
+            set_mounted(cluster.node(id), false)?;
+            session.run(sql)?;
+            await_did(cluster.node(id), "clone", "\"ok")?;
+            await_rows(cluster, id, 1)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_server_waits_for_the_disk_of_a_tablespace_unless_it_has_only_temporary_files() {
+    with(with_tablespace("late-mount", ""), |cluster| {
+        write(cluster.node(1), 1000)?;
+        cluster.nodes().iter().try_for_each(await_listed)?;
+        for id in [3, 2, 1] {
+            cluster.node_mut(id).stop(Stop::Fast)?;
+        }
+        let nodes = cluster.nodes();
+        nodes.iter().try_for_each(|it| set_mounted(it, false))?;
+        let _ramds = cluster.start_ramds("")?;
+        nodes[0].await_output(&["status"], "has lost a directory with tables")?;
+        nodes.iter().try_for_each(|node| set_mounted(node, true))?;
+        nodes[0].await_healthy_cluster()?;
+        await_value(&nodes[1], "SELECT count(*) FROM t", "1000")?;
+
+        nodes[2].change(&["stop", "node3", "--yes"])?;
+        set_mounted(&nodes[2], false)?;
+        std::fs::remove_file(nodes[2].data().join("pgraft.tablespaces")).expect("the list");
+        nodes[2].change(&["start", "node3"]).map(drop)
+    });
+}
+
+#[test]
+fn a_server_is_not_repaired_from_one_that_has_lost_a_tablespace() {
+    with(with_tablespace("lost-on-source", ""), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["pause"])?;
+        set_mounted(cluster.node(1), false)?;
+        let (code, text) = cluster.node(2).pgraftctl(&["reinit", "node2", "--yes"])?;
+        expect(code != 0 && text.contains("has lost the contents of tablespace"), || text.clone())
+    });
+}
+
+fn psql(node: &Node, database: &str, sql: &str) -> Result<String> {
+    let url = format!("postgresql://postgres@{}/{database}", node.pg_address());
+    node.run_program("psql", &["-XAtc", sql, &url])
+}
+
+#[test]
+fn a_database_that_was_moved_or_copied_survives_a_crash_of_a_standby() {
+    let postgresql = "allow_in_place_tablespaces = on".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::calm() };
+    with(Cluster::form_with_table("moved-database", options), |cluster| {
+        let primary = cluster.node(1);
+        let run = |database, sql| psql(primary, database, sql);
+        run("postgres", "CREATE TABLESPACE space LOCATION ''")?;
+        run("postgres", "CREATE DATABASE shop")?;
+        run("shop", "CREATE TABLE t AS SELECT 1 a")?;
+        run("postgres", "CHECKPOINT")?;
+        write(primary, 1).and_then(|()| await_rows(cluster, 2, 1))?;
+        cluster.node(2).session()?.run("CHECKPOINT")?;
+        run("postgres", "ALTER DATABASE shop SET TABLESPACE space")?;
+        run("postgres", "CREATE DATABASE copy TEMPLATE shop STRATEGY file_copy")?;
+        run("shop", "DROP TABLE t; CREATE TABLE t AS SELECT 2 a")?;
+        write(primary, 1).and_then(|()| await_rows(cluster, 2, 1))?;
+        cluster.node_mut(2).kill_all();
+        cluster.node_mut(2).start()?;
         await_rows(cluster, 2, 1)?;
-        await_value(standby, "SELECT count(*) FROM cold", "1000")
+        [("copy", "1"), ("shop", "2")].into_iter().try_for_each(|(database, row)| {
+            let found = psql(cluster.node(2), database, "TABLE t")?;
+            equal(found.trim(), row, database)
+        })
     });
 }
 
@@ -98,5 +175,29 @@ fn status_says_why_a_standby_cannot_replay_the_creation_of_a_tablespace() {
         primary.await_output(&["status"], "/more\" does not exist")?;
         primary.account.run("/bin/mkdir", &[&location])?;
         await_rows(cluster, 2, 1)
+    });
+}
+
+#[test]
+fn a_former_primary_whose_replay_fails_is_copied() {
+    with(with_tablespace("replay-fails", ""), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(2).change(&["stop", "node2", "--yes"])?;
+        let location = cluster.node(1).place.folder.join("more").to_string_lossy().into_owned();
+        let mut session = cluster.node(1).session()?;
+        cluster.node(1).account.run("/bin/mkdir", &[&location])?;
+        cluster.node(3).change(&["stop", "node3", "--yes"])?;
+        session.run(&format!("CREATE TABLESPACE more LOCATION '{location}'"))?;
+        session.run("DROP TABLESPACE more")?;
+        for id in [2, 3] {
+            cluster.node(id).change(&["start", &format!("node{id}")])?;
+            write(cluster.node(1), 1).and_then(|()| await_rows(cluster, id, 1))?;
+        }
+        cluster.node(1).account.run("/bin/rmdir", &[&location])?;
+        cluster.kill_node(&mut ramds[0]);
+        let new = cluster.primary_after(1)?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        await_did(cluster.node(1), "clone", "\"ok")?;
+        await_rows(cluster, 1, new)
     });
 }
