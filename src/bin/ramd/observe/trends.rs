@@ -12,6 +12,8 @@ use super::snapshot::{ServerInfo, Snapshot};
 
 /// A server that has worked for this time starts again without earlier failures.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// A standby follows again once it has streamed for this time.
+const FOLLOWS_AFTER: Duration = Duration::from_secs(1);
 /// Recovery that has not advanced for this time waits for something.
 const STUCK_AFTER: Duration = Duration::from_secs(15);
 
@@ -46,7 +48,13 @@ impl Trends {
         let since = |since: Option<u64>, is_so: bool| is_so.then(|| since.unwrap_or(now));
         let info = snapshot.server.info.as_ref();
         let diverged = snapshot.page.as_ref().is_ok_and(Page::cannot_follow);
-        let is_lost = |info: &ServerInfo| info.in_recovery && (!info.streaming || diverged);
+        // A WAL receiver streams for a moment before it is refused.
+        let is_in_doubt = self.not_following_since.is_some()
+            && self
+                .working_since
+                .is_none_or(|since| snapshot.duration_since(since) < FOLLOWS_AFTER);
+        let is_lost =
+            |info: &ServerInfo| info.in_recovery && (!info.streaming || diverged || is_in_doubt);
         self.not_following_since = since(self.not_following_since, info.is_some_and(is_lost));
         let page = snapshot.page.as_ref().ok();
         let has_low = page.is_some_and(|page| page.impairment == Some(Impairment::SettingsTooLow));
@@ -155,7 +163,7 @@ mod tests {
         // Streaming for a moment without progress.
         observe(&mut trends, &mut snapshot, 131..=131, &streaming(8));
         observe(&mut trends, &mut snapshot, 132..=140, &standby(8));
-        assert_eq!(trends.not_following(&snapshot).as_secs(), 8);
+        assert_eq!(trends.not_following(&snapshot).as_secs(), 40);
         assert!(trends.is_recovery_stuck(&snapshot));
         // A gap between the snapshots.
         observe(&mut trends, &mut snapshot, 150..=160, &standby(8));
@@ -172,5 +180,8 @@ mod tests {
         observe(&mut trends, &mut snapshot, 162..=178, &standby(8));
         assert_eq!(trends.not_following(&snapshot).as_secs(), 13);
         assert!(!trends.is_recovery_stuck(&snapshot));
+        // Streaming that lasts.
+        observe(&mut trends, &mut snapshot, 179..=180, &streaming(8));
+        assert_eq!(trends.not_following(&snapshot), Duration::ZERO);
     }
 }
