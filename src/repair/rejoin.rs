@@ -2,7 +2,7 @@
 //! replaces the data directory when it is complete (docs/decisions/repair.md).
 
 use super::facts::departure;
-use super::{Control, CopyMethod, Facts, Method, Next, Primary, Progress, Question};
+use super::{Control, CopyMethod, Facts, Fault, Method, Next, Primary, Progress, Question};
 use super::{Shutdown, Stage, Step, caught, has_diverged, refuse};
 use crate::bugs::{self, Bug};
 use crate::cluster::{Switch, WalPosition};
@@ -47,8 +47,8 @@ pub struct Request {
     pub site_end: Option<Switch>,
     /// The data directory does not exist.
     pub lacks_directory: bool,
-    /// The server has lost a directory with tables, or has written WAL without a promotion. A
-    /// rewind would replace only the pages that have changed since the last promotion.
+    /// The server has lost tables, has an outdated copy of a database, or has written WAL without a
+    /// promotion. A rewind would replace only the pages that have changed since the last promotion.
     pub is_beyond_rewind: bool,
     /// The last start has failed because of the data.
     pub cannot_start: bool,
@@ -93,6 +93,13 @@ pub fn check_backup(
     } else {
         Ok(())
     }
+}
+
+/// Whether `pg_rewind` has met a file that it cannot handle: a socket, a link, or one of another user.
+fn is_lasting(fault: &Fault) -> bool {
+    let causes = ["No such device or address", "regular file", "Permission denied"];
+    let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
+    causes.iter().any(|cause| error.contains(cause))
 }
 
 struct Repair<'a> {
@@ -160,7 +167,7 @@ impl Repair<'_> {
         if may_rewind || (stage == Stage::Rewinding && !is_damaged) {
             let mut is_hopeless = false;
             match caught(self.by(Method::Rewind, |this| this.rewind(&mut is_hopeless)))? {
-                Err(_) if self.copies_instead(is_hopeless)? => {}
+                Err(fault) if self.copies_instead(is_hopeless || is_lasting(&fault))? => {}
                 outcome => return Ok(outcome?),
             }
         }

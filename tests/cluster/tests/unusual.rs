@@ -3,7 +3,9 @@
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 
-use pgraft_cluster::check::{SOON, await_log, await_streams, await_value, equal, expect};
+use pgraft_cluster::check::{
+    SOON, await_did, await_log, await_streams, await_value, equal, expect,
+};
 use pgraft_cluster::{Cluster, Options, Result, wait_for, with};
 
 fn formed(name: &str) -> Result<Cluster> {
@@ -90,5 +92,21 @@ fn a_copy_that_lacks_a_linked_database_is_not_used() {
         primary.await_output(&["doctor"], "because it cannot read")?;
         let (code, text) = primary.pgraftctl(&["reinit", "node2", "--yes"])?;
         expect(code == 1 && text.contains("it lacks a database"), || text.clone())
+    });
+}
+
+#[test]
+fn a_rewind_that_fails_at_a_socket_of_the_primary_is_not_repeated() {
+    let postgresql = "unix_socket_directories = '.'".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("socket-in-data", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[0]);
+        let new = cluster.primary_after_within(1, SOON)?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        await_did(cluster.node(1), "clone", "\"ok")?;
+        cluster.node(new).await_healthy_cluster()?;
+        let log = std::fs::read_to_string(cluster.node(1).place.folder.join("ramd.log"));
+        equal(log.expect("a log").matches("INFO  rewind (").count(), 1, "rewinds")
     });
 }
