@@ -1,21 +1,25 @@
-//! Keeps a repeated replay from destroying a database.
+//! Keeps the replay from destroying a database (docs/decisions/lost-tables.md).
 //!
-//! `ALTER DATABASE SET TABLESPACE` and `CREATE DATABASE STRATEGY file_copy` log only the names of two
-//! directories. The replay removes the target, and copies the source (`dbase_redo()`). But after a
-//! crash or a rewind, a standby replays WAL that is older than its files. The source may then have
-//! been changed or dropped, and PostgreSQL would replace the good copy by that.
+//! `ALTER DATABASE SET TABLESPACE` and `CREATE DATABASE STRATEGY file_copy` log only the names of
+//! two directories. The replay removes the target, and copies the source (`dbase_redo()`). But
+//! after a crash, a rewind or a backup, a standby replays WAL that is older than its files. The
+//! source may then have been changed or dropped already.
 
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use pgrx::pg_sys::{self, Oid, XLogReaderState};
+use pgrx::pg_sys::RmgrIds::{self, RM_DBASE_ID, RM_HEAP_ID, RM_HEAP2_ID};
+use pgrx::pg_sys::{self, DecodedXLogRecord, Oid, XLogReaderState};
 
-use super::facts;
+use super::{facts, report};
 
-/// The type of the record, and its contents (commands/dbcommands_xlog.h), the same in 17 to 19.
+// The records of commands/dbcommands_xlog.h, the same in 17 to 19. Each begins with a database.
 const XLOG_DBASE_CREATE_FILE_COPY: u8 = 0x00;
+const XLOG_DBASE_DROP: u8 = 0x20;
+
 #[repr(C)]
 struct FileCopy {
     target: Place,
@@ -29,46 +33,103 @@ struct Place {
     tablespace: Oid,
 }
 
-type Redo = unsafe extern "C-unwind" fn(*mut XLogReaderState);
-static ORIGINAL: OnceLock<Redo> = OnceLock::new();
+// access/xlogrecovery.h
+unsafe extern "C" {
+    static StandbyMode: bool;
+    static reachedConsistency: bool;
+}
 
-/// Must run in the postmaster, whose children inherit the table of resource managers.
-pub(super) fn install() {
-    // SAFETY: the table has this entry, and nothing replays WAL yet. The function stays loaded.
-    unsafe {
+type Redo = unsafe extern "C-unwind" fn(*mut XLogReaderState);
+/// PostgreSQL's functions, by the id of their resource manager.
+static ORIGINALS: [OnceLock<Redo>; RM_HEAP_ID as usize + 1] = [const { OnceLock::new() }; _];
+
+thread_local! {
+    /// The databases that were cloned during the backup from which this standby recovers.
+    static TEMPLATES: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
+    /// Whether this recovery has begun with a `backup_label`.
+    static HAD_LABEL: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs in the postmaster before each recovery. The startup process inherits its memory.
+pub(super) fn prepare() {
+    HAD_LABEL.set(Path::new("backup_label").exists());
+    wrap(RM_DBASE_ID);
+}
+
+fn wrap(id: RmgrIds::Type) {
+    // SAFETY: the table has this entry with a function, and only this thread uses it.
+    ORIGINALS[id as usize].get_or_init(|| unsafe {
         let table = (&raw mut pg_sys::RmgrTable).cast::<pg_sys::RmgrData>();
-        let entry = &mut *table.add(pg_sys::RmgrIds::RM_DBASE_ID as usize);
-        entry.rm_redo.replace(redo).inspect(|original| _ = ORIGINAL.set(*original));
-    }
+        (*table.add(id as usize)).rm_redo.replace(redo).unwrap_unchecked()
+    });
 }
 
 /// It has no guard, so that errors of the original pass unchanged.
 unsafe extern "C-unwind" fn redo(reader: *mut XLogReaderState) {
-    // SAFETY: the argument is unchanged.
+    // SAFETY: the reader has a decoded record of a resource manager that `wrap` has changed.
     unsafe {
-        if !is_copied(reader) {
-            ORIGINAL.wait()(reader);
+        let id = RmgrIds::Type::from((*(*reader).record).header.xl_rmid);
+        if (id != RM_DBASE_ID && reachedConsistency) || is_needed(reader) {
+            ORIGINALS[id as usize].wait()(reader);
         }
     }
 }
 
-/// Whether this record is a copy whose result exists, and must stay.
+/// Whether to replay the record. Ends the recovery if a database would be damaged in any case.
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn is_copied(reader: *mut XLogReaderState) -> bool {
-    // SAFETY: the reader has a decoded record of this resource manager.
+unsafe extern "C-unwind" fn is_needed(reader: *mut XLogReaderState) -> bool {
+    // SAFETY: as in `redo`. The type of a record tells its contents.
     unsafe {
         let record = &*(*reader).record;
-        if record.header.xl_info & 0xf0 != XLOG_DBASE_CREATE_FILE_COPY {
-            return false;
+        let is_template = |database| TEMPLATES.with_borrow(|all| all.contains(&database));
+        if !reachedConsistency && changed_database(record).is_some_and(is_template) {
+            report::fail_with_copied_database();
         }
-        let FileCopy { target, source } = record.main_data.cast::<FileCopy>().read_unaligned();
-        // A source is dropped only after its copy is complete.
-        let stays = exists(target) && (!exists(source) || was_replayed((*reader).EndRecPtr));
-        if stays {
-            pgrx::log!("pgraft: database {} has been copied already", u32::from(target.database));
-        }
-        stays
+        !is_of_database(record, XLOG_DBASE_CREATE_FILE_COPY)
+            || must_copy(record.main_data.cast::<FileCopy>().read_unaligned(), (*reader).EndRecPtr)
     }
+}
+
+fn is_of_database(record: &DecodedXLogRecord, kind: u8) -> bool {
+    RmgrIds::Type::from(record.header.xl_rmid) == RM_DBASE_ID
+        && record.header.xl_info & 0xf0 == kind
+}
+
+/// The database that the record drops, or in which it changes rows.
+unsafe fn changed_database(record: &DecodedXLogRecord) -> Option<Oid> {
+    // SAFETY: a decoded record has its data, and the blocks up to that id.
+    unsafe {
+        if is_of_database(record, XLOG_DBASE_DROP) {
+            return Some(record.main_data.cast::<Oid>().read_unaligned());
+        }
+        let blocks = record.blocks.as_slice((record.max_block_id + 1) as usize);
+        blocks.iter().find(|block| block.in_use).map(|block| block.rlocator.dbOid)
+    }
+}
+
+fn must_copy(FileCopy { target, source }: FileCopy, lsn: u64) -> bool {
+    let Some(control) = facts::control_file() else { return true };
+    // SAFETY: variables of this process.
+    let (is_standby, is_consistent) = unsafe { (StandbyMode, reachedConsistency) };
+    // A rewind may begin at the checkpoint of an earlier backup, whose end clears the start point.
+    let is_from_backup = control.backupStartPoint != 0 || (HAD_LABEL.get() && !is_consistent);
+    if is_from_backup && is_standby {
+        // Each file may be from any time of the backup. Only a template that has not changed until
+        // its end is certain to be whole.
+        if source.database == target.database || !exists(source) {
+            report::fail_with_copied_database();
+        }
+        TEMPLATES.with_borrow_mut(|all| all.push(source.database));
+        [RM_HEAP_ID, RM_HEAP2_ID].into_iter().for_each(wrap);
+        return true;
+    }
+    // A source is dropped only after its copy is complete.
+    let was_replayed = !is_from_backup && control.minRecoveryPoint > lsn;
+    let is_done = exists(target) && (was_replayed || !exists(source));
+    if is_done {
+        pgrx::log!("pgraft: database {} has been copied already", u32::from(target.database));
+    }
+    !is_done
 }
 
 /// Older WAL may have created the directory of a dropped database again, but not this file.
@@ -76,10 +137,4 @@ fn exists(place: Place) -> bool {
     // SAFETY: the function returns a string in the present memory context.
     let path = unsafe { CStr::from_ptr(pg_sys::GetDatabasePath(place.database, place.tablespace)) };
     Path::new(OsStr::from_bytes(path.to_bytes())).join("PG_VERSION").exists()
-}
-
-/// Whether this server has replayed beyond `lsn` before. A backup or a rewind may have only a part
-/// of a database that was being copied.
-fn was_replayed(lsn: u64) -> bool {
-    facts::control_file().is_some_and(|it| it.backupStartPoint == 0 && it.minRecoveryPoint > lsn)
 }

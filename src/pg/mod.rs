@@ -78,7 +78,6 @@ pub fn init() {
         fence::install();
         function_calls::install();
         lost_files::install();
-        database_copy::install();
         startup::install();
         worker::register();
     }

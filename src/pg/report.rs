@@ -7,7 +7,7 @@ use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use crate::cluster::{Done, Failure, FailureKind, Switch};
 use crate::lsn::Lsn;
-use crate::server::{LOST_FILES, OWN_WAL};
+use crate::server::{COPIED_DATABASE, LOST_FILES, OWN_WAL};
 
 /// The SQLSTATE of each kind of failure.
 fn sqlstate(kind: FailureKind) -> PgSqlErrorCode {
@@ -128,6 +128,13 @@ pub(super) fn fail_with_lost_files(directory: &Path) {
                 delete \"pgraft.tablespaces\" in the data directory to start without them.";
     let report = ErrorReport::new(PgSqlErrorCode::ERRCODE_UNDEFINED_FILE, message, "pgraft");
     report.set_hint(hint).report(PgLogLevel::FATAL);
+}
+
+/// FATAL: the files of a database may be outdated or missing after a rewind or a backup.
+pub(super) fn fail_with_copied_database() {
+    let hint = "Replace the data by a new copy, for example with \"pgraftctl reinit\".";
+    let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
+    ErrorReport::new(code, COPIED_DATABASE, "pgraft").set_hint(hint).report(PgLogLevel::FATAL);
 }
 
 /// WARNING with a detail.

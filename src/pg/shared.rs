@@ -15,7 +15,7 @@ use super::admin::AdminArea;
 use super::sender::MemberSenders;
 use super::startup::PromotionGuard;
 use super::synchronous::{self, Reached};
-use super::{fence, guc, report, timelines};
+use super::{database_copy, fence, guc, lost_files, report, timelines};
 
 /// Room for one or two sentences.
 const NOTE_BYTES_MAX: usize = 512;
@@ -176,7 +176,8 @@ unsafe extern "C-unwind" fn create_areas() {
     // PostgreSQL creates shared memory before each recovery, also after a crash.
     fence::allow_start();
     fence::keep_standby();
-    super::lost_files::check_start();
+    lost_files::check_start();
+    database_copy::prepare();
     if let Err(text) = timelines::remove_stray() {
         pgrx::log!("pgraft: {text}");
     }

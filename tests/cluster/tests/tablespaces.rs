@@ -133,7 +133,7 @@ fn psql(node: &Node, database: &str, sql: &str) -> Result<String> {
 }
 
 #[test]
-fn a_database_that_was_moved_or_copied_survives_a_crash_of_a_standby() {
+fn a_database_that_was_moved_or_copied_survives_a_crash_of_a_standby_and_a_rewind() {
     let postgresql = "allow_in_place_tablespaces = on".to_owned();
     let options = Options { failover: true, postgresql, ..Options::calm() };
     with(Cluster::form_with_table("moved-database", options), |cluster| {
@@ -152,10 +152,30 @@ fn a_database_that_was_moved_or_copied_survives_a_crash_of_a_standby() {
         cluster.node_mut(2).kill_all();
         cluster.node_mut(2).start()?;
         await_rows(cluster, 2, 1)?;
-        [("copy", "1"), ("shop", "2")].into_iter().try_for_each(|(database, row)| {
-            let found = psql(cluster.node(2), database, "TABLE t")?;
-            equal(found.trim(), row, database)
-        })
+        let has = |node: &Node, database, row| {
+            equal(psql(node, database, "TABLE t")?.trim(), row, database)
+        };
+        has(cluster.node(2), "copy", "1").and(has(cluster.node(2), "shop", "2"))?;
+
+        let mut ramds = cluster.start_healthy("")?;
+        // The database in which the second command runs, and whether that makes a copy necessary.
+        for (command, changed, is_copied) in [
+            ("CREATE DATABASE a TEMPLATE shop STRATEGY file_copy", "a", false),
+            ("CREATE DATABASE b TEMPLATE shop STRATEGY file_copy", "shop", true),
+            ("ALTER DATABASE b SET TABLESPACE pg_default", "postgres", true),
+        ] {
+            let old = cluster.await_primary(SOON)?;
+            let copies = cluster.node(old).ramd_did("clone", "\"ok");
+            cluster.kill_node(&mut ramds[old as usize - 1]);
+            let new = cluster.primary_after(old)?;
+            write(cluster.node(new), 1)?;
+            psql(cluster.node(new), "postgres", command)?;
+            psql(cluster.node(new), changed, "UPDATE t SET a = 3")?;
+            ramds[old as usize - 1] = cluster.node(old).start_ramd()?;
+            cluster.node(new).await_healthy_cluster()?;
+            equal(cluster.node(old).ramd_did("clone", "\"ok") > copies, is_copied, command)?;
+        }
+        cluster.nodes().iter().try_for_each(|node| has(node, "a", "3").and(has(node, "b", "2")))
     });
 }
 

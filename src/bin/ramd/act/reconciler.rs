@@ -12,7 +12,7 @@ use pgraft::node::host::tables::has_lost_directory;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
 use pgraft::repair::{self, Goal, Method, Outcome, Primary, Shutdown, Stage};
-use pgraft::server::{LOST_FILES, OWN_WAL};
+use pgraft::server::{COPIED_DATABASE, LOST_FILES, OWN_WAL};
 use pgraft::sys::now_boottime_ns;
 
 use super::commands::Request;
@@ -38,6 +38,9 @@ use crate::observe::wal::history_of;
 
 /// The time limit for asking one member whether automatic failover is paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The errors of a start after which only a copy helps.
+const BEYOND_REWIND: [&str; 3] = [OWN_WAL, LOST_FILES, COPIED_DATABASE];
 
 /// The receiver gets a message when the thread ends after [`Daemon::exit`].
 pub fn start(
@@ -397,7 +400,7 @@ impl Reconciler {
         let result = self.act("start", reason, |this| control::start(&this.daemon, &this.server));
         self.start_backoff.schedule(now_boottime_ns());
         let Err(Error::StartFailed { reason: error, .. }) = result else { return };
-        if let Some(cause) = [OWN_WAL, LOST_FILES].into_iter().find(|it| error.contains(it)) {
+        if let Some(cause) = BEYOND_REWIND.into_iter().find(|it| error.contains(it)) {
             self.unusable_data = Some(cause.to_owned());
         } else {
             let (primary, progress) =
@@ -431,12 +434,14 @@ impl Reconciler {
     fn rejoin(&mut self, snapshot: &Snapshot, reason: &str, goal: Goal) {
         let Some(primary) = self.find_primary(snapshot) else { return };
         let (settings, page) = (&self.daemon.settings, snapshot.page.as_ref());
-        let has_lost_files = self.server.has_data() && has_lost_directory(&settings.data);
-        if has_lost_files {
+        if self.server.has_data() && has_lost_directory(&settings.data) {
             self.unusable_data = Some(LOST_FILES.to_owned());
         }
         let request = repair::Request {
-            is_beyond_rewind: has_lost_files || self.unusable_data.as_deref() == Some(OWN_WAL),
+            is_beyond_rewind: self
+                .unusable_data
+                .as_deref()
+                .is_some_and(|it| BEYOND_REWIND.contains(&it)),
             is_needed_for_majority: page.is_ok_and(|page| page.is_needed_for_majority(settings)),
             is_last_of_site: page.is_ok_and(Page::is_last_of_site),
             site_end: Some(self.site_end(snapshot)).filter(|_| self.server.has_data()),

@@ -92,6 +92,7 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
     let error = result.err().map_or(String::new(), |error| error.to_string());
     let tables = table_names(daemon, primary, &found);
     let transactions = match error.is_empty() {
+        true if tables.is_empty() => format!("{} transactions", found.transactions),
         true => format!("{} transactions in {}", found.transactions, tables.join(", ")),
         false => format!("at least {} transactions ({error})", found.transactions),
     };
