@@ -35,7 +35,8 @@ impl Verdict {
                 return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
             }
             let is_of_disk = |it: &String| it.ends_with(Impairment::DiskFailed.name());
-            if member.state == State::Rejecting && pgraft.server_problems.iter().any(is_of_disk) {
+            let has_failed_disk = pgraft.server_problems.iter().any(is_of_disk);
+            if member.state == State::Rejecting && has_failed_disk {
                 let text = format!("NO WRITES: the disk of {} has failed", member.name);
                 let command = findings::command(member);
                 return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
@@ -50,11 +51,14 @@ impl Verdict {
                 let command = stopped.map(findings::command).unwrap_or_default();
                 return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
             }
+            // It stays while too few standbys work, but they cannot be repaired from it.
+            let next = best(cluster, Occasion::Switchover, None).filter(|_| has_failed_disk);
             return Verdict {
                 writes: Writes::Ok,
                 node_id: Some(member.id),
                 text: format!("Writes OK on {}", member.name),
-                command: String::new(),
+                command: next
+                    .map_or(String::new(), |it| format!("pgraftctl switchover --to {}", it.name)),
             };
         }
         let (is_known, why, command) = why_none(cluster, pgraft);
@@ -272,6 +276,14 @@ mod tests {
         assert_eq!(verdict(&dead, "").2, "pgraftctl failover --to db2");
         dead.members[0].state = State::Rejecting;
         assert_eq!(verdict(&dead, "").2, "", "it may restore a backup");
+    }
+
+    #[test]
+    fn a_switchover_is_advised_if_the_disk_of_the_primary_has_failed() {
+        let server_problems = vec![Impairment::DiskFailed.name().to_owned()];
+        let cluster = cluster([State::Running, State::Stopped, State::Streaming]);
+        let verdict = Verdict::of(&cluster, &Pgraft { server_problems, ..Pgraft::default() });
+        assert_eq!(verdict.command, "pgraftctl switchover --to db3");
     }
 
     #[test]
