@@ -1,6 +1,6 @@
 //! Keeps a member from running without its tables. If `base` or a tablespace is empty, for example
-//! because it is not mounted, PostgreSQL starts all the same. Its replay creates the directories that
-//! the WAL names, which hides the loss. So pgraft refuses the start, and wraps `mkdir()`.
+//! because it is not mounted, PostgreSQL starts all the same. Its replay creates the directories
+//! that the WAL names, which hides the loss. So pgraft refuses the start, and wraps `mkdir()`.
 
 use std::ffi::{CStr, OsStr, c_char, c_int};
 use std::os::unix::ffi::OsStrExt;

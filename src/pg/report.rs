@@ -132,7 +132,7 @@ pub(super) fn fail_with_lost_files(directory: &Path) {
 
 /// FATAL: the files of a database may be outdated or missing after a rewind or a backup.
 pub(super) fn fail_with_copied_database() {
-    let hint = "Replace the data by a new copy, for example with \"pgraftctl reinit\".";
+    let hint = "Replace the data by a new copy. ramd does that by itself.";
     let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
     ErrorReport::new(code, COPIED_DATABASE, "pgraft").set_hint(hint).report(PgLogLevel::FATAL);
 }

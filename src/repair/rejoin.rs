@@ -7,6 +7,7 @@ use super::{Shutdown, Stage, Step, caught, has_diverged, refuse};
 use crate::bugs::{self, Bug};
 use crate::cluster::{Switch, WalPosition};
 use crate::lsn::Lsn;
+use crate::server::COPIED_DATABASE;
 
 /// So often `pg_rewind` is tried for an unknown reason before the whole primary is copied.
 const REWINDS_MAX: u32 = 5;
@@ -95,11 +96,12 @@ pub fn check_backup(
     }
 }
 
-/// Whether `pg_rewind` has met a file that it cannot handle: a socket, a link, or one of another user.
+/// Whether a rewind has met files that it cannot handle: a socket, a link, a file of another user,
+/// or a moved database.
 fn is_lasting(fault: &Fault) -> bool {
     let causes = ["No such device or address", "regular file", "Permission denied"];
     let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
-    causes.iter().any(|cause| error.contains(cause))
+    causes.iter().any(|cause| error.contains(cause)) || fault.message == COPIED_DATABASE
 }
 
 struct Repair<'a> {

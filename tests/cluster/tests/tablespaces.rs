@@ -221,3 +221,29 @@ fn a_former_primary_whose_replay_fails_is_copied() {
         await_rows(cluster, 1, new)
     });
 }
+
+#[test]
+fn a_former_primary_whose_lost_wal_has_moved_a_database_is_copied() {
+    with(with_tablespace("lost-move", ""), |cluster| {
+        let (mut ramds, old) = (cluster.start_healthy("")?, cluster.node(1));
+        psql(old, "postgres", "CREATE DATABASE shop")?;
+        psql(old, "shop", "CREATE TABLE t AS SELECT 1 a")?;
+        write(old, 1)?;
+        for id in [2, 3] {
+            await_rows(cluster, id, 1)?;
+            old.change(&["stop", &format!("node{id}"), "--yes"])?;
+        }
+        psql(old, "postgres", "ALTER DATABASE shop SET TABLESPACE outside")?;
+        psql(old, "shop", "UPDATE t SET a = 2")?;
+        psql(old, "postgres", "ALTER DATABASE shop SET TABLESPACE pg_default")?;
+        cluster.kill_node(&mut ramds[0]);
+        for id in [2, 3] {
+            cluster.node(id).change(&["start", &format!("node{id}")])?;
+        }
+        let new = cluster.primary_after(1)?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        await_did(cluster.node(1), "clone", "\"ok")?;
+        await_rows(cluster, 1, new)?;
+        equal(psql(cluster.node(1), "shop", "TABLE t")?.trim(), "1", "the row")
+    });
+}

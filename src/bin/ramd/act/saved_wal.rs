@@ -20,7 +20,7 @@ use crate::base::files::{remove_tree, rename, replace};
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
 use crate::observe::wal::{first_lsn, history_of, is_segment_name, segment_of, segment_start};
-use crate::observe::waldump::{Committed, Relation, committed};
+use crate::observe::waldump::{Committed, Relation, committed, copies_database};
 use crate::observe::{control_data, primary};
 
 const DIRECTORY: &str = "saved_wal";
@@ -143,6 +143,19 @@ pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) ->
         Some(time) if time.as_millisecond() > promoted_at => Ok(true),
         Some(_) => result.map(|()| false),
         None => result.map(|()| found.transactions > 0 || !is_whole),
+    }
+}
+
+/// Fails if the lost WAL has copied the files of a database. `pg_rewind` undoes only the changes of
+/// pages that WAL names, and these may now be in another place.
+pub fn check_rewind(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<()> {
+    let (own, wal) = (control_data::read(server)?.position(), server.data().join("pg_wal"));
+    let theirs = related_timeline(daemon, primary, &own)?;
+    match LostWal::find(&wal, own.timeline, primary, &theirs.history) {
+        Some(lost) if copies_database(daemon, server, &wal, &lost.segments, lost.start_lsn)? => {
+            Err(Error::CopiedDatabase)
+        }
+        _ => Ok(()),
     }
 }
 

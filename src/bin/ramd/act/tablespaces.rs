@@ -186,8 +186,8 @@ pub fn remove_incomplete(state: &StateFile) -> Result<()> {
     state.update(|state| state.copied_tablespaces.clear())
 }
 
-/// Moves the tablespaces of a data directory that `copy` replaces to directories of their own. Their
-/// locations could not be used by `CREATE TABLESPACE` otherwise.
+/// Moves the tablespaces of a data directory that `copy` replaces to directories of their own.
+/// Their locations could not be used by `CREATE TABLESPACE` otherwise.
 pub fn set_aside(data: &Path, copy: &Path) -> Result<()> {
     let used = locations(copy)?;
     for entry in entries(&data.join("pg_tblspc"))? {

@@ -171,6 +171,8 @@ pub enum Error {
     TablespaceInDataDirectory(PathBuf),
     #[error("node {node} has lost the contents of tablespace {name:?}, so it cannot be copied")]
     SourceLacksTablespace { node: u32, name: String },
+    #[error("{}", pgraft::server::COPIED_DATABASE)]
+    CopiedDatabase,
     #[error("not enough space to save the WAL of {transactions}")]
     NoSpaceForWal { transactions: String },
 }

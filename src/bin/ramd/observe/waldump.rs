@@ -60,11 +60,7 @@ pub fn committed(
     segments: &[String],
     start: u64,
 ) -> (Committed, Result<()>) {
-    let program = Program::new(&server.program("pg_waldump")).untranslated().env("TZ", "UTC");
-    let program = program.arg("-p").arg(wal).arg(format!("--start={}", Lsn(start)));
-    let program = program.args(["-r", "Transaction", "-r", "Heap", "-r", "Heap2"]);
-    // Without names, it takes the segment size from any file, and fails if that is not used yet.
-    let program = program.args(segments.first()).args(segments.last());
+    let program = waldump(server, wal, segments, start, &["Transaction", "Heap", "Heap2"]);
     let mut ended = match program.run_with(daemon, TIMEOUT, Committed::read) {
         Ok(ended) => ended,
         Err(error) => return (Committed::default(), Err(error)),
@@ -78,6 +74,36 @@ pub fn committed(
         false => Err(ended.error()),
     };
     (committed, result)
+}
+
+/// Whether the same WAL has moved or cloned a database by copying its files.
+pub fn copies_database(
+    daemon: &Daemon,
+    server: &Server,
+    wal: &Path,
+    segments: &[String],
+    start: u64,
+) -> Result<bool> {
+    let find = |output| {
+        let lines = BufReader::new(output).lines().map_while(std::result::Result::ok);
+        lines.filter(|line| line.contains("CREATE_FILE_COPY")).count() > 0
+    };
+    let program = waldump(server, wal, segments, start, &["Database"]);
+    Ok(program.run_with(daemon, Duration::MAX, find)?.stdout)
+}
+
+fn waldump(
+    server: &Server,
+    wal: &Path,
+    segments: &[String],
+    start: u64,
+    kinds: &[&str],
+) -> Program {
+    let program = Program::new(&server.program("pg_waldump")).untranslated().env("TZ", "UTC");
+    let program = program.arg("-p").arg(wal).arg(format!("--start={}", Lsn(start)));
+    let program = program.args(kinds.iter().flat_map(|kind| ["-r", kind]));
+    // Without names, it takes the segment size from any file, and fails if that is not used yet.
+    program.args(segments.first()).args(segments.last())
 }
 
 /// A position in `pg_wal` after which no commit begins, if the last segment is on this timeline.
