@@ -238,7 +238,10 @@ impl Soak<'_> {
         }
         let node = self.node(on);
         let inode = |path: PathBuf| fs::metadata(path).map(|it| it.ino()).ok();
-        let (primary, postmaster, data) = (self.primary(), node.postmaster(), inode(node.data()));
+        let (postmaster, data) = (node.postmaster(), inode(node.data()));
+        // Right after a switchover, the last commit is from the former primary.
+        let open = self.site(at).into_iter().find(|id| self.node(*id).is_open_primary());
+        let primary = open.unwrap_or(self.primary());
         let (planned, plan) = self.ask(at, &format!("{line} --dry-run"))?;
         let (code, text) = self.change(at, line)?;
         // The manual says that only the change itself tries a setting on a server.
