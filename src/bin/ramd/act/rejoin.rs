@@ -183,9 +183,7 @@ impl<'a> Rejoin<'a> {
             Step::DiscardOwnFiles => remove_own_files(&daemon.settings)?,
             Step::TryRewind => self.pg_rewind(&["--dry-run"])?,
             Step::Rewind { recovers } => {
-                if recovers {
-                    saved_wal::check_rewind(daemon, server, self.primary()?)?;
-                }
+                saved_wal::check_rewind(daemon, server, self.primary()?)?;
                 release(data, saved)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
             }
