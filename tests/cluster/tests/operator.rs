@@ -242,9 +242,8 @@ fn no_answer_of_any_node_contradicts_what_clients_see() {
         let acks = writers.stop()?.acks();
         let wrong: Vec<&Seen> = seen.iter().filter(|seen| seen.is_wrong(&acks)).collect();
         println!("{} answers, {} commits", seen.len(), acks.len());
-        // Three nodes and pgraftctl are asked up to ten times a second. Some nodes are down, and
-        // a busy machine answers more slowly.
-        let least = took.as_secs_f64() * 40.0 / 8.0;
+        // Three nodes and pgraftctl are asked ten times a second, and some nodes are down.
+        let least = took.as_secs_f64() * 40.0 / 3.0;
         expect(seen.len() as f64 > least, || format!("{} answers in {took:?}", seen.len()))?;
         let line = |seen: &Seen| {
             let wrong = seen.wrong_states(&facts);
