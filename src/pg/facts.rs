@@ -209,7 +209,7 @@ pub(super) fn client_socket() -> Option<pg_sys::pgsocket> {
     unsafe { pg_sys::MyProcPort.cast::<pg_sys::pgsocket>().as_ref().copied() }
 }
 
-/// The contents of `pg_control`. Unlike the other facts, they need no shared memory.
+/// Reads the file `pg_control`. This also works before the server has shared memory.
 pub(super) fn control_file() -> Option<pg_sys::ControlFileData> {
     let bytes = std::fs::read(super::guc::data_directory().join("global/pg_control")).ok()?;
     // SAFETY: PostgreSQL has written the file from this type, and has checked its version.

@@ -33,14 +33,14 @@ unsafe extern "C-unwind" fn create_directory(path: *const c_char, mode: libc::mo
     }
 }
 
-/// The paths of tables are relative to the working directory. Without a link, a tablespace is one
-/// that later WAL drops.
+/// Ends the recovery if this relative path is in a lost directory. A tablespace without a link is
+/// left out, because the replay creates it only until later WAL drops it.
 fn check(path: &Path) {
     let lost = lost_directories(Path::new("")).filter(|it| it.is_symlink() || it == "base");
     fail_for(lost.filter(|it| path.starts_with(it)));
 }
 
-/// Runs before each recovery.
+/// Ends the postmaster if a directory is lost. Runs before each recovery.
 pub(super) fn check_start() {
     // SAFETY: set when the process starts. It is false in single-user mode.
     if unsafe { pg_sys::IsPostmasterEnvironment } {

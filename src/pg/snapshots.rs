@@ -58,7 +58,7 @@ unsafe fn only_function() -> Option<pg_sys::Oid> {
     }
 }
 
-/// Any other function may read tables after its call of pgraft.
+/// Whether the function belongs to the extension. A user's function may still need the snapshot.
 unsafe fn is_of_pgraft(function: pg_sys::Oid) -> bool {
     // SAFETY: lookups in a transaction.
     unsafe {

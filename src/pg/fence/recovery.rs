@@ -17,7 +17,7 @@ use crate::storage::{StorageError, remove_file, replace_file};
 const SIGNAL: &str = "standby.signal";
 const MARK: &str = "pgraft.standby";
 
-/// Set in the worker. The server may still be in recovery.
+/// Whether this worker has begun a promotion. The server may still be in recovery.
 static IS_PROMOTED: AtomicBool = AtomicBool::new(false);
 
 /// Runs before each recovery. Ends the postmaster if this standby has written WAL.

@@ -105,7 +105,7 @@ fn special_file(data: &Path) -> Option<Finding> {
     ))
 }
 
-/// For example `lost+found`, or a backup of a configuration file that root has made.
+/// Finds a file that the server cannot read, such as `lost+found` or a file created by root.
 fn unreadable_file(data: &Path) -> Option<Finding> {
     let mut paths = fs::read_dir(data).ok()?.flatten().map(|entry| entry.path());
     let path =

@@ -49,7 +49,7 @@ pub fn fatal_line(text: &str) -> Option<&str> {
 /// The error with which the replay has ended the server after its last start, if it has.
 pub fn replay_error(data: &Path, log: &Path) -> Option<String> {
     let started = fs::metadata(data.join("postmaster.opts")).ok()?.modified().ok()?;
-    // The list of files may be written before or after `postmaster.opts`.
+    // `current_logfiles` may be written before or after `postmaster.opts`.
     let text = collected_since(data, started - Duration::from_secs(1)).or_else(|| {
         let is_recent = fs::metadata(log).ok()?.modified().ok()? >= started;
         is_recent.then(|| logged_since(log, 0))

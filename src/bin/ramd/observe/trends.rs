@@ -48,7 +48,7 @@ impl Trends {
         let since = |since: Option<u64>, is_so: bool| is_so.then(|| since.unwrap_or(now));
         let info = snapshot.server.info.as_ref();
         let diverged = snapshot.page.as_ref().is_ok_and(Page::cannot_follow);
-        // A WAL receiver streams for a moment before it is refused.
+        // A WAL receiver reports "streaming" for a moment even if the primary then refuses it.
         let is_in_doubt = self.not_following_since.is_some()
             && self
                 .working_since

@@ -76,7 +76,7 @@ pub fn committed(
     (committed, result)
 }
 
-/// Whether the same WAL has moved or cloned a database by copying its files.
+/// Whether the WAL in these segments, from `start` on, moves or clones the files of a database.
 pub fn copies_database(
     daemon: &Daemon,
     server: &Server,

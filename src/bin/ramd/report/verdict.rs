@@ -51,7 +51,7 @@ impl Verdict {
                 let command = stopped.map(findings::command).unwrap_or_default();
                 return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
             }
-            // It stays while too few standbys work, but they cannot be repaired from it.
+            // Such a primary stays if too few standbys work, but cannot be used to repair them.
             let next = best(cluster, Occasion::Switchover, None).filter(|_| has_failed_disk);
             return Verdict {
                 writes: Writes::Ok,
