@@ -52,6 +52,14 @@ impl Fence {
             || bugs::on(Bug::NoSecondLook)
     }
 
+    /// Whether a commit that no longer passes would do so after the next renewal of the lease, and
+    /// the lease has not ended before `since_ns`.
+    pub fn may_be_renewed(&self, since_ns: u64, passed: Verdict) -> bool {
+        self.mode == FenceMode::Open
+            && self.until_ns > since_ns
+            && matches!(passed, Verdict::Pass { from_ns, .. } if from_ns == self.from_ns)
+    }
+
     /// The answer to a commit at `now_ns`, CLOCK_BOOTTIME.
     #[inline]
     pub fn verdict(&self, now_ns: u64) -> Verdict {
@@ -179,6 +187,17 @@ mod tests {
         page.publish_fence(&closed(FenceMode::Yielded), 3);
         assert!(!page.fence().still_passes(19, passed), "another node may lead");
         assert_eq!(page.may_commit(19), Verdict::Wait { from_ns: 0 });
+    }
+
+    #[test]
+    fn commits_wait_only_for_the_renewal_of_their_own_lease() {
+        let passed = open(10, 20).verdict(15);
+        assert!(open(10, 30).may_be_renewed(29, passed));
+        assert!(!open(10, 30).may_be_renewed(30, passed), "it ended too long ago");
+        assert!(!open(22, 30).may_be_renewed(29, passed), "another leadership");
+        for mode in [FenceMode::Paused, FenceMode::Yielded, FenceMode::Closed] {
+            assert!(!closed(mode).may_be_renewed(0, passed), "a switchover waits for the commit");
+        }
     }
 
     #[test]

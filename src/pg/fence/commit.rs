@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use crate::pg::{facts, shared};
+use crate::pg::{facts, guc, shared};
 use crate::shmem::{StatusPage, Verdict};
 
 use super::standbys::{self, Record};
@@ -78,27 +78,32 @@ pub(super) fn end_committed(record: Record) {
         let end = unsafe { pg_sys::XactLastCommitEnd };
         shared::worker_area().freshness.committed(end, facts::flushed().0 >= end);
     }
-    if let Some(shared) = shared::get() {
-        standbys::wait(shared.page(), record);
-    }
-    if ended_after_lease() {
+    if !shared::get().is_some_and(|shared| await_confirmation(shared.page(), record)) {
         disconnect_client();
     }
     end();
 }
 
-/// Whether the lease ended before the commit did. The clock must be read before the page: a lease
-/// that the page shows later was valid at that time, too.
-fn ended_after_lease() -> bool {
+/// Waits for the standbys, and returns whether the commit has ended within its lease. A lease that
+/// has only run out, as in a short failure of the network, may be renewed for `pgraft.fence_wait`.
+fn await_confirmation(page: &StatusPage, record: Record) -> bool {
     let from_ns = FROM_NS.load(Ordering::Relaxed);
-    let until_ns = UNTIL_NS.load(Ordering::Relaxed);
-    if from_ns == FENCE_OFF {
-        return false;
+    let passed = Verdict::Pass { from_ns, until_ns: UNTIL_NS.load(Ordering::Relaxed) };
+    let may_be_lost = standbys::restore_own_wait();
+    loop {
+        standbys::wait(page, record, may_be_lost);
+        // The clock must be read before the page: a lease that the page shows later was valid at
+        // that time, too.
+        let now_ns = shared::lease_time_ns();
+        let fence = page.fence();
+        if from_ns == FENCE_OFF || fence.still_passes(now_ns, passed) {
+            return true;
+        }
+        let since_ns = now_ns.saturating_sub(guc::fence_wait().as_nanos() as u64);
+        if !fence.may_be_renewed(since_ns, passed) || !wait::pause_after_commit() {
+            return false;
+        }
     }
-    let now_ns = shared::lease_time_ns();
-    let passed = Verdict::Pass { from_ns, until_ns };
-    let passes = |page: &StatusPage| page.fence().still_passes(now_ns, passed);
-    !shared::get().is_some_and(|shared| passes(shared.page()))
 }
 
 /// Closes the connection instead of confirming the commit, so that the client treats the outcome as

@@ -7,8 +7,8 @@
 //! 2. After the commit, the backend waits until enough standbys have the WAL. PostgreSQL's own wait
 //!    also counts base backups and archives, and ends at a timeout.
 //! 3. Before the client gets its answer, the backend checks the fence again. If the lease ended
-//!    during the commit, the next primary may lack the transaction. The backend then closes the
-//!    connection, which leaves the outcome of the commit open for the client.
+//!    during the commit and is not renewed, the next primary may lack the transaction. The backend
+//!    then closes the connection, which leaves the outcome of the commit open for the client.
 //!
 //! `COMMIT PREPARED` and `ROLLBACK PREPARED` have no transaction id of their own, so a hook checks
 //! the fence before they run.

@@ -68,14 +68,14 @@ pub(super) fn restore_own_wait() -> bool {
 
 /// Waits until enough standbys have the record. Also returns if another node may lead, or if the
 /// session ends. Must not raise.
-pub(super) fn wait(page: &StatusPage, record: Record) {
+pub(super) fn wait(page: &StatusPage, record: Record, may_be_lost: bool) {
     let end = match record {
         // SAFETY: a variable of this process, whose main thread this is.
         Record::Commit => unsafe { pg_sys::XactLastCommitEnd },
         // PostgreSQL does not publish the end of this record.
         Record::Prepare => facts::flushed().0,
     };
-    let (area, may_be_lost) = (shared::worker_area(), restore_own_wait());
+    let area = shared::worker_area();
     let Some(reached) = requested(record) else {
         // SAFETY: set when the process started.
         let is_autovacuum = unsafe { pg_sys::MyBackendType } == B_AUTOVAC_WORKER;

@@ -48,6 +48,23 @@ pub(super) fn wait_to_pass(shared: &'static Shared, mut verdict: Verdict) {
     }
 }
 
+/// One pause of a commit that is written, but cannot be confirmed yet. Returns whether it may go on
+/// waiting. Must not raise, so it has no wait event of its own, which might have to be created.
+#[cold]
+pub(super) fn pause_after_commit() -> bool {
+    let events = pg_sys::WL_LATCH_SET | pg_sys::WL_TIMEOUT | pg_sys::WL_POSTMASTER_DEATH;
+    let ms = (PAUSE_NS / 1_000_000) as _;
+    // SAFETY: the main thread of a backend, with interrupts held, and its own variables.
+    unsafe {
+        let woken =
+            pg_sys::WaitLatch(pg_sys::MyLatch, events as i32, ms, pg_sys::PG_WAIT_EXTENSION);
+        pg_sys::ResetLatch(pg_sys::MyLatch);
+        woken as u32 & pg_sys::WL_POSTMASTER_DEATH == 0
+            && pg_sys::ProcDiePending == 0
+            && pg_sys::QueryCancelPending == 0
+    }
+}
+
 /// The wait event Extension / PgraftFence in pg_stat_activity.
 fn wait_event() -> u32 {
     static EVENT: OnceLock<u32> = OnceLock::new();

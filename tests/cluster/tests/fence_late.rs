@@ -172,6 +172,29 @@ fn a_commit_is_confirmed_if_the_lease_was_renewed_meanwhile() {
 }
 
 #[test]
+fn a_commit_that_ends_in_a_gap_of_the_lease_is_confirmed_after_it() {
+    with(formed("fence-gap"), |cluster| {
+        let node = cluster.node(1);
+        prepare_early(node, 3)?;
+        node.session()?.run("ALTER DATABASE postgres SET pgraft.fence_wait = '1min'")?;
+        let receivers = wal_receivers(cluster)?;
+        receivers.iter().for_each(|process| process.pause());
+        let running = begin_all(node)?;
+        let worker = node.worker().ok_or_else(|| Failure::new("no worker"))?;
+        worker.pause();
+        await_fenced(node)?;
+        receivers.iter().for_each(|process| process.resume());
+        await_waiting(node, "SyncRep", 0)?;
+        let waits = running.iter().all(|(_, running)| !running.is_finished());
+        worker.resume();
+        for (what, running) in running {
+            outcome(running)?.map_err(|error| Failure::new(format!("{what}: {error}")))?;
+        }
+        expect(waits, || "a commit was confirmed without a lease".to_owned())
+    });
+}
+
+#[test]
 fn a_commit_waits_until_the_lease_is_renewed() {
     with(formed("fence-back"), |cluster| {
         let node = cluster.node(1);
