@@ -3,7 +3,7 @@
 
 use pgraft::repair::Stage;
 
-use super::own_files::copy_own;
+use super::own_files::{copy_own, restore_links};
 use super::swap::{
     copy_dir, finish_replacement, own_files_dir, remove_own_files, replace_data_directory,
 };
@@ -28,14 +28,16 @@ pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
         }
         Stage::Rewinding | Stage::Configuring if saved.exists() => copy_own(&saved, &settings.data),
         Stage::Rewinding | Stage::Configuring => Ok(()),
-        // ramd was killed just before or after a rewind.
-        Stage::None => remove_own_files(settings),
+        // ramd was killed in the dry run of a rewind, or just after a rewind.
+        Stage::None => {
+            restore_links(&saved, &settings.data).and_then(|()| remove_own_files(settings))
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::own_files::save_own;
+    use super::super::own_files::{resolve_links, save_own};
     use super::*;
     use crate::base::files::rename;
     use crate::base::settings::beside;
@@ -148,6 +150,27 @@ mod tests {
             restart(&node, &format!("rewind, {steps} steps"));
             assert_eq!(node.state().get().progress.stage, repair, "{steps} steps");
             assert_eq!(node.version().as_deref(), Some("original"), "{steps} steps");
+        }
+    }
+
+    #[test]
+    fn an_interrupted_dry_run_keeps_the_links() {
+        let node = Node::new();
+        let (data, outside) = (&node.settings.data, beside(&node.settings.data, "etc"));
+        create_data_directory(&outside, "");
+        let links = [
+            ("pg_hba.conf", outside.join("postgresql.conf")),
+            ("log", outside.clone()),
+            ("broken.crt", outside.join("missing")),
+        ];
+        for (name, target) in &links {
+            std::os::unix::fs::symlink(target, data.join(name)).unwrap();
+        }
+        rewind(&node, 2);
+        resolve_links(data).unwrap();
+        restart(&node, "dry run");
+        for (name, target) in links {
+            assert_eq!(fs::read_link(data.join(name)).ok(), Some(target), "{name}");
         }
     }
 

@@ -142,13 +142,10 @@ pub fn copy_own(from: &Path, to: &Path) -> Result<()> {
         let (source, target) = (from.join(path), to.join(path));
         let folder = target.parent().unwrap_or(to);
         create_dir(folder)?;
-        // The target may be the primary's. If it cannot be removed, the next step fails.
-        let remove = || fs::remove_file(&target).or_else(|_| fs::remove_dir_all(&target)).ok();
         if let Some(place) = link_to_keep(from, &own.paths, path) {
-            remove();
-            symlink(place, &target).map_err(Error::file("create", &target))?;
+            link(&place, &target)?;
         } else if is_small_file(&source) {
-            remove();
+            make_room(&target);
             copy_unless_original(&source, &target)?;
         } else if source.is_dir() {
             keep_directory(&source, &target)?;
@@ -165,13 +162,22 @@ pub fn copy_own(from: &Path, to: &Path) -> Result<()> {
     BTreeSet::from_iter(folders).into_iter().try_for_each(|folder| sync_dir(&to.join(folder)))
 }
 
+/// Removes what is there, which may be the primary's. If that fails, so does the next step.
+fn make_room(target: &Path) {
+    let _ = fs::remove_file(target).or_else(|_| fs::remove_dir_all(target));
+}
+
+fn link(place: &Path, target: &Path) -> Result<()> {
+    make_room(target);
+    symlink(place, target).map_err(Error::file("create", target))
+}
+
 fn keep_other(source: &Path, target: &Path) -> Result<()> {
     let meta = fs::symlink_metadata(source).map_err(Error::file("read", source))?;
     if meta.is_dir() {
         keep_directory(source, target)?;
     } else if meta.is_file() {
-        // The target may be the primary's. If it cannot be removed, the next step fails.
-        let _ = fs::remove_file(target).or_else(|_| fs::remove_dir_all(target));
+        make_room(target);
         if meta.len() <= OWN_BYTES_MAX || fs::hard_link(source, target).is_err() {
             copy_unless_original(source, target)?;
         }
@@ -286,6 +292,21 @@ pub fn resolve_links(data: &Path) -> Result<()> {
         let _ = fs::remove_file(&new); // left by an interrupted attempt
         copy_file(&link, &new)?;
         rename(&new, &link)?;
+    }
+    Ok(())
+}
+
+/// Undoes [`resolve_links`] in a data directory that is otherwise unchanged, if files are saved.
+pub fn restore_links(saved: &Path, data: &Path) -> Result<()> {
+    if !saved.exists() || !data.join("PG_VERSION").exists() {
+        return Ok(());
+    }
+    for name in Own::find(saved)?.paths {
+        let target = data.join(&name);
+        if let (Ok(place), false) = (fs::read_link(saved.join(&name)), target.is_symlink()) {
+            link(&place, &target)?;
+            sync_dir(target.parent().unwrap_or(data))?;
+        }
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use pgraft::repair::{
 };
 
 use super::copy::{Copier, sync};
-use super::own_files::{copy_own, release, resolve_links, save_own};
+use super::own_files::{copy_own, release, resolve_links, restore_links, save_own};
 use super::replaced::{Replaced, check_not_needed};
 use super::saved_wal::{self, Saved};
 use super::swap::{
@@ -181,7 +181,7 @@ impl<'a> Rejoin<'a> {
                 copy_own(saved, data).and_then(|()| slots::copy(saved, data))?
             }
             Step::DiscardOwnFiles => remove_own_files(&daemon.settings)?,
-            Step::TryRewind => self.pg_rewind(&["--dry-run"])?,
+            Step::TryRewind => self.pg_rewind(&["--dry-run"]).and(restore_links(saved, data))?,
             Step::Rewind { recovers } => {
                 saved_wal::check_rewind(daemon, server, self.primary()?)?;
                 release(data, saved)?;
