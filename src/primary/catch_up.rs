@@ -48,6 +48,9 @@ pub(super) struct CatchUp {
     /// The end of the first new record, and whether the next primary has replayed that far.
     first_lsn: Option<u64>,
     has_replayed: bool,
+    /// The end of its replay in its first answer, and whether that has advanced.
+    first_replayed: Option<u64>,
+    has_advanced: bool,
     /// Whether the next primary lacked much when the last record was written.
     was_far: bool,
     /// The time and the end of its WAL in its first answer, and when that last advanced.
@@ -80,6 +83,7 @@ impl CatchUp {
         self.first.get_or_insert((now_ns, end));
         (self.received.1, self.replay) = (end, status.backlog);
         let replayed = end.saturating_sub(status.unreplayed_bytes);
+        self.has_advanced |= replayed > *self.first_replayed.get_or_insert(replayed);
         self.has_replayed |= self.first_lsn.is_some_and(|lsn| lsn <= replayed);
         self.was_far |= self.lsn.is_some_and(|lsn| lsn.saturating_sub(end) > NEAR_BYTES);
     }
@@ -120,8 +124,10 @@ impl CatchUp {
                 None => "WAL was not flushed in time".to_owned(),
                 Some(_) => format!("node {to} did not receive all WAL in time"),
             })
+        } else if is_late && !replays && (backlog.ms <= TOLERABLE_MS || !self.has_advanced) {
+            Next::Failed(format!("node {to} replays no WAL"))
         } else if is_late && backlog.ms <= TOLERABLE_MS {
-            if replays { Next::Done } else { Next::Failed(format!("node {to} replays no WAL")) }
+            Next::Done
         } else if is_late {
             let trend = if gains { IS_CATCHING_UP } else { DOES_NOT_CATCH_UP };
             let seconds = f64::from(backlog.ms) / 1000.0;

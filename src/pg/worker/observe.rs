@@ -114,6 +114,7 @@ fn recovery(role: Option<PgRole>) -> Recovery {
         is_restoring_file,
         needs_archive: is_restoring_file && is_backup(),
         is_replaying: wait_events::is_replaying(),
+        has_conflict: wait_events::conflict().is_some(),
         is_delaying: startup::is_delaying(),
         lacks_space: wal_segment::lacks_space(),
         // SAFETY: reads a flag in shared memory under its spinlock.

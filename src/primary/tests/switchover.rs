@@ -238,7 +238,9 @@ fn no_client_is_held_for_a_standby_whose_replay_hangs() {
     while let actions @ [Action::FlushWal(_)] = &cluster.after(100)[..] {
         cluster.flush(actions, 100);
         let requests = cluster.after(0);
-        cluster.answer_with(&requests, 2, WalStatus { unreplayed_bytes: 50, ..standby_at(100) });
+        let backlog = crate::cluster::Backlog { ms: 5000, speed: 1 << 20 };
+        let status = WalStatus { unreplayed_bytes: 50, backlog, ..standby_at(100) };
+        cluster.answer_with(&requests, 2, status);
         assert!(!cluster.controller.holds_commits());
     }
     assert!(cluster.controller.cancellation.contains("node 2 replays no WAL"));

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::{Action, Changes, Server};
 use crate::bugs::{self, Bug};
 use crate::cluster::Backlog;
-use crate::server::SynchronousStandbys;
+use crate::server::{REPLAY_STALLED, SynchronousStandbys};
 
 const MS: u64 = 1_000_000;
 /// Shorter intervals say little about a speed.
@@ -17,6 +17,10 @@ const LITTLE_BYTES: u64 = 32 << 10;
 const LEAP_BYTES: u64 = 4 << 20;
 /// A shorter backlog counts as none, because each change is reported at once.
 const BACKLOG_MS_MIN: u32 = 20;
+/// A replay that has stood still for so long is expected to need that time again.
+const STANDSTILL_MS_MIN: u32 = 1000;
+/// After this time, it is reported as a problem.
+const STALLED_MS: u32 = 10_000;
 /// The most positions of which a primary remembers the time.
 const MARKS_MAX: usize = 1024;
 
@@ -41,6 +45,35 @@ impl Speed {
     }
 }
 
+/// A replay that does not advance, although it has WAL, and waits for no query, pause or delay.
+#[derive(Debug)]
+struct Standstill {
+    record_lsn: u64,
+    since_ns: u64,
+    /// The end of the received WAL.
+    lsn: u64,
+    /// When the replay last worked or got more WAL. An idle one may have only a part of a record.
+    urged_ns: u64,
+}
+
+impl Standstill {
+    /// Returns its duration. The latest WAL does not count yet, because it may just have arrived.
+    fn observe(known: &mut Option<Standstill>, server: &Server) -> u32 {
+        let Server { now_ns, lsn, record_lsn, recovery, .. } = server;
+        let waits = recovery.is_paused || recovery.is_delaying || recovery.has_conflict;
+        let new =
+            Standstill { record_lsn: *record_lsn, since_ns: *now_ns, lsn: *lsn, urged_ns: *now_ns };
+        let same = known.take().filter(|it| it.record_lsn == *record_lsn);
+        *known = Some(same.unwrap_or(new)).filter(|_| recovery.unreplayed_bytes > 0 && !waits);
+        let Some(it) = known else { return 0 };
+        let ms = (it.urged_ns - it.since_ns) / MS;
+        if recovery.is_replaying || *lsn > it.lsn {
+            (it.lsn, it.urged_ns) = (*lsn, *now_ns);
+        }
+        u32::try_from(ms).unwrap_or(u32::MAX)
+    }
+}
+
 /// The replay of a standby. Its speed counts only the time in which it works.
 #[derive(Debug)]
 pub(super) struct Replay {
@@ -48,12 +81,13 @@ pub(super) struct Replay {
     /// The time and the position of the last sample, and whether the replay worked then.
     last: (u64, u64, bool),
     is_moving: bool,
+    standstill: Option<Standstill>,
 }
 
 impl Default for Replay {
     fn default() -> Replay {
         let speed = Speed { bytes: Backlog::USUAL_SPEED as f64 * 0.2, seconds: 0.2 };
-        Replay { speed, last: (0, 0, false), is_moving: false }
+        Replay { speed, last: (0, 0, false), is_moving: false, standstill: None }
     }
 }
 
@@ -71,7 +105,12 @@ impl Replay {
         }
         to_do.check_soon |= self.is_moving && !recovery.is_delaying;
         let speed = self.speed.get().clamp(1 << 20, 1 << 30);
-        let backlog = Backlog::of(recovery.unreplayed_bytes, speed);
+        let mut backlog = Backlog::of(recovery.unreplayed_bytes, speed);
+        let still_ms = Standstill::observe(&mut self.standstill, server);
+        if still_ms >= STANDSTILL_MS_MIN {
+            backlog.ms = backlog.ms.max(still_ms);
+        }
+        to_do.warnings.extend((still_ms >= STALLED_MS).then(|| REPLAY_STALLED.to_owned()));
         if backlog.ms < BACKLOG_MS_MIN { Backlog::default() } else { backlog }
     }
 }
@@ -161,6 +200,31 @@ mod tests {
             });
             let ms = Vec::from_iter(backlogs)[499];
             assert!((4800..5200).contains(&ms), "{ms} ms with steps of {step}");
+        }
+    }
+
+    #[test]
+    fn a_replay_that_stands_still_is_behind_by_that_time() {
+        // Whether it works, whether a query holds it up, the new WAL per second, and the result.
+        for (is_replaying, has_conflict, step, ms) in [
+            (true, false, 0, 18_000),
+            (false, false, 100, 18_000),
+            (false, true, 100, 0),
+            (false, false, 0, 0),
+        ] {
+            let (mut replay, mut server) = (Replay::default(), standby());
+            (server.recovery.is_replaying, server.recovery.has_conflict) =
+                (is_replaying, has_conflict);
+            server.recovery.unreplayed_bytes = 100;
+            let mut observe = |replayed| {
+                server.now_ns += 1000 * MS;
+                (server.lsn, server.record_lsn) = (server.lsn + step, server.record_lsn + replayed);
+                let mut to_do = Changes::default();
+                (replay.observe(&server, &mut to_do).ms, to_do.warnings.len())
+            };
+            let all = Vec::from_iter((0..20).map(|_| observe(0)));
+            assert_eq!((all[1], all[19]), ((0, 0), (ms, usize::from(ms > 0))));
+            assert_eq!(observe(1), (0, 0), "it has advanced");
         }
     }
 

@@ -117,6 +117,8 @@ pub struct Recovery {
     pub replayed_timeline: u32,
     /// The startup process works: it waits neither for WAL, nor for a query or a delay.
     pub is_replaying: bool,
+    /// It waits for a query.
+    pub has_conflict: bool,
     /// Received WAL that is not replayed yet.
     pub unreplayed_bytes: u64,
     /// The server has replayed WAL that is not in the history of the timeline that it receives.

@@ -106,6 +106,32 @@ fn a_standby_that_is_ready_fetches_the_wal_of_one_that_is_far_behind_with_its_re
 }
 
 #[test]
+fn a_standby_whose_replay_hangs_is_reported_and_passed_over() {
+    with(formed("replay-hangs", "", false), |cluster| {
+        let ramds = cluster.start_healthy("")?;
+        let mut processes = cluster.node(2).processes().into_iter();
+        let startup = processes.find(|it| it.title().contains(" startup")).expect("a process");
+        startup.pause();
+        let mut writer = cluster.node(1).session()?;
+        wait_for("status reports it", 3 * SOON, || {
+            writer.run("INSERT INTO t VALUES (0)")?;
+            let (_, text) = cluster.node(3).pgraftctl(&["status"])?;
+            Ok(text.contains("node2: the replay of WAL has made no progress").then_some(()))
+        })?;
+        pause_sender(cluster.node(1), 3)?;
+        writer.run("INSERT INTO t VALUES (1)")?;
+        let end = writer.value("SELECT pg_current_wal_flush_lsn()")?.unwrap_or_default();
+        await_value(cluster.node(2), &format!("SELECT pg_last_wal_receive_lsn() >= '{end}'"), "t")?;
+        drop(ramds);
+        cluster.node_mut(1).kill_all();
+        equal(cluster.primary_after_within(1, SOON)?, 3, "the next primary")?;
+        startup.resume();
+        expect(!cluster.node(3).log().contains("node 2 is to be"), || "node 2 was named".into())?;
+        await_value(cluster.node(3), "SELECT max(a) FROM t", "1")
+    });
+}
+
+#[test]
 fn max_replay_lag_slows_commits_only_while_the_best_standby_is_behind() {
     with(formed("replay-lag", "max_replay_lag = 500ms", false), |cluster| {
         let primary = cluster.node(1);
