@@ -65,7 +65,12 @@ fn check(data: &Path) -> bool {
             .map(|oid| tables::tablespace(data, oid))
             .filter(|directory| !matches!(directory.try_exists(), Ok(false)))
             .chain([data.join("base")])
-            .all(|directory| !write_in(&directory).is_err_and(is_fault))
+            .all(|directory| !is_locked(&directory) && !write_in(&directory).is_err_and(is_fault))
+}
+
+/// A write may also be denied only because its file has no name.
+fn is_locked(directory: &Path) -> bool {
+    directory.metadata().is_ok_and(|it| it.permissions().readonly())
 }
 
 /// Writes a block to a file without a name, which no backup sees. A direct write reaches the disk,
@@ -92,5 +97,8 @@ mod tests {
         fs::write(path("global/pg_control"), "").unwrap();
         std::os::unix::fs::symlink(path("space"), path("pg_tblspc/1")).unwrap();
         assert!(check(dir.path()));
+        fs::set_permissions(path("base"), std::os::unix::fs::PermissionsExt::from_mode(0o500))
+            .unwrap();
+        assert!(!check(dir.path()), "no file can be created");
     }
 }
