@@ -158,7 +158,7 @@ impl Restart<'_> {
             self.resume()?;
         }
         let cluster = restarted?;
-        if cluster.primary_id != Some(primary.id) {
+        if is_replaced(&cluster, primary) {
             let message = format!("{} is no longer the primary", primary.name);
             return Err(Failure::new(Exit::Refused, message).hint(
                 "Another command has moved the primary. Repeat this one if it is still due.",
@@ -219,8 +219,11 @@ impl Restart<'_> {
 /// A pause does not prevent a switchover, but ramd repairs no former primary until it ends.
 fn is_back_or_replaced(cluster: &Cluster, primary: &Member) -> bool {
     let writes = |now: &Member| now.accepts_writes == Some(true) && now.location.is_some();
-    cluster.primary_id.is_some_and(|id| id != primary.id)
-        || cluster.member(primary.id).is_some_and(writes)
+    is_replaced(cluster, primary) || cluster.member(primary.id).is_some_and(writes)
+}
+
+fn is_replaced(cluster: &Cluster, primary: &Member) -> bool {
+    cluster.primary_id.is_some_and(|id| id != primary.id) || cluster.is_standby_site()
 }
 
 /// A standby cannot stream from a stopped primary. A rolling restart waits nevertheless, because
@@ -261,6 +264,8 @@ mod tests {
             let members = vec![fenced.clone()];
             let cluster = Cluster { members, primary_id, ..Cluster::default() };
             assert_eq!(is_back_or_replaced(&cluster, &fenced), has_ended, "{primary_id:?}");
+            let site = Some(crate::model::cluster::SiteState::default());
+            assert!(is_back_or_replaced(&Cluster { site, ..cluster }, &fenced), "a standby site");
         }
     }
 }
