@@ -37,6 +37,7 @@ pub use request::{
 pub use roles::{RoleChange, Roles, Source};
 pub use server::{
     Backlog, Impairment, PgRole, Ping, ServerReport, SlotReport, WalStatus, WalStatusRequest,
+    keeps_wal,
 };
 pub use server_message::{Claim, ServerMessage, SlotPosition};
 pub use sessions::{OUTCOMES_MAX, Session, Sessions};

@@ -20,7 +20,7 @@ pub struct Contender {
     pub lsn: u64,
     /// It needs no promotion.
     pub is_running: bool,
-    /// The number of its logical slots that a promotion keeps.
+    /// The number of slots that its promotion keeps.
     pub ready_slots: u32,
     /// The time for the WAL that a promotion has to replay first.
     pub replay_ms: u32,

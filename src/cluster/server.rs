@@ -145,6 +145,18 @@ impl SlotReport {
     pub fn lacks(&self, primary: &SlotReport) -> bool {
         primary.ready > 0 && self.names != primary.names
     }
+
+    /// How many slots of the primary a promotion of this standby keeps. All permanent ones count as
+    /// one, if it has their WAL; a new copy does not.
+    pub fn kept(&self, primary: &SlotReport) -> u32 {
+        let has_wal = self.kept_lsn != 0 && keeps_wal(self.kept_lsn, primary.kept_lsn);
+        self.ready + u32::from(has_wal && primary.kept_lsn != 0)
+    }
+}
+
+/// Whether a slot at `lsn` keeps the WAL that a slot at `needed` needs, with the usual segments.
+pub fn keeps_wal(lsn: u64, needed: u64) -> bool {
+    lsn >> 24 <= needed >> 24
 }
 
 /// The leader asks a member how much WAL its server has.
@@ -184,7 +196,7 @@ pub struct WalStatus {
     pub blocker: String,
     /// The farthest WAL position that the lost primary reported to this node; 0 unknown.
     pub primary_lsn: u64,
-    /// [`SlotReport::ready`]
+    /// [`SlotReport::kept`]
     pub ready_slots: u32,
     /// [`ServerReport::backlog`] of a standby.
     pub backlog: Backlog,

@@ -211,7 +211,7 @@ impl Observed<'_> {
                 0
             },
             lsn: self.report_of(node).wal_lsn,
-            ready_slots: self.report_of(node).slots.ready,
+            ready_slots: self.report_of(node).slots.kept(&self.own_report().slots),
             replay_ms: self.report_of(node).backlog.ms,
             ..Contender::default()
         });

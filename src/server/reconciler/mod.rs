@@ -653,7 +653,9 @@ impl Reconciler {
             !server.is_standby() || (server.recovery.has_reached_end_of_wal && !may_receive);
         if is_final || !is_answered {
             let backlog = if server.is_standby() { self.backlog } else { Backlog::default() };
-            let status = Box::new(WalStatus { backlog, ..server.wal_status(request, is_paused) });
+            let ready_slots = server.report().slots.kept(&self.primary_slots);
+            let status = server.wal_status(request, is_paused);
+            let status = Box::new(WalStatus { backlog, ready_slots, ..status });
             log::debug!("answering {request:?}: {status:?}");
             actions.push(Action::SendWalStatus(request, status));
         }

@@ -60,10 +60,45 @@ fn a_rewind_keeps_wal_for_the_archive_logs_settings_and_slots() {
         let marks = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name ~ 'ready'";
         equal(value(old, marks)?.as_str(), "0", "files that it would archive after a promotion")?;
         old.await_output(&["doctor"], "the archive may lack WAL from")?;
+        new.await_output(&["remove", "1", "--dry-run"], "WARNING: only node1 has WAL from")?;
         old.copy_folder(&old.data().join("pg_twophase"), &archive)?;
         wait_for("the archive has the segments", SOON, || {
             Ok(segments.iter().all(|name| archive.join(name).exists()).then_some(()))
         })
+    });
+}
+
+#[test]
+fn a_new_copy_without_the_wal_of_a_permanent_slot_is_reported_and_passed_over() {
+    with(Cluster::form_with_table("slot-wal", options("")), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let primary = cluster.node(1);
+        primary.change(&["config", "set", "permanent_slots=tape"])?;
+        let slot = "SELECT count(restart_lsn) FROM pg_replication_slots WHERE slot_name = 'tape'";
+        cluster.nodes().iter().try_for_each(|node| await_value(node, slot, "1"))?;
+        primary.change(&["reinit", "2", "--yes"])?;
+        primary.await_healthy_cluster()?;
+        let problem = "node2 lacks WAL that physical slot tape still needs";
+        primary.await_output(&["doctor"], problem)?;
+        primary.await_output(&["switchover", "--to", "2", "--dry-run"], problem)?;
+        primary.change(&["switchover", "--yes"])?;
+        equal(cluster.await_primary(SOON)?, 3, "the next primary")
+    });
+}
+
+#[test]
+fn a_rewound_server_copies_the_failover_slots_at_once() {
+    let settings = "wal_level = logical\nhot_standby_feedback = on\nsync_replication_slots = on";
+    with(Cluster::form_with_table("slot-sync", options(settings)), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[0]);
+        let (new, old) = (cluster.node(cluster.primary_after(1)?), cluster.node(1));
+        ramds[0] = old.start_ramd()?;
+        await_streams(old, new)?;
+        let log = wait_for("the slots are copied", 2 * SOON, || {
+            Ok(Some(old.log()).filter(|log| log.contains("slot sync worker started")))
+        })?;
+        expect(!log.contains("requires \"dbname\""), || "its first attempt has failed".into())
     });
 }
 

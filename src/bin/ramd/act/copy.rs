@@ -210,7 +210,7 @@ impl Copier<'_> {
             let differing = own.iter().filter(|(name, value)| copied(name).as_ref() != Some(value));
             more.extend(differing.map(|(name, value)| (name.as_str(), value.clone())));
         }
-        if !standby::enable_restore(self.daemon, self.server, copy)? || is_new {
+        if !standby::enable_restore(self.daemon, copy)? || is_new {
             more.extend(of_program.map(|command| (RESTORE_COMMAND, command)));
         }
         standby::configure(self.daemon, copy, self.primary, &more)

@@ -132,7 +132,7 @@ impl<'a> Rejoin<'a> {
             }
             Question::IsRunning => Ok(server.postmaster().is_some()),
             Question::IsExiting => Ok(daemon.is_exiting()),
-            Question::Restores => Ok(standby::has_restore_command(daemon, server, data)),
+            Question::Restores => Ok(standby::has_restore_command(daemon, data)),
             Question::PrimaryHasWal(lsn) => {
                 primary.and_then(|of| primary::has_wal_from(daemon, of, lsn))
             }
@@ -174,7 +174,7 @@ impl<'a> Rejoin<'a> {
             Step::DropLostSlot => standby::drop_lost_slot(daemon, self.primary()?)?,
             Step::Checkpoint => self.primary = Ok(self.checkpoint()?),
             Step::Stop(shutdown) => drop(control::stop(daemon, server, shutdown)?),
-            Step::EnableRestore => drop(standby::enable_restore(daemon, server, data)?),
+            Step::EnableRestore => drop(standby::enable_restore(daemon, data)?),
             Step::KeepUnarchived => unarchived::keep(daemon, server)?,
             Step::KeepOwnFiles => save_own(data, saved).and_then(|()| slots::copy(data, saved))?,
             Step::RestoreOwnFiles => {
@@ -277,7 +277,7 @@ impl<'a> Rejoin<'a> {
         if let Some(file) = &settings.config_file {
             program = program.arg("--config-file").arg(file);
         }
-        if standby::has_restore_command(self.daemon, self.server, &settings.data) {
+        if standby::has_restore_command(self.daemon, &settings.data) {
             // The command may have paths that begin in the data directory.
             program = program.arg("--restore-target-wal").working_in(&settings.data);
         }

@@ -61,13 +61,24 @@ pub fn configure(
             &name
         }
     };
-    let conninfo = base_conninfo(daemon, dir)?.to(&primary.address, &name).to_string();
+    let mut conninfo = base_conninfo(daemon, dir)?;
+    // Otherwise the first attempt to copy the failover slots fails, and the next is 10 s later.
+    if conninfo.get("dbname").is_none() && setting(daemon, dir, "wal_level") == "logical" {
+        conninfo = conninfo.with("dbname", "postgres");
+    }
+    let conninfo = conninfo.to(&primary.address, &name).to_string();
     let values = [(CONNINFO, conninfo), (SLOT, slot.to_owned())].into_iter().chain(more.to_vec());
     alter(dir, values.map(|(name, value)| (name, Some(value))))?;
     remove_target(daemon, dir)?;
     replace(&dir.join("standby.signal"), "")?;
     remove(&dir.join("recovery.signal"))?;
     sync_dir(dir)
+}
+
+/// A value in the configuration of `dir`; empty if that cannot be read.
+fn setting(daemon: &Daemon, dir: &Path, name: &str) -> String {
+    let settings = Settings { data: dir.to_owned(), ..Settings::clone(&daemon.settings) };
+    configuration::value(&settings, &Server::new(daemon), name).unwrap_or_default()
 }
 
 /// Makes the stopped primary a standby that follows no server yet.
@@ -119,21 +130,18 @@ fn remove_target(daemon: &Daemon, dir: &Path) -> Result<()> {
 
 /// Turns `restore_command` on in `dir` if pgraft has turned it off, because recovery may need it
 /// before pgraft runs. Returns whether there is one.
-pub fn enable_restore(daemon: &Daemon, server: &Server, dir: &Path) -> Result<bool> {
+pub fn enable_restore(daemon: &Daemon, dir: &Path) -> Result<bool> {
     if let Some(saved) = read_text(&dir.join(SAVED_RESTORE_COMMAND))?
         && altered(dir, RESTORE_COMMAND)?.as_deref() == Some("")
     {
         alter(dir, [(RESTORE_COMMAND, Some(saved).filter(|saved| !saved.is_empty()))])?;
     }
-    Ok(has_restore_command(daemon, server, dir))
+    Ok(has_restore_command(daemon, dir))
 }
 
 /// Whether the configuration in `dir` has a `restore_command`, even if pgraft has turned it off.
-pub fn has_restore_command(daemon: &Daemon, server: &Server, dir: &Path) -> bool {
-    let settings = Settings { data: dir.to_owned(), ..Settings::clone(&daemon.settings) };
-    dir.join(SAVED_RESTORE_COMMAND).exists()
-        || configuration::value(&settings, server, RESTORE_COMMAND)
-            .is_ok_and(|command| !command.is_empty())
+pub fn has_restore_command(daemon: &Daemon, dir: &Path) -> bool {
+    dir.join(SAVED_RESTORE_COMMAND).exists() || !setting(daemon, dir, RESTORE_COMMAND).is_empty()
 }
 
 /// Drops this node's slot on the primary if it has lost WAL, so that pgraft creates a new one. The

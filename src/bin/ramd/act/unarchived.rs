@@ -12,35 +12,17 @@ use std::time::Instant;
 
 use pgraft::backoff::Backoff;
 use pgraft::repair::Stage;
-use pgraft::timeline_history::is_placeholder;
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::{entries, if_exists, remove, rename, replace, sync_dir};
+use crate::base::files::{if_exists, remove, rename, replace, sync_dir};
 use crate::base::program::Program;
 use crate::base::threads;
 use crate::observe::archive::program;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
-
-/// Programs that archive ahead look for further segments here.
-const STATUS: &str = "archive_status";
-
-/// The directory of the kept files, which has the layout of `pg_wal`.
-pub fn directory(daemon: &Daemon) -> PathBuf {
-    daemon.settings.state.join("unarchived")
-}
-
-/// The files of a WAL directory that wait for the archive, oldest first.
-pub fn waiting(wal: &Path) -> Result<Vec<String>> {
-    let names =
-        entries(&wal.join(STATUS))?.into_iter().filter_map(|it| it.file_name().into_string().ok());
-    let mut ready =
-        Vec::from_iter(names.filter_map(|name| Some(name.strip_suffix(".ready")?.to_owned())));
-    ready.sort();
-    Ok(ready)
-}
+use crate::observe::unarchived::{STATUS, directory, is_dispensable, waiting};
 
 /// Keeps the files that wait in the `pg_wal` of the stopped server.
 pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
@@ -65,13 +47,6 @@ fn keep_file(wal: &Path, kept: &Path, name: &str) -> Result<()> {
         replace(&mark(kept, name), "")?;
     }
     Ok(())
-}
-
-/// Whether another file with this name serves as well: the placeholder of an unused timeline, or
-/// the last segment of a timeline, whose WAL is also in the first segment of the next one.
-pub fn is_dispensable(wal: &Path, name: &str) -> bool {
-    let text = || fs::read_to_string(wal.join(name)).unwrap_or_default();
-    name.ends_with(".partial") || (name.ends_with(".history") && is_placeholder(&text()))
 }
 
 /// A value from `pg_stat_archiver` of the running server.

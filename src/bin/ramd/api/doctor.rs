@@ -16,7 +16,6 @@ use pgraft::tls::Identity;
 
 use super::changes::check_extension;
 use super::{Api, forecast, repairs, settings};
-use crate::act::unarchived;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
 use crate::model::answer::Examination;
@@ -27,6 +26,7 @@ use crate::model::state::KnownMember;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, query};
+use crate::observe::unarchived;
 use crate::report::forecast::{Severity, of as consequences, without_primary};
 use crate::report::status::Status;
 use crate::report::successor::obstacle;
@@ -157,8 +157,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
     found.extend(certificates(api));
     let kept = unarchived::directory(daemon);
-    let mut waiting = unarchived::waiting(&kept).into_iter().flatten();
-    if let Some(first) = waiting.find(|name| !unarchived::is_dispensable(&kept, name)) {
+    if let Some(first) = unarchived::first_needed(&kept) {
         let problem =
             format!("the archive may lack WAL from {first} on, which ramd keeps in {kept:?}");
         let advice =

@@ -38,6 +38,9 @@ const SQL: &str = "\
         current_setting('default_transaction_read_only') \
     FROM pg_stat_replication \
     WHERE application_name !~ '^pgraft_[0-9]+$' AND application_name <> 'ramd'; \
+    SELECT slot_name, restart_lsn - '0/0' FROM pg_replication_slots \
+    WHERE slot_type = 'physical' AND NOT temporary AND slot_name !~ '^pgraft_' \
+        AND restart_lsn IS NOT NULL; \
     SELECT slot_name, failover FROM pg_replication_slots \
     WHERE slot_type = 'logical' AND NOT temporary AND NOT (failover \
         AND current_setting('hot_standby_feedback')::bool \
@@ -47,6 +50,14 @@ const SQL: &str = "\
 pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let status = Status::now(api);
     let mut plan = change.plan(&status)?;
+    if let Some(id) = plan.removes
+        && let Some(Member { name, unarchived_wal: Some(first), .. }) = api.cluster().member(id)
+    {
+        plan.remark += &format!(
+            "; WARNING: only {name} has WAL from {first} on that is not archived, so do not stop \
+             its ramd while pgraftctl doctor reports that there"
+        );
+    }
     let stops = matches!(plan.executor, Executor::Reconciler(Command::Stop | Command::Restart))
         && status.page().is_ok_and(|page| page.primary_id == page.node_id && !page.paused);
     if plan.replaces.is_none() && !stops {
@@ -66,14 +77,19 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let is_outage = |next: &Member| {
         forecast::of(&cluster, &facts, next).iter().any(|(it, _)| *it == Severity::Outage)
     };
+    let lacks_wal = |next: &Member| !forecast::slots_without_wal(&cluster, &facts, next).is_empty();
+    let is_better = |other: &Member, next: &Member| {
+        let is_equal = other.roles.failover_priority == next.roles.failover_priority
+            && other.failover_slots >= next.failover_slots;
+        !is_outage(other) && (is_outage(next) || is_equal && lacks_wal(next) && !lacks_wal(other))
+    };
     let chosen = plan.candidate.and_then(|id| cluster.member(id));
     let Some(mut next) = chosen.or(best(&cluster, Occasion::Switchover, None)) else {
         return Ok(plan);
     };
     if let Change::Switchover { leader, candidate: None, at_unix_ms: None } = change
-        && is_outage(next)
         && let Some(other) =
-            cluster.members.iter().find(|it| obstacle(it).is_none() && !is_outage(it))
+            cluster.members.iter().find(|it| obstacle(it).is_none() && is_better(it, next))
     {
         let (leader, candidate) = (leader.clone(), Some(NodeName(other.id.to_string())));
         let to_other = Change::Switchover { leader, candidate, at_unix_ms: None }.plan(&status)?;
@@ -140,11 +156,13 @@ fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
         rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
     let ((own_standbys, _), (free, read_only)) = (pairs.next()?, pairs.next()?);
     let error = (!is_own).then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
+    let (physical, logical): (Vec<_>, Vec<_>) = pairs.partition(|it| it.1.parse::<u64>().is_ok());
     Some(Outlook {
+        physical_slots: physical.into_iter().map(|it| (it.0, it.1.parse().unwrap_or(0))).collect(),
         free_senders: free.parse().unwrap_or(0),
         is_read_only: read_only == "on",
         own_standbys: own_standbys.parse::<u16>().unwrap_or(0).into(),
-        own_slots: pairs.map(|(name, failover)| (name, failover == "t")).collect(),
+        own_slots: logical.into_iter().map(|(name, failover)| (name, failover == "t")).collect(),
         login_error: error.filter(|it| *it != SqlError::Timeout).map(|it| it.to_string()),
     })
 }

@@ -13,6 +13,9 @@ use pgraft::storage::StorageError;
 use pgraft::sys::libpq::LoadError;
 use pgraft::tls::TlsError;
 
+/// The end of the error of a start without data.
+pub const NO_DATA: &str = "is not a data directory";
+
 pub type Result<T> = std::result::Result<T, Error>;
 
 pub const UNDEFINED_FUNCTION: &str = "42883";
@@ -103,7 +106,7 @@ pub enum Error {
     ServerDown,
     #[error("the server does not listen yet")]
     NotListening,
-    #[error("{0:?} is not a data directory")]
+    #[error("{0:?} {NO_DATA}")]
     NoDataDirectory(PathBuf),
     #[error("the control file is damaged")]
     DamagedControlFile,

@@ -108,6 +108,8 @@ pub struct Member {
     pub repair: Option<String>,
     /// Whether its ramd has failed to start it, or has to wait before it does.
     pub start_is_retried: bool,
+    /// The oldest file that it has not archived as the primary, if it is no longer that.
+    pub unarchived_wal: Option<String>,
 }
 
 impl Member {

@@ -30,6 +30,8 @@ pub struct Reporter {
     pub starts_server: bool,
     /// What is wrong with its files.
     pub mistakes: Vec<String>,
+    /// The oldest file that its server has not archived as the primary, if it is no longer that.
+    pub unarchived_wal: Option<String>,
 }
 
 /// pgraft's status page. Only `known`, `reason` and `boottime_ns` are set if it cannot be read.

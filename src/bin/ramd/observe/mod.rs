@@ -17,6 +17,7 @@ pub mod site;
 pub mod snapshot;
 pub mod sql;
 pub mod trends;
+pub mod unarchived;
 pub mod wal;
 pub mod waldump;
 mod writes;

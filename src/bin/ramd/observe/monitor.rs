@@ -20,6 +20,7 @@ use super::server::{Postmaster, Server};
 use super::settings::Seen;
 use super::snapshot::{INTERVAL_OF_CHANGES, SNAPSHOT_AGE_MAX, ServerInfo, ServerStatus, Snapshot};
 use super::sql::{Client, Target};
+use super::unarchived;
 use super::writes::Outage;
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
@@ -230,6 +231,7 @@ impl Observer {
             known_members: state.members,
             scheduled: state.scheduled,
             primary_wal: primary_wal(page.as_ref().ok(), &server, previous.primary_wal),
+            unarchived_wal: self.unarchived_wal(page.as_ref().ok()),
             disk: Disk::of(&self.daemon.settings.data),
             page,
             server,
@@ -240,6 +242,14 @@ impl Observer {
         let new = Arc::new(new);
         self.monitor.publish(new.clone());
         self.record_changes(&previous, &new);
+    }
+
+    fn unarchived_wal(&self, page: Option<&Page>) -> Option<String> {
+        let data = &self.daemon.settings.data;
+        let awaits_repair = page.is_none_or(|page| page.primary_id != page.node_id)
+            && !data.join("standby.signal").exists();
+        unarchived::first_needed(&unarchived::directory(&self.daemon))
+            .or_else(|| unarchived::first_needed(&awaits_repair.then(|| data.join("pg_wal"))?))
     }
 
     /// Saves what ramd needs while the status page is unknown.

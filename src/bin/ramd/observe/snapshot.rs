@@ -43,6 +43,8 @@ pub struct Snapshot {
     pub is_strict: bool,
     /// What `ramd --validate` would refuse, although ramd runs.
     pub mistakes: Vec<String>,
+    /// The oldest file that the server has not archived as the primary, if it is no longer that.
+    pub unarchived_wal: Option<String>,
     /// The file system of the data directory.
     pub disk: Option<Disk>,
     /// The members when the status page was last known.
@@ -69,6 +71,7 @@ impl Default for Snapshot {
             synchronous: false,
             is_strict: true,
             mistakes: Vec::new(),
+            unarchived_wal: None,
             disk: None,
             known_members: Vec::new(),
             scheduled: Vec::new(),

@@ -129,7 +129,11 @@ impl Cluster {
         };
         let latest = self.members.iter().filter_map(|member| supported(member.id)).max()?;
         let waits = self.members.iter().filter(|member| supported(member.id) < Some(latest));
-        let waits_for: Vec<String> = waits.map(|member| member.name.clone()).collect();
+        let mut waits_for: Vec<String> = waits.map(|member| member.name.clone()).collect();
+        // The versions of witnesses are unknown, but nothing else is left.
+        if waits_for.is_empty() && self.cluster_version.is_some() {
+            waits_for.extend(self.witnesses.iter().map(|witness| witness.name.clone()));
+        }
         let is_raised = self.cluster_version == Some(latest.to_string());
         (!is_raised && !waits_for.is_empty())
             .then(|| Upgrade { version: latest.to_string(), waits_for })
@@ -161,6 +165,8 @@ impl Cluster {
             .iter()
             .filter(has_commits)
             .filter(|other| other.id != id && other.is_up())
+            // It follows the next primary only after its delay.
+            .filter(|other| !(other.held_back && member.is_primary()))
             .count() as u64;
         if votes.count() <= voters().count() / 2 {
             Some("this ends the majority, so no server accepts writes until it is back")
@@ -264,6 +270,40 @@ mod tests {
             (cluster.verdict, cluster.problems, members, cluster.primary_id)
         };
         assert_eq!(comparable(first), comparable(second));
+    }
+
+    #[test]
+    fn a_delayed_standby_confirms_no_commit_after_a_switchover() {
+        let mut cluster = Cluster::seen_by(&primary()).merge(Vec::new());
+        (cluster.is_strict, cluster.standbys_needed) = (true, Some(1));
+        for member in &mut cluster.members {
+            (member.confirms_commits, member.reachable) = (Some(true), Some(true));
+        }
+        assert_eq!(cluster.cost_of_stopping(1), None);
+        cluster.members[2].held_back = true;
+        assert!(cluster.cost_of_stopping(1).is_some_and(|cost| cost.starts_with("commits wait")));
+        assert_eq!(cluster.cost_of_stopping(2), None, "it still receives WAL");
+    }
+
+    #[test]
+    fn an_upgrade_waits_for_the_witness_at_last() {
+        let mut view = Cluster::seen_by(&primary());
+        view.members.truncate(1);
+        view.witnesses.push(Member { name: "db3".into(), ..Member::default() });
+        view.reported_by.pgraft.supported_version = Some("1.3".into());
+        for (version, waits_for) in [("1.2", Some(vec!["db3".to_owned()])), ("1.3", None)] {
+            view.cluster_version = Some(version.into());
+            assert_eq!(view.upgrade(std::slice::from_ref(&view)).map(|it| it.waits_for), waits_for);
+        }
+    }
+
+    #[test]
+    fn a_standby_without_data_needs_a_copy() {
+        let mut own = stopped(standby());
+        own.reported_by.activity.last_error =
+            crate::base::error::Error::NoDataDirectory("/data".into()).to_string();
+        let merged = own.merge(vec![from(Cluster::seen_by(&primary()))]);
+        assert!(findings::command(&merged.members[1]).starts_with("pgraftctl reinit node2"));
     }
 
     #[test]

@@ -5,10 +5,12 @@ use pgraft::cluster::SiteRole;
 use pgraft::cluster::recovery::RECOVERED_WITHOUT;
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::repair::AFTER_PROMOTION;
+use pgraft::server::REPLAY_STALLED;
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::NodeState;
 
 use super::successor::obstacle;
+use crate::base::error::NO_DATA;
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::{Member, Role, State};
@@ -92,6 +94,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 let is_well = member.is_primary() && member.is_promoted && member.reason.is_empty();
                 let is_new = |problem: &&String| {
                     (is_well && *problem != NO_STANDBY)
+                        || *problem == REPLAY_STALLED
                         || (problem.contains(TAKEN_BACK) && !member.reason.contains(*problem))
                 };
                 for problem in own.pgraft.server_problems.iter().filter(is_new) {
@@ -165,6 +168,9 @@ pub fn command(member: &Member) -> String {
             format!("systemctl status 'pgraft-witness@*'  # on {name}")
         }
         _ if member.repair.is_some() => WATCH.to_owned(),
+        State::Stopped if member.reason.ends_with(NO_DATA) && !member.is_primary() => {
+            format!("pgraftctl reinit {name}  # if its disk is mounted")
+        }
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
         _ => format!("pgraftctl logs {name}"),

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use pgraft::cluster::keeps_wal;
+
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::{Member, RoleValues};
@@ -18,6 +20,8 @@ pub struct Outlook {
     pub own_standbys: usize,
     /// The logical slots that no standby gets, each with its option `failover`.
     pub own_slots: Vec<(String, bool)>,
+    /// The physical slots of other programs, each with the oldest WAL that it keeps.
+    pub physical_slots: BTreeMap<String, u64>,
     /// Why this node could not connect to it as a standby.
     pub login_error: Option<String>,
 }
@@ -88,12 +92,26 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
         };
         add(Loss, format!("a failover would lose logical slot {slot}"), advice);
     }
+    for slot in slots_without_wal(cluster, facts, next) {
+        let problem = format!("{name} lacks WAL that physical slot {slot} still needs");
+        add(Loss, problem, "Start the program that uses the slot, and let it catch up.");
+    }
     if !facts.unlogged.is_empty() {
         let databases = facts.unlogged.join(", ");
         add(Expected, format!("the unlogged tables in {databases} would be empty"), "");
     }
     found.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
     found
+}
+
+/// The slots of the primary that `next` has only at a later position, as after a new copy.
+pub fn slots_without_wal<'a>(cluster: &Cluster, facts: &'a Facts, next: &Member) -> Vec<&'a str> {
+    let slots = |id| facts.servers.get(&id).map(|server| &server.physical_slots);
+    let Some((needed, own)) = cluster.primary_id.and_then(slots).zip(slots(next.id)) else {
+        return Vec::new();
+    };
+    let lacks = |name, lsn| own.get(name).is_some_and(|own| !keeps_wal(*own, lsn));
+    needed.iter().filter(|(name, lsn)| lacks(*name, **lsn)).map(|(name, _)| &**name).collect()
 }
 
 /// Whether commits on `next` would wait for the present primary, if that is lost. `spans_zones`:

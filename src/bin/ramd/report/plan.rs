@@ -59,6 +59,8 @@ pub struct Plan {
     pub candidate: Option<u32>,
     /// The primary that the change replaces.
     pub replaces: Option<u32>,
+    /// The node that the change removes from the cluster.
+    pub removes: Option<u32>,
     /// The statement that a dry run executes on the local server to check the change.
     pub check: Option<String>,
 }
@@ -71,6 +73,7 @@ impl Plan {
             executor,
             candidate: None,
             replaces: None,
+            removes: None,
             check: None,
         }
     }
@@ -151,7 +154,7 @@ impl Change {
                     (member.id == page.primary_id).then_some("; WARNING: it is the primary"),
                 );
                 let remove = format!("SELECT pgraft_remove_node({}, {force})", member.id);
-                Ok(Plan::new(text, sql(&remove)))
+                Ok(Plan { removes: Some(member.id), ..Plan::new(text, sql(&remove)) })
             }
             Change::Recover { give_up, founder, primary, last_timeline, from_archive } => {
                 recover(status, give_up, [*founder, *primary, *last_timeline], *from_archive)

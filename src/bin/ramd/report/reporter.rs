@@ -23,6 +23,7 @@ impl Reporter {
             keeps_vote: status.keeps_vote,
             starts_server: snapshot.orders.keep_down().is_none(),
             mistakes: snapshot.mistakes.clone(),
+            unarchived_wal: snapshot.unarchived_wal.clone(),
         }
     }
 }
