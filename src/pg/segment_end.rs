@@ -46,8 +46,7 @@ impl SegmentEnd {
     /// Whether the next segment exists. The header of a file that is kept for reuse has an older
     /// address.
     fn has_next(self) -> bool {
-        let header = File::open(self.path(self.lsn)).and_then(|file| read_header(&file));
-        header.is_ok_and(|header| header[8..16] == self.lsn.to_ne_bytes())
+        wal_segment::address(&self.path(self.lsn)).is_ok_and(|address| address == self.lsn)
     }
 
     /// Creates a next segment that holds no WAL. The server must not receive WAL meanwhile: a WAL

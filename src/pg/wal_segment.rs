@@ -2,11 +2,12 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 use pgrx::pg_sys;
 
-use super::guc;
+use super::{facts, guc};
 use crate::sys;
 
 /// The length of a segment.
@@ -31,6 +32,31 @@ pub(super) fn path(timeline: u32, lsn: u64) -> PathBuf {
 pub(super) fn lacks_space() -> bool {
     let free = File::open(folder()).ok().and_then(|folder| sys::free_bytes(&folder));
     free.is_some_and(|free| free < 2 * bytes())
+}
+
+/// The beginning of the WAL that a segment contains. A file that is kept for reuse has older WAL.
+pub(super) fn address(path: &Path) -> io::Result<u64> {
+    // XLogPageHeaderData.xlp_pageaddr
+    let mut address = [0; 8];
+    File::open(path)?.read_exact_at(&mut address, 8)?;
+    Ok(u64::from_ne_bytes(address))
+}
+
+/// Renames the files that this standby keeps for reuse, so that they serve the next `timeline`.
+///
+/// Otherwise the startup process removes them before the server accepts writes, and syncs the
+/// directory for each (xlog.c: `RemoveNonParentXlogFiles`). They may fill `max_wal_size`.
+pub(super) fn hand_over(timeline: u32) -> io::Result<()> {
+    // More WAL may still arrive.
+    let first = || facts::end_of_wal(facts::role()).0 / bytes() + 3;
+    let (current, begin) = (facts::end_of_wal(facts::role()).1, first());
+    let is_unused = |lsn: &u64| address(&path(current, *lsn)).is_ok_and(|it| it < *lsn);
+    let unused = Vec::from_iter((begin..).map(|number| number * bytes()).take_while(is_unused));
+    for &lsn in unused.iter().rev().take_while(|lsn| **lsn / bytes() >= first()) {
+        fs::rename(path(current, lsn), path(timeline, lsn))?;
+    }
+    // PostgreSQL expects that the names of existing segments are durable.
+    if unused.is_empty() { Ok(()) } else { File::open(folder())?.sync_all() }
 }
 
 /// Creates the segment that follows the first one of a new timeline, which begins at `lsn`.

@@ -20,6 +20,9 @@ unsafe extern "C-unwind" {
 pub(super) fn request(timeline: u32) -> Result<(), String> {
     let (lsn, current) = facts::end_of_wal(facts::role());
     timelines::prepare_promotion(current, timeline)?;
+    if let Err(error) = wal_segment::hand_over(timeline) {
+        log::debug!("could not rename a WAL segment, so PostgreSQL removes it: {error}");
+    }
     let path = guc::data_directory().join("promote");
     File::create(&path)
         .map_err(|error| format!("could not create file \"{}\": {error}", path.display()))?;

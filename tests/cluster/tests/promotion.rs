@@ -215,6 +215,33 @@ fn with_foreign_history(name: &str, pgraft: &str, test: impl FnOnce(&mut Cluster
 
 /// The chosen standby was paused, and pgraft had turned its `restore_command` off.
 #[test]
+fn a_promotion_keeps_the_segments_that_wait_for_reuse() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("reused-segments", options), |cluster| {
+        let write = |node: &Node, segments: u32| -> Result<()> {
+            let sql = "INSERT INTO t VALUES (1); SELECT pg_switch_wal()";
+            (0..segments).try_for_each(|_| Ok(node.session()?.run(sql)?))
+        };
+        let (old, next) = (cluster.node(1), cluster.node(2));
+        next.session()?.run("ALTER SYSTEM SET min_wal_size = '1GB'")?;
+        next.session()?.run("ALTER SYSTEM SET wal_keep_size = 0")?;
+        next.session()?.run("SELECT pg_reload_conf()")?;
+        write(old, 16)?;
+        old.session()?.run("CHECKPOINT; INSERT INTO t VALUES (1)")?;
+        await_value(next, "SELECT count(*) FROM t", "17")?;
+        next.session()?.run("CHECKPOINT")?;
+        old.session()?.run("SELECT pgraft_transfer_leadership(2)")?;
+        equal(cluster.primary_after(1)?, 2, "the next primary")?;
+        // PostgreSQL itself keeps at most eleven.
+        let later = "SELECT count(*) > 12 FROM pg_ls_waldir() \
+            WHERE length(name) = 24 AND name > pg_walfile_name(pg_current_wal_lsn())";
+        equal(value(next, later)?.as_str(), "t", "segments for reuse")?;
+        write(next, 5)?;
+        await_value(cluster.node(3), "SELECT count(*) FROM t", "22")
+    });
+}
+
+#[test]
 fn promoting_a_paused_standby_skips_timelines_in_the_archive() {
     with_foreign_history("duty-archive-quorum", "synchronous_mode = quorum\n", |cluster| {
         kill_all(cluster, 1);
