@@ -16,6 +16,7 @@ use pgraft::shmem::NodeState;
 use pgraft::timeline_history;
 
 use super::control_data;
+use super::recovery::Startup;
 use super::server::Server;
 use super::site::ask_other;
 use super::snapshot::Snapshot;
@@ -71,11 +72,15 @@ impl PrimarySearch {
         }
         let other = of_other_site(daemon);
         let is_trusted = |leader: &Primary| {
-            let own =
-                control_data::read(&Server::new(daemon)).map_or(0, |it| it.position().timeline);
-            // The control file has an older timeline until the standby writes a page.
+            let server = Server::new(daemon);
+            let own = control_data::read(&server).map_or(0, |it| it.position().timeline);
+            // The control file has an older timeline until the standby writes a page, and so has
+            // SQL while no WAL receiver runs.
             let info = snapshot.and_then(|it| it.server.info.as_ref());
-            let own = own.max(info.map_or(0, |info| info.timeline));
+            let page = snapshot.and_then(|it| it.page.as_ref().ok());
+            let startup = Startup::read(&server, page, leader.segment_bytes);
+            let own = own.max(info.map_or(0, |it| it.timeline));
+            let own = own.max(startup.map_or(0, |it| it.timeline));
             let theirs = other.as_ref().and_then(|other| timeline(daemon, other).ok());
             timeline(daemon, leader).is_ok_and(|it| trusts_leader(own, &it, theirs.as_ref()))
         };
