@@ -38,6 +38,7 @@ impl Replaced {
             return Ok(None);
         }
         check_not_needed(daemon, primary)?;
+        let confirms = synchronous_standbys(daemon, primary)?.1.contains(&own);
         let file = daemon.settings.data.join(REPLACED_FILE);
         fs::write(&file, "").map_err(Error::file("write", &file))?;
         let replaced = Replaced(file);
@@ -50,6 +51,11 @@ impl Replaced {
                 break;
             }
             sleep(POLL_INTERVAL);
+        }
+        // Another standby may have done the same at the same time.
+        let (needed, left) = synchronous_standbys(daemon, primary)?;
+        if confirms && left.len() < needed && daemon.is_strict() {
+            return Err(Error::NeededByCommits);
         }
         Ok(Some(replaced))
     }
