@@ -36,6 +36,8 @@ numbered! {
         /// The data directory or a tablespace has been gone, read-only or hanging for
         /// `stall_timeout_ms`.
         DiskFailed = 9 "its data directory or a tablespace is gone, read-only or hangs",
+        /// A standby has WAL, but has replayed none for ten seconds, without a known reason.
+        ReplayStalled = 10 "its replay makes no progress",
     }
 }
 

@@ -4,7 +4,7 @@
 
 use super::observed::Observed;
 use super::pace;
-use crate::cluster::{Backlog, Version, WalStatus};
+use crate::cluster::{Backlog, Impairment, Version, WalStatus};
 use crate::raft::NodeId;
 
 /// Part of the reason for a cancellation if a further attempt is likely to succeed.
@@ -126,6 +126,8 @@ impl CatchUp {
             })
         } else if is_late && !replays && (backlog.ms <= TOLERABLE_MS || !self.has_advanced) {
             Next::Failed(format!("node {to} replays no WAL"))
+        } else if is_late && now.report_of(node).impairment == Some(Impairment::ReplayStalled) {
+            Next::Failed(format!("node {node} replays no WAL"))
         } else if is_late && backlog.ms <= TOLERABLE_MS {
             Next::Done
         } else if is_late {

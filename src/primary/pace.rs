@@ -56,10 +56,11 @@ fn backlog(now: &Observed<'_>, node: NodeId) -> Backlog {
     now.report_of(node).backlog
 }
 
-/// Whether the standby is healthy, or only has a pause that a failover ends.
+/// Whether the standby is healthy, or only its replay is behind. A failover ends a pause.
 fn can_follow(now: &Observed<'_>, node: NodeId) -> bool {
-    let is_paused = now.report_of(node).impairment == Some(Impairment::ReplayPaused);
-    now.stands_by(node) || (is_paused && now.is_alive(node) && now.streams(node))
+    use Impairment::{ReplayPaused, ReplayStalled};
+    let is_behind = matches!(now.report_of(node).impairment, Some(ReplayPaused | ReplayStalled));
+    now.stands_by(node) || (is_behind && now.is_alive(node) && now.streams(node))
 }
 
 /// What counts more in the choice of a primary than the time of its promotion.

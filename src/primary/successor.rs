@@ -179,12 +179,13 @@ impl LostPrimary<'_> {
     /// Whether an equally good standby could fetch the WAL of `node` and still be ready earlier.
     fn is_slow(&self, node: NodeId, answers: &BTreeMap<NodeId, WalStatus>) -> bool {
         let (now, own) = (self.now, &answers[&node]);
+        let is_stalled = now.report_of(node).impairment == Some(Impairment::ReplayStalled);
         answers.iter().any(|(&other, status)| {
             let lacks = own.position.lsn.saturating_sub(status.position.lsn);
             let ms = Backlog::of(lacks, Backlog::USUAL_SPEED / 2).ms.saturating_add(FETCH_MS);
             (now.is_candidate(other) && now.report_of(other).impairment.is_none())
                 && blocker(now.cluster, status).is_none()
-                && merit(now, other) >= merit(now, node)
+                && (is_stalled || merit(now, other) >= merit(now, node))
                 && ms.saturating_add(status.replay_ms()) < own.replay_ms()
         })
     }

@@ -31,8 +31,6 @@ pub const OWN_WAL: &str = "this standby has written WAL of its own";
 
 /// Why a server refuses to start, or ends its recovery. ramd copies it, too.
 pub const LOST_FILES: &str = "this server has lost a directory with tables";
-/// The problem of a standby whose replay hangs.
-pub const REPLAY_STALLED: &str = "the replay of WAL has made no progress for more than 10 s";
 
 /// Why a server is not rewound, or ends the recovery after a rewind or a backup. ramd copies it.
 pub const COPIED_DATABASE: &str =

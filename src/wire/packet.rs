@@ -361,6 +361,7 @@ enums! {
         7 = RefusesClients,
         8 = CannotReload,
         9 = DiskFailed since V1_3,
+        10 = ReplayStalled since V1_3,
     };
 }
 

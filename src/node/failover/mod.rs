@@ -153,7 +153,10 @@ impl Failover {
             self.known_wal.forget_confirmed();
         }
         let (stalled, resigns_in) = self.health.update(&now);
-        let impairment = stalled.or(self.observed_impairment);
+        let is_known = |it: &Impairment| {
+            *it != Impairment::ReplayStalled || now.cluster.version >= Version::V1_3
+        };
+        let impairment = stalled.or(self.observed_impairment.filter(is_known));
         if (impairment, resigns_in) != (cx.report.impairment, cx.report.resigns_in) {
             if let (Some(why), Some(_), None) = (impairment, resigns_in, cx.report.resigns_in) {
                 log::warn!("this server resigns as the primary: {}", why.name());

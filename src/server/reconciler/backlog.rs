@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::{Action, Changes, Server};
 use crate::bugs::{self, Bug};
 use crate::cluster::Backlog;
-use crate::server::{REPLAY_STALLED, SynchronousStandbys};
+use crate::server::SynchronousStandbys;
 
 const MS: u64 = 1_000_000;
 /// Shorter intervals say little about a speed.
@@ -19,7 +19,7 @@ const LEAP_BYTES: u64 = 4 << 20;
 const BACKLOG_MS_MIN: u32 = 20;
 /// A replay that has stood still for so long is expected to need that time again.
 const STANDSTILL_MS_MIN: u32 = 1000;
-/// After this time, it is reported as a problem.
+/// After this time, the server is impaired.
 const STALLED_MS: u32 = 10_000;
 /// The most positions of which a primary remembers the time.
 const MARKS_MAX: usize = 1024;
@@ -82,12 +82,13 @@ pub(super) struct Replay {
     last: (u64, u64, bool),
     is_moving: bool,
     standstill: Option<Standstill>,
+    pub(super) is_stalled: bool,
 }
 
 impl Default for Replay {
     fn default() -> Replay {
         let speed = Speed { bytes: Backlog::USUAL_SPEED as f64 * 0.2, seconds: 0.2 };
-        Replay { speed, last: (0, 0, false), is_moving: false, standstill: None }
+        Replay { speed, last: (0, 0, false), is_moving: false, standstill: None, is_stalled: false }
     }
 }
 
@@ -110,7 +111,7 @@ impl Replay {
         if still_ms >= STANDSTILL_MS_MIN {
             backlog.ms = backlog.ms.max(still_ms);
         }
-        to_do.warnings.extend((still_ms >= STALLED_MS).then(|| REPLAY_STALLED.to_owned()));
+        self.is_stalled = still_ms >= STALLED_MS;
         if backlog.ms < BACKLOG_MS_MIN { Backlog::default() } else { backlog }
     }
 }
@@ -219,12 +220,11 @@ mod tests {
             let mut observe = |replayed| {
                 server.now_ns += 1000 * MS;
                 (server.lsn, server.record_lsn) = (server.lsn + step, server.record_lsn + replayed);
-                let mut to_do = Changes::default();
-                (replay.observe(&server, &mut to_do).ms, to_do.warnings.len())
+                (replay.observe(&server, &mut Changes::default()).ms, replay.is_stalled)
             };
             let all = Vec::from_iter((0..20).map(|_| observe(0)));
-            assert_eq!((all[1], all[19]), ((0, 0), (ms, usize::from(ms > 0))));
-            assert_eq!(observe(1), (0, 0), "it has advanced");
+            assert_eq!((all[1], all[19]), ((0, false), (ms, ms > 0)));
+            assert_eq!(observe(1), (0, false), "it has advanced");
         }
     }
 

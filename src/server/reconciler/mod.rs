@@ -47,7 +47,8 @@ use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::cluster::{
-    Backlog, ServerMessage, ServerReport, SettingChanges, SlotReport, WalStatus, WalStatusRequest,
+    Backlog, Impairment, ServerMessage, ServerReport, SettingChanges, SlotReport, WalStatus,
+    WalStatusRequest,
 };
 use crate::raft::{LogIndex, NodeId};
 
@@ -318,11 +319,13 @@ impl Reconciler {
 
     /// The state of the server for the other nodes.
     pub fn report(&self, server: &Server) -> ServerReport {
+        let (report, is_stalled) = (server.report(), server.is_standby() && self.replay.is_stalled);
         ServerReport {
+            impairment: report.impairment.or(is_stalled.then_some(Impairment::ReplayStalled)),
             names_in_force: self.confirmation.in_force(),
             names_confirmed: self.confirmation.confirmed(),
             backlog: self.backlog,
-            ..server.report()
+            ..report
         }
     }
 

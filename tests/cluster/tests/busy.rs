@@ -109,6 +109,7 @@ fn a_standby_that_is_ready_fetches_the_wal_of_one_that_is_far_behind_with_its_re
 fn a_standby_whose_replay_hangs_is_reported_and_passed_over() {
     with(formed("replay-hangs", "", false), |cluster| {
         let ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["node", "2", "--failover-priority", "5", "--yes"])?;
         let mut processes = cluster.node(2).processes().into_iter();
         let startup = processes.find(|it| it.title().contains(" startup")).expect("a process");
         startup.pause();
@@ -116,7 +117,7 @@ fn a_standby_whose_replay_hangs_is_reported_and_passed_over() {
         wait_for("status reports it", 3 * SOON, || {
             writer.run("INSERT INTO t VALUES (0)")?;
             let (_, text) = cluster.node(3).pgraftctl(&["status"])?;
-            Ok(text.contains("node2: the replay of WAL has made no progress").then_some(()))
+            Ok(text.contains("node2 is impaired: its replay makes no progress").then_some(()))
         })?;
         pause_sender(cluster.node(1), 3)?;
         writer.run("INSERT INTO t VALUES (1)")?;
