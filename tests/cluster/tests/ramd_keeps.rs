@@ -61,9 +61,51 @@ fn a_rewind_keeps_wal_for_the_archive_logs_settings_and_slots() {
         equal(value(old, marks)?.as_str(), "0", "files that it would archive after a promotion")?;
         old.await_output(&["doctor"], "the archive may lack WAL from")?;
         new.await_output(&["remove", "1", "--dry-run"], "WARNING: only node1 has WAL from")?;
+        let context = format!("ramd_config_file = {}\n", old.ramd_conf().display());
+        let context = old.write_private("context", &context)?.display().to_string();
+        let (_, text) =
+            old.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &["leave", "--dry-run"])?;
+        expect(text.contains("WARNING: the archive lacks WAL"), || text.clone())?;
         old.copy_folder(&old.data().join("pg_twophase"), &archive)?;
         wait_for("the archive has the segments", SOON, || {
             Ok(segments.iter().all(|name| archive.join(name).exists()).then_some(()))
+        })
+    });
+}
+
+#[test]
+fn a_stopped_primary_reports_its_unarchived_wal_also_after_its_removal() {
+    let settings = "archive_mode = on\narchive_command = 'false'";
+    with(Cluster::form_with_table("unarchived", options(settings)), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let old = cluster.node(1);
+        old.session()?.run("INSERT INTO t VALUES (1); SELECT pg_switch_wal()")?;
+        old.change(&["stop", "1", "--yes"])?;
+        let new = cluster.node(cluster.primary_after(1)?);
+        new.await_output(&["doctor"], "the stopped server has not archived its WAL from")?;
+        let text = new.change(&["remove", "1", "--yes"])?;
+        expect(text.contains("WARNING: only node1 has WAL from"), || text.clone())?;
+        old.await_output(&["status"], "only node1 has WAL from")
+    });
+}
+
+#[test]
+fn of_two_copies_at_once_one_is_refused_if_commits_need_a_standby() {
+    let options = Options { pgraft: "synchronous_mode = quorum".into(), ..options("") };
+    with(Cluster::form_with_table("two-copies", options), |cluster| {
+        let ramds = cluster.start_healthy("copy_max_rate = 64kB")?;
+        let (cluster, (done, outcomes)) = (&*cluster, std::sync::mpsc::channel());
+        std::thread::scope(|scope| {
+            // The end of the ramds ends the other command.
+            let _ramds = ramds;
+            for id in [2, 3] {
+                let (node, done) = (cluster.node(id), done.clone());
+                let reinit = move || node.pgraftctl(&["reinit", &id.to_string(), "--yes"]);
+                scope.spawn(move || done.send(reinit()));
+            }
+            let (code, text) = outcomes.recv_timeout(SOON).expect("one command ends")?;
+            expect(code == 1 && text.contains("commit"), || text.clone())?;
+            Ok(cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?)
         })
     });
 }

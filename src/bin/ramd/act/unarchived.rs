@@ -26,7 +26,7 @@ use crate::observe::unarchived::{STATUS, directory, is_dispensable, waiting};
 
 /// Keeps the files that wait in the `pg_wal` of the stopped server.
 pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
-    let (wal, kept) = (server.data().join("pg_wal"), directory(daemon));
+    let (wal, kept) = (server.data().join("pg_wal"), directory(&daemon.settings));
     let names = waiting(&wal)?;
     let is_standby = server.is_standby().map_err(Error::file("read", server.data()))?;
     if names.is_empty() || (is_standby && !may_archive_as_standby(daemon, server)) {
@@ -66,7 +66,7 @@ fn unblock(daemon: &Daemon) -> Result<()> {
         return Ok(());
     }
     names.iter().try_for_each(|name| {
-        keep_file(&wal, &directory(daemon), name)?;
+        keep_file(&wal, &directory(&daemon.settings), name)?;
         rename(&mark(&wal, name), &mark(&wal, name).with_extension("done"))
     })
 }
@@ -117,7 +117,7 @@ pub fn start(daemon: &Daemon) -> Result<()> {
 }
 
 fn archive(daemon: &Daemon) -> Result<()> {
-    let (kept, settings) = (directory(daemon), &daemon.settings);
+    let (kept, settings) = (directory(&daemon.settings), &daemon.settings);
     let names = waiting(&kept)?;
     // During a repair, the configuration may be that of another node.
     if names.is_empty()

@@ -156,13 +156,18 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(repairs::findings(daemon, &server));
     found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
     found.extend(certificates(api));
-    let kept = unarchived::directory(daemon);
+    let kept = unarchived::directory(&daemon.settings);
     if let Some(first) = unarchived::first_needed(&kept) {
         let problem =
             format!("the archive may lack WAL from {first} on, which ramd keeps in {kept:?}");
         let advice =
             "Make archive_command work, or archive these files yourself and remove the directory.";
         found.push(Finding::new(problem, advice));
+    } else if let Some(first) = &status.snapshot.unarchived_wal
+        && status.server_state() == ServerState::Stopped
+    {
+        let problem = format!("the stopped server has not archived its WAL from {first} on");
+        found.push(Finding::new(problem, "Start it, or archive these files yourself."));
     }
     found
 }

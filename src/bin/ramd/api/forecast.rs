@@ -54,8 +54,8 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         && let Some(Member { name, unarchived_wal: Some(first), .. }) = api.cluster().member(id)
     {
         plan.remark += &format!(
-            "; WARNING: only {name} has WAL from {first} on that is not archived, so do not stop \
-             its ramd while pgraftctl doctor reports that there"
+            "; WARNING: only {name} has WAL from {first} on, which is not archived yet: let its \
+             ramd and its server run until pgraftctl status there no longer reports that"
         );
     }
     let stops = matches!(plan.executor, Executor::Reconciler(Command::Stop | Command::Restart))

@@ -25,6 +25,7 @@ use crate::base::lock::{LockFile, lock_data_directory};
 use crate::base::settings::Settings;
 use crate::model::change::{Change, NodeName};
 use crate::observe::server::Server;
+use crate::observe::unarchived;
 
 /// For the end of ramd, and for the server to do its part.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -65,11 +66,19 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         }
         None => return Err(refused("a ramd controls this server").hint("Leave out --pgdata.")),
     };
-    let what = format!(
+    let mut what = format!(
         "{}{}let the server in {data:?} accept writes without a cluster",
         if removal.is_some() { "remove this node from its cluster, " } else { "" },
         if settings.is_some() { "stop ramd, and " } else { "" }
     );
+    if let Some(kept) = settings.as_ref().map(unarchived::directory)
+        && let Some(first) = unarchived::first_needed(&kept)
+    {
+        what += &format!("; WARNING: the archive lacks WAL from {first} on, which is in {kept:?}");
+        if options.how.mode.yes && !options.how.mode.dry_run {
+            eprintln!("{what}");
+        }
+    }
     if options.how.mode.dry_run {
         print(&format!("this would {what}\n"));
         return Ok(Exit::Success);

@@ -248,7 +248,7 @@ impl Observer {
         let data = &self.daemon.settings.data;
         let awaits_repair = page.is_none_or(|page| page.primary_id != page.node_id)
             && !data.join("standby.signal").exists();
-        unarchived::first_needed(&unarchived::directory(&self.daemon))
+        unarchived::first_needed(&unarchived::directory(&self.daemon.settings))
             .or_else(|| unarchived::first_needed(&awaits_repair.then(|| data.join("pg_wal"))?))
     }
 

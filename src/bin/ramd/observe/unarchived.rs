@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use pgraft::timeline_history::is_placeholder;
 
-use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::base::files::entries;
+use crate::base::settings::Settings;
 
 /// Programs that archive ahead look for further segments here.
 pub const STATUS: &str = "archive_status";
 
 /// The directory of the files that ramd keeps, which has the layout of `pg_wal`.
-pub fn directory(daemon: &Daemon) -> PathBuf {
-    daemon.settings.state.join("unarchived")
+pub fn directory(settings: &Settings) -> PathBuf {
+    settings.state.join("unarchived")
 }
 
 /// The files of a WAL directory that wait for the archive, oldest first.

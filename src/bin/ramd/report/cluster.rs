@@ -164,7 +164,7 @@ impl Cluster {
             .members
             .iter()
             .filter(has_commits)
-            .filter(|other| other.id != id && other.is_up())
+            .filter(|other| other.id != id && other.is_up() && other.repair.is_none())
             // It follows the next primary only after its delay.
             .filter(|other| !(other.held_back && member.is_primary()))
             .count() as u64;
@@ -283,6 +283,8 @@ mod tests {
         cluster.members[2].held_back = true;
         assert!(cluster.cost_of_stopping(1).is_some_and(|cost| cost.starts_with("commits wait")));
         assert_eq!(cluster.cost_of_stopping(2), None, "it still receives WAL");
+        cluster.members[2].repair = Some("being copied".into());
+        assert!(cluster.cost_of_stopping(2).is_some());
     }
 
     #[test]

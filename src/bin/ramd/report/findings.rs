@@ -5,7 +5,6 @@ use pgraft::cluster::SiteRole;
 use pgraft::cluster::recovery::RECOVERED_WITHOUT;
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::repair::AFTER_PROMOTION;
-use pgraft::server::REPLAY_STALLED;
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::NodeState;
 
@@ -94,14 +93,16 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 let is_well = member.is_primary() && member.is_promoted && member.reason.is_empty();
                 let is_new = |problem: &&String| {
                     (is_well && *problem != NO_STANDBY)
-                        || *problem == REPLAY_STALLED
                         || (problem.contains(TAKEN_BACK) && !member.reason.contains(*problem))
                 };
                 for problem in own.pgraft.server_problems.iter().filter(is_new) {
                     add(&format!("{name}: {problem}"), "pgraftctl doctor");
                 }
                 // Its WAL receiver may stream, although the server cannot replay that WAL.
-                if own.activity.last_error.contains(AFTER_PROMOTION) && !member.is_primary() {
+                if own.activity.last_error.contains(AFTER_PROMOTION)
+                    && !member.is_primary()
+                    && member.repair.is_none()
+                {
                     add(&format!("{name}: {}", own.activity.last_error), "");
                 }
                 for mistake in &own.mistakes {
@@ -119,6 +120,12 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         }
     }
     let own = &cluster.reported_by;
+    // The doctor examines only members.
+    if let (Some(first), None) = (&own.unarchived_wal, cluster.member(own.node_id)) {
+        let name = &own.name;
+        let problem = format!("only {name} has WAL from {first} on, which is not archived yet");
+        add(&problem, "");
+    }
     if own.pgraft.state == Some(NodeState::Removed) {
         match own.pgraft.last_error.contains(RECOVERED_WITHOUT) {
             true => add(&format!("{}: {}", own.name, own.pgraft.last_error), ""),

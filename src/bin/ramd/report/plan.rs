@@ -153,6 +153,9 @@ impl Change {
                 text.extend(
                     (member.id == page.primary_id).then_some("; WARNING: it is the primary"),
                 );
+                if page.standing(member.id).is_some_and(|it| it.roles != Default::default()) {
+                    text += "; its roles are forgotten";
+                }
                 let remove = format!("SELECT pgraft_remove_node({}, {force})", member.id);
                 Ok(Plan { removes: Some(member.id), ..Plan::new(text, sql(&remove)) })
             }
