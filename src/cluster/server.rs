@@ -175,7 +175,8 @@ pub struct WalStatusRequest {
     pub pause_replication: bool,
     /// A standby that must not be promoted, and whose WAL the paused server is to fetch.
     pub source: Option<NodeId>,
-    /// Whether the server is to end the queries or the pause that hold up its replay.
+    /// Whether the server is to end the queries or the pause that hold up its replay. A delayed one
+    /// may then report less WAL than it has, so the answer counts only for its own promotion.
     pub hurries: bool,
 }
 
