@@ -84,6 +84,8 @@ pub struct Situation {
     pub unusable_data: Option<String>,
     /// The server refuses logins, and has lost a directory with tables.
     pub has_lost_files: bool,
+    /// The server refuses logins without pgraft, as after a crash, and cannot write to `pg_wal`.
+    pub lacks_wal_disk: bool,
     /// How long the standby has received no WAL that it can replay.
     pub not_following: Duration,
     /// How long the server has written no WAL.
@@ -185,6 +187,10 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
             _ if may_restart => Action::Restart("the server cannot use its disk".to_owned()),
             _ => watch(&now.reason),
         },
+        // Its recovery cannot end, but the leader would wait for it as long as the server answers.
+        ServerState::Rejecting if now.lacks_wal_disk && may_restart => {
+            Action::Restart("the server cannot write its WAL".to_owned())
+        }
         ServerState::Rejecting if now.in_state >= CHECK_RECOVERY_AFTER && may_rejoin(orders) => {
             Action::CheckStandby("the server does not accept connections".to_owned())
         }

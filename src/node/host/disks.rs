@@ -37,7 +37,12 @@ impl Disks {
     }
 
     /// Checks the disks until `stop` is closed.
-    pub fn watch(self: Arc<Disks>, data: &Path, main: &MainQueue, stop: &Receiver<()>) {
+    pub(in crate::node) fn watch(
+        self: Arc<Disks>,
+        data: &Path,
+        main: &MainQueue,
+        stop: &Receiver<()>,
+    ) {
         let mut was_lost = false;
         while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
             self.is_in_doubt.store(true, Relaxed);
@@ -55,8 +60,16 @@ impl Disks {
     }
 }
 
+fn is_fault(error: io::Error) -> bool {
+    error.raw_os_error().is_some_and(|it| FAULTS.contains(&it))
+}
+
+/// Whether a directory is gone, or its disk is read-only or fails.
+pub fn has_failed(directory: &Path) -> bool {
+    is_locked(directory) || write_in(directory).is_err_and(is_fault)
+}
+
 fn check(data: &Path) -> bool {
-    let is_fault = |error: io::Error| error.raw_os_error().is_some_and(|it| FAULTS.contains(&it));
     let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     // This also works on file systems that have no files without a name.
     let control = File::options().write(true).open(data.join("global/pg_control"));
@@ -65,7 +78,7 @@ fn check(data: &Path) -> bool {
             .map(|oid| tables::tablespace(data, oid))
             .filter(|directory| !matches!(directory.try_exists(), Ok(false)))
             .chain([data.join("base")])
-            .all(|directory| !is_locked(&directory) && !write_in(&directory).is_err_and(is_fault))
+            .all(|directory| !has_failed(&directory))
 }
 
 /// A write may also be denied only because its file has no name.

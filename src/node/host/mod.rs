@@ -3,7 +3,7 @@
 
 pub mod certificate_expiry;
 pub mod directory;
-pub(super) mod disks;
+pub mod disks;
 pub mod endpoint;
 pub mod local;
 pub mod logger;

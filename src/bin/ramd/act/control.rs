@@ -47,6 +47,11 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     if !server.has_data() {
         return Err(Error::NoDataDirectory(daemon.settings.data.clone()));
     }
+    // The server would crash again and again. Without the directory, its start fails.
+    let wal = daemon.settings.data.join("pg_wal");
+    if wal.exists() && pgraft::node::host::disks::has_failed(&wal) {
+        return Err(Error::FailedDisk(wal));
+    }
     end_orphans(daemon, server)?;
     if let Err(error) = settings::apply(daemon) {
         log::warn!("could not apply the settings of the cluster: {error}");

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use pgraft::backoff::Backoff;
 use pgraft::cluster::{Impairment, Switch, WalPosition};
 use pgraft::lsn::Lsn;
+use pgraft::node::host::disks;
 use pgraft::node::host::tables::has_lost_directory;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
@@ -357,6 +358,9 @@ impl Reconciler {
             unusable_data: self.unusable_data.clone(),
             has_lost_files: server.state == ServerState::Rejecting
                 && has_lost_directory(self.server.data()),
+            lacks_wal_disk: server.state == ServerState::Rejecting
+                && snapshot.page.is_err()
+                && disks::has_failed(&self.server.data().join("pg_wal")),
             not_following: self.trends.not_following(snapshot),
             without_wal: self.trends.without_wal(snapshot),
             with_low_settings: self.trends.with_low_settings(snapshot),

@@ -108,6 +108,8 @@ pub enum Error {
     NotListening,
     #[error("{0:?} {NO_DATA}")]
     NoDataDirectory(PathBuf),
+    #[error("{0:?} is read-only, or its disk fails")]
+    FailedDisk(PathBuf),
     #[error("the control file is damaged")]
     DamagedControlFile,
     #[error("the server cannot start until its data directory has been rewound or replaced")]
