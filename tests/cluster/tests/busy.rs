@@ -194,6 +194,58 @@ fn a_primary_is_replaced_if_a_tablespace_is_read_only_or_its_data_is_gone() {
 }
 
 #[test]
+fn a_primary_that_crashes_without_its_wal_is_replaced_at_once() {
+    with(formed("wal-gone", "", false), |cluster| {
+        let (_ramds, old) = (cluster.start_healthy("")?, cluster.node(1));
+        let mut session = old.session()?;
+        std::fs::rename(old.data().join("pg_wal"), old.data().join("gone")).expect("a directory");
+        // The server crashes when it needs another segment.
+        session.error("SELECT pg_switch_wal(); INSERT INTO t VALUES (1)")?;
+        cluster.primary_after_within(1, Duration::from_secs(20)).map(drop)
+    });
+}
+
+#[test]
+fn a_delayed_standby_is_promoted_on_request_also_after_its_restart() {
+    let options = Options { nodes: 2, failover: true, ..Options::default() };
+    with(Cluster::form_with_table("delayed-restart", options), |cluster| {
+        let (_ramds, old, delayed) = (cluster.start_healthy("")?, cluster.node(1), cluster.node(2));
+        old.change(&["node", "2", "--apply-delay", "1h", "--yes"])?;
+        await_value(delayed, "SHOW recovery_min_apply_delay", "1h")?;
+        let mut writer = old.session()?;
+        writer.run("INSERT INTO t VALUES (1)")?;
+        let end = writer.value("SELECT pg_current_wal_flush_lsn()")?.unwrap_or_default();
+        await_value(delayed, &format!("SELECT pg_last_wal_receive_lsn() >= '{end}'"), "t")?;
+        old.change(&["restart", "2", "--yes"])?;
+        old.change(&["stop", "1", "--yes"])?;
+        delayed.await_output(&["status"], "no server can be promoted")?;
+        delayed.change(&["failover", "--to", "2", "--yes"])?;
+        await_value(delayed, "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
+fn an_abandoned_promotion_ends_the_switchover_and_is_found_in_the_archive() {
+    let hangs = "recovery_end_command = 'while test -e ../../slow; do sleep 0.1; done'\n";
+    let postgresql = format!("{}{hangs}", pgraft_cluster::chaos::ARCHIVE);
+    let pgraft = "stall_timeout_ms = 2000".into();
+    let options = Options { nodes: 2, failover: true, pgraft, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("abandoned", options), |cluster| {
+        let (slow, old) = (cluster.make_folder("slow")?, cluster.node(1));
+        cluster.make_folder("archive")?;
+        let _ramds = cluster.start_healthy("")?;
+        let (code, text) = old.pgraftctl(&["switchover", "--yes"])?;
+        expect(code == 1 && text.contains("the promotion of node 2 failed"), || text.clone())?;
+        std::fs::remove_dir(slow).expect("a directory");
+        old.await_output(&["doctor"], "it would follow timeline 2 in the archive")?;
+        old.await_healthy_cluster()?;
+        old.change(&["switchover", "--yes"])?;
+        let (_, text) = old.pgraftctl(&["doctor"])?;
+        expect(!text.contains("it would follow timeline"), || text.clone())
+    });
+}
+
+#[test]
 fn a_server_that_has_lost_its_tables_gets_them_back() {
     let (pgraft, postgresql) =
         ("stall_timeout_ms = 2000".into(), "allow_in_place_tablespaces = on".into());

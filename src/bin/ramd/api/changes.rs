@@ -208,7 +208,7 @@ fn change_site(
 ) -> Outcome {
     let done = site::change(&api.daemon, servers, change, &|step| operation.add_step(step))?;
     if matches!(change, SiteChange::Promote { .. }) {
-        Progress { api, operation, page: None }.wait_for_primary(0, None)?;
+        Progress { api, operation, page: None, replaced: None }.wait_for_primary(0, None)?;
     }
     Ok(done)
 }
@@ -308,7 +308,8 @@ fn call_leader(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcom
 fn call_pgraft(api: &Api, plan: &Plan, sql: &str, target: Target, operation: &Running) -> Outcome {
     let sql = sql.to_owned();
     let receiver = threads::ask("ramd query", move || query(&target, &sql, SQL_TIMEOUT))?;
-    let mut progress = Progress { api, operation, page: api.monitor.read_page().ok() };
+    let mut progress =
+        Progress { api, operation, page: api.monitor.read_page().ok(), replaced: None };
     let rows = progress.wait_for_result(&receiver).map_err(|error| api_error(&error))?;
     if first_value(rows).as_deref() != Some("t") {
         return Err(ApiError::new(409, "refused", "pgraft refused the change")
@@ -363,6 +364,8 @@ struct Progress<'a> {
     api: &'a Api,
     operation: &'a Running,
     page: Option<Page>,
+    /// The last node that was named the primary and has then been replaced.
+    replaced: Option<u32>,
 }
 
 impl Progress<'_> {
@@ -396,6 +399,14 @@ impl Progress<'_> {
             {
                 return Ok(format!("node {primary} is the primary"));
             }
+            let named = self.page.as_ref().map(|page| page.primary_id);
+            if let Some(failed) = self.replaced.filter(|it| old != 0 && *it != old)
+                && let Some(primary) = cluster.verdict.node_id.filter(|it| Some(*it) == named)
+            {
+                let message =
+                    format!("the promotion of node {failed} failed; node {primary} is the primary");
+                return Err(ApiError::new(409, "refused", message).hint("Run `pgraftctl doctor`."));
+            }
             std::thread::sleep(POLL_INTERVAL);
         }
         let hint = self.page.as_ref().map_or("", |page| page.last_error.as_str());
@@ -407,6 +418,9 @@ impl Progress<'_> {
         let own = self.api.daemon.pgraft.node_id.get();
         if let Some(before) = &self.page {
             describe(before, &page, own).into_iter().for_each(|text| self.operation.add_step(text));
+            if before.primary_id != page.primary_id && before.primary_id != 0 {
+                self.replaced = Some(before.primary_id);
+            }
         }
         self.page = Some(page);
     }

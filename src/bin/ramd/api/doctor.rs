@@ -23,6 +23,7 @@ use crate::model::finding::Finding;
 use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
 use crate::model::state::KnownMember;
+use crate::observe::archive;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, query};
@@ -156,6 +157,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(repairs::findings(daemon, &server));
     found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
     found.extend(certificates(api));
+    found.extend(later_timeline(api, &status));
     let kept = unarchived::directory(&daemon.settings);
     if let Some(first) = unarchived::first_needed(&kept) {
         let problem =
@@ -170,6 +172,22 @@ fn findings(api: &Api) -> Vec<Finding> {
         found.push(Finding::new(problem, "Start it, or archive these files yourself."));
     }
     found
+}
+
+/// An interrupted promotion or a test restore may have left one in the archive.
+fn later_timeline(api: &Api, status: &Status) -> Option<Finding> {
+    let info = status.server().ok().filter(|info| !info.in_recovery);
+    let timeline = info.filter(|_| status.check_writable().is_ok())?.timeline;
+    let later = archive::later_timelines(&api.daemon, &Server::new(&api.daemon), timeline);
+    let later =
+        later.iter().rfind(|it| it.history.iter().any(|at| at.timeline == timeline))?.timeline;
+    Some(Finding::new(
+        format!(
+            "a restore would lose commits: it would follow timeline {later} in the archive, but \
+             the primary writes on timeline {timeline}"
+        ),
+        "Run pgraftctl switchover, which begins a later timeline.",
+    ))
 }
 
 fn versions(api: &Api) -> BTreeMap<String, Option<String>> {
