@@ -232,18 +232,20 @@ fn commits_go_on_more_slowly_until_the_next_primary_has_replayed() {
 
 #[test]
 fn no_client_is_held_for_a_standby_whose_replay_hangs() {
-    let mut cluster = Cluster::with_primary(1);
-    cluster.state.version = crate::cluster::Version::V1_3;
-    cluster.start_transfer(2);
-    while let actions @ [Action::FlushWal(_)] = &cluster.after(100)[..] {
-        cluster.flush(actions, 100);
-        let requests = cluster.after(0);
-        let backlog = crate::cluster::Backlog { ms: 5000, speed: 1 << 20 };
-        let status = WalStatus { unreplayed_bytes: 50, backlog, ..standby_at(100) };
-        cluster.answer_with(&requests, 2, status);
-        assert!(!cluster.controller.holds_commits());
+    use crate::cluster::Backlog;
+    for backlog in [Backlog::default(), Backlog { ms: 5000, speed: 1 << 20 }] {
+        let mut cluster = Cluster::with_primary(1);
+        cluster.state.version = crate::cluster::Version::V1_3;
+        cluster.start_transfer(2);
+        while let actions @ [Action::FlushWal(_)] = &cluster.after(100)[..] {
+            cluster.flush(actions, 100);
+            let requests = cluster.after(0);
+            let status = WalStatus { unreplayed_bytes: 50, backlog, ..standby_at(100) };
+            cluster.answer_with(&requests, 2, status);
+            assert!(!cluster.controller.holds_commits());
+        }
+        assert!(cluster.controller.cancellation.contains("node 2 replays no WAL"));
     }
-    assert!(cluster.controller.cancellation.contains("node 2 replays no WAL"));
 }
 
 #[test]
