@@ -148,8 +148,8 @@ impl SlotReport {
         primary.ready > 0 && self.names != primary.names
     }
 
-    /// How many slots of the primary a promotion of this standby keeps. All permanent ones count as
-    /// one, if it has their WAL; a new copy does not.
+    /// How many slots of the primary a promotion of this standby keeps. The permanent slots
+    /// together count as one if the standby has the WAL that they need, which a new copy lacks.
     pub fn kept(&self, primary: &SlotReport) -> u32 {
         let has_wal = self.kept_lsn != 0 && keeps_wal(self.kept_lsn, primary.kept_lsn);
         self.ready + u32::from(has_wal && primary.kept_lsn != 0)

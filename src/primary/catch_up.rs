@@ -48,7 +48,7 @@ pub(super) struct CatchUp {
     /// The end of the first new record, and whether the next primary has replayed that far.
     first_lsn: Option<u64>,
     has_replayed: bool,
-    /// The end of its replay in its first answer, and whether that has advanced.
+    /// The replay position in the first answer of the next primary, and whether it has advanced.
     first_replayed: Option<u64>,
     has_advanced: bool,
     /// Whether the next primary lacked much when the last record was written.

@@ -52,7 +52,8 @@ struct Standstill {
     since_ns: u64,
     /// The end of the received WAL.
     lsn: u64,
-    /// When the replay last worked or got more WAL. An idle one may have only a part of a record.
+    /// When the startup process was last busy, or more WAL arrived. Other time does not count,
+    /// because the process may be waiting for the rest of a record.
     urged_ns: u64,
 }
 

@@ -47,7 +47,7 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     if !server.has_data() {
         return Err(Error::NoDataDirectory(daemon.settings.data.clone()));
     }
-    // The server would crash again and again. Without the directory, its start fails.
+    // On such a disk, the server would crash repeatedly. PostgreSQL reports a missing `pg_wal`.
     let wal = daemon.settings.data.join("pg_wal");
     if wal.exists() && pgraft::node::host::disks::has_failed(&wal) {
         return Err(Error::FailedDisk(wal));

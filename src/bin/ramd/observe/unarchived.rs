@@ -12,7 +12,7 @@ use crate::base::settings::Settings;
 /// Programs that archive ahead look for further segments here.
 pub const STATUS: &str = "archive_status";
 
-/// The directory of the files that ramd keeps, which has the layout of `pg_wal`.
+/// The directory in which ramd keeps unarchived WAL. It has the layout of `pg_wal`.
 pub fn directory(settings: &Settings) -> PathBuf {
     settings.state.join("unarchived")
 }

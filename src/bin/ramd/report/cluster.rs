@@ -130,7 +130,7 @@ impl Cluster {
         let latest = self.members.iter().filter_map(|member| supported(member.id)).max()?;
         let waits = self.members.iter().filter(|member| supported(member.id) < Some(latest));
         let mut waits_for: Vec<String> = waits.map(|member| member.name.clone()).collect();
-        // The versions of witnesses are unknown, but nothing else is left.
+        // Witnesses report no version. If all servers are upgraded, a witness must be the cause.
         if waits_for.is_empty() && self.cluster_version.is_some() {
             waits_for.extend(self.witnesses.iter().map(|witness| witness.name.clone()));
         }
@@ -165,7 +165,7 @@ impl Cluster {
             .iter()
             .filter(has_commits)
             .filter(|other| other.id != id && other.is_up() && other.repair.is_none())
-            // It follows the next primary only after its delay.
+            // A delayed standby connects to the next primary only after its delay.
             .filter(|other| !(other.held_back && member.is_primary()))
             .count() as u64;
         if votes.count() <= voters().count() / 2 {
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_waits_for_the_witness_at_last() {
+    fn the_witness_is_named_if_all_servers_are_upgraded() {
         let mut view = Cluster::seen_by(&primary());
         view.members.truncate(1);
         view.witnesses.push(Member { name: "db3".into(), ..Member::default() });
