@@ -17,7 +17,7 @@ numbered! {
 numbered! {
     /// What makes a running server a poor primary. Another one is preferred.
     pub enum Impairment {
-        /// A primary has waited for its WAL to be written for `stall_timeout_ms`.
+        /// The server has waited for its WAL to be written for `stall_timeout_ms`.
         WalStalled = 1 "it cannot write WAL",
         /// A promotion has replayed nothing for `stall_timeout_ms`.
         PromotionStalled = 2 "its promotion makes no progress",

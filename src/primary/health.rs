@@ -32,6 +32,8 @@ pub struct Health {
     is_repeated: bool,
     /// For how long the disks with the data have failed.
     without_disks_ms: u32,
+    /// On a standby, the end of its WAL, and for how long it has tried in vain to write more.
+    receiver: Option<(u64, u32)>,
     /// The rest of the resignation.
     resigned_ms: u32,
 }
@@ -43,13 +45,16 @@ impl Health {
     }
 
     /// Time has passed. `waits_for_wal`: whether a process waits for WAL to be written.
-    pub fn tick(&mut self, ms: u32, waits_for_wal: impl FnOnce() -> bool) {
+    pub fn tick(&mut self, ms: u32, waits_for_wal: impl Fn() -> bool) {
         self.resigned_ms = self.resigned_ms.saturating_sub(ms);
         let has_work = match self.suspected {
             Some(Impairment::WalStalled) => waits_for_wal(),
             suspected => suspected.is_some(),
         };
         self.idle_ms = if has_work { self.idle_ms.saturating_add(ms) } else { 0 };
+        if let Some((_, waited_ms)) = &mut self.receiver {
+            *waited_ms = if waits_for_wal() { waited_ms.saturating_add(ms) } else { 0 };
+        }
     }
 
     /// The disks with the data have worked or failed for this time.
@@ -88,8 +93,10 @@ impl Health {
             (self.resigned_ms, self.idle_ms) = (RESIGNATION_MS, 0);
         }
         self.is_repeated |= would_repeat && (now.leads || self.resigned_ms > 0);
-        let impairment =
-            self.stalled.or(disks).or(interrupted.map(|_| Impairment::PromotionInterrupted));
+        let receiver = self.receiver.filter(|(_, ms)| *ms >= now.settings.stall_timeout_ms);
+        let impairment = (self.stalled.or(disks))
+            .or(receiver.map(|_| Impairment::WalStalled))
+            .or(interrupted.map(|_| Impairment::PromotionInterrupted));
         if impairment.is_none() {
             self.resigned_ms = 0;
         }
@@ -105,6 +112,9 @@ impl Health {
         if self.position != (report.pg_role, lsn) {
             (self.position, self.idle_ms, self.stalled) = ((report.pg_role, lsn), 0, None);
         }
+        let receiver = self.receiver.filter(|(lsn, _)| *lsn == report.wal_lsn);
+        self.receiver = (report.pg_role == Some(PgRole::Standby))
+            .then(|| receiver.unwrap_or((report.wal_lsn, 0)));
         if self.epoch != now.cluster.epoch() {
             (self.epoch, self.idle_ms, self.resigned_ms) = (now.cluster.epoch(), 0, 0);
         }

@@ -45,6 +45,23 @@ fn a_primary_resigns_only_if_it_is_stalled_and_can_be_replaced() {
 }
 
 #[test]
+fn a_standby_is_impaired_while_it_cannot_write_wal() {
+    // Whether it waits for its disk, the WAL that it receives in a second, and the result.
+    for (waits, step, is_impaired) in [(true, 0, true), (true, 1, false), (false, 0, false)] {
+        let (mut cluster, mut health) = (Cluster::with_primary(2), Health::default());
+        let mut second = |waits| {
+            report(&mut cluster, 1).wal_lsn += step;
+            health.tick(1000, || waits);
+            health.update(&cluster.observed())
+        };
+        let all = Vec::from_iter((0..10).map(|_| second(waits)));
+        let impairment = is_impaired.then_some(Impairment::WalStalled);
+        assert_eq!((all[2], all[9]), ((None, None), (impairment, None)));
+        assert_eq!(second(false), (None, None));
+    }
+}
+
+#[test]
 fn a_primary_whose_disk_has_failed_does_not_wait_for_the_repair_of_a_former_one() {
     let mut cluster = Cluster::with_primary(1);
     cluster.state.synchronous = true;
