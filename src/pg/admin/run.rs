@@ -7,9 +7,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::panic::AssertUnwindSafe;
 use std::ptr;
 
-use pgrx::pg_sys;
 use pgrx::pg_sys::PgTryBuilder;
 use pgrx::pg_sys::panic::CaughtError;
+use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{Lane, login};
 use crate::pg::{facts, shared, slots, synchronous};
@@ -90,6 +90,11 @@ fn describe(command: &AdminCommand, error: &CaughtError) -> String {
     | CaughtError::RustPanic { ereport: report, .. }) = error;
     match command {
         AdminCommand::Login { name, .. } => login::failure(name, report.message()),
+        AdminCommand::CreateSlot { name, .. }
+            if report.sql_error_code() == PgSqlErrorCode::ERRCODE_CONFIGURATION_LIMIT_EXCEEDED =>
+        {
+            format!("max_replication_slots is too low for replication slot {name}")
+        }
         _ => one_line(report.message(), ERROR_BYTES_MAX),
     }
 }

@@ -680,7 +680,7 @@ impl Reconciler {
             && self.error.is_empty()
         {
             self.error = "the pgraft admin worker does not start or hangs: check \
-                          max_worker_processes and hot_standby"
+                          max_worker_processes, hot_standby and the disks"
                 .to_owned();
         }
         let blocker = Blocker {

@@ -239,6 +239,10 @@ fn permanent_slots_keep_wal_on_all_servers_and_end_with_their_member() {
         new.change(&["config", "unset", "permanent_slots"])?;
         cluster.running().try_for_each(|node| await_value(node, NAMES, "tape"))?;
         new.change(&["remove", "node1", "--yes"])?;
-        cluster.running().try_for_each(|node| await_value(node, NAMES, ""))
+        cluster.running().try_for_each(|node| await_value(node, NAMES, ""))?;
+
+        new.change(&["config", "set", "permanent_slots=a,b,c,d,e,f,g,h,i,j"])?;
+        let problem = "max_replication_slots is too low for replication slot j";
+        new.await_output(&["status"], problem).map(drop)
     });
 }
