@@ -50,8 +50,10 @@ pub fn status(cluster: &Cluster) -> String {
     }
     let own = &cluster.reported_by;
     let is_shown = |error: &&String| cluster.findings.iter().any(|it| it.problem.contains(*error));
-    let error =
-        Some(&own.activity.last_error).filter(|error| !error.is_empty() && !is_shown(error));
+    // ramd keeps the error of its last action, also if the node has long been working again.
+    let has_problem = cluster.problems.iter().any(|problem| problem.contains(&own.name));
+    let error = Some(&own.activity.last_error)
+        .filter(|error| has_problem && !error.is_empty() && !is_shown(error));
     let error = error.map(|error| format!("{}: {error}", own.name));
     let problems: Vec<String> =
         cluster.problems.iter().chain(&error).map(|line| text(line)).collect();
@@ -190,5 +192,16 @@ version 1.1 begins once pgraft 1.1 runs on db1, db2
 ";
         let cluster = serde_json::from_value(cluster).unwrap();
         assert_eq!(status(&cluster), expected.replace("TIME:", &(local(0) + ":")));
+    }
+
+    #[test]
+    fn the_last_error_of_ramd_is_shown_only_while_its_node_has_a_problem() {
+        let mut cluster = Cluster::default();
+        cluster.reported_by.name = "db1".to_owned();
+        cluster.reported_by.activity.last_error = "no space".to_owned();
+        for (problem, is_shown) in [("db1 is stopped", true), ("db2 is stopped", false)] {
+            cluster.problems = vec![problem.to_owned()];
+            assert_eq!(status(&cluster).contains("db1: no space"), is_shown, "{problem}");
+        }
     }
 }
