@@ -24,6 +24,7 @@ use crate::base::program::Program;
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
 use crate::cli::options::Options;
+use crate::observe::abandoned;
 use crate::observe::monitor::Monitor;
 use crate::observe::server::Server;
 use crate::{api, validate};
@@ -90,6 +91,7 @@ pub fn run(options: &Options) -> Result<()> {
     stand_in::start(&daemon, &monitor)?;
     hooks::start(&daemon, &monitor)?;
     unarchived::start(&daemon)?;
+    abandoned::start(&daemon, &monitor)?;
     site::watch::start(&daemon, &monitor)?;
     let (commands, receiver) = Commands::new();
     let reconciler = reconciler::start(&daemon, &monitor, receiver)?;

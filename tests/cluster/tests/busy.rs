@@ -238,8 +238,10 @@ fn an_abandoned_promotion_ends_the_switchover_and_is_found_in_the_archive() {
         expect(code == 1 && text.contains("the promotion of node 2 failed"), || text.clone())?;
         std::fs::remove_dir(slow).expect("a directory");
         old.await_output(&["doctor"], "it would follow timeline 2 in the archive")?;
-        old.await_healthy_cluster()?;
+        cluster.node(2).await_output(&["status"], "does not write: pgraftctl switchover")?;
+        cluster.await_streaming(1, SOON)?;
         old.change(&["switchover", "--yes"])?;
+        old.await_healthy_cluster()?;
         let (_, text) = old.pgraftctl(&["doctor"])?;
         expect(!text.contains("it would follow timeline"), || text.clone())
     });

@@ -23,11 +23,12 @@ use crate::model::finding::Finding;
 use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
 use crate::model::state::KnownMember;
-use crate::observe::archive;
+use crate::observe::abandoned;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, query};
 use crate::observe::unarchived;
+use crate::report::findings::misleads_restore;
 use crate::report::forecast::{Severity, of as consequences, without_primary};
 use crate::report::status::Status;
 use crate::report::successor::obstacle;
@@ -178,16 +179,8 @@ fn findings(api: &Api) -> Vec<Finding> {
 fn later_timeline(api: &Api, status: &Status) -> Option<Finding> {
     let info = status.server().ok().filter(|info| !info.in_recovery);
     let timeline = info.filter(|_| status.check_writable().is_ok())?.timeline;
-    let later = archive::later_timelines(&api.daemon, &Server::new(&api.daemon), timeline);
-    let later =
-        later.iter().rfind(|it| it.history.iter().any(|at| at.timeline == timeline))?.timeline;
-    Some(Finding::new(
-        format!(
-            "a restore would lose commits: it would follow timeline {later} in the archive, but \
-             the primary writes on timeline {timeline}"
-        ),
-        "Run pgraftctl switchover, which begins a later timeline.",
-    ))
+    let problem = misleads_restore(abandoned::in_archive(&api.daemon, timeline)?);
+    Some(Finding::new(problem, "Run pgraftctl switchover, which begins a later timeline."))
 }
 
 fn versions(api: &Api) -> BTreeMap<String, Option<String>> {

@@ -2,7 +2,7 @@
 //! activity. Cheap to clone.
 
 use std::fs::File;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use pgraft::config::Config;
@@ -28,6 +28,8 @@ pub struct Daemon {
     pub history: Arc<History>,
     /// Whether a standby starts on the latest timeline of the archive, whoever has begun it.
     pub follows_archive: Arc<AtomicBool>,
+    /// The timeline in the archive that an abandoned promotion has begun; 0: none.
+    pub abandoned_timeline: Arc<AtomicU32>,
     pgraft_conf: Arc<PgraftConf>,
     activity: Arc<Mutex<Activity>>,
     site_link: Arc<Mutex<SiteLink>>,
@@ -45,6 +47,7 @@ impl Daemon {
             state: Arc::new(state),
             history: Arc::new(history),
             follows_archive: Arc::default(),
+            abandoned_timeline: Arc::default(),
             activity: Arc::default(),
             site_link: Arc::default(),
             exiting: Arc::default(),

@@ -8,6 +8,7 @@ use crate::base::clock::unix_ms;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
 use crate::report::differences::{self, Report};
+use crate::report::findings::DOCTOR;
 
 /// A node waits up to 5 s for each server that does not answer.
 const TIMEOUT_SECONDS: u64 = 60;
@@ -42,6 +43,7 @@ pub fn run(connection: &Connection) -> Result<Exit, Failure> {
     let named = |own: &Finding| format!("{}: {}", own.node, own.problem);
     let mut of_status = cluster.findings;
     of_status.retain(|finding| found.iter().all(|own| named(own) != finding.problem));
+    of_status.iter_mut().filter(|it| it.command == DOCTOR).for_each(|it| it.command.clear());
     let is_healthy = found.is_empty() && of_status.is_empty();
     if connection.json {
         // ramd 1.2 gives only the command.

@@ -32,6 +32,8 @@ pub struct Reporter {
     pub mistakes: Vec<String>,
     /// The oldest file that its server has not archived as the primary, if it is no longer that.
     pub unarchived_wal: Option<String>,
+    /// The timeline in the archive that an abandoned promotion has begun.
+    pub abandoned_timeline: Option<u32>,
 }
 
 /// pgraft's status page. Only `known`, `reason` and `boottime_ns` are set if it cannot be read.

@@ -1,6 +1,7 @@
 //! Finds out what is: the local server and its files, pgraft's status page, and other members.
 //! Nothing here changes a server.
 
+pub mod abandoned;
 pub mod archive;
 pub mod checkpoint;
 pub mod configuration;

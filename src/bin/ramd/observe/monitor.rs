@@ -3,6 +3,7 @@
 //! and publishes everything. So a server that hangs is reported on time.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
@@ -232,6 +233,7 @@ impl Observer {
             scheduled: state.scheduled,
             primary_wal: primary_wal(page.as_ref().ok(), &server, previous.primary_wal),
             unarchived_wal: self.unarchived_wal(page.as_ref().ok()),
+            abandoned_timeline: self.daemon.abandoned_timeline.load(Relaxed),
             disk: Disk::of(&self.daemon.settings.data),
             page,
             server,

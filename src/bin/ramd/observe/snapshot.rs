@@ -45,6 +45,8 @@ pub struct Snapshot {
     pub mistakes: Vec<String>,
     /// The oldest file that the server has not archived as the primary, if it is no longer that.
     pub unarchived_wal: Option<String>,
+    /// The timeline in the archive that an abandoned promotion has begun; 0: none.
+    pub abandoned_timeline: u32,
     /// The file system of the data directory.
     pub disk: Option<Disk>,
     /// The members when the status page was last known.
@@ -72,6 +74,7 @@ impl Default for Snapshot {
             is_strict: true,
             mistakes: Vec::new(),
             unarchived_wal: None,
+            abandoned_timeline: 0,
             disk: None,
             known_members: Vec::new(),
             scheduled: Vec::new(),

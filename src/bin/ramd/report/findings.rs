@@ -18,6 +18,8 @@ use crate::model::watch::Follower;
 
 /// The command for what ends by itself.
 pub const WATCH: &str = "pgraftctl status --watch";
+/// The command for what needs a closer look.
+pub const DOCTOR: &str = "pgraftctl doctor";
 
 /// `reporters` are the ramds that answer.
 pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
@@ -68,13 +70,13 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             if member.role == Role::Deposed && member.repair.is_none() {
                 problem += &why_not_repaired(member, reporters);
             }
-            add(&problem, &command(member));
+            add(&problem, &command_in(cluster, member));
         } else if member.failover_slots < slots && obstacle(member).is_none() {
             let Member { name, failover_slots, .. } = member;
             let problem =
                 format!("{name} has only {failover_slots} of {slots} failover slots ready");
             match member.roles.replicate_from.as_deref().unwrap_or("primary") {
-                "primary" => add(&problem, "pgraftctl doctor"),
+                "primary" => add(&problem, DOCTOR),
                 _ => add(
                     &format!("{problem}, because they are not copied to a cascading standby"),
                     &format!("pgraftctl node {name} --failover-priority 0"),
@@ -96,7 +98,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                         || (problem.contains(TAKEN_BACK) && !member.reason.contains(*problem))
                 };
                 for problem in own.pgraft.server_problems.iter().filter(is_new) {
-                    add(&format!("{name}: {problem}"), "pgraftctl doctor");
+                    add(&format!("{name}: {problem}"), DOCTOR);
                 }
                 // Its WAL receiver may stream, although the server cannot replay that WAL.
                 if own.activity.last_error.contains(AFTER_PROMOTION)
@@ -104,6 +106,9 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                     && member.repair.is_none()
                 {
                     add(&format!("{name}: {}", own.activity.last_error), "");
+                }
+                if let Some(later) = own.abandoned_timeline.filter(|_| is_well) {
+                    add(&format!("{name}: {}", misleads_restore(later)), "pgraftctl switchover");
                 }
                 for mistake in &own.mistakes {
                     add(
@@ -143,6 +148,14 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     found
 }
 
+/// The problem of a primary whose archive has a `later` timeline than its own.
+pub fn misleads_restore(later: u32) -> String {
+    format!(
+        "a restore would lose commits: it would follow timeline {later} in the archive, on which \
+         this primary does not write"
+    )
+}
+
 /// What keeps the ramd of this member from its work, after a colon; empty if that is unknown.
 fn why_not_repaired(member: &Member, reporters: &[&Reporter]) -> String {
     let own = reporters.iter().find(|own| own.node_id == member.id);
@@ -164,6 +177,14 @@ fn problem(member: &Member, has_primary: bool) -> Option<String> {
         Some(format!("{}{colon}{reason}", member.describe_state()))
     } else {
         (!reason.is_empty() && has_primary).then(|| format!("{name} {reason}"))
+    }
+}
+
+/// [`command`], unless a pause keeps ramd from repairing the member.
+pub fn command_in(cluster: &Cluster, member: &Member) -> String {
+    match cluster.pause && member.role == Role::Deposed {
+        true => format!("pgraftctl resume  # then ramd repairs {}", member.name),
+        false => command(member),
     }
 }
 

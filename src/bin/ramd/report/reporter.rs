@@ -24,6 +24,7 @@ impl Reporter {
             starts_server: snapshot.orders.keep_down().is_none(),
             mistakes: snapshot.mistakes.clone(),
             unarchived_wal: snapshot.unarchived_wal.clone(),
+            abandoned_timeline: Some(snapshot.abandoned_timeline).filter(|timeline| *timeline > 0),
         }
     }
 }

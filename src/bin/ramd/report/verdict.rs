@@ -22,7 +22,7 @@ impl Verdict {
                     writes: Writes::None,
                     node_id: Some(member.id),
                     text: format!("NO WRITES: commits on {} wait for a standby", member.name),
-                    command: findings::command(standby),
+                    command: findings::command_in(cluster, standby),
                 };
             }
             let stops = |it: &&String| *it == STUCK || NO_ROLES.contains(&it.as_str());
@@ -31,7 +31,7 @@ impl Verdict {
                 let standby = cluster.members.iter().find(|it| it.confirms_commits == Some(true));
                 let command = standby
                     .filter(|_| why == STUCK)
-                    .map_or("pgraftctl node --help".to_owned(), findings::command);
+                    .map_or_else(|| missing_role(cluster, member, why), findings::command);
                 return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
             }
             let is_of_disk = |it: &String| it.ends_with(Impairment::DiskFailed.name());
@@ -84,6 +84,19 @@ pub fn next_step(cluster: &Cluster) -> Option<String> {
                 .map_or(findings::WATCH, |first| &first.command)
                 .to_owned(),
         ),
+    }
+}
+
+/// The command that lets a standby confirm the commits of `primary`. `why` is one of [`NO_ROLES`].
+fn missing_role(cluster: &Cluster, primary: &Member, why: &str) -> String {
+    let standbys = || cluster.members.iter().filter(|member| member.id != primary.id);
+    let without_zone = [primary].into_iter().chain(standbys()).find(|it| it.roles.zone.is_none());
+    match (without_zone, standbys().find(|it| it.roles.synchronous == Some(false))) {
+        (Some(Member { name, .. }), _) if why == NO_ROLES[1] => {
+            format!("pgraftctl node {name} --zone ZONE  # the zone in which {name} is")
+        }
+        (_, Some(Member { name, .. })) => format!("pgraftctl node {name} --synchronous on"),
+        _ => "pgraftctl node --help".to_owned(),
     }
 }
 
@@ -284,6 +297,27 @@ mod tests {
         let cluster = cluster([State::Running, State::Stopped, State::Streaming]);
         let verdict = Verdict::of(&cluster, &Pgraft { server_problems, ..Pgraft::default() });
         assert_eq!(verdict.command, "pgraftctl switchover --to db3");
+    }
+
+    #[test]
+    fn the_role_is_advised_for_which_commits_wait() {
+        let advice = |zones: [&str; 3], why: &str| {
+            let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+            for (member, zone) in cluster.members.iter_mut().zip(zones) {
+                member.roles.zone = Some(zone.to_owned()).filter(|zone| !zone.is_empty());
+            }
+            cluster.members[2].roles.synchronous = Some(false);
+            let server_problems = vec![why.to_owned()];
+            Verdict::of(&cluster, &Pgraft { server_problems, ..Pgraft::default() }).command
+        };
+        for (zones, why, command) in [
+            (["", "a", "b"], NO_ROLES[1], "pgraftctl node db1 --zone ZONE"),
+            (["a", "", "a"], NO_ROLES[1], "pgraftctl node db2 --zone ZONE"),
+            (["a", "a", "b"], NO_ROLES[1], "pgraftctl node db3 --synchronous on"),
+            (["", "", ""], NO_ROLES[0], "pgraftctl node db3 --synchronous on"),
+        ] {
+            assert!(advice(zones, why).starts_with(command), "{}", advice(zones, why));
+        }
     }
 
     #[test]

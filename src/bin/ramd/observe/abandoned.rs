@@ -1,0 +1,54 @@
+//! Finds the timeline of an abandoned promotion in the WAL archive. A restore would follow it, and
+//! lose the later commits of the primary.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::sleep;
+
+use super::archive;
+use super::monitor::Monitor;
+use super::server::Server;
+use super::sql::{Target, first_value, query};
+use crate::base::daemon::Daemon;
+use crate::base::error::{Result, SqlError};
+use crate::base::threads;
+
+/// The last timeline in the archive that branches off from `timeline`.
+pub fn in_archive(daemon: &Daemon, timeline: u32) -> Option<u32> {
+    let later = archive::later_timelines(daemon, &Server::new(daemon), timeline);
+    let branch = later.iter().rfind(|it| it.history.iter().any(|at| at.timeline == timeline));
+    branch.map(|it| it.timeline)
+}
+
+/// Keeps [`Daemon::abandoned_timeline`] up to date. It searches the archive only while the log has
+/// assigned a later timeline than that of this primary.
+pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
+    let (daemon, monitor) = (daemon.clone(), monitor.clone());
+    threads::spawn("ramd timelines", move || {
+        // The last epoch in which the primary was known to have the latest timeline.
+        let mut settled = None;
+        while !daemon.is_exiting() {
+            sleep(daemon.settings.retry_interval * 3);
+            let snapshot = monitor.latest();
+            let page = snapshot.page.as_ref().ok().filter(|it| it.primary_id == snapshot.node_id);
+            let epoch = page.map(|page| page.epoch).filter(|epoch| settled != Some(*epoch));
+            let info = snapshot.server.info.as_ref().filter(|info| !info.in_recovery);
+            let found = epoch.zip(info).and_then(|(epoch, info)| {
+                if last_assigned(&daemon)? > info.timeline {
+                    return in_archive(&daemon, info.timeline);
+                }
+                settled = Some(epoch);
+                None
+            });
+            daemon.abandoned_timeline.store(found.unwrap_or(0), Relaxed);
+        }
+    })
+}
+
+/// 0 if the extension is older than 1.3, or ramd may not ask.
+fn last_assigned(daemon: &Daemon) -> Option<u32> {
+    let (target, timeout) = (Target::local(daemon).ok()?, daemon.settings.probe_timeout);
+    match query(&target, "SELECT pgraft_last_timeline()", timeout) {
+        Err(SqlError::Server { sqlstate, .. }) if sqlstate.starts_with("42") => Some(0),
+        rows => first_value(rows.ok()?)?.parse().ok(),
+    }
+}
