@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{SOON, equal, expect, members, ready};
+use pgraft_cluster::check::{SOON, await_log, equal, expect, members, ready};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Ramd, Result, wait_for, with};
 
 /// Runs `pgraftctl` on a terminal, where a user types `answer`. Returns its exit status and what
@@ -129,6 +129,9 @@ fn planned_switchovers_take_place_on_time_or_never(
     cluster.node(3).await_healthy_cluster()?;
 
     plan(cluster, "node1", 10)?;
+    ramds.pop();
+    let cancel = cluster.node(1).pgraftctl(&["switchover", "--cancel"])?;
+    outcome(cancel, 3, &["the ramd of node3 does not answer"])?;
     ramds.clear();
     for node in cluster.nodes() {
         node.set_clock(120)?;
@@ -196,6 +199,42 @@ fn rare_commands_do_what_they_say() {
         a_pause_ends_after_its_time(cluster)?;
         status_needs_no_options_while_the_local_ramd_is_down(cluster, &mut ramds[0])?;
         only_force_removes_the_primary(cluster)
+    });
+}
+
+#[test]
+fn a_restart_in_place_keeps_a_pause_that_another_user_has_begun_meanwhile() {
+    let postgresql = "archive_mode = on\n\
+                      archive_command = 'while test -e ../../slow; do sleep 0.1; done'";
+    let options = Options { failover: true, postgresql: postgresql.into(), ..Options::default() };
+    with(Cluster::form_with_table("own-pause", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let (slow, primary) = (cluster.make_folder("slow")?, cluster.node(1));
+        primary.session()?.run("INSERT INTO t VALUES (1); SELECT pg_switch_wal()")?;
+        let restart = start_on_terminal(primary, "restart --all --in-place --yes")?;
+        await_log(primary, "received fast shutdown request")?;
+        cluster.node(2).change(&["pause"])?;
+        std::fs::remove_dir(slow).expect("a directory");
+        outcome(finish(restart, String::new())?, 0, &["node1:"])?;
+        let (_, text) = primary.pgraftctl(&["status"])?;
+        expect(text.contains("automatic failover PAUSED"), || text.clone())
+    });
+}
+
+#[test]
+fn a_former_primary_is_no_synchronous_standby_during_a_pause() {
+    let pgraft = "synchronous_mode = quorum".into();
+    let options = Options { failover: true, pgraft, ..Options::default() };
+    with(Cluster::form_with_table("paused-quorum", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        node.change(&["pause"])?;
+        node.change(&["switchover", "--to", "2", "--yes"])?;
+        node.await_output(&["status"], "not a standby yet: pgraftctl resume")?;
+        node.await_output(&["switchover", "--to", "3", "--dry-run"], "no client could commit")?;
+        outcome(node.pgraftctl(&["stop", "3", "--yes"])?, 0, &["WARNING", "commits wait"])?;
+        node.await_output(&["status"], "NO WRITES")?;
+        node.change(&["resume"])?;
+        node.await_output(&["status"], "Writes OK on node2")
     });
 }
 

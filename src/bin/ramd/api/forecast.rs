@@ -18,6 +18,7 @@ use crate::model::change::{Change, Command, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::member::Member;
 use crate::observe::sql::{Target, query};
+use crate::report::cluster::COMMITS_WAIT;
 use crate::report::forecast::{self, Facts, Outlook, Severity};
 use crate::report::plan::{Executor, Plan};
 use crate::report::status::Status;
@@ -67,6 +68,13 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let cluster = api.cluster();
     if cluster.verdict.node_id.is_none() {
         return Ok(plan);
+    }
+    let cost = plan.replaces.and_then(|id| cluster.cost_of_stopping(id));
+    let is_now = matches!(change, Change::Switchover { at_unix_ms: None, .. });
+    if is_now && cluster.pause && cost == Some(COMMITS_WAIT) {
+        let message = "no client could commit: commits would wait for the former primary, which \
+                       ramd does not repair while automatic failover is paused";
+        return Err(ApiError::new(409, "refused", message).hint("First run `pgraftctl resume`."));
     }
     plan.remark = long_transactions(api, &cluster).unwrap_or_default();
     for follower in cluster.followers.iter().filter(|it| it.is_silent || it.is_failing) {

@@ -23,8 +23,6 @@ const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
 struct Restart<'a> {
     client: Client,
     how: &'a How,
-    /// A user has paused automatic failover.
-    is_paused: bool,
     /// The command restarts only one server.
     is_single: bool,
 }
@@ -36,7 +34,7 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
     let client = Client::new(&how.connection)?;
     let cluster = client.cluster()?;
     let is_single = only.is_some_and(|only| only.len() == 1);
-    let restart = Restart { client, how, is_paused: cluster.pause, is_single };
+    let restart = Restart { client, how, is_single };
     if cluster.pause && !in_place {
         // ramd would not make the old primary a standby.
         return Err(Failure::new(Exit::Refused, "automatic failover is paused")
@@ -143,10 +141,7 @@ impl Restart<'_> {
             print(&if as_json { pretty(json!({ "message": message })) } else { message + "\n" });
             return Ok(());
         }
-        if !self.is_paused {
-            // The pause ends by itself if this command is interrupted.
-            self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
-        }
+        let own_pause = (!self.client.cluster()?.pause).then(|| self.pause()).transpose()?;
         let restarted = match self.server(primary) {
             // A ramd that was restarted meanwhile starts no server during the pause.
             Err(failure) if failure.exit == Exit::NoAnswer => self.server(primary),
@@ -154,7 +149,9 @@ impl Restart<'_> {
         };
         let restarted = restarted
             .and_then(|()| self.wait_for(primary, |cluster| is_back_or_replaced(cluster, primary)));
-        if !self.is_paused {
+        // Another user may have paused automatic failover meanwhile.
+        let is_own = |end| restarted.as_ref().map_or(true, |now| end_of_pause(now) == end);
+        if own_pause.is_some_and(is_own) {
             self.resume()?;
         }
         let cluster = restarted?;
@@ -168,6 +165,19 @@ impl Restart<'_> {
         let end = cluster.member(primary.id).and_then(|now| now.location);
         let has_replayed = |now: &Member| takes_part(now) && (now.location >= end || now.held_back);
         standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
+    }
+
+    /// Returns when the pause ends by itself, in case this command is interrupted.
+    fn pause(&self) -> Result<Option<u64>, Failure> {
+        self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
+        let deadline = Instant::now() + RESUME_TIMEOUT;
+        loop {
+            let cluster = self.client.cluster()?;
+            if cluster.pause || Instant::now() >= deadline {
+                return Ok(end_of_pause(&cluster));
+            }
+            sleep(POLL_INTERVAL);
+        }
     }
 
     /// ramd refuses changes while it executes another one.
@@ -214,6 +224,10 @@ impl Restart<'_> {
             sleep(POLL_INTERVAL);
         }
     }
+}
+
+fn end_of_pause(cluster: &Cluster) -> Option<u64> {
+    cluster.scheduled.iter().find(|change| change.name == "resume").map(|change| change.unix_ms)
 }
 
 /// A pause does not prevent a switchover, but ramd repairs no former primary until it ends.

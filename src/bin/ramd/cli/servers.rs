@@ -107,10 +107,18 @@ pub fn expect(exit: Exit) -> Result<(), Failure> {
 /// Cancels a planned switchover, whichever node remembers it.
 pub fn cancel(how: &How) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
-    for url in client.cluster()?.members.into_iter().filter_map(|member| member.api_url) {
-        expect(how.request_at(&client.only(&url), Change::Cancel {})?)?;
+    let cluster = client.cluster()?;
+    for url in cluster.members.iter().filter_map(|member| member.api_url.as_ref()) {
+        expect(how.request_at(&client.only(url), Change::Cancel {})?)?;
     }
-    Ok(Exit::Success)
+    let was_found = cluster.scheduled.iter().any(|change| change.name == "switchover");
+    match cluster.members.iter().find(|member| member.api_url.is_none() && !was_found) {
+        Some(Member { name, .. }) => {
+            let message = format!("the ramd of {name} does not answer, and may have a plan");
+            Err(Failure::new(Exit::NoAnswer, message).hint("Repeat the command when it runs."))
+        }
+        None => Ok(Exit::Success),
+    }
 }
 
 #[cfg(test)]

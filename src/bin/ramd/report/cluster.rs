@@ -13,6 +13,10 @@ use crate::model::reporter::Reporter;
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 
+/// One result of [`Cluster::cost_of_stopping`].
+pub const COMMITS_WAIT: &str =
+    "commits wait until it is back, because too few synchronous standbys remain";
+
 impl Cluster {
     /// The cluster as this node sees it by itself.
     pub fn seen_by(status: &Status) -> Cluster {
@@ -165,13 +169,14 @@ impl Cluster {
             .iter()
             .filter(has_commits)
             .filter(|other| other.id != id && other.is_up() && other.repair.is_none())
+            .filter(|other| other.is_primary() || other.is_standby())
             // A delayed standby connects to the next primary only after its delay.
             .filter(|other| !(other.held_back && member.is_primary()))
             .count() as u64;
         if votes.count() <= voters().count() / 2 {
             Some("this ends the majority, so no server accepts writes until it is back")
         } else if self.is_strict && has_commits(&member) && Some(copies) <= self.standbys_needed {
-            Some("commits wait until it is back, because too few synchronous standbys remain")
+            Some(COMMITS_WAIT)
         } else {
             None
         }
@@ -285,6 +290,8 @@ mod tests {
         assert_eq!(cluster.cost_of_stopping(2), None, "it still receives WAL");
         cluster.members[2].repair = Some("being copied".into());
         assert!(cluster.cost_of_stopping(2).is_some());
+        (cluster.members[2].repair, cluster.members[2].role) = (None, Role::Deposed);
+        assert_eq!(cluster.cost_of_stopping(2), Some(COMMITS_WAIT), "a former primary");
     }
 
     #[test]

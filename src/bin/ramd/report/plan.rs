@@ -305,9 +305,8 @@ fn switchover(
     }
     let candidate = match candidate {
         Some(candidate) => find_candidate(status, page, candidate)?,
-        None => best_candidate(status, page, Occasion::Switchover).ok_or_else(|| {
-            ApiError::new(409, "no_candidate", "no standby can become the primary")
-        })?,
+        None => best_candidate(status, page, Occasion::Switchover)
+            .ok_or_else(|| no_candidate(status))?,
     };
     Ok(transfer(page, primary, candidate))
 }
@@ -473,6 +472,15 @@ fn best_candidate<'a>(
     page.member(best(&Cluster::seen_by(status), occasion, None)?.id)
 }
 
+/// The refusal of a switchover, with the obstacle of each standby.
+fn no_candidate(status: &Status) -> ApiError {
+    let members = Cluster::seen_by(status).members;
+    let standbys = members.iter().filter(|member| !member.is_primary());
+    let why = standbys.filter_map(|it| Some(format!("; {} {}", it.name, obstacle(it)?)));
+    let message = format!("no standby can become the primary{}", String::from_iter(why));
+    ApiError::new(409, "no_candidate", message).hint("`pgraftctl status` shows more.")
+}
+
 fn name(member: &MemberView) -> String {
     format!("node {} ({})", member.id, member.name)
 }
@@ -538,6 +546,14 @@ mod tests {
             page_of(&mut status).view.members[2].reachable = Some(false);
             assert_eq!(switchover(None, None).plan(&status).unwrap().candidate, Some(2));
         }
+    }
+
+    #[test]
+    fn a_switchover_without_a_candidate_is_refused_with_the_reasons() {
+        let mut status = primary();
+        page_of(&mut status).view.members[1..].iter_mut().for_each(|it| it.reachable = Some(false));
+        let message = switchover(None, None).plan(&status).unwrap_err().message;
+        assert!(message.ends_with("; node2 does not respond; node3 does not respond"), "{message}");
     }
 
     #[test]
