@@ -94,7 +94,7 @@ fn eligible(now: &Observed<'_>) -> BTreeSet<NodeId> {
 }
 
 /// For how many standbys a commit should wait in a cluster of so many servers.
-fn demanded(demand: Demand, servers: usize) -> u32 {
+pub fn demanded(demand: Demand, servers: usize) -> u32 {
     match demand.count {
         0 if demand.spans_zones => 1,
         0 => (servers as u32 / 2).saturating_sub(bugs::on(Bug::TooFewNames).into()),

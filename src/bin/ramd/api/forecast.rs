@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pgraft::cluster::Address;
 use pgraft::cluster::ranking::Occasion;
+use pgraft::cluster::settings::is_of_pgraft;
 
 use super::Api;
 use crate::act::standby;
@@ -19,6 +20,7 @@ use crate::model::cluster::Cluster;
 use crate::model::member::Member;
 use crate::observe::sql::{Target, query};
 use crate::report::cluster::COMMITS_WAIT;
+use crate::report::confirmers::stops_commits;
 use crate::report::forecast::{self, Facts, Outlook, Severity};
 use crate::report::plan::{Executor, Plan};
 use crate::report::status::Status;
@@ -58,6 +60,14 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             "; WARNING: only {name} has WAL from {first} on, which is not archived yet: let its \
              ramd and its server run until pgraftctl status there no longer reports that"
         );
+    }
+    let (file, shared) = (api.daemon.current_pgraft_conf(), api.daemon.state.get().pgraft_settings);
+    let may_stop = match change {
+        Change::SetSettings { settings, .. } => settings.keys().any(|name| is_of_pgraft(name)),
+        _ => matches!(change, Change::SetRoles { .. } | Change::RemoveNode { .. }),
+    };
+    if may_stop && stops_commits(change, &api.cluster(), &file, &shared) {
+        plan.remark += "; WARNING: commits will wait, because too few standbys can confirm them";
     }
     let stops = matches!(plan.executor, Executor::Reconciler(Command::Stop | Command::Restart))
         && status.page().is_ok_and(|page| page.primary_id == page.node_id && !page.paused);

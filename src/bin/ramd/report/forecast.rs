@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use pgraft::cluster::keeps_wal;
 
+use super::confirmers::confirms;
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
-use crate::model::member::{Member, RoleValues};
+use crate::model::member::Member;
 
 /// What a server has said about itself.
 #[derive(Clone, Debug, Default)]
@@ -136,13 +137,7 @@ pub fn without_primary(
         return (needed + 2 > cluster.members.len()).then(|| waits(primary, advice));
     }
     let needed = cluster.standbys_needed.filter(|_| cluster.is_strict)? as usize;
-    let confirms = |it: &&Member| {
-        let RoleValues { synchronous, apply_delay_ms, replicate_from, zone, .. } = &it.roles;
-        (it.id != next.id && *synchronous != Some(false))
-            && (apply_delay_ms.is_none() && !it.held_back && replicate_from.is_none())
-            && (!spans_zones || zone.is_some() && *zone != next.roles.zone)
-    };
-    let able = Vec::from_iter(cluster.members.iter().filter(confirms));
+    let able = Vec::from_iter(cluster.members.iter().filter(|it| confirms(it, next, spans_zones)));
     let primary = able.iter().find(|it| Some(it.id) == cluster.primary_id)?;
     let advice = "Let another standby confirm commits, or set synchronous_mode_strict = false.";
     (able.len() <= needed).then(|| waits(primary, advice))
@@ -152,6 +147,7 @@ pub fn without_primary(
 mod tests {
     use super::Severity::{Expected, Loss, Outage};
     use super::*;
+    use crate::model::member::RoleValues;
 
     #[test]
     fn a_failover_needs_a_standby_that_confirms_besides_the_lost_primary() {

@@ -3,6 +3,7 @@
 
 pub mod checks;
 pub mod cluster;
+pub mod confirmers;
 pub mod differences;
 pub mod findings;
 pub mod forecast;

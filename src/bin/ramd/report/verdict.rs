@@ -96,6 +96,10 @@ fn missing_role(cluster: &Cluster, primary: &Member, why: &str) -> String {
             format!("pgraftctl node {name} --zone ZONE  # the zone in which {name} is")
         }
         (_, Some(Member { name, .. })) => format!("pgraftctl node {name} --synchronous on"),
+        _ if why == NO_ROLES[1] => {
+            "pgraftctl config set synchronous_zones=1  # or use a standby in another zone"
+                .to_owned()
+        }
         _ => "pgraftctl node --help".to_owned(),
     }
 }

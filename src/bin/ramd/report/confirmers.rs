@@ -1,0 +1,131 @@
+//! Whether a change of roles, settings or members leaves enough standbys that confirm commits.
+
+use pgraft::cluster::settings::is_of_pgraft;
+use pgraft::cluster::{Demand, SettingValues};
+use pgraft::config::Config;
+use pgraft::primary::goal::demanded;
+
+use crate::model::change::{Change, NodeName};
+use crate::model::cluster::Cluster;
+use crate::model::member::{Member, RoleValues};
+
+/// Whether the roles let commits on `primary` wait for `member`. `spans_zones`: only standbys in
+/// other zones count.
+pub fn confirms(member: &Member, primary: &Member, spans_zones: bool) -> bool {
+    let RoleValues { synchronous, apply_delay_ms, replicate_from, .. } = &member.roles;
+    let zones = [member, primary].map(|it| it.roles.zone.as_deref().unwrap_or_default());
+    (member.id != primary.id && *synchronous != Some(false))
+        && (apply_delay_ms.unwrap_or(0) == 0 && !member.held_back)
+        && replicate_from.as_ref().is_none_or(|from| from == "primary" || is_named(primary, from))
+        && (!spans_zones || !zones.contains(&"") && zones[0] != zones[1])
+}
+
+/// Whether commits go on now, but would wait after the change. `file` is `pgraft.conf`, and
+/// `shared` has the values of the log that override it.
+pub fn stops_commits(
+    change: &Change,
+    cluster: &Cluster,
+    file: &Config,
+    shared: &SettingValues,
+) -> bool {
+    let (mut after, mut values) = (cluster.clone(), shared.clone());
+    match change {
+        Change::RemoveNode { node: NodeName(node), .. } => {
+            after.members.retain(|it| !is_named(it, node));
+            after.witnesses.retain(|it| !is_named(it, node));
+        }
+        Change::SetRoles { node: NodeName(node), roles } => {
+            for Member { roles: old, .. } in
+                after.members.iter_mut().filter(|it| is_named(it, node))
+            {
+                old.synchronous = roles.synchronous.or(old.synchronous);
+                old.apply_delay_ms = roles.apply_delay_ms.or(old.apply_delay_ms);
+                old.zone = roles.zone.clone().or(old.zone.take());
+                old.replicate_from = roles.replicate_from.clone().or(old.replicate_from.take());
+            }
+        }
+        Change::SetSettings { node: None, settings } => {
+            for (name, value) in settings.iter().map(|(name, it)| (name.to_lowercase(), it)) {
+                values.remove(&name);
+                values.extend(value.clone().filter(|_| is_of_pgraft(&name)).map(|it| (name, it)));
+            }
+        }
+        _ => return false,
+    }
+    !commits_wait(cluster, &file.with_shared(shared))
+        && commits_wait(&after, &file.with_shared(&values))
+}
+
+fn commits_wait(cluster: &Cluster, config: &Config) -> bool {
+    let Some(primary) = cluster.primary_id.and_then(|id| cluster.member(id)) else { return false };
+    let servers = Vec::from_iter(cluster.members.iter().filter(|it| it.voter != Some(false)));
+    let able =
+        Vec::from_iter(servers.iter().filter(|it| confirms(it, primary, config.spans_zones)));
+    let (count, spans_zones) = (config.synchronous_count, config.spans_zones);
+    let wanted = demanded(Demand { count, spans_zones, ..Demand::default() }, servers.len());
+    let working = able.iter().filter(|it| it.is_standby() && it.is_up() && it.repair.is_none());
+    (config.needs_standbys() && servers.len() > 1 && !cluster.is_standby_site())
+        && config.is_strict(servers.len(), !cluster.witnesses.is_empty())
+        && working.count() < able.len().min(wanted as usize).max(1)
+}
+
+fn is_named(member: &Member, node: &str) -> bool {
+    member.name == node || node.parse() == Ok(member.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::member::{Role, State};
+    use serde_json::{Value, json};
+
+    /// db1 is the primary, db1 and db2 are in one zone, and db4 is stopped.
+    fn stops(settings: &str, change: Value) -> bool {
+        let member = |(id, zone): (u32, &str)| Member {
+            id,
+            name: format!("db{id}"),
+            role: if id == 1 { Role::Leader } else { Role::Replica },
+            state: if id == 4 { State::Stopped } else { State::Streaming },
+            roles: RoleValues { zone: Some(zone.to_owned()), ..RoleValues::default() },
+            ..Member::default()
+        };
+        let members = (1..).zip(["a", "a", "b", "b"]).map(member).collect();
+        let cluster = Cluster { members, primary_id: Some(1), ..Cluster::default() };
+        let pairs = settings.split(' ').filter_map(|pair| pair.split_once('='));
+        let shared = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let change = match change {
+            Value::String(node) => Change::RemoveNode { node: NodeName(node), force: false },
+            Value::Array(it) => Change::SetRoles {
+                node: NodeName(it[0].to_string()),
+                roles: serde_json::from_value(it[1].clone()).unwrap(),
+            },
+            it => Change::SetSettings { node: None, settings: serde_json::from_value(it).unwrap() },
+        };
+        let text = "raft_node_id = 1\nraft_cluster_id = c\nraft_data_dir = /raft";
+        let file = Config::parse("pgraft.conf".as_ref(), text).unwrap();
+        stops_commits(&change, &cluster, &file, &shared)
+    }
+
+    #[test]
+    fn a_change_stops_commits_if_too_few_working_standbys_may_confirm_them() {
+        const ZONES: &str = "synchronous_mode=quorum synchronous_zones=2";
+        for (settings, change, expected) in [
+            (ZONES, json!([3, { "zone": "a" }]), true),
+            (ZONES, json!([3, { "zone": "c" }]), false),
+            (ZONES, json!([1, { "zone": "" }]), true),
+            (ZONES, json!([3, { "synchronous": false }]), true),
+            (ZONES, json!([3, { "apply_delay_ms": 1 }]), true),
+            (ZONES, json!([3, { "apply_delay_ms": 0, "replicate_from": "db1" }]), false),
+            (ZONES, json!([3, { "replicate_from": "db2" }]), true),
+            (ZONES, json!("db3"), true),
+            (ZONES, json!("db2"), false),
+            (ZONES, json!({ "synchronous_node_count": "2" }), true),
+            (ZONES, json!({ "synchronous_zones": null, "work_mem": "1MB" }), false),
+            ("synchronous_zones=2", json!("db3"), false),
+            ("max_loss=1s synchronous_zones=2 synchronous_mode_strict=false", json!("3"), false),
+            ("synchronous_node_count=3", json!({ "max_loss": "1s" }), true),
+        ] {
+            assert_eq!(stops(settings, change.clone()), expected, "{change} with {settings}");
+        }
+    }
+}
