@@ -46,6 +46,21 @@ impl Goal {
         })
     }
 
+    /// A sentence for each standby that hangs, although commits go on without it.
+    pub fn hanging(&self, now: &Observed<'_>) -> Vec<String> {
+        let hangs = |node: &NodeId| now.streams(*node) && self.standbys.hangs(now, *node);
+        let nodes = now.cluster.members.confirmers(now.node).filter(hangs);
+        let nodes = nodes.filter(|_| !self.is_stuck(now));
+        nodes.map(|node| format!("node {node} is connected, but receives no WAL")).collect()
+    }
+
+    /// Whether a failover would need the answer of a standby that is lost or hangs.
+    pub fn blocks_failover(&self, now: &Observed<'_>) -> bool {
+        let answers =
+            |node| node != now.node && now.is_alive(node) && !self.standbys.hangs(now, node);
+        now.cluster.synchronous && !now.have_all_commits(answers)
+    }
+
     fn without_loss(&mut self, now: &Observed<'_>) -> Option<Rule> {
         let (members, leads) = (&now.cluster.members, now.is_leading_primary());
         let is_wanted = if leads { now.settings.synchronous } else { now.cluster.synchronous };

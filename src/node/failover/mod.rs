@@ -177,7 +177,10 @@ impl Failover {
         }
         let desired =
             if cx.removed { self.own_server.leave(&now) } else { self.own_server.update(&now) };
-        let pace = self.controller.pace(&now);
+        let mut pace = self.controller.pace(&now);
+        if pace.failover_ms > 0 && self.goal_finder.blocks_failover(&now) {
+            pace.failover_ms = 0;
+        }
         cx.status_changed |= std::mem::replace(&mut self.pace, pace) != pace;
         if let Some(desired) = desired {
             cx.fx.to_main(ToMain::DesiredState(Box::new(desired)));
@@ -611,6 +614,7 @@ impl Failover {
             .into_iter()
             .filter(|part| !part.is_empty())
             .map(str::to_owned)
+            .chain(self.goal_finder.hanging(&now))
             .chain(self.own_server.blocker.warnings.iter().cloned())
             .chain(cx.config.conninfo_error.clone())
             .collect()

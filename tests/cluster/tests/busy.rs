@@ -159,7 +159,11 @@ fn with_max_loss_commits_do_without_standbys_only_for_that_time() {
         writers.ledger().await_commit(1, SOON)?;
         let shown = "BEGIN; INSERT INTO t VALUES (1); COMMIT; SHOW synchronous_commit";
         equal(cluster.node(1).session()?.value(shown)?.as_deref(), Some("on"), "the setting")?;
-        pause_sender(cluster.node(1), 2).and(pause_sender(cluster.node(1), 3))?;
+        pause_sender(cluster.node(1), 2)?;
+        await_trouble(cluster.node(1), "node 2 is connected, but receives no WAL")?;
+        let estimate = "pgraft_failover_estimate_seconds";
+        equal(metric(cluster.node(1), estimate).unwrap_or(0.0), 0.0, estimate)?;
+        pause_sender(cluster.node(1), 3)?;
         await_trouble(cluster.node(1), "connected, but receive no WAL")?;
         cluster.node_mut(1).kill_all();
         let new = cluster.primary_after_within(1, SOON)?;
