@@ -202,6 +202,16 @@ pub(super) fn is_the_primary(node: NodeId) -> Failure {
     )
 }
 
+pub(super) fn may_have_last_commits(node: NodeId) -> Failure {
+    failure(
+        FailureKind::WrongState,
+        format!("node {node} may be the only standby with the last commits"),
+        "The primary is lost.",
+        "First start the primary or replace it, or remove the node anyway: \
+         pgraft_remove_node(node, true).",
+    )
+}
+
 pub(super) fn nobody_promoted(reason: &str) -> Failure {
     failure(
         FailureKind::WrongState,

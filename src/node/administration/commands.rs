@@ -330,6 +330,17 @@ impl<E: Effects> Operator<'_, E> {
             return refused(failures::is_the_primary(node));
         }
         if member.voter && !force {
+            if !self.cx.leads_knowingly() {
+                // The other voters have not answered this leader yet.
+                return Step::Next(Stage::Waiting);
+            }
+            let is_lost = |node| !self.cx.is_alive(node) || self.cx.is_serverless(node);
+            let rule = cluster.rule.as_ref().filter(|rule| rule.needed == 1);
+            if rule.is_some_and(|rule| rule.standbys.contains(&node))
+                && cluster.primary.is_some_and(|primary| is_lost(primary.node))
+            {
+                return refused(failures::may_have_last_commits(node));
+            }
             let left: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != node).collect();
             // A stand-in confirms no commits.
             let needs_servers = cluster.synchronous && cluster.rule.is_none();

@@ -77,9 +77,11 @@ fn two_nodes_that_are_added_at_once_under_one_number_get_an_answer_each() {
 #[test]
 fn the_removal_of_a_leader_is_no_failure() {
     for seed in 0..20 {
-        let mut world = three(seed);
-        let (leader, other, _) = roles(&world);
-        let answer = world.ask(other, force_remove(leader), 20_000);
-        assert!(answer.unwrap().value, "seed {seed}");
+        for removal in [force_remove, remove] {
+            let mut world = three(seed);
+            let (leader, other, _) = roles(&world);
+            let answer = world.ask(other, removal(leader), 20_000);
+            assert!(answer.unwrap().value, "seed {seed}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use pgraft_simulation::{Mix, World, id};
 use crate::failover::{
     last_error, servers, synchronous, three, wait_for_any_primary, wait_for_primary, with_primary,
 };
-use crate::transfer_to;
+use crate::{remove, transfer_to};
 
 fn change(node: u32, change: RoleChange) -> AdminRequest {
     AdminRequest::SetRoles { node: id(node), changes: vec![change] }
@@ -39,6 +39,20 @@ fn kill_ahead_of(world: &mut World, behind: u32) -> u64 {
     world.run_ms(10);
     world.stall(behind, false);
     end
+}
+
+#[test]
+fn a_standby_that_may_have_the_last_commits_of_a_lost_primary_is_not_removed() {
+    let mut world = with_primary(1, synchronous(), &[1, 2, 3, 4, 5]);
+    set(&mut world, 4, Synchronous(false));
+    set(&mut world, 5, Synchronous(false));
+    set(&mut world, 2, Synchronous(false));
+    wait_for_rule(&mut world, 1, &[3]);
+    world.kill(3);
+    world.kill(1);
+    world.run_ms(3000);
+    let refusal = world.ask(2, remove(3), 5000).unwrap_err();
+    assert!(refusal.message.contains("last commits"), "{refusal:?}");
 }
 
 #[test]
