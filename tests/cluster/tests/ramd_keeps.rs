@@ -74,6 +74,36 @@ fn a_rewind_keeps_wal_for_the_archive_logs_settings_and_slots() {
 }
 
 #[test]
+fn the_last_segment_of_a_former_timeline_does_not_stop_the_archiver() {
+    let settings = "archive_mode = on\nwal_keep_size = 64MB\n\
+                    archive_command = 'test ! -f ../../archive/%f && cp %p ../../archive/%f'";
+    with(Cluster::form_with_table("superseded", options(settings)), |cluster| {
+        let (archive, mut ramds) = (cluster.make_folder("archive")?, cluster.start_healthy("")?);
+        let last = value(cluster.node(1), "SELECT pg_walfile_name(pg_current_wal_lsn())")?;
+        cluster.kill_node(&mut ramds[0]);
+        let (new, old) = (cluster.node(cluster.primary_after(1)?), cluster.node(1));
+        ramds[0] = old.start_ramd()?;
+        old.await_healthy_cluster()?;
+        // Depending on its end, the former primary has archived the segment, or still has to.
+        fs::write(archive.join(&last), "of another server").expect("a file");
+        new.change(&["switchover", "--to", "1", "--yes"])?;
+        let mark = old.data().join(format!("pg_wal/archive_status/{last}"));
+        old.session()?.run("CHECKPOINT")?;
+        let _ = fs::remove_file(mark.with_extension("done"));
+        fs::write(mark.with_extension("ready"), "").expect("a file");
+        let switch = "INSERT INTO t VALUES (1); SELECT pg_walfile_name(pg_switch_wal() - 1)";
+        let next = archive.join(value(old, switch)?);
+        wait_for("a later segment is archived", SOON, || {
+            // The archiver pauses for a minute after its failures, unless it gets a signal.
+            old.session()?.run("SELECT pg_reload_conf()")?;
+            Ok(next.exists().then_some(()))
+        })?;
+        let kept = old.ramd_state().join("unarchived").join(&last);
+        wait_for("ramd gives the segment up", SOON, || Ok((!kept.exists()).then_some(())))
+    });
+}
+
+#[test]
 fn a_stopped_primary_reports_its_unarchived_wal_also_after_its_removal() {
     let settings = "archive_mode = on\narchive_command = 'false'";
     with(Cluster::form_with_table("unarchived", options(settings)), |cluster| {

@@ -2,8 +2,8 @@
 //! primary does not archive them. So ramd keeps them in its state directory, and runs
 //! `archive_command` until that succeeds.
 //!
-//! The same happens to a file at which the server's archiver is stuck, if lost nodes may have
-//! archived another file with its name. Most commands refuse to replace a file.
+//! The same happens to a file at which the server's archiver is stuck, if another node may have
+//! archived a file with its name. Most commands refuse to replace a file.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -23,6 +23,7 @@ use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
 use crate::observe::unarchived::{STATUS, directory, is_dispensable, waiting};
+use crate::observe::wal::{history_of, is_segment_name, segment_start};
 
 /// Keeps the files that wait in the `pg_wal` of the stopped server.
 pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
@@ -55,12 +56,30 @@ fn statistics(daemon: &Daemon, value: &str) -> Option<String> {
     first_value(query(&Target::local(daemon).ok()?, &sql, daemon.settings.probe_timeout).ok()?)
 }
 
+/// Whether the file is a segment in which its timeline has ended, or a later one. Recovery reads
+/// the next timeline instead, and each server may have other contents under this name.
+fn is_superseded(daemon: &Daemon, directory: &Path, name: &str) -> bool {
+    let ends_in_it = || {
+        let bytes = fs::metadata(directory.join(name)).ok()?.len();
+        let (timeline, start) = (&name[..8], segment_start(&name[8..], bytes)?);
+        let own = statistics(daemon, "(pg_control_checkpoint()).timeline_id")?.parse().ok()?;
+        let history = history_of(&daemon.settings.data, own);
+        let switch = history.iter().find(|it| format!("{:08X}", it.timeline) == timeline)?;
+        Some(switch.ends < start + bytes)
+    };
+    is_segment_name(name) && ends_in_it() == Some(true)
+}
+
 /// Takes all dispensable files over from the server's archiver, if that fails at one. It would
 /// otherwise pause at each of many placeholders.
 fn unblock(daemon: &Daemon) -> Result<()> {
     let wal = daemon.settings.data.join("pg_wal");
     let mut names = waiting(&wal)?;
-    names.retain(|name| is_dispensable(&wal, name));
+    // Only a file of an earlier timeline can be superseded, which takes a query to find out.
+    let last = names.last().and_then(|name| name.get(..8)).unwrap_or_default().to_owned();
+    let first = names.first().filter(|name| !name.starts_with(&last)).cloned();
+    let superseded = first.filter(|name| is_superseded(daemon, &wal, name));
+    names.retain(|name| is_dispensable(&wal, name) || superseded.as_ref() == Some(name));
     let failed = (!names.is_empty()).then(|| statistics(daemon, "last_failed_wal")).flatten();
     if !failed.is_some_and(|name| names.contains(&name)) {
         return Ok(());
@@ -135,7 +154,7 @@ fn archive(daemon: &Daemon) -> Result<()> {
     for name in names {
         let (started, path) = (Instant::now(), kept.join(&name));
         // If the archive takes other files again and refuses this one, it has one of this name.
-        let is_taken = is_dispensable(&kept, &name)
+        let is_taken = (is_dispensable(&kept, &name) || is_superseded(daemon, &kept, &name))
             && statistics(daemon, "last_archived_time > last_failed_time").as_deref() == Some("t");
         match program(daemon, &command, &path, &name).run(daemon) {
             Err(error) if !is_taken && !is_archived(daemon, &path, &name) => {
