@@ -41,7 +41,15 @@ fn a_switchover_avoids_a_server_on_which_no_client_could_commit() {
         let text = node.change(&["switchover", "--dry-run"])?;
         expect(text.contains("to node 3") && !text.contains("WARNING"), || text.clone())?;
         clients.into_iter().for_each(|mut client| drop(client.wait()));
-        node.await_output(&["switchover", "--dry-run"], "to node 2")
+        node.await_output(&["switchover", "--dry-run"], "to node 2")?;
+
+        // The ramd of the next primary cannot try the logins of the others itself.
+        let (next, hba) = (cluster.node(2), cluster.node(2).data().join("pg_hba.conf"));
+        let rules = std::fs::read_to_string(&hba).expect("a file");
+        std::fs::write(hba, format!("host replication all all reject\n{rules}")).expect("a file");
+        run(next, "SELECT pg_reload_conf()")?;
+        let refusal = "no client could commit: node1, node3 cannot connect to node2";
+        next.await_output(&["switchover", "--to", "node2", "--dry-run"], refusal)
     });
 }
 

@@ -250,7 +250,9 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
     let cluster = api.cluster();
     let mut facts = forecast::facts(api, &cluster);
     // Each node reports its own connections.
-    facts.servers.values_mut().for_each(|server| server.login_error = None);
+    for server in facts.servers.values_mut() {
+        (server.login_error, server.refuses) = Default::default();
+    }
     let mut found = Vec::new();
     let able = cluster.members.iter().filter(|it| obstacle(it).is_none());
     for next in able.filter(|it| facts.servers.contains_key(&it.id)) {

@@ -10,6 +10,7 @@ use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_of_pgraft;
 
 use super::Api;
+use super::logins::{self, Logins};
 use crate::act::standby;
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
@@ -162,7 +163,12 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
     };
     let asked = Vec::from_iter(cluster.members.iter().filter(|it| it.is_up()).filter_map(ask));
     let unlogged = unlogged(&api.daemon);
-    let answers = asked.into_iter().filter_map(|(id, answer)| Some((id, answer.recv().ok()??)));
+    let logins: Vec<(String, Logins)> = api.ask_all(cluster, logins::PATH);
+    let answers = asked.into_iter().filter_map(|(id, answer)| {
+        let refused = logins.iter().filter(|(_, it)| it.refused_by.contains(&id));
+        let refuses = refused.map(|(_, it)| it.node_id).collect();
+        Some((id, Outlook { refuses, ..answer.recv().ok()?? }))
+    });
     Facts { servers: answers.collect(), unlogged }
 }
 
@@ -182,6 +188,7 @@ fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
         own_standbys: own_standbys.parse::<u16>().unwrap_or(0).into(),
         own_slots: logical.into_iter().map(|(name, failover)| (name, failover == "t")).collect(),
         login_error: error.filter(|it| *it != SqlError::Timeout).map(|it| it.to_string()),
+        refuses: BTreeSet::new(),
     })
 }
 

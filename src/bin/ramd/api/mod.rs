@@ -5,7 +5,7 @@
 //! - `v1`, `envelope`: `/api/v1`
 //! - `changes`, `operations`: the execution of a change, and its progress
 //! - `doctor`, `repairs`, `settings`: what a node finds out about itself on request
-//! - `forecast`: asks the servers what a new primary would mean
+//! - `forecast`, `logins`: ask the servers what a new primary would mean
 //! - `recovery`: the part of this node in `pgraftctl recover`
 //! - `watch`: changes of the primary, and the followers
 //! - `chart`: the lag of the last hour
@@ -22,6 +22,7 @@ mod doctor;
 mod envelope;
 mod forecast;
 mod hosts;
+mod logins;
 mod metrics;
 mod node;
 mod operations;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgraft::http::{Method, Request, Response};
 use serde_json::{Value, json};
 
-use super::{Api, changes, doctor, envelope, node, recovery, settings, watch};
+use super::{Api, changes, doctor, envelope, logins, node, recovery, settings, watch};
 use crate::base::clock::iso8601;
 use crate::model::answer::{ApiError, Events, Log, LogLine, Moments, OneOperation, TimedEvent};
 use crate::model::change::{Change, Command, Empty, ROUTES, parse_body};
@@ -90,6 +90,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ("/api/v1/history", Read(history)),
         ("/api/v1/operations", Read(operations)),
         ("/api/v1/view", Read(view)),
+        (logins::PATH, Read(|api, _| envelope::json(200, logins::own(api)))),
         ("/api/v1/watch", Read(watch::answer)),
         ("/api/v1/logs", ReadSecret(logs)),
         ("/api/v1/settings", ReadSecret(read_settings)),

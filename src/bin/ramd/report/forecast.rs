@@ -1,7 +1,7 @@
 //! What would happen if a standby became the primary now. The doctor, dry runs, switchovers and
 //! restarts all ask here, so none overlooks what another knows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pgraft::cluster::keeps_wal;
 
@@ -9,6 +9,8 @@ use super::confirmers::confirms;
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
+
+const LOGIN_ADVICE: &str = "Check its pg_hba.conf, and the password for replication.";
 
 /// What a server has said about itself.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +27,8 @@ pub struct Outlook {
     pub physical_slots: BTreeMap<String, u64>,
     /// Why this node could not connect to it as a standby.
     pub login_error: Option<String>,
+    /// The nodes whose ramds say that they cannot connect to it as standbys.
+    pub refuses: BTreeSet<u32>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -57,10 +61,11 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
     let primary = cluster.primary_id.and_then(|id| facts.servers.get(&id));
     let needed = cluster.standbys_needed.filter(|_| cluster.is_strict).unwrap_or(0);
     let followers = cluster.members.iter().filter(|it| it.roles.replicate_from.is_none());
-    let followers = followers.filter(|it| it.id != next.id).count() as u64;
+    let followers = Vec::from_iter(followers.filter(|it| it.id != next.id));
+    let count = followers.len() as u64;
     match facts.servers.get(&next.id) {
         None => add(Loss, format!("the server of {name} does not answer"), ""),
-        Some(own) if own.free_senders < followers.max(needed) => add(
+        Some(own) if own.free_senders < count.max(needed) => add(
             if own.free_senders < needed { Outage } else { Loss },
             format!("as the primary, {name} would have too few WAL senders for the standbys"),
             "End other clients in its pg_stat_replication, or raise max_wal_senders.",
@@ -68,9 +73,19 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
         Some(Outlook { login_error: Some(error), .. }) => add(
             if needed > 0 { Outage } else { Loss },
             format!("a standby cannot connect to {name}: {error}"),
-            "Check its pg_hba.conf, and the password for replication.",
+            LOGIN_ADVICE,
         ),
-        Some(_) => {}
+        Some(own) => {
+            let refused = followers.iter().filter(|it| own.refuses.contains(&it.id));
+            let names = Vec::from_iter(refused.map(|it| it.name.as_str()));
+            if !names.is_empty() {
+                add(
+                    if count < needed + names.len() as u64 { Outage } else { Loss },
+                    format!("{} cannot connect to {name} as a standby", names.join(", ")),
+                    LOGIN_ADVICE,
+                );
+            }
+        }
     }
     let is_read_only = |server: &Outlook| server.is_read_only;
     if facts.servers.get(&next.id).is_some_and(is_read_only) && !primary.is_some_and(is_read_only) {
@@ -193,11 +208,13 @@ mod tests {
     #[test]
     fn a_consequence_is_an_outage_only_if_no_client_can_commit() {
         type Change = fn(&mut Outlook, &mut Outlook, &mut Facts);
-        let cases: [(Change, _, _); 8] = [
+        let cases: [(Change, _, _); 10] = [
             (|_, _, _| {}, None, None),
             (|_, next, _| next.free_senders = 0, Some(Loss), Some(Outage)),
             (|_, next, _| next.free_senders = 1, Some(Loss), Some(Loss)),
             (|_, next, _| next.login_error = Some("no entry".into()), Some(Loss), Some(Outage)),
+            (|_, next, _| next.refuses = [3].into(), Some(Loss), Some(Loss)),
+            (|_, next, _| next.refuses = [1, 3].into(), Some(Loss), Some(Outage)),
             (|_, next, _| next.is_read_only = true, Some(Outage), Some(Outage)),
             (|old, next, _| (old.is_read_only, next.is_read_only) = (true, true), None, None),
             (|old, _, _| old.own_slots.push(("cdc".into(), false)), Some(Loss), Some(Loss)),

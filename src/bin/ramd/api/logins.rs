@@ -1,0 +1,52 @@
+//! Which servers would refuse this node as their standby. Only a node itself can try its login, so
+//! the ramd that plans a switchover asks the others.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use pgraft::cluster::Address;
+use serde::{Deserialize, Serialize};
+
+use super::Api;
+use super::forecast::log_in_as_standby;
+use crate::base::error::SqlError;
+use crate::base::threads;
+use crate::model::state::KnownMember;
+
+pub const PATH: &str = "/api/v1/logins";
+/// Less than the time for which a ramd waits for the others.
+const TIMEOUT: Duration = Duration::from_millis(500);
+/// The route needs no token, so its clients must not be able to cause many logins.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Logins {
+    pub node_id: u32,
+    pub refused_by: Vec<u32>,
+}
+
+pub fn own(api: &Api) -> Logins {
+    static LAST: Mutex<Option<(Instant, Logins)>> = Mutex::new(None);
+    let mut last = threads::lock(&LAST);
+    last.take_if(|(at, _)| at.elapsed() >= INTERVAL);
+    let try_now = || {
+        let logins = try_all(api);
+        (Instant::now(), logins)
+    };
+    last.get_or_insert_with(try_now).1.clone()
+}
+
+fn try_all(api: &Api) -> Logins {
+    let node_id = api.daemon.pgraft.node_id.get();
+    let begin = |member: &KnownMember| {
+        let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
+        let log_in = move || log_in_as_standby(&daemon, &address, TIMEOUT);
+        Some((member.id, threads::ask("ramd query", log_in).ok()?))
+    };
+    let members = api.daemon.state.get().members;
+    let attempts = Vec::from_iter(members.iter().filter(|it| it.id != node_id).filter_map(begin));
+    let is_refusal = |error| error != SqlError::Timeout;
+    let refused =
+        attempts.iter().filter(|(_, end)| end.recv().is_ok_and(|it| it.is_err_and(is_refusal)));
+    Logins { node_id, refused_by: refused.map(|(id, _)| *id).collect() }
+}
