@@ -19,6 +19,11 @@ pub const NO_ROLES: [&str; 2] = [
 /// The problem of a primary for which [`Goal::is_stuck`] holds.
 pub const STUCK: &str = "commits wait for standbys that are connected, but receive no WAL";
 
+/// The problem of a primary whose standby hangs, although commits go on.
+pub fn receives_nothing(node: u32) -> String {
+    format!("node {node} is connected, but receives no WAL")
+}
+
 /// Finds the rule for this node's server. A standby needs it as soon as it is promoted.
 #[derive(Debug, Default)]
 pub struct Goal {
@@ -51,7 +56,7 @@ impl Goal {
         let hangs = |node: &NodeId| now.streams(*node) && self.standbys.hangs(now, *node);
         let nodes = now.cluster.members.confirmers(now.node).filter(hangs);
         let nodes = nodes.filter(|_| !self.is_stuck(now));
-        nodes.map(|node| format!("node {node} is connected, but receives no WAL")).collect()
+        nodes.map(|node| receives_nothing(node.get())).collect()
     }
 
     /// Whether a failover would need the answer of a standby that is lost or hangs.

@@ -3,6 +3,7 @@
 //! are those of Patroni's API, so that its clients work with ramd (docs/ramd-api.md).
 
 use pgraft::cluster::Version;
+use pgraft::primary::goal::receives_nothing;
 use pgraft::shmem::{NodeState, RaftRole};
 
 use super::findings;
@@ -170,6 +171,9 @@ impl Cluster {
             .filter(has_commits)
             .filter(|other| other.id != id && other.is_up() && other.repair.is_none())
             .filter(|other| other.is_primary() || other.is_standby())
+            .filter(|other| {
+                !self.problems.iter().any(|it| it.ends_with(&receives_nothing(other.id)))
+            })
             // A delayed standby connects to the next primary only after its delay.
             .filter(|other| !(other.held_back && member.is_primary()))
             .count() as u64;
@@ -292,6 +296,9 @@ mod tests {
         assert!(cluster.cost_of_stopping(2).is_some());
         (cluster.members[2].repair, cluster.members[2].role) = (None, Role::Deposed);
         assert_eq!(cluster.cost_of_stopping(2), Some(COMMITS_WAIT), "a former primary");
+        cluster.members[2].role = Role::QuorumStandby;
+        cluster.problems = vec![format!("node1: {}", receives_nothing(3))];
+        assert_eq!(cluster.cost_of_stopping(2), Some(COMMITS_WAIT), "a standby that hangs");
     }
 
     #[test]
