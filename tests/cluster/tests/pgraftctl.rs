@@ -239,6 +239,24 @@ fn a_former_primary_is_no_synchronous_standby_during_a_pause() {
 }
 
 #[test]
+fn a_failover_names_the_loss_of_commits_from_the_time_when_the_standby_was_stopped() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("stopped-loss", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        for node in ["2", "3"] {
+            cluster.node(1).change(&["stop", node, "--yes"])?;
+        }
+        cluster.node(1).await_output(&["status"], "Writes OK")?;
+        cluster.node(1).session()?.run("INSERT INTO t SELECT generate_series(1, 100000)")?;
+        // The primary reports its position once a second.
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        cluster.kill_node(&mut ramds[0]);
+        cluster.node(2).change(&["start", "2"])?;
+        cluster.node(2).await_output(&["status"], "a failover to it loses at least 6")
+    });
+}
+
+#[test]
 fn a_new_copy_shows_its_progress() {
     let options = Options { nodes: 2, failover: true, ..Options::default() };
     with(Cluster::form_with_table("progress", options), |cluster| {

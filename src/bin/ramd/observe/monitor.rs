@@ -201,9 +201,8 @@ impl Observer {
         }
         let stand_in = Page::of_stand_in(self.monitor.stand_in_page());
         stand_in.iter().for_each(|page| self.save_members(page));
-        if let Some(text) =
-            self.outage.observe(page.as_ref().ok().or(stand_in.as_ref()), now_ns, unix_ms())
-        {
+        let any_page = page.as_ref().ok().or(stand_in.as_ref());
+        if let Some(text) = self.outage.observe(any_page, now_ns, unix_ms()) {
             self.daemon.history.change(Occurrence::Writes { text });
         }
         server.since_unix_ms = match server.state == previous.server.state {
@@ -231,7 +230,7 @@ impl Observer {
             no_load_balance: state.no_load_balance,
             known_members: state.members,
             scheduled: state.scheduled,
-            primary_wal: primary_wal(page.as_ref().ok(), &server, previous.primary_wal),
+            primary_wal: primary_wal(any_page, &server, previous.primary_wal),
             unarchived_wal: self.unarchived_wal(page.as_ref().ok()),
             abandoned_timeline: self.daemon.abandoned_timeline.load(Relaxed),
             disk: Disk::of(&self.daemon.settings.data),

@@ -372,10 +372,11 @@ fn expected_loss(
     };
     let loss = match bytes {
         Some(0) if silent.is_empty() => {
-            "it has all WAL that is known, at most the last second of commits is lost".to_owned()
+            "it has all WAL that is known, but commits after the primary's last report are lost"
+                .to_owned()
         }
         None | Some(0) => "the loss is unknown".to_owned(),
-        Some(bytes) => format!("{bytes} bytes of WAL and the last second of commits are lost"),
+        Some(bytes) => format!("at least {bytes} bytes of WAL are lost"),
     };
     let warning = |other: &&MemberView| {
         format!("; WARNING: {} may have more, so start it first if you can", name(other))
