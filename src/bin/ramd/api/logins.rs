@@ -4,11 +4,13 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use pgraft::cluster::Address;
+use pgraft::cluster::{Address, Ping};
+use pgraft::net::probe::ping;
 use serde::{Deserialize, Serialize};
 
 use super::Api;
 use super::forecast::log_in_as_standby;
+use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::state::KnownMember;
@@ -40,13 +42,18 @@ fn try_all(api: &Api) -> Logins {
     let node_id = api.daemon.pgraft.node_id.get();
     let begin = |member: &KnownMember| {
         let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
-        let log_in = move || log_in_as_standby(&daemon, &address, TIMEOUT);
-        Some((member.id, threads::ask("ramd query", log_in).ok()?))
+        let ask = move || is_refused(&daemon, &address);
+        Some((member.id, threads::ask("ramd query", ask).ok()?))
     };
     let members = api.daemon.state.get().members;
     let attempts = Vec::from_iter(members.iter().filter(|it| it.id != node_id).filter_map(begin));
-    let is_refusal = |error| error != SqlError::Timeout;
-    let refused =
-        attempts.iter().filter(|(_, end)| end.recv().is_ok_and(|it| it.is_err_and(is_refusal)));
+    let refused = attempts.iter().filter(|(_, outcome)| outcome.recv() == Ok(true));
     Logins { node_id, refused_by: refused.map(|(id, _)| *id).collect() }
+}
+
+/// A server that is starting does not count, because the answer is still used after its start.
+fn is_refused(daemon: &Daemon, address: &Address) -> bool {
+    let fails =
+        || log_in_as_standby(daemon, address, TIMEOUT).is_err_and(|it| it != SqlError::Timeout);
+    fails() && ping(address, TIMEOUT) == Ping::Accept && fails()
 }
