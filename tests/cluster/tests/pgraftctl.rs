@@ -222,7 +222,7 @@ fn a_restart_in_place_keeps_a_pause_that_another_user_has_begun_meanwhile() {
 }
 
 #[test]
-fn a_former_primary_is_no_synchronous_standby_during_a_pause() {
+fn a_former_primary_does_not_count_as_a_synchronous_standby_during_a_pause() {
     let pgraft = "synchronous_mode = quorum".into();
     let options = Options { failover: true, pgraft, ..Options::default() };
     with(Cluster::form_with_table("paused-quorum", options), |cluster| {

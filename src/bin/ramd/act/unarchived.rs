@@ -75,7 +75,7 @@ fn is_superseded(daemon: &Daemon, directory: &Path, name: &str) -> bool {
 fn unblock(daemon: &Daemon) -> Result<()> {
     let wal = daemon.settings.data.join("pg_wal");
     let mut names = waiting(&wal)?;
-    // Only a file of an earlier timeline can be superseded, which takes a query to find out.
+    // `is_superseded` queries the server, so it is called only for a file of an earlier timeline.
     let last = names.last().and_then(|name| name.get(..8)).unwrap_or_default().to_owned();
     let first = names.first().filter(|name| !name.starts_with(&last)).cloned();
     let superseded = first.filter(|name| is_superseded(daemon, &wal, name));

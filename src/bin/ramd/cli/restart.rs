@@ -167,7 +167,8 @@ impl Restart<'_> {
         standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
     }
 
-    /// Returns when the pause ends by itself, in case this command is interrupted.
+    /// Pauses automatic failover, and returns the time at which the pause ends. It has an end
+    /// because this command may be interrupted.
     fn pause(&self) -> Result<Option<u64>, Failure> {
         self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
         let deadline = Instant::now() + RESUME_TIMEOUT;

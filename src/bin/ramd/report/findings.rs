@@ -18,7 +18,7 @@ use crate::model::watch::Follower;
 
 /// The command for what ends by itself.
 pub const WATCH: &str = "pgraftctl status --watch";
-/// The command for what needs a closer look.
+/// The command that shows the details of a problem.
 pub const DOCTOR: &str = "pgraftctl doctor";
 
 /// `reporters` are the ramds that answer.

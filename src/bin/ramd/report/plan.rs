@@ -473,7 +473,7 @@ fn best_candidate<'a>(
     page.member(best(&Cluster::seen_by(status), occasion, None)?.id)
 }
 
-/// The refusal of a switchover, with the obstacle of each standby.
+/// The refusal of a switchover. It says why each standby cannot become the primary.
 fn no_candidate(status: &Status) -> ApiError {
     let members = Cluster::seen_by(status).members;
     let standbys = members.iter().filter(|member| !member.is_primary());
