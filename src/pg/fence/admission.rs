@@ -222,10 +222,7 @@ pub(in crate::pg) fn is_drained() -> bool {
         && ordinary_sessions().all(|it| it.awaits_client && !it.is_in_transaction)
 }
 
-/// Ends the idle sessions as `pg_terminate_backend()` does. The others end by themselves.
-pub(in crate::pg) fn end_idle_sessions() {
-    for Session { pid, .. } in ordinary_sessions().filter(|it| !it.is_in_transaction) {
-        // SAFETY: a signal to a process of this server.
-        unsafe { libc::kill(pid, libc::SIGTERM) };
-    }
+/// The processes of the sessions that have no transaction, and are neither held nor exempt.
+pub(in crate::pg) fn idle_sessions() -> impl Iterator<Item = i32> {
+    ordinary_sessions().filter(|it| !it.is_in_transaction).map(|it| it.pid)
 }

@@ -48,7 +48,7 @@ mod utility;
 mod wait;
 
 pub(super) use admission::{
-    end_idle_sessions, exempt_session, is_drained, session_bytes, set_session_area,
+    exempt_session, idle_sessions, is_drained, session_bytes, set_session_area,
 };
 pub(super) use label::{Label, allow_start, before_backup};
 pub(super) use marker::{Marker, has_left, mode_at_start};

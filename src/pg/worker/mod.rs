@@ -13,6 +13,7 @@
 //! - `recovery` — starts consensus again after an error
 //! - `release` — removes what pgraft has set from a server that is used alone
 //! - `requests` — takes requests from the command slots and answers them
+//! - `sessions` — ends the idle sessions of a former primary
 //! - `sleep` — waits for the latch, the socket and the postmaster's death
 //! - `logging` — passes records of the `log` crate to the server's log
 
@@ -28,6 +29,7 @@ mod reconcile;
 mod recovery;
 mod release;
 mod requests;
+mod sessions;
 mod sleep;
 
 use std::collections::BTreeSet;
@@ -50,10 +52,11 @@ use crate::shmem::{FenceMode, Limiter, RequestServer, Shared};
 use crate::storage::Claim;
 use crate::sys;
 
-use super::{facts, fence, memory, shared};
+use super::{facts, memory, shared};
 use reconcile::Reconciliation;
 use release::Release;
 use requests::{LISTS_MAX, List};
+use sessions::IdleSessions;
 use sleep::Events;
 
 /// The postmaster restarts the worker after this time.
@@ -182,6 +185,8 @@ struct Worker {
     stopping: Option<Stopping>,
     reconciliation: Reconciliation,
     release: Option<Release>,
+    /// The sessions that a former primary has yet to end.
+    idle_sessions: IdleSessions,
     /// The HTTP server for metrics.
     endpoint: Endpoint,
     /// The data directory has the marker of a member, or needs none.
@@ -223,6 +228,7 @@ impl Worker {
             stopping: None,
             reconciliation: Reconciliation::default(),
             release: None,
+            idle_sessions: IdleSessions::default(),
             endpoint: Endpoint::new(shared.page()),
             marked: false,
             broken: false,
@@ -256,6 +262,7 @@ impl Worker {
         self.start_if_due();
         self.reconcile();
         self.release.take_if(|release| release.run());
+        self.idle_sessions.end_some();
         self.keep_endpoint();
         self.warn_of_expiry();
         !self.broken
@@ -291,7 +298,7 @@ impl Worker {
             }
             ToMain::FlushLastCommit => flush::flush_last_commit(),
             ToMain::LostTables => super::lost_files::stop_standby(),
-            ToMain::EndSessions => fence::end_idle_sessions(),
+            ToMain::EndSessions => self.idle_sessions = IdleSessions::find(),
             ToMain::DesiredState(desired) => self.reconciliation.set_desired_state(*desired),
             ToMain::Keep(copy) => self.keep_state(&copy),
             ToMain::Restart => self.restart_consensus(),
@@ -347,6 +354,7 @@ impl Worker {
             self.retry.due_ns(),
             self.reconciliation.due_ns(),
             self.release.as_ref().map(Release::due_ns),
+            self.idle_sessions.due_ns(),
             self.endpoint.due_ns(),
             self.expiry.due_ns(),
         ];

@@ -33,6 +33,8 @@ fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
         let (old, new) = (cluster.node(1), cluster.node(2));
         let [mut running, mut late, mut pool, mut coordinator, mut idle, mut admin] =
             [(); 6].map(|()| old.application().expect("a session"));
+        // More than the former primary ends in one step.
+        let _more = (0..20).map(|_| old.application()).collect::<Result<Vec<_>>>()?;
         cluster.await_streaming(1, SOON)?;
         coordinator.run(&format!("BEGIN; {INSERT}; PREPARE TRANSACTION 'p'"))?;
         running.run(&format!("BEGIN; {INSERT}"))?;
