@@ -4,8 +4,11 @@
 
 use std::fmt;
 
+use rustls::CertificateError;
+
 use crate::numbered::numbered;
-use crate::tls::{Authority, Identity};
+use crate::raft::NodeId;
+use crate::tls::{self, Authority, Identity};
 
 /// The shortest secret.
 pub const SECRET_BYTES_MIN: usize = 16;
@@ -30,6 +33,25 @@ pub struct Security {
     pub certificate: Option<Identity>,
     /// The authorities that sign the peers' certificates. `None`: a peer needs no certificate.
     pub authority: Option<Authority>,
+}
+
+impl Security {
+    /// Why nodes with these settings would refuse `node` for its certificate. A revocation does not
+    /// count, because it is meant to cut the node off.
+    pub fn refuses_own_certificate(&self, node: NodeId) -> Option<String> {
+        let is_needed = match self.authentication {
+            Authentication::Required => true,
+            Authentication::Any => self.secrets.is_empty(),
+            Authentication::None => false,
+        };
+        let authority = self.authority.as_ref().filter(|_| is_needed)?;
+        let chain = self.certificate.as_ref()?.chain();
+        match authority.check(chain) {
+            Err(CertificateError::Revoked) => None,
+            Err(error) => Some(tls::describe(&error)),
+            Ok(()) => tls::check_node_name(chain, node.get()).err(),
+        }
+    }
 }
 
 impl Default for Security {

@@ -83,6 +83,11 @@ pub enum Problem {
     },
     /// A file that a security setting names cannot be used.
     BadFile(TlsError),
+    /// Nodes with the same settings would refuse this one.
+    RefusedCertificate {
+        /// The reason. The message shows it after "its certificate".
+        why: String,
+    },
 }
 
 impl From<TlsError> for Problem {
@@ -129,6 +134,9 @@ impl fmt::Display for ConfigError {
                 return write!(f, "file \"{}\" {why}", file.display());
             }
             Problem::BadFile(error) => return write!(f, "{error}"),
+            Problem::RefusedCertificate { why } => {
+                return write!(f, "other nodes would refuse this one: its certificate {why}");
+            }
         }
         write!(f, " in file \"{path}\"")?;
         match self.line {
@@ -172,6 +180,9 @@ impl ConfigError {
                     .to_owned()
             }
             Problem::BadFile(error) => error.hint(),
+            Problem::RefusedCertificate { .. } => {
+                "Correct ssl_cert_file, ssl_ca_file or ssl_crl_file, and reload.".to_owned()
+            }
         }
     }
 }

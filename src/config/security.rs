@@ -4,7 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
+use super::Config;
 use super::error::{ConfigError, Problem};
 use super::keys::{Fault, Keys};
 use crate::security::{
@@ -87,6 +89,12 @@ impl SecuritySettings {
         })
     }
 
+    /// When each file was last changed.
+    pub fn modified(&self) -> [Option<SystemTime>; 5] {
+        [&self.token_file, &self.cert_file, &self.key_file, &self.ca_file, &self.crl_file]
+            .map(|file| fs::metadata(file.as_ref()?).ok()?.modified().ok())
+    }
+
     /// Whether pgraft.conf configures no proof.
     pub fn is_unset(&self) -> bool {
         self.token.is_none() && self.token_file.is_none() && self.ca_file.is_none()
@@ -98,6 +106,17 @@ impl SecuritySettings {
             Some(path) => Some(path.clone()),
             None => self.is_unset().then(|| data.join(CREATED_TOKEN_FILE)),
         }
+    }
+}
+
+impl Config {
+    /// Reads the files of the security settings for a node that is already running. Fails if they
+    /// would cut it off, because they refuse its own certificate.
+    pub fn next_security(&self, data: &Path) -> Result<Security, ConfigError> {
+        let security = self.security.load(&self.path, data)?;
+        let Some(why) = security.refuses_own_certificate(self.node_id) else { return Ok(security) };
+        let problem = Problem::RefusedCertificate { why };
+        Err(ConfigError { path: self.path.clone(), line: None, problem })
     }
 }
 

@@ -228,12 +228,7 @@ pub(super) fn prove(secret: &Secret, side: Side, exporter: &[u8; 32]) -> Proof {
 /// The error completes "its certificate ...".
 fn check_certificate(authority: &Authority, evidence: &Evidence) -> Result<(), String> {
     authority.check(&evidence.chain).map_err(|error| tls::describe(&error))?;
-    let Some(node) = evidence.node else { return Ok(()) };
-    let name = format!("node{node}");
-    match evidence.chain.first() {
-        Some(cert) if tls::has_name(cert, &name) => Ok(()),
-        _ => Err(format!("does not have the DNS name {name} in subjectAltName")),
-    }
+    evidence.node.map_or(Ok(()), |node| tls::check_node_name(&evidence.chain, node.get()))
 }
 
 /// Accepts the certificate of every peer that has its private key.

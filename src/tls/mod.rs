@@ -141,6 +141,15 @@ pub fn has_name(cert: &CertificateDer<'_>, name: &str) -> bool {
     ParsedCertificate::try_from(cert).is_ok_and(|cert| verify_server_name(&cert, &name).is_ok())
 }
 
+/// Fails unless the first certificate is for this node. The error completes "its certificate ...".
+pub fn check_node_name(chain: &[CertificateDer<'_>], node: u32) -> Result<(), String> {
+    let name = format!("node{node}");
+    match chain.first() {
+        Some(cert) if has_name(cert, &name) => Ok(()),
+        _ => Err(format!("does not have the DNS name {name} in subjectAltName")),
+    }
+}
+
 /// Returns the configuration of a server. If `clients` is set, each client must have a certificate
 /// of that authority.
 pub fn server_config(identity: &Identity, clients: Option<&Authority>) -> ServerConfig {

@@ -40,7 +40,7 @@ pub fn main(options: &Witness) -> ExitCode {
 
 fn run(options: &Witness) -> Result<(), String> {
     let page = StatusPage::private();
-    let (mut config, security) = load(&options.config, page)?;
+    let (mut config, security) = load(&options.config, page, false)?;
     if options.validate {
         println!("{} is valid", config.path.display());
         return Ok(());
@@ -55,7 +55,7 @@ fn run(options: &Witness) -> Result<(), String> {
         endpoint.keep(Listen::of(&config), now_boottime_ns());
         if !node.wait(INTERVAL)? {
             node.stop();
-            let (_, security) = load(&config.path, page)?;
+            let (_, security) = load(&config.path, page, false)?;
             node = Serverless::start(config.clone(), security, page).map_err(explain)?;
         }
         // There is no `pgraft_status()` that would show it.
@@ -66,7 +66,7 @@ fn run(options: &Witness) -> Result<(), String> {
         logged = problem;
         match signals.pending().next() {
             None => {}
-            Some(SIGHUP) => match load(&config.path, page) {
+            Some(SIGHUP) => match load(&config.path, page, true) {
                 Ok((new, security)) => {
                     config = config.reloaded_with_warning(new);
                     node.reload(config.clone(), security);
@@ -83,7 +83,7 @@ fn run(options: &Witness) -> Result<(), String> {
 }
 
 /// Reads `pgraft.conf` and the files that it names. `pgraft.token` is beside it.
-fn load(path: &Path, page: &StatusPage) -> Result<(Config, Security), String> {
+fn load(path: &Path, page: &StatusPage, is_reload: bool) -> Result<(Config, Security), String> {
     let explain = |error: ConfigError| with_hint(&error.to_string(), &error.hint());
     let config = Config::load(path).map_err(explain)?;
     if config.peer_addresses.is_empty() {
@@ -92,7 +92,10 @@ fn load(path: &Path, page: &StatusPage) -> Result<(Config, Security), String> {
             "List the servers of the cluster.",
         ));
     }
-    let security = config.security.load(path, path.parent().unwrap_or(path)).map_err(explain)?;
+    let dir = path.parent().unwrap_or(path);
+    let security =
+        if is_reload { config.next_security(dir) } else { config.security.load(path, dir) };
+    let security = security.map_err(explain)?;
     let not_after = security.certificate.as_ref().and_then(|own| own.not_after());
     page.set(Counter::CertificateNotAfter, not_after.unwrap_or(0));
     logging::start(config.log_level);

@@ -73,6 +73,29 @@ fn files_are_read_from_the_directory_of_the_configuration_file() {
 }
 
 #[test]
+fn a_running_node_takes_no_files_that_refuse_its_own_certificate() {
+    let folder = Folder::new("own-certificate");
+    let (ca, other) = (authority::Authority::new(), authority::Authority::new());
+    let refusal = |files: authority::Files, more: &str| {
+        let [cert, key, ca] = [files.cert, files.key, ca.cert()].map(|it| it.display().to_string());
+        let lines = format!("ssl_cert_file = {cert}\nssl_key_file = {key}\nssl_ca_file = {ca}\n");
+        folder.load(&(lines + more)).expect("a node starts with them");
+        let config = Config::load(&folder.0.join("pgraft.conf")).unwrap();
+        config.next_security(&folder.0).err().map_or(String::new(), |error| error.to_string())
+    };
+    let list = |path: PathBuf| format!("ssl_crl_file = {}", path.display());
+    let expire =
+        |it: &mut rcgen::CertificateParams| it.not_after = rcgen::date_time_ymd(2021, 2, 3);
+    assert_eq!(refusal(ca.issue(7, |_| {}), ""), "");
+    assert_eq!(refusal(ca.issue(7, |_| {}), &list(ca.revoke(&[7]))), "");
+    assert_eq!(refusal(other.issue(7, |_| {}), "authentication = none"), "");
+    assert!(refusal(other.issue(7, |_| {}), "").contains("is not signed by an authority"));
+    assert!(refusal(other.issue(7, |_| {}), "authentication = any").contains("is not signed"));
+    assert!(refusal(ca.issue(2, |_| {}), "").contains("does not have the DNS name node7"));
+    assert!(refusal(ca.issue(7, expire), "").contains("expired on 2021-02-03"));
+}
+
+#[test]
 fn a_file_that_cannot_be_used_is_an_error() {
     let folder = Folder::new("security-errors");
     for (text, mode, why) in [

@@ -96,7 +96,8 @@ impl Worker {
     /// Starts consensus, and saves that it should run. After an error, neither is the case.
     pub(super) fn start_consensus(&mut self, config: Config, warnings: &[String]) -> Outcome<()> {
         let dir = config.data_dir.clone();
-        let security = load_security(&config).map_err(|e| config_failure(&e))?;
+        let security = config.security.load(&config.path, &guc::data_directory());
+        let security = security.map_err(|e| config_failure(&e))?;
         for warning in warnings {
             log::warn!("{warning}");
         }
@@ -211,7 +212,7 @@ impl Worker {
             return self.start_if_wanted();
         }
         let loaded = Config::load(&guc::config_file()).and_then(|new| {
-            let security = load_security(&new)?;
+            let security = new.next_security(&guc::data_directory())?;
             Ok((new, security))
         });
         match (loaded, self.config.take()) {
@@ -378,11 +379,6 @@ fn create_secret(config: &Config) -> Outcome<String> {
              user read it.",
         )),
     }
-}
-
-/// Reads the files that the security settings name.
-fn load_security(config: &Config) -> Result<Security, ConfigError> {
-    config.security.load(&config.path, &guc::data_directory())
 }
 
 /// Returns the system identifier. It may differ from the one in the directory, because pg_upgrade

@@ -275,6 +275,34 @@ fn unauthenticated_nodes_are_refused_with_a_reason() {
 }
 
 #[test]
+fn a_stand_in_follows_a_new_secret_and_a_reload_reports_a_bad_file() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("security-stand-in", options), |cluster| {
+        let secret = cluster.folder().join("secret");
+        let set_secret = |text: &str| cluster.node(1).account.write_private(&secret, text);
+        let token = format!("authentication_token_file = {}\n", secret.display());
+        set_secret("the first secret")?;
+        reload(cluster, |_| format!("{token}authentication = none\n"), "none")?;
+        reload(cluster, |_| token.clone(), "token")?;
+        let _ramds = cluster.start_healthy("")?;
+        let primary = cluster.node(1);
+        set_secret("short")?;
+        let (status, text) = primary.pgraftctl(&["reload", "1", "--yes"])?;
+        expect(status == 1 && text.contains("secret"), || text)?;
+        set_secret("the first secret")?;
+        primary.change(&["stop", "3", "--yes"])?;
+        primary.change(&["stop", "2", "--yes"])?;
+        for text in ["the first secret\nthe second secret\n", "the second secret"] {
+            set_secret(text)?;
+            primary.change(&["reload", "1", "--yes"])?;
+        }
+        // Longer than a lease.
+        std::thread::sleep(Duration::from_secs(2));
+        wait_for("a commit", SOON, || Ok(Some(primary.session()?.run("INSERT INTO t VALUES (1)")?)))
+    });
+}
+
+#[test]
 fn validate_checks_the_files_of_the_security_settings() {
     let options = Options { nodes: 1, ..Options::default() };
     with(Cluster::prepare("security-validate", options), |cluster| {

@@ -8,7 +8,7 @@ use pgraft_cluster::check::{SOON, await_did, await_value, await_version, equal, 
 use pgraft_cluster::check::{await_trouble, others, pause_sender};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{
-    Cluster, Node, Options, Pgbouncer, Process, Ramd, Result, repetitions, wait_for, with,
+    Cluster, Failure, Node, Options, Pgbouncer, Process, Ramd, Result, repetitions, wait_for, with,
 };
 
 const ROWS: &str = "SELECT concat(string_agg(a::text, ' ' ORDER BY a)) FROM t";
@@ -284,6 +284,31 @@ fn a_move_in_quorum_mode_keeps_its_promise_while_the_standbys_lack_the_commits()
         west.start(leader)?;
         west.write(2)?;
         west.has("1 2")
+    });
+}
+
+#[test]
+fn the_writes_do_not_move_to_a_site_that_could_not_commit() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    with_sites("unable", Options { nodes: 2, pgraft, ..Options::default() }, |east, west| {
+        let id = west.leader()?;
+        let (leader, standby) = (west.cluster.node(id), (3 - id).to_string());
+        leader.change(&["stop", &standby, "--yes"])?;
+        leader.await_output(&["doctor"], "would have too few synchronous standbys")?;
+        let (status, text) = leader.pgraftctl(PROMOTE)?;
+        expect(status == 1 && text.contains("too few synchronous standbys"), || text)?;
+        leader.change(&["start", &standby, "--yes"])?;
+        leader.await_healthy_cluster()?;
+        let set_read_only = |site: &Site| {
+            let mut session = site.cluster.node(site.cluster.leader()?.0).session()?;
+            session.run("ALTER SYSTEM SET default_transaction_read_only = on")?;
+            Ok::<_, Failure>(session.run("SELECT pg_reload_conf()")?)
+        };
+        set_read_only(west)?;
+        leader.await_output(&["site", "promote", "--dry-run"], "would be read-only")?;
+        east.write(1)?;
+        set_read_only(east)?;
+        leader.await_output(&["site", "promote", "--dry-run"], "without data loss")
     });
 }
 

@@ -113,8 +113,7 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     const SQL: &str = "SELECT format('line %s of %s: %s', line_number, file_name, error) \
                        FROM pg_hba_file_rules WHERE error IS NOT NULL";
     let settings = &daemon.settings;
-    let pgraft = Config::load(&settings.pgraft_config)?;
-    pgraft.security.load(&settings.pgraft_config, &settings.data)?;
+    check_pgraft_files(daemon)?;
     // `postgres -C` fails on an invalid name from pgraft 1.2, which `start` removes.
     if !settings::has_invalid_name(daemon) && !loads_pgraft(settings, server)? && is_member(daemon)
     {
@@ -124,6 +123,12 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     let rows =
         Target::local(daemon).ok().and_then(|own| query(&own, SQL, settings.probe_timeout).ok());
     rows.and_then(first_value).map_or(Ok(()), |error| Err(Error::HbaFile(error)))
+}
+
+/// Fails if `pgraft.conf` or a file that it names has an error. A reload would ignore them all.
+pub fn check_pgraft_files(daemon: &Daemon) -> Result<()> {
+    Config::load(&daemon.settings.pgraft_config)?.next_security(&daemon.settings.data)?;
+    Ok(())
 }
 
 /// Fails if this is the server of a member and would start without pgraft.

@@ -63,9 +63,10 @@ impl StandIn {
         }
     }
 
-    /// Votes until a worker claims the directory, or `pgraft.conf` changes.
+    /// Votes until a worker claims the directory, or `pgraft.conf` or a file that it names changes.
     fn vote(&mut self, vacancy: &Vacancy) -> std::result::Result<(), String> {
         let config = self.daemon.current_pgraft_conf();
+        let modified = config.security.modified();
         let node =
             match Serverless::start((*config).clone(), self.read_security(&config)?, self.page) {
                 Ok(node) => node,
@@ -74,8 +75,10 @@ impl StandIn {
             };
         log::info!("ramd votes for this node until its server does again");
         let mut outcome = Ok(true);
-        while outcome == Ok(true) && vacancy.lasts() && config == self.daemon.current_pgraft_conf()
-        {
+        let is_unchanged = || {
+            config == self.daemon.current_pgraft_conf() && modified == config.security.modified()
+        };
+        while outcome == Ok(true) && vacancy.lasts() && is_unchanged() {
             outcome = node.wait(POLL_INTERVAL);
         }
         assert!(node.stop(), "only the end of ramd releases raft_data_dir");
@@ -84,7 +87,11 @@ impl StandIn {
 
     fn read_security(&mut self, config: &Config) -> std::result::Result<Security, String> {
         let data = &self.daemon.settings.data;
-        match (config.security.load(&config.path, data), &self.security) {
+        let loaded = match self.security {
+            Some(_) => config.next_security(data),
+            None => config.security.load(&config.path, data),
+        };
+        match (loaded, &self.security) {
             (_, Some(known)) if !data.join("PG_VERSION").exists() => Ok(known.clone()),
             (Ok(security), _) => Ok(self.security.insert(security).clone()),
             (Err(error), known) => known.clone().ok_or_else(|| error.to_string()),

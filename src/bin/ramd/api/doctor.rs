@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgraft::cluster::Address;
-use pgraft::config::Config;
 use pgraft::repair::policy::ServerState;
 use pgraft::size;
 use pgraft::tls::Identity;
 
 use super::changes::check_extension;
 use super::{Api, forecast, repairs, settings};
+use crate::act::control::check_pgraft_files;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
 use crate::model::answer::Examination;
@@ -126,7 +126,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(
         pgraft.lag_warning().map(|warning| Finding::new(warning, "Add a unit, as in 16MB.")),
     );
-    if let Err(error) = Config::load(&daemon.settings.pgraft_config) {
+    if let Err(error) = check_pgraft_files(daemon) {
         found.push(Finding::new(error.to_string(), error.hint()));
     }
     match configuration::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
@@ -155,6 +155,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     }
     found.extend(connections(api, &status));
     found.extend(successors(api, &status));
+    found.extend(site_promotion(api, &status));
     found.extend(repairs::findings(daemon, &server));
     found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
     found.extend(certificates(api));
@@ -269,6 +270,15 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
         }
     }
     found
+}
+
+/// On the leader of a standby site: what would keep it from accepting the writes.
+fn site_promotion(api: &Api, status: &Status) -> Vec<Finding> {
+    if !status.page().is_ok_and(|page| page.site.follows() && page.primary_id == page.node_id) {
+        return Vec::new();
+    }
+    let consequences = forecast::site_promotion(api, &api.cluster()).into_iter();
+    consequences.filter(|(severity, _)| *severity == Severity::Outage).map(|(_, it)| it).collect()
 }
 
 /// A full file system stops PostgreSQL or pgraft. Several directories may share one.

@@ -5,20 +5,23 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pgraft::cluster::Address;
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_of_pgraft;
+use pgraft::cluster::{Address, SiteRole};
+use pgraft::repair::site::SiteChange;
 
 use super::Api;
 use super::logins::{self, Logins};
-use crate::act::standby;
+use crate::act::{site, standby};
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName};
 use crate::model::cluster::Cluster;
+use crate::model::finding::Finding;
 use crate::model::member::Member;
+use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::confirmers::stops_commits;
@@ -54,6 +57,17 @@ const SQL: &str = "\
 pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let status = Status::now(api);
     let mut plan = change.plan(&status)?;
+    if let Executor::Site(change, servers) = &plan.executor {
+        plan.text = site::plan(&api.daemon, servers, change)?;
+        if let SiteChange::Promote { force } = *change {
+            let cluster = api.cluster();
+            // Unless the other site accepts writes, nothing can get worse.
+            let other_role = cluster.site.as_ref().and_then(|site| site.link.other_role);
+            let refuses = !force && other_role == Some(SiteRole::Primary);
+            plan.remark = warnings(site_promotion(api, &cluster), refuses)?;
+        }
+        return Ok(plan);
+    }
     if let Some(id) = plan.removes
         && let Some(Member { name, unarchived_wal: Some(first), .. }) = api.cluster().member(id)
     {
@@ -118,14 +132,33 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         let (name, seconds) = (&next.name, next.replay_ms / 1000);
         plan.remark += &format!("; {name} first replays WAL for about {seconds} s");
     }
-    for (severity, finding) in forecast::of(&cluster, &facts, next) {
-        if severity == Severity::Outage && matches!(change, Change::Switchover { .. }) {
-            let message = format!("no client could commit: {}", finding.problem);
-            return Err(ApiError::new(409, "refused", message).hint(&finding.advice));
-        }
-        plan.text += &format!("; WARNING: {}", finding.problem);
-    }
+    let refuses = matches!(change, Change::Switchover { .. });
+    plan.text += &warnings(forecast::of(&cluster, &facts, next), refuses)?;
     Ok(plan)
+}
+
+/// The text for a plan. `refuses`: an outage is an error instead.
+fn warnings(consequences: Vec<(Severity, Finding)>, refuses: bool) -> Result<String, ApiError> {
+    let warning = |(severity, finding): (Severity, Finding)| match severity {
+        Severity::Outage if refuses => {
+            let message = format!("no client could commit: {}", finding.problem);
+            Err(ApiError::new(409, "refused", message).hint(&finding.advice))
+        }
+        _ => Ok(format!("; WARNING: {}", finding.problem)),
+    };
+    consequences.into_iter().map(warning).collect()
+}
+
+/// What would happen if the leader of this standby site became the primary.
+pub fn site_promotion(api: &Api, cluster: &Cluster) -> Vec<(Severity, Finding)> {
+    let daemon = &api.daemon;
+    let other = || {
+        let primary = ask_other(daemon, &daemon.state.get().site).ok()?;
+        ask_server(&Target::member(daemon, &primary.address))
+    };
+    let is_other_down = cluster.site.as_ref().is_none_or(|site| site.link.other_role.is_none());
+    let other = if is_other_down { None } else { other() };
+    forecast::of_site(cluster, facts(api, cluster), other, &daemon.pgraft_in_force())
 }
 
 /// Names the sessions of the primary whose transactions are older than `drain_timeout_ms`.
@@ -175,11 +208,17 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
 fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
     let is_own = node == daemon.pgraft.node_id.get();
     let target = if is_own { Target::local(daemon).ok()? } else { Target::member(daemon, address) };
-    let rows = query(&target, &format!("{OWN_STANDBYS}; {SQL}"), TIMEOUT).ok()?;
+    let outlook = ask_server(&target)?;
+    let error = (!is_own).then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
+    let login_error = error.filter(|it| *it != SqlError::Timeout).map(|it| it.to_string());
+    Some(Outlook { login_error, ..outlook })
+}
+
+fn ask_server(target: &Target) -> Option<Outlook> {
+    let rows = query(target, &format!("{OWN_STANDBYS}; {SQL}"), TIMEOUT).ok()?;
     let mut pairs =
         rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
     let ((own_standbys, _), (free, read_only)) = (pairs.next()?, pairs.next()?);
-    let error = (!is_own).then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
     let (physical, logical): (Vec<_>, Vec<_>) = pairs.partition(|it| it.1.parse::<u64>().is_ok());
     Some(Outlook {
         physical_slots: physical.into_iter().map(|it| (it.0, it.1.parse().unwrap_or(0))).collect(),
@@ -187,8 +226,7 @@ fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
         is_read_only: read_only == "on",
         own_standbys: own_standbys.parse::<u16>().unwrap_or(0).into(),
         own_slots: logical.into_iter().map(|(name, failover)| (name, failover == "t")).collect(),
-        login_error: error.filter(|it| *it != SqlError::Timeout).map(|it| it.to_string()),
-        refuses: BTreeSet::new(),
+        ..Outlook::default()
     })
 }
 

@@ -57,16 +57,30 @@ pub fn stops_commits(
 }
 
 fn commits_wait(cluster: &Cluster, config: &Config) -> bool {
-    let Some(primary) = cluster.primary_id.and_then(|id| cluster.member(id)) else { return false };
-    let servers = Vec::from_iter(cluster.members.iter().filter(|it| it.voter != Some(false)));
-    let able =
-        Vec::from_iter(servers.iter().filter(|it| confirms(it, primary, config.spans_zones)));
+    let primary = cluster.primary_id.and_then(|id| cluster.member(id));
+    !cluster.is_standby_site() && primary.is_some_and(|it| lacks_confirmers(cluster, config, it))
+}
+
+fn voters(cluster: &Cluster) -> impl Iterator<Item = &Member> {
+    cluster.members.iter().filter(|it| it.voter != Some(false))
+}
+
+/// The number of standbys without which commits on `primary` would wait, with these settings.
+pub fn needed(cluster: &Cluster, config: &Config, primary: &Member) -> usize {
+    let (servers, has_witness) = (voters(cluster).count(), !cluster.witnesses.is_empty());
+    if !(config.needs_standbys() && servers > 1 && config.is_strict(servers, has_witness)) {
+        return 0;
+    }
     let (count, spans_zones) = (config.synchronous_count, config.spans_zones);
-    let wanted = demanded(Demand { count, spans_zones, ..Demand::default() }, servers.len());
-    let working = able.iter().filter(|it| it.is_standby() && it.is_up() && it.repair.is_none());
-    (config.needs_standbys() && servers.len() > 1 && !cluster.is_standby_site())
-        && config.is_strict(servers.len(), !cluster.witnesses.is_empty())
-        && working.count() < able.len().min(wanted as usize).max(1)
+    let wanted = demanded(Demand { count, spans_zones, ..Demand::default() }, servers) as usize;
+    voters(cluster).filter(|it| confirms(it, primary, spans_zones)).count().min(wanted).max(1)
+}
+
+/// Whether fewer than these work.
+pub fn lacks_confirmers(cluster: &Cluster, config: &Config, primary: &Member) -> bool {
+    let able = voters(cluster).filter(|it| confirms(it, primary, config.spans_zones));
+    let working = able.filter(|it| it.is_standby() && it.is_up() && it.repair.is_none());
+    working.count() < needed(cluster, config, primary)
 }
 
 fn is_named(member: &Member, node: &str) -> bool {

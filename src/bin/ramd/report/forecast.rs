@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pgraft::cluster::keeps_wal;
+use pgraft::config::Config;
 
-use super::confirmers::confirms;
+use super::confirmers::{confirms, lacks_confirmers, needed};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
@@ -118,6 +119,33 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
     }
     found.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
     found
+}
+
+/// The consequences if the leader of this standby site became the primary. `other` is the primary
+/// of the other site.
+pub fn of_site(
+    cluster: &Cluster,
+    mut facts: Facts,
+    other: Option<Outlook>,
+    config: &Config,
+) -> Vec<(Severity, Finding)> {
+    /// No member has this id.
+    const OTHER: u32 = 0;
+    let Some(next) = cluster.primary_id.and_then(|id| cluster.member(id)) else { return vec![] };
+    // The plan says that slots do not move.
+    let is_read_only = other.is_some_and(|other| other.is_read_only);
+    facts.servers.insert(OTHER, Outlook { is_read_only, ..Outlook::default() });
+    let standbys_needed = Some(needed(cluster, config, next) as u64);
+    let promoted =
+        Cluster { primary_id: Some(OTHER), standbys_needed, is_strict: true, ..cluster.clone() };
+    let waits = lacks_confirmers(cluster, config, next).then(|| {
+        let problem =
+            format!("as the primary, {} would have too few synchronous standbys", next.name);
+        let advice = "Start the standbys of this site, and check their roles and zones. Or set \
+                      synchronous_mode_strict = false.";
+        (Severity::Outage, Finding::new(problem, advice))
+    });
+    waits.into_iter().chain(of(&promoted, &facts, next)).collect()
 }
 
 /// The slots of the primary that `next` has only at a later position, as after a new copy.
