@@ -151,3 +151,38 @@ fn pgraftctl_uses_https_with_and_without_a_client_certificate() {
         Client { cert: Some(&other.issue(2, |_| {})), ..anonymous }.is_refused("--cert-file")
     });
 }
+
+#[test]
+fn ramds_trust_the_authority_in_their_certificate_files_and_say_if_it_is_missing() {
+    let options = Options { nodes: 2, failover: true, ..Options::default() };
+    with(Cluster::form("ramd-https-peers", options), |cluster| {
+        let ca = Authority::new();
+        let url = |node: &Node| format!("https://{}:{}", node.place.host, node.api_port());
+        let urls = Vec::from_iter(cluster.nodes().iter().map(url)).join(",");
+        let mut ramds = Vec::new();
+        for node in cluster.nodes() {
+            certify(node, &ca)?;
+            let folder = node.place.folder.display();
+            node.configure_ramd(&format!(
+                "http_ssl_cert_file = {folder}/api.crt\nhttp_ssl_key_file = {folder}/api.key\n\
+                 http_cluster_urls = \"{urls}\""
+            ))?;
+            ramds.push(node.start_ramd()?);
+        }
+        let (node, ca_file) = (cluster.node(1), ca.cert());
+        let await_status = |is_expected: fn(&str) -> bool| {
+            wait_for("the status", SOON, || {
+                let mut command = Command::new(cluster.install().program("pgraftctl"));
+                command.args(["status", "--url", &url(node), "--ca-file"]).arg(&ca_file);
+                let output = command.output().map_err(Failure::while_doing("run pgraftctl"))?;
+                let text = String::from_utf8_lossy(&output.stdout);
+                if is_expected(&text) { Ok(Some(())) } else { Err(Failure::new(text)) }
+            })
+        };
+        await_status(|text| text.contains("no HTTPS connection to the ramd of node2"))?;
+        let read = |file: &Path| fs::read_to_string(file).map_err(Failure::while_doing("read it"));
+        let chain = read(&node.place.folder.join("api.crt"))? + &read(&ca_file)?;
+        node.write_private("api.crt", &chain)?;
+        await_status(|text| text.contains("Writes OK") && !text.contains("ramd"))
+    });
+}

@@ -106,8 +106,10 @@ impl Api {
 
     /// What this node and the others know, with the URL of each node that answers.
     fn views(&self) -> (Cluster, Vec<(String, Cluster)>) {
-        let own = self.own_view();
-        let others = self.ask_all(&own, "/api/v1/view");
+        const PATH: &str = "/api/v1/view";
+        let mut own = self.own_view();
+        let others = self.ask_all(&own, PATH);
+        own.reported_by.tls_refusals = self.peers.refusals(PATH);
         (own, others)
     }
 

@@ -2,11 +2,13 @@
 //! only once.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use ureq::Agent;
+use ureq::http::Uri;
 use ureq::tls::TlsConfig;
 
 use crate::base::client_tls::{self, TlsFiles};
@@ -42,6 +44,8 @@ struct Request {
     is_waiting: bool,
     /// When the last one ended, with its answer if there was one.
     last: Option<(Instant, Option<Value>)>,
+    /// Why its TLS handshake has failed.
+    refusal: Option<String>,
 }
 
 impl Request {
@@ -105,6 +109,15 @@ impl Peers {
         urls.into_iter().filter_map(answer).collect()
     }
 
+    /// The hosts for which the last TLS handshake has failed, each with the reason.
+    pub fn refusals(&self, path: &str) -> BTreeMap<String, String> {
+        let refusal = |(url, request): (&String, &Request)| {
+            let uri: Uri = url.strip_suffix(path)?.parse().ok()?;
+            Some((uri.host()?.trim_matches(['[', ']']).to_owned(), request.refusal.clone()?))
+        };
+        self.requests().iter().filter_map(refusal).collect()
+    }
+
     /// False if the system has no thread for the request.
     fn start(&self, url: String) -> bool {
         let peers = self.clone();
@@ -118,17 +131,18 @@ impl Peers {
             let mut requests = peers.requests();
             let request = requests.entry(url).or_default();
             request.is_waiting = false;
+            let refusal = result.as_ref().err().and_then(|error| error.downcast_ref());
+            request.refusal = refusal.and_then(client_tls::refusal).map(|(why, _)| why);
             request.last = Some((Instant::now(), result.ok()));
             peers.0.answered.notify_all();
         };
         threads::spawn("ramd peer", request).is_ok()
     }
 
-    fn get(&self, url: &str) -> Result<Value, String> {
-        let mut response = self.agent()?.get(url).call().map_err(|error| error.to_string())?;
-        let text = response.body_mut().with_config().limit(BODY_BYTES_MAX).read_to_string();
-        let text = text.map_err(|error| error.to_string())?;
-        serde_json::from_str(&text).map_err(|error| error.to_string())
+    fn get(&self, url: &str) -> Result<Value, Box<dyn Error>> {
+        let mut response = self.agent()?.get(url).call()?;
+        let text = response.body_mut().with_config().limit(BODY_BYTES_MAX).read_to_string()?;
+        Ok(serde_json::from_str(&text)?)
     }
 
     fn agent(&self) -> Result<Agent, String> {

@@ -1,5 +1,7 @@
 //! What a ramd tells the others about its own node.
 
+use std::collections::BTreeMap;
+
 use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{NodeState, RaftRole};
 use serde::{Deserialize, Serialize};
@@ -34,6 +36,9 @@ pub struct Reporter {
     pub unarchived_wal: Option<String>,
     /// The timeline in the archive that an abandoned promotion has begun.
     pub abandoned_timeline: Option<u32>,
+    /// The hosts with whose ramds its TLS handshake fails, each with the reason.
+    #[serde(skip)]
+    pub tls_refusals: BTreeMap<String, String>,
 }
 
 /// pgraft's status page. Only `known`, `reason` and `boottime_ns` are set if it cannot be read.

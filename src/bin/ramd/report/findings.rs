@@ -87,6 +87,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     for Follower { name, address, .. } in cluster.followers.iter().filter(|it| it.is_failing) {
         add(&format!("follower {name} cannot redirect its clients; see its log at {address}"), "");
     }
+    let refusals = &cluster.reported_by.tls_refusals;
     for member in &cluster.members {
         let name = &member.name;
         match reporters.iter().find(|own| own.node_id == member.id) {
@@ -116,6 +117,13 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                         &format!("sudo ramd --validate  # on {name}"),
                     );
                 }
+            }
+            None if let Some(why) = member.host.as_ref().and_then(|it| refusals.get(it)) => {
+                let problem = format!(
+                    "no HTTPS connection to the ramd of {name}: {why}; each ramd must trust the \
+                     certificates of the others (docs/ramd-api.md#https)"
+                );
+                add(&problem, "");
             }
             None if member.is_up() => {
                 let problem = format!("the ramd of {name} does not answer");

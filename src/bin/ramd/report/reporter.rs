@@ -25,6 +25,7 @@ impl Reporter {
             mistakes: snapshot.mistakes.clone(),
             unarchived_wal: snapshot.unarchived_wal.clone(),
             abandoned_timeline: Some(snapshot.abandoned_timeline).filter(|timeline| *timeline > 0),
+            tls_refusals: Default::default(),
         }
     }
 }
