@@ -11,7 +11,9 @@ use std::time::Duration;
 use pgraft::cluster::Address;
 use pgraft::repair::policy::ServerState;
 use pgraft::size;
-use pgraft::tls::Identity;
+use pgraft::tls::{self, Identity};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 
 use super::changes::check_extension;
 use super::{Api, forecast, repairs, settings};
@@ -26,7 +28,7 @@ use crate::model::state::KnownMember;
 use crate::observe::abandoned;
 use crate::observe::configuration;
 use crate::observe::server::Server;
-use crate::observe::sql::{Row, Target, query};
+use crate::observe::sql::{Row, Target, first_value, query};
 use crate::observe::unarchived;
 use crate::report::findings::misleads_restore;
 use crate::report::forecast::{Severity, of as consequences, without_primary};
@@ -309,15 +311,26 @@ fn certificates(api: &Api) -> Vec<Finding> {
     let reload = format!("pgraftctl reload {}", api.daemon.pgraft.node_name);
     let raft = raft.and_then(|files| certificate("pgraft", files, &reload));
     let http = http.and_then(|files| certificate("the API", files, "systemctl reload ramd"));
-    raft.into_iter().chain(http).collect()
+    raft.into_iter().chain(http).chain(server_certificate(api, &reload)).collect()
+}
+
+/// The key is left alone: it may be encrypted, or have permissions that only PostgreSQL accepts.
+fn server_certificate(api: &Api, reload: &str) -> Option<Finding> {
+    const SQL: &str = "SELECT current_setting('ssl_cert_file') WHERE current_setting('ssl')::bool";
+    let file = first_value(query(&Target::local(&api.daemon).ok()?, SQL, TIMEOUT).ok()?)?;
+    let cert = CertificateDer::from_pem_file(api.daemon.settings.data.join(file)).ok()?;
+    expiry("PostgreSQL", tls::not_after(&cert)?, reload)
 }
 
 /// `reload` is the command that loads new files.
 fn certificate(of: &str, (cert, key): (&Path, &Path), reload: &str) -> Option<Finding> {
-    let expires = match Identity::load(cert, key) {
-        Ok(identity) => identity.not_after()?,
-        Err(error) => return Some(Finding::new(error.to_string(), error.hint())),
-    };
+    match Identity::load(cert, key) {
+        Ok(identity) => expiry(of, identity.not_after()?, reload),
+        Err(error) => Some(Finding::new(error.to_string(), error.hint())),
+    }
+}
+
+fn expiry(of: &str, expires: u64, reload: &str) -> Option<Finding> {
     let problem = match expires.checked_sub(unix_ms() / 1000).map(|left| left / DAY_SECONDS) {
         Some(EXPIRY_DAYS..) => return None,
         Some(days) => format!("the certificate of {of} expires in {days} days"),

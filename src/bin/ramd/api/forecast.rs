@@ -24,7 +24,7 @@ use crate::model::member::Member;
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::report::cluster::COMMITS_WAIT;
-use crate::report::confirmers::stops_commits;
+use crate::report::confirmers::{lacks_confirmers, stops_commits};
 use crate::report::forecast::{self, Facts, Outlook, Severity};
 use crate::report::plan::{Executor, Plan};
 use crate::report::status::Status;
@@ -32,6 +32,9 @@ use crate::report::successor::{best, obstacle};
 
 /// For each of two questions to a server. pgraftctl waits 5 s for a plan.
 const TIMEOUT: Duration = Duration::from_millis(1500);
+
+const TOO_FEW_STANDBYS: &str =
+    "; WARNING: commits will wait, because too few standbys can confirm them";
 
 /// The number of standbys that `synchronous_standby_names` requires; 0 if pgraft has set it.
 pub const OWN_STANDBYS: &str = "\
@@ -82,7 +85,7 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         _ => matches!(change, Change::SetRoles { .. } | Change::RemoveNode { .. }),
     };
     if may_stop && stops_commits(change, &api.cluster(), &file, &shared) {
-        plan.remark += "; WARNING: commits will wait, because too few standbys can confirm them";
+        plan.remark += TOO_FEW_STANDBYS;
     }
     let stops = matches!(plan.executor, Executor::Reconciler(Command::Stop | Command::Restart))
         && status.page().is_ok_and(|page| page.primary_id == page.node_id && !page.paused);
@@ -92,6 +95,14 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     // Without a primary, nothing can get worse, and time matters.
     let cluster = api.cluster();
     if cluster.verdict.node_id.is_none() {
+        let next = plan.candidate.and_then(|id| cluster.member(id));
+        let next = next.or(best(&cluster, Occasion::Failover, None));
+        let config = file.with_shared(&shared);
+        if !cluster.is_standby_site()
+            && next.is_some_and(|it| lacks_confirmers(&cluster, &config, it))
+        {
+            plan.remark += TOO_FEW_STANDBYS;
+        }
         return Ok(plan);
     }
     let cost = plan.replaces.and_then(|id| cluster.cost_of_stopping(id));

@@ -79,7 +79,9 @@ impl Cluster {
 
     /// The mode of replication in a word.
     pub fn mode(&self) -> &'static str {
-        if self.is_synchronous() { "synchronous" } else { "asynchronous" }
+        // The log promises nothing before the first standby has caught up.
+        let awaits_first = self.synchronous_mode && self.lacks_named_standbys;
+        if self.is_synchronous() || awaits_first { "synchronous" } else { "asynchronous" }
     }
 
     pub fn is_standby_site(&self) -> bool {
