@@ -3,7 +3,9 @@
 //! its question. Backends repeat their requests, so any question or answer may be lost.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use super::POLL;
 use super::context::Context;
 use super::effects::Effects;
 use crate::bugs::{self, Bug};
@@ -15,6 +17,8 @@ use crate::wire::Packet;
 const ANSWER_NS_MAX: u64 = 20_000_000;
 /// For so long after a question, backends are taken to wait for the replay.
 const POLL_NS: u64 = 100_000_000;
+/// A standby that keeps up replays a commit within this time.
+const IMMINENT_NS: u64 = 10_000_000;
 /// The most questions that wait for their answer, and answers that wait for the replay.
 const WAITING_MAX: usize = 256;
 
@@ -74,9 +78,13 @@ impl FreshReads {
         }
     }
 
-    /// Whether backends wait for the replay, of which PostgreSQL reports no progress.
-    pub(super) fn is_polling<E: Effects>(&self, cx: &Context<E>) -> bool {
-        self.answers.last().is_some_and(|(asked_ns, ..)| cx.fx.now_ns() < asked_ns + POLL_NS)
+    /// When to look at the replay again, of which PostgreSQL reports no progress. `None`: no backend
+    /// waits for it.
+    pub(super) fn poll_after<E: Effects>(&self, cx: &Context<E>) -> Option<Duration> {
+        let age_ns = |(asked_ns, ..): &(u64, u32, u64)| cx.fx.now_ns().saturating_sub(*asked_ns);
+        let (oldest, newest) = self.answers.first().zip(self.answers.last())?;
+        let is_imminent = age_ns(oldest) < IMMINENT_NS;
+        (age_ns(newest) < POLL_NS).then_some(if is_imminent { POLL / 4 } else { POLL })
     }
 }
 

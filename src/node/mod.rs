@@ -68,7 +68,7 @@ pub const EVENTS_MAX: usize = 2048;
 /// Events handled before their effects are stored and sent, so that one fsync covers them.
 pub const EVENTS_PER_BATCH: usize = 512;
 /// The pause between two calls of `EventLoop::process_ready` while it is polling.
-pub const POLL: Duration = Duration::from_millis(1);
+const POLL: Duration = Duration::from_millis(1);
 /// The time for the threads to end when the worker ends. The postmaster expects the worker to be
 /// gone within a second.
 pub const STOP_MAX: Duration = Duration::from_millis(800);
@@ -427,9 +427,9 @@ fn run(
 ) {
     consensus.process_ready();
     loop {
-        let next = match consensus.is_polling() {
-            true => inbox.recv_timeout(POLL),
-            false => inbox.recv().map_err(RecvTimeoutError::from),
+        let next = match consensus.poll_after() {
+            Some(pause) => inbox.recv_timeout(pause),
+            None => inbox.recv().map_err(RecvTimeoutError::from),
         };
         if matches!(next, Err(RecvTimeoutError::Disconnected)) {
             return;

@@ -57,12 +57,12 @@ impl Freshness {
     /// Ends `await_request`.
     pub fn announce_request(&self) {
         self.requests.fetch_add(1, SeqCst);
-        futex::wake(&self.requests);
+        futex::wake(&self.requests, futex::ALL);
     }
 
     /// Waits for a request after those that the last call has returned.
     pub fn await_request(&self, seen: u32) -> u32 {
-        futex::wait(&self.requests, seen, Duration::from_secs(60));
+        futex::wait(&self.requests, seen, futex::ALL, Duration::from_secs(60));
         self.requests.load(SeqCst)
     }
 
@@ -77,18 +77,46 @@ impl Freshness {
         self.fresh_ns.load(SeqCst)
     }
 
-    /// Sets that time, and wakes the backends.
+    /// Sets that time, and wakes the backends for which it is recent enough.
     pub fn publish(&self, fresh_ns: u64) {
-        self.fresh_ns.store(fresh_ns, SeqCst);
+        let before_ns = self.fresh_ns.swap(fresh_ns, SeqCst);
         self.changes.fetch_add(1, SeqCst);
-        futex::wake(&self.changes);
+        futex::wake(&self.changes, groups(before_ns, fresh_ns));
     }
 
-    /// Waits until that time is another than `seen_ns`. May end early.
-    pub fn await_change(&self, seen_ns: u64, timeout: Duration) {
+    /// Waits until that time is another than `seen_ns`, and later than `needed_ns`. May end early.
+    pub fn await_change(&self, seen_ns: u64, needed_ns: u64, timeout: Duration) {
         let changes = self.changes.load(SeqCst);
         if self.fresh_ns() == seen_ns {
-            futex::wait(&self.changes, changes, timeout);
+            futex::wait(&self.changes, changes, groups(needed_ns, needed_ns), timeout);
         }
+    }
+}
+
+/// The groups of the backends that need a time in this range. The groups take turns, so a few
+/// backends are woken too early.
+fn groups(from_ns: u64, to_ns: u64) -> u32 {
+    const TURN_NS: u64 = 200_000;
+    let first = from_ns / TURN_NS;
+    match (to_ns / TURN_NS).checked_sub(first) {
+        Some(further @ ..32) => (futex::ALL >> (31 - further)).rotate_left((first % 32) as u32),
+        _ => futex::ALL,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_time_wakes_all_that_need_it_and_not_those_that_need_a_little_more() {
+        for before_ns in (0..20_000_000).step_by(130_000) {
+            for fresh_ns in (before_ns..before_ns + 8_000_000).step_by(170_000) {
+                let wakes = |ns| groups(before_ns, fresh_ns) & groups(ns, ns) != 0;
+                assert!((before_ns..=fresh_ns).step_by(50_000).all(wakes));
+                assert!(fresh_ns > before_ns + 5_000_000 || !wakes(fresh_ns + 200_000));
+            }
+        }
+        assert_eq!(groups(1_000_000, 0), futex::ALL);
     }
 }

@@ -284,12 +284,12 @@ impl StatusPage {
 
     /// Waits until `wake_readers` is called, unless `changes` has another value than `seen`.
     pub fn await_change(&self, seen: u32, timeout: Duration) {
-        sys::futex::wait(&self.changes, seen, timeout);
+        sys::futex::wait(&self.changes, seen, sys::futex::ALL, timeout);
     }
 
     /// Ends `await_change` in all processes.
     pub(super) fn wake_readers(&self) {
-        sys::futex::wake(&self.changes);
+        sys::futex::wake(&self.changes, sys::futex::ALL);
     }
 
     /// Publishes the state of consensus only, for example after an index or the lease changed. For

@@ -327,9 +327,9 @@ impl<E: Effects> EventLoop<E> {
         true
     }
 
-    /// Whether to call `process_ready` after a moment even if no event comes.
-    pub fn is_polling(&self) -> bool {
-        self.is_switching_over() || self.fresh_reads.is_polling(&self.cx)
+    /// After which time to call `process_ready` even if no event comes.
+    pub fn poll_after(&self) -> Option<std::time::Duration> {
+        self.is_switching_over().then_some(super::POLL).or(self.fresh_reads.poll_after(&self.cx))
     }
 
     /// Whether the clients of this primary wait for its end.

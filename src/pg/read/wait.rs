@@ -87,7 +87,8 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
             }
         }
         freshness.request(needed_ns.max(now_ns.saturating_sub(PAUSE_NS)));
-        freshness.await_change(fresh_ns, Duration::from_nanos(PAUSE_NS.min(until_ns - now_ns)));
+        let pause = Duration::from_nanos(PAUSE_NS.min(until_ns - now_ns));
+        freshness.await_change(fresh_ns, needed_ns, pause);
     }
 }
 

@@ -12,7 +12,7 @@ use pgraft::cluster::{
 };
 use pgraft::net::{Gate, NetEvent};
 use pgraft::node::host::ticker::TICK_MS;
-use pgraft::node::{EVENTS_MAX, EVENTS_PER_BATCH, Event, POLL, Replacement};
+use pgraft::node::{EVENTS_MAX, EVENTS_PER_BATCH, Event, Replacement};
 use pgraft::node::{EventLoop, Start, StartError, hello};
 use pgraft::raft::{NodeId, RoleKind};
 use pgraft::shmem::{Fence, FenceMode, RaftRole};
@@ -515,7 +515,7 @@ impl World {
         drop(out);
         up.busy_until_ns = cursor;
         let more = !up.inbox.is_empty();
-        let polls = up.consensus.is_polling();
+        let poll_after = up.consensus.poll_after();
         // A cluster of one node applies its decision in the same step.
         let at_once = epoch_before < epoch;
         let decided = |named: &Replacement| {
@@ -550,8 +550,8 @@ impl World {
             self.schedule(cursor, What::Dies { host, boot });
         } else if more && self.is_current(host, boot) {
             self.plan_run(host);
-        } else if polls && self.is_current(host, boot) {
-            self.plan_run_after(host, POLL.as_nanos() as u64);
+        } else if let Some(pause) = poll_after.filter(|_| self.is_current(host, boot)) {
+            self.plan_run_after(host, pause.as_nanos() as u64);
         }
     }
 

@@ -44,14 +44,20 @@ impl Pgbench {
         self.tps(clients, seconds, &[])
     }
 
-    /// Runs queries for single accounts, with this value of `pgraft.read`. Returns their number per
-    /// second.
-    pub fn select(&self, read: Option<&str>, clients: u32, seconds: u32) -> Result<f64> {
+    /// Runs queries for single accounts, with this protocol and this value of `pgraft.read`.
+    /// Returns their number per second.
+    pub fn select(
+        &self,
+        protocol: &str,
+        read: Option<&str>,
+        clients: u32,
+        seconds: u32,
+    ) -> Result<f64> {
         let option = read.map_or(String::new(), |read| format!("-cpgraft.read={read}"));
         self.tps(
             clients,
             seconds,
-            &["-nS", "-j", "1", &format!("dbname=postgres options='{option}'")],
+            &["-nS", "-M", protocol, "-j", "1", &format!("dbname=postgres options='{option}'")],
         )
     }
 

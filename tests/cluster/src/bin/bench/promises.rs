@@ -67,21 +67,26 @@ pub fn fresh() -> Result<Vec<Row>> {
     form(None)?.run(|cluster| {
         let writers = Pgbench::on(cluster, cluster.node(1))?;
         let readers = Pgbench::on(cluster, cluster.node(2))?;
-        let read =
-            |value, is_on: bool, clients| readers.select(is_on.then_some(value), clients, SECONDS);
-        let [idle] = compare(PAIRS / 4, |is_on: bool| Ok([read("latest", is_on, 1)?]))?;
+        let read = |protocol, value, is_on: bool, clients| {
+            readers.select(protocol, is_on.then_some(value), clients, SECONDS)
+        };
+        let [idle] = compare(PAIRS / 4, |is_on: bool| Ok([read("prepared", "latest", is_on, 1)?]))?;
         let ms = 1000.0 / idle.ours().median() - 1000.0 / idle.other().median();
         let figure = "'latest' with an idle primary: added to a statement";
         let mut rows = vec![Row::aimed(figure, format!("{ms:.2} ms"), "0.3 ms", ms <= 0.3)];
-        for (value, aim) in [("latest", ">= 0.70"), ("500ms", ">= 0.95")] {
-            let [reads, writes] = compare(PAIRS, |is_on| {
+        for (protocol, value, aim) in [
+            ("simple", "latest", ">= 0.70"),
+            ("prepared", "latest", ">= 0.70"),
+            ("prepared", "500ms", ">= 0.95"),
+        ] {
+            let [reads, writes] = compare(2 * PAIRS, |is_on| {
                 scope(|threads| {
                     let writes = threads.spawn(|| writers.tpcb(2, SECONDS));
-                    Ok([read(value, is_on, 32)?, writes.join().expect("a thread")?])
+                    Ok([read(protocol, value, is_on, 32)?, writes.join().expect("a thread")?])
                 })
             })?;
             rows.push(row(
-                format!("32 readers beside TPC-B: '{value}' against 'any'"),
+                format!("32 readers ({protocol}) beside TPC-B: '{value}' against 'any'"),
                 &reads,
                 aim,
             ));
@@ -91,8 +96,9 @@ pub fn fresh() -> Result<Vec<Row>> {
         form(Some(release))?.run(|former| {
             await_value(former.node(2), "SELECT count(*) > 0 FROM pgbench_history", "t")?;
             let both = [Pgbench::on(former, former.node(2))?, readers];
-            let [off] =
-                compare(PAIRS, |is_new| Ok([both[usize::from(is_new)].select(None, 4, SECONDS)?]))?;
+            let [off] = compare(PAIRS, |is_new| {
+                Ok([both[usize::from(is_new)].select("prepared", None, 4, SECONDS)?])
+            })?;
             rows.push(row(
                 "readers without the setting against the last release".into(),
                 &off,
