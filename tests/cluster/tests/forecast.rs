@@ -89,3 +89,21 @@ fn a_restart_names_what_a_switchover_loses_and_keeps_it_in_place() {
         },
     );
 }
+
+#[test]
+fn changes_and_a_failover_warn_if_commits_will_wait() {
+    const WARNING: &str = "commits will wait, because too few standbys can confirm them";
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let options = Options { failover: true, pgraft, ..Options::default() };
+    with(Cluster::form("forecast-waits", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        cluster.await_mode(1, pgraft_cluster::check::SOON)?;
+        node.await_output(&["config", "set", "synchronous_zones=2", "--dry-run"], WARNING)?;
+        node.change(&["stop", "3", "--yes"])?;
+        node.await_output(&["node", "2", "--synchronous", "off", "--dry-run"], WARNING)?;
+        node.await_output(&["remove", "2", "--dry-run"], WARNING)?;
+        node.change(&["pause", "--yes"])?;
+        node.change(&["stop", "1", "--yes"])?;
+        node.await_output(&["failover", "--to", "2", "--dry-run"], WARNING)
+    });
+}

@@ -169,3 +169,14 @@ fn ramd_uses_the_tls_parameters_in_postgresql_conninfo() {
         equal(node.ramd_did("start", ""), 0, "starts")
     });
 }
+
+#[test]
+fn the_doctor_finds_that_the_certificate_of_the_server_has_expired() {
+    let authority = Authority::new();
+    with(formed("ramd-expiry", 1, &authority), |cluster| {
+        let (_ramds, node) = (cluster.start_ramds("")?, cluster.node(1));
+        let old = authority.issue(1, |params| params.not_after = rcgen::date_time_ymd(2021, 2, 3));
+        install(node, &old.cert, &node.data().join("server.crt"))?;
+        node.await_output(&["doctor"], "the certificate of PostgreSQL has expired")
+    });
+}
