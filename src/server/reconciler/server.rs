@@ -162,6 +162,8 @@ pub struct Settings {
     pub apply_delay_source: Source,
     /// `synchronous_standby_names`.
     pub synchronous_standby_names: String,
+    /// The place where that is set.
+    pub synchronous_standby_names_source: Source,
     /// `synchronized_standby_slots`.
     pub synchronized_standby_slots: String,
     /// `sync_replication_slots`.

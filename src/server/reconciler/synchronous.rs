@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::bugs::{self, Bug};
 use crate::server::{SynchronousStandbys, standby_name};
 
-use super::{Action, AdminCommand, Changes, Server};
+use super::{Action, AdminCommand, Changes, Server, Settings, Source};
 
 /// The setting.
 pub const SYNCHRONOUS_STANDBY_NAMES: &str = "synchronous_standby_names";
@@ -42,7 +42,7 @@ pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &m
     }
     let (present, names) =
         (&server.settings.synchronous_standby_names, synchronous_standby_names(wanted));
-    if *present == names || are_of_operator(wanted, present) {
+    if *present == names || are_of_operator(wanted, &server.settings) {
         return;
     }
     if server.synchronous.may_change {
@@ -53,8 +53,15 @@ pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &m
     }
 }
 
-fn are_of_operator(wanted: &SynchronousStandbys, names: &str) -> bool {
-    wanted.needed == 0 && !names.is_empty() && !names.contains("pgraft_")
+/// pgraft writes only to `postgresql.auto.conf`, and always in the same form.
+fn are_of_operator(wanted: &SynchronousStandbys, settings: &Settings) -> bool {
+    let names = &settings.synchronous_standby_names;
+    let list = || names.strip_prefix("ANY ")?.strip_suffix(')')?.split_once(" (");
+    let is_member =
+        |name: &str| name.strip_prefix("pgraft_").is_some_and(|id| id.parse::<u32>().is_ok());
+    let are_own = settings.synchronous_standby_names_source != Source::ConfigurationFile
+        && list().is_some_and(|(_, list)| list.split(", ").all(is_member));
+    wanted.needed == 0 && !names.is_empty() && !are_own
 }
 
 /// The last change of the setting. Until a WAL sender has applied it, a standby that the log does
@@ -105,7 +112,7 @@ impl Confirmation {
         }
         let is_changing = is_changing && !bugs::on(Bug::NamesStillChanging);
         let names = &server.settings.synchronous_standby_names;
-        let stay = are_of_operator(wanted, names);
+        let stay = are_of_operator(wanted, &server.settings);
         let is_set = (stay || *names == synchronous_standby_names(wanted)) && !is_changing;
         if !is_set || !(stay || server.synchronous.is_active == (needed > 0)) {
             (self.in_force_since_ns, self.lsn, self.is_confirmed) = (None, None, false);

@@ -326,11 +326,19 @@ fn names_of_the_operator_stay_while_commits_wait_for_no_members() {
     state.synchronous_standbys =
         Some(SynchronousStandbys { loss_ms: 0, needed: 0, standbys: BTreeSet::new(), version: 1 });
     let mut server = primary();
-    server.settings.synchronous_standby_names = "reporting".to_owned();
     server.synchronous.is_active = true;
-    let mut staying = reconciler(state.clone());
-    assert!(commands(&staying.plan(&server)).is_empty());
-    assert_eq!(staying.report(&server).names_in_force, 1, "the fence may open");
+    for (names, source) in [
+        ("ANY 1 (pgraft_2, pgraft_3)", Source::ConfigurationFile),
+        ("reporting", Source::AlterSystem),
+        ("FIRST 1 (pgraft_2, pgraft_3)", Source::AlterSystem),
+        ("ANY 1 (pgraft_2, barman)", Source::AlterSystem),
+    ] {
+        server.settings.synchronous_standby_names = names.to_owned();
+        server.settings.synchronous_standby_names_source = source;
+        let mut staying = reconciler(state.clone());
+        assert!(commands(&staying.plan(&server)).is_empty(), "{names}");
+        assert_eq!(staying.report(&server).names_in_force, 1, "the fence may open");
+    }
     server.settings.synchronous_standby_names = "ANY 1 (pgraft_2)".to_owned();
     let expected = [set(SYNCHRONOUS_STANDBY_NAMES, ""), AdminCommand::Reload];
     assert_eq!(commands(&reconciler(state).plan(&server)), expected);
