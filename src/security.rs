@@ -4,8 +4,6 @@
 
 use std::fmt;
 
-use rustls::CertificateError;
-
 use crate::numbered::numbered;
 use crate::raft::NodeId;
 use crate::tls::{self, Authority, Identity};
@@ -36,8 +34,7 @@ pub struct Security {
 }
 
 impl Security {
-    /// Why nodes with these settings would refuse `node` for its certificate. A revocation does not
-    /// count, because it is meant to cut the node off.
+    /// Why nodes with these settings would refuse `node` for its certificate.
     pub fn refuses_own_certificate(&self, node: NodeId) -> Option<String> {
         let is_needed = match self.authentication {
             Authentication::Required => true,
@@ -47,7 +44,6 @@ impl Security {
         let authority = self.authority.as_ref().filter(|_| is_needed)?;
         let chain = self.certificate.as_ref()?.chain();
         match authority.check(chain) {
-            Err(CertificateError::Revoked) => None,
             Err(error) => Some(tls::describe(&error)),
             Ok(()) => tls::check_node_name(chain, node.get()).err(),
         }

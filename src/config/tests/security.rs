@@ -87,7 +87,8 @@ fn a_running_node_takes_no_files_that_refuse_its_own_certificate() {
     let expire =
         |it: &mut rcgen::CertificateParams| it.not_after = rcgen::date_time_ymd(2021, 2, 3);
     assert_eq!(refusal(ca.issue(7, |_| {}), ""), "");
-    assert_eq!(refusal(ca.issue(7, |_| {}), &list(ca.revoke(&[7]))), "");
+    assert_eq!(refusal(ca.issue(7, |_| {}), &list(ca.revoke(&[2]))), "");
+    assert!(refusal(ca.issue(7, |_| {}), &list(ca.revoke(&[7]))).contains("is revoked"));
     assert_eq!(refusal(other.issue(7, |_| {}), "authentication = none"), "");
     assert!(refusal(other.issue(7, |_| {}), "").contains("is not signed by an authority"));
     assert!(refusal(other.issue(7, |_| {}), "authentication = any").contains("is not signed"));

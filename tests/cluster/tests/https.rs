@@ -183,6 +183,9 @@ fn ramds_trust_the_authority_in_their_certificate_files_and_say_if_it_is_missing
         let read = |file: &Path| fs::read_to_string(file).map_err(Failure::while_doing("read it"));
         let chain = read(&node.place.folder.join("api.crt"))? + &read(&ca_file)?;
         node.write_private("api.crt", &chain)?;
-        await_status(|text| text.contains("Writes OK") && !text.contains("ramd"))
+        await_status(|text| text.contains("Writes OK") && !text.contains("ramd"))?;
+        // A renewal without the authority must not go unnoticed until the next restart.
+        certify(node, &ca)?;
+        await_status(|text| text.contains("no HTTPS connection"))
     });
 }

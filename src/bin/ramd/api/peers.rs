@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
 use ureq::Agent;
@@ -32,8 +32,8 @@ pub struct Peers(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     settings: Arc<Settings>,
-    /// `None`: the certificates have to be read (again).
-    agent: Mutex<Option<Agent>>,
+    /// With the time of the certificate file that it has read. `None`: it has to be read again.
+    agent: Mutex<Option<(Agent, Option<SystemTime>)>>,
     requests: Mutex<BTreeMap<String, Request>>,
     answered: Condvar,
 }
@@ -147,7 +147,9 @@ impl Peers {
 
     fn agent(&self) -> Result<Agent, String> {
         let mut agent = threads::lock(&self.0.agent);
-        if let Some(agent) = &*agent {
+        let cert = self.0.settings.http_cert.as_ref();
+        let modified = cert.and_then(|file| file.metadata().ok()?.modified().ok());
+        if let Some((agent, _)) = agent.as_ref().filter(|(_, read)| *read == modified) {
             return Ok(agent.clone());
         }
         let needs_tls = self.0.settings.http_tls().is_some()
@@ -163,7 +165,7 @@ impl Peers {
             .proxy(None)
             .build()
             .into();
-        Ok(agent.insert(new).clone())
+        Ok(agent.insert((new, modified)).0.clone())
     }
 
     /// This node shows the other ramds its own certificate. It accepts the authorities of client
