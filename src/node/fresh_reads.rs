@@ -78,8 +78,8 @@ impl FreshReads {
         }
     }
 
-    /// When to look at the replay again, of which PostgreSQL reports no progress. `None`: no backend
-    /// waits for it.
+    /// When to look at the replay again, of which PostgreSQL reports no progress. `None`: no
+    /// backend waits for it.
     pub(super) fn poll_after<E: Effects>(&self, cx: &Context<E>) -> Option<Duration> {
         let age_ns = |(asked_ns, ..): &(u64, u32, u64)| cx.fx.now_ns().saturating_sub(*asked_ns);
         let (oldest, newest) = self.answers.first().zip(self.answers.last())?;

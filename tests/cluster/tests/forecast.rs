@@ -91,6 +91,22 @@ fn a_restart_names_what_a_switchover_loses_and_keeps_it_in_place() {
 }
 
 #[test]
+fn a_standby_that_only_synchronous_standby_names_knows_is_missed_before_and_after_a_switchover() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("forecast-named", options), |cluster| {
+        let (_ramds, next) = (cluster.start_healthy("")?, cluster.node(2));
+        run(next, "ALTER SYSTEM SET synchronous_standby_names = 'FIRST 1 (\"Barman\")'")?;
+        run(next, "SELECT pg_reload_conf()")?;
+        let problem = "commits on node2 would wait for the standbys in its synchronous_standby";
+        next.await_output(&["doctor"], problem)?;
+        let text = next.change(&["switchover", "--to", "2", "--yes"])?;
+        expect(text.contains(problem), || text)?;
+        next.await_output(&["status"], "SHOW synchronous_standby_names")?;
+        equal(next.pgraftctl(&["status"])?.0, 4, "the exit code of status")
+    });
+}
+
+#[test]
 fn changes_and_a_failover_warn_if_commits_will_wait() {
     const WARNING: &str = "commits will wait, because too few standbys can confirm them";
     let pgraft = "synchronous_mode = quorum".to_owned();

@@ -313,6 +313,17 @@ fn the_writes_do_not_move_to_a_site_that_could_not_commit() {
 }
 
 #[test]
+fn the_writes_do_not_move_to_a_site_that_lacks_its_named_standby() {
+    with_sites("named", alone(), |_, west| {
+        let mut session = west.first().session()?;
+        session.run("ALTER SYSTEM SET synchronous_standby_names = '*'")?;
+        session.run("SELECT pg_reload_conf()")?;
+        west.first().await_output(&["doctor"], "in its synchronous_standby_names")?;
+        west.refuses(PROMOTE, "no client could commit")
+    });
+}
+
+#[test]
 fn a_site_is_promoted_although_only_its_returned_primary_has_the_last_wal() {
     with_sites("last-wal", Options::default(), |east, west| {
         let receivers = |node: &Node| {

@@ -279,7 +279,8 @@ fn site_promotion(api: &Api, status: &Status) -> Vec<Finding> {
     if !status.page().is_ok_and(|page| page.site.follows() && page.primary_id == page.node_id) {
         return Vec::new();
     }
-    let consequences = forecast::site_promotion(api, &api.cluster()).into_iter();
+    let other = forecast::primary_of_other_site(api, status);
+    let consequences = forecast::site_promotion(api, other).into_iter();
     consequences.filter(|(severity, _)| *severity == Severity::Outage).map(|(_, it)| it).collect()
 }
 

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pgraft::cluster::Address;
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_of_pgraft;
-use pgraft::cluster::{Address, SiteRole};
 use pgraft::repair::site::SiteChange;
 
 use super::Api;
@@ -38,12 +38,17 @@ const TOO_FEW_STANDBYS: &str =
 
 /// The number of standbys that `synchronous_standby_names` requires; 0 if pgraft has set it.
 pub const OWN_STANDBYS: &str = "\
-    SELECT CASE WHEN names ~ '^$|pgraft_' OR commit ~ 'off|local' THEN '0' \
-        ELSE coalesce(substring(names FROM '([0-9]+) *[(]'), '1') END, '' \
-    FROM current_setting('synchronous_standby_names') AS names, \
-        current_setting('synchronous_commit') AS commit";
+    SELECT CASE WHEN setting = '' OR current_setting('synchronous_commit') ~ 'off|local' \
+            OR setting ~ '^ANY [0-9]+ [(]pgraft_[0-9]+(, pgraft_[0-9]+)*[)]$' \
+            AND coalesce(sourcefile ~ 'postgresql.auto.conf$', true) THEN '0' \
+        ELSE coalesce(substring(setting FROM '([0-9]+) *[(]'), '1') END, '' \
+    FROM pg_settings WHERE name = 'synchronous_standby_names'";
 
 const SQL: &str = "\
+    SELECT (SELECT count(*) FROM pg_stat_replication \
+        WHERE ARRAY['*', lower(application_name)] && names), names::text ~ '[*]|pgraft_' \
+    FROM regexp_split_to_array(lower(current_setting('synchronous_standby_names')), \
+        '[ ,()\"]+') AS names; \
     SELECT current_setting('max_wal_senders')::int - count(*), \
         current_setting('default_transaction_read_only') \
     FROM pg_stat_replication \
@@ -63,11 +68,10 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     if let Executor::Site(change, servers) = &plan.executor {
         plan.text = site::plan(&api.daemon, servers, change)?;
         if let SiteChange::Promote { force } = *change {
-            let cluster = api.cluster();
+            let other = primary_of_other_site(api, &status);
             // Unless the other site accepts writes, nothing can get worse.
-            let other_role = cluster.site.as_ref().and_then(|site| site.link.other_role);
-            let refuses = !force && other_role == Some(SiteRole::Primary);
-            plan.remark = warnings(site_promotion(api, &cluster), refuses)?;
+            let refuses = !force && other.is_some();
+            plan.remark = warnings(site_promotion(api, other), refuses)?;
         }
         return Ok(plan);
     }
@@ -160,16 +164,18 @@ fn warnings(consequences: Vec<(Severity, Finding)>, refuses: bool) -> Result<Str
     consequences.into_iter().map(warning).collect()
 }
 
-/// What would happen if the leader of this standby site became the primary.
-pub fn site_promotion(api: &Api, cluster: &Cluster) -> Vec<(Severity, Finding)> {
-    let daemon = &api.daemon;
-    let other = || {
-        let primary = ask_other(daemon, &daemon.state.get().site).ok()?;
-        ask_server(&Target::member(daemon, &primary.address))
-    };
-    let is_other_down = cluster.site.as_ref().is_none_or(|site| site.link.other_role.is_none());
-    let other = if is_other_down { None } else { other() };
-    forecast::of_site(cluster, facts(api, cluster), other, &daemon.pgraft_in_force())
+/// `None` unless the other site answers, and is the primary site.
+pub fn primary_of_other_site(api: &Api, status: &Status) -> Option<Outlook> {
+    // A site that is known to be down does not delay the answer.
+    let site = &status.page().ok().filter(|_| status.site_link.error.is_empty())?.site;
+    let other = ask_other(&api.daemon, &site.into()).ok().filter(|it| !it.site.follows())?;
+    Some(ask_server(&Target::member(&api.daemon, &other.address)).unwrap_or_default())
+}
+
+/// What would happen if the leader of this standby site replaced the `other` primary.
+pub fn site_promotion(api: &Api, other: Option<Outlook>) -> Vec<(Severity, Finding)> {
+    let cluster = api.cluster();
+    forecast::of_site(&cluster, facts(api, &cluster), other, &api.daemon.pgraft_in_force())
 }
 
 /// Names the sessions of the primary whose transactions are older than `drain_timeout_ms`.
@@ -229,13 +235,16 @@ fn ask_server(target: &Target) -> Option<Outlook> {
     let rows = query(target, &format!("{OWN_STANDBYS}; {SQL}"), TIMEOUT).ok()?;
     let mut pairs =
         rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
-    let ((own_standbys, _), (free, read_only)) = (pairs.next()?, pairs.next()?);
+    let ((own_standbys, _), (named, names_members)) = (pairs.next()?, pairs.next()?);
+    let (free, read_only) = pairs.next()?;
     let (physical, logical): (Vec<_>, Vec<_>) = pairs.partition(|it| it.1.parse::<u64>().is_ok());
     Some(Outlook {
         physical_slots: physical.into_iter().map(|it| (it.0, it.1.parse().unwrap_or(0))).collect(),
         free_senders: free.parse().unwrap_or(0),
         is_read_only: read_only == "on",
         own_standbys: own_standbys.parse::<u16>().unwrap_or(0).into(),
+        named_standbys: named.parse().unwrap_or(0),
+        names_members: names_members == "t",
         own_slots: logical.into_iter().map(|(name, failover)| (name, failover == "t")).collect(),
         ..Outlook::default()
     })

@@ -8,7 +8,8 @@ use pgraft::shmem::{NodeState, RaftRole};
 
 use super::findings;
 use super::status::Status;
-use crate::model::cluster::{Cluster, SiteState, Upgrade, Verdict};
+use crate::model::cluster::{Cluster, SiteState, Upgrade, Verdict, Writes};
+use crate::model::finding::Finding;
 use crate::model::member::{Member, Role, State};
 use crate::model::reporter::Reporter;
 use crate::model::state::Scheduled;
@@ -121,6 +122,11 @@ impl Cluster {
         merged.verdict = Verdict::of(&merged, &pgraft);
         let reporters: Vec<&Reporter> = views.iter().map(|view| &view.reported_by).collect();
         merged.findings = findings::of(&merged, &reporters);
+        // Exit codes and the doctor go by the findings.
+        let Verdict { writes, text, command, .. } = &merged.verdict;
+        if *writes == Writes::None && merged.findings.is_empty() && !merged.is_standby_site() {
+            merged.findings.push(Finding::with_command(text, command));
+        }
         merged.problems = merged.findings.iter().map(|found| found.problem.clone()).collect();
         merged
     }

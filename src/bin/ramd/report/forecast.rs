@@ -13,6 +13,12 @@ use crate::model::member::Member;
 
 const LOGIN_ADVICE: &str = "Check its pg_hba.conf, and the password for replication.";
 
+const NAMED_ADVICE: &str = "Connect them there. Or remove the setting, and set synchronous_mode.";
+
+fn awaits_named(name: &str) -> String {
+    format!("commits on {name} would wait for the standbys in its synchronous_standby_names")
+}
+
 /// What a server has said about itself.
 #[derive(Clone, Debug, Default)]
 pub struct Outlook {
@@ -22,6 +28,10 @@ pub struct Outlook {
     pub is_read_only: bool,
     /// For how many standbys an administrator's own `synchronous_standby_names` lets commits wait.
     pub own_standbys: usize,
+    /// How many of those that it names are connected now.
+    pub named_standbys: usize,
+    /// Whether it names members, also by `*`.
+    pub names_members: bool,
     /// The logical slots that no standby gets, each with its option `failover`.
     pub own_slots: Vec<(String, bool)>,
     /// The physical slots of other programs, each with the oldest WAL that it keeps.
@@ -96,6 +106,11 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
             "Turn default_transaction_read_only off there. A standby does not need it.",
         );
     }
+    let names_others = |it: &Outlook| it.own_standbys > it.named_standbys && !it.names_members;
+    if cluster.standbys_needed.is_none() && facts.servers.get(&next.id).is_some_and(names_others) {
+        // They may follow the primary by themselves.
+        add(Loss, awaits_named(name), NAMED_ADVICE);
+    }
     if next.is_impaired {
         add(Loss, format!("{name} is impaired, and may not take over"), "See pgraftctl status.");
     }
@@ -145,6 +160,10 @@ pub fn of_site(
                       synchronous_mode_strict = false.";
         (Severity::Outage, Finding::new(problem, advice))
     });
+    let lacks_named = |it: &&Outlook| it.own_standbys > it.named_standbys;
+    let own = facts.servers.get(&next.id).filter(|_| !config.needs_standbys()).filter(lacks_named);
+    let waits = waits
+        .or(own.map(|_| (Severity::Outage, Finding::new(awaits_named(&next.name), NAMED_ADVICE))));
     waits.into_iter().chain(of(&promoted, &facts, next)).collect()
 }
 

@@ -48,7 +48,15 @@ impl Verdict {
                     member.name
                 );
                 let stopped = cluster.members.iter().find(|it| it.state == State::Stopped);
-                let command = stopped.map(findings::command).unwrap_or_default();
+                let streams = |it: &Member| it.id == member.id || it.state == State::Streaming;
+                let command = match cluster.members.iter().all(streams) {
+                    true => format!(
+                        "psql -c 'SHOW synchronous_standby_names'  # on {}; connect these, \
+                         or change it",
+                        member.name
+                    ),
+                    false => stopped.map(findings::command).unwrap_or_default(),
+                };
                 return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
             }
             // Such a primary stays if too few standbys work, but cannot be used to repair them.
