@@ -94,11 +94,11 @@ impl OwnServer {
         let indirect =
             indirect.map(|(node, from)| (node, from == Source::Node(now.node))).collect();
         // A moment without its delay, by an old entry, lets a standby replay everything.
-        let knows_delay = now.has_applied_own_log || self.desired.delay_ms.is_some();
-        let delay_ms = knows_delay.then(|| members.roles(now.node).delay_ms);
-        let settings_at = knows_delay.then_some(now.cluster.settings.changed_at);
+        let knows_log = now.has_applied_own_log || self.desired.delay_ms.is_some();
+        let delay_ms = knows_log.then(|| members.roles(now.node).delay_ms);
+        let settings_at = knows_log.then_some(now.cluster.settings.changed_at);
         let (epoch, role) = (now.cluster.epoch(), self.role(now));
-        let synchronous_standbys = self.next_synchronous_standbys(now);
+        let synchronous_standbys = self.next_synchronous_standbys(now, knows_log);
         let failover_slots = self.failover_slots(now);
         let desired = &mut self.desired;
         let is_unchanged = synchronous_standbys.is_none()
@@ -108,7 +108,7 @@ impl OwnServer {
             && (&desired.indirect, desired.delay_ms) == (&indirect, delay_ms)
             && (self.settings_at, self.site_serial) == (settings_at, now.cluster.site.serial)
             && desired.failover_slots == failover_slots
-            && (desired.removed == now.cluster.removed || !knows_delay)
+            && (desired.removed == now.cluster.removed || !knows_log)
             && desired.slots.iter().copied().eq(slots());
         if is_unchanged {
             return None;
@@ -125,7 +125,7 @@ impl OwnServer {
         });
         desired.permanent_slots = settings_at.map(|_| now.cluster.permanent_slots());
         desired.failover_slots = failover_slots;
-        desired.removed = now.cluster.removed.iter().copied().filter(|_| knows_delay).collect();
+        desired.removed = now.cluster.removed.iter().copied().filter(|_| knows_log).collect();
         desired.leads_site =
             now.cluster.site.follows() && now.primary().is_some_and(|named| named.node == now.node);
         if synchronous_standbys.is_some() {
@@ -220,12 +220,18 @@ impl OwnServer {
     /// `synchronous_standby_names` only while it has the lease. Otherwise waiting commits would be
     /// released under a rule that no longer holds for the cluster. The setting does not change
     /// either while the log is about to change the rule, or has to.
-    fn next_synchronous_standbys(&self, now: &Observed<'_>) -> Option<SynchronousStandbys> {
+    fn next_synchronous_standbys(
+        &self,
+        now: &Observed<'_>,
+        knows_log: bool,
+    ) -> Option<SynchronousStandbys> {
         let is_standby = now.own_report().pg_role == Some(PgRole::Standby);
         // The fence may still be open for a moment when leadership has just ended.
         let has_lease = now.is_leading_primary() && now.lease_ends_ns != 0;
         let goal = now.goal.as_ref();
-        let may_change = is_standby || (has_lease && may_enforce(now.cluster, now.node, goal));
+        // An old entry would replace the administrator's own names.
+        let may_change =
+            (is_standby && knows_log) || (has_lease && may_enforce(now.cluster, now.node, goal));
         let known = self.desired.synchronous_standbys.as_ref();
         if now.proposing || !may_change || known.is_some_and(|known| known.are_those_of(goal)) {
             return None;

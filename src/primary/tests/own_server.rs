@@ -173,3 +173,11 @@ fn a_restarted_node_leaves_the_delay_alone_until_it_has_applied_its_log() {
     assert_eq!(server.update(&cluster.observed()).unwrap().delay_ms, Some(0));
     assert_eq!(server.update(&early), None);
 }
+
+#[test]
+fn a_restarted_standby_leaves_its_synchronous_standbys_alone_until_it_has_applied_its_log() {
+    let (cluster, mut server) = (follower(), OwnServer::default());
+    let early = Observed { has_applied_own_log: false, ..cluster.observed() };
+    assert_eq!(standbys(&mut server, &early), None);
+    assert!(standbys(&mut server, &cluster.observed()).is_some());
+}
