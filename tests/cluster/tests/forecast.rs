@@ -107,6 +107,29 @@ fn a_standby_that_only_synchronous_standby_names_knows_is_missed_before_and_afte
 }
 
 #[test]
+fn commands_know_which_members_an_own_synchronous_standby_names_needs() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("forecast-members", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(3));
+        for node in cluster.nodes() {
+            run(node, "ALTER SYSTEM SET synchronous_standby_names = 'pgraft_2'")?;
+            run(node, "SELECT pg_reload_conf()")?;
+        }
+        node.await_output(&["doctor"], "commits on node2 would wait")?;
+        node.await_output(&["switchover", "--to", "2", "--dry-run"], "no client could commit")?;
+        node.await_output(&["switchover", "--dry-run"], "to node 3")?;
+        node.await_output(&["stop", "2", "--dry-run"], "commits wait until it is back")?;
+        node.await_output(&["remove", "2", "--dry-run"], "commits will wait")?;
+        node.await_output(
+            &["node", "2", "--replicate-from", "3", "--dry-run"],
+            "commits will wait",
+        )?;
+        let text = node.change(&["stop", "3", "--dry-run"])?;
+        expect(!text.contains("WARNING"), || text)
+    });
+}
+
+#[test]
 fn changes_and_a_failover_warn_if_commits_will_wait() {
     const WARNING: &str = "commits will wait, because too few standbys can confirm them";
     let pgraft = "synchronous_mode = quorum".to_owned();

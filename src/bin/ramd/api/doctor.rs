@@ -259,12 +259,7 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
     let mut found = Vec::new();
     let able = cluster.members.iter().filter(|it| obstacle(it).is_none());
     for next in able.filter(|it| facts.servers.contains_key(&it.id)) {
-        found.extend(without_primary(
-            &cluster,
-            &facts,
-            next,
-            api.daemon.pgraft_in_force().spans_zones,
-        ));
+        found.extend(without_primary(&cluster, next, api.daemon.pgraft_in_force().spans_zones));
         for (severity, finding) in consequences(&cluster, &facts, next) {
             if severity > Severity::Expected && !found.contains(&finding) {
                 found.push(finding);

@@ -36,19 +36,7 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 const TOO_FEW_STANDBYS: &str =
     "; WARNING: commits will wait, because too few standbys can confirm them";
 
-/// The number of standbys that `synchronous_standby_names` requires; 0 if pgraft has set it.
-pub const OWN_STANDBYS: &str = "\
-    SELECT CASE WHEN setting = '' OR current_setting('synchronous_commit') ~ 'off|local' \
-            OR setting ~ '^ANY [0-9]+ [(]pgraft_[0-9]+(, pgraft_[0-9]+)*[)]$' \
-            AND coalesce(sourcefile ~ 'postgresql.auto.conf$', true) THEN '0' \
-        ELSE coalesce(substring(setting FROM '([0-9]+) *[(]'), '1') END, '' \
-    FROM pg_settings WHERE name = 'synchronous_standby_names'";
-
 const SQL: &str = "\
-    SELECT (SELECT count(*) FROM pg_stat_replication \
-        WHERE ARRAY['*', lower(application_name)] && names), names::text ~ '[*]|pgraft_' \
-    FROM regexp_split_to_array(lower(current_setting('synchronous_standby_names')), \
-        '[ ,()\"]+') AS names; \
     SELECT current_setting('max_wal_senders')::int - count(*), \
         current_setting('default_transaction_read_only') \
     FROM pg_stat_replication \
@@ -232,19 +220,15 @@ fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
 }
 
 fn ask_server(target: &Target) -> Option<Outlook> {
-    let rows = query(target, &format!("{OWN_STANDBYS}; {SQL}"), TIMEOUT).ok()?;
+    let rows = query(target, SQL, TIMEOUT).ok()?;
     let mut pairs =
         rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
-    let ((own_standbys, _), (named, names_members)) = (pairs.next()?, pairs.next()?);
     let (free, read_only) = pairs.next()?;
     let (physical, logical): (Vec<_>, Vec<_>) = pairs.partition(|it| it.1.parse::<u64>().is_ok());
     Some(Outlook {
         physical_slots: physical.into_iter().map(|it| (it.0, it.1.parse().unwrap_or(0))).collect(),
         free_senders: free.parse().unwrap_or(0),
         is_read_only: read_only == "on",
-        own_standbys: own_standbys.parse::<u16>().unwrap_or(0).into(),
-        named_standbys: named.parse().unwrap_or(0),
-        names_members: names_members == "t",
         own_slots: logical.into_iter().map(|(name, failover)| (name, failover == "t")).collect(),
         ..Outlook::default()
     })

@@ -14,10 +14,11 @@ use pgraft::storage::Identity;
 
 use super::Api;
 use super::changes::{SQL_TIMEOUT, api_error, send_command};
-use super::forecast::OWN_STANDBYS;
 use super::operations::{Outcome, Running};
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
 use crate::model::change::Command;
+use crate::model::named_standbys::NamedStandbys;
+use crate::observe::probe::OWN_NAMES;
 use crate::observe::recovery::{Startup, local_value, waits_for_wal};
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, query};
@@ -66,8 +67,9 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     }
     let read_only = local_value(daemon, "SHOW default_transaction_read_only");
     survivor.is_read_only = read_only.is_ok_and(|value| value == "on");
+    let names = local_value(daemon, OWN_NAMES).ok().filter(|names| !names.is_empty());
     survivor.own_standbys =
-        local_value(daemon, OWN_STANDBYS).map_or(0, |it| it.parse().unwrap_or(0));
+        names.map_or(0, |names| NamedStandbys::parse(&names, &[]).count.try_into().unwrap_or(0));
     let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);
     let archived = archive::later_timelines(daemon, &server, timeline).into_iter().rfind(is_real);
     survivor.archived = archived.unwrap_or_default();

@@ -3,6 +3,8 @@
 use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize};
+
+use super::named_standbys::NamedStandbys;
 use serde_json::Value;
 
 use super::change::optional_whole;
@@ -94,6 +96,9 @@ pub struct Member {
     pub is_impaired: bool,
     /// Whether it is one of the standbys in the rule for commits.
     pub confirms_commits: Option<bool>,
+    /// The administrator's own `synchronous_standby_names` on its server.
+    #[serde(skip)]
+    pub named_standbys: Option<NamedStandbys>,
     /// Whether its ramd votes for it while its server is down.
     pub keeps_vote: bool,
     /// Whether pgraft reports that its server runs as a primary.

@@ -8,6 +8,7 @@ pub mod event;
 pub mod finding;
 pub mod former;
 pub mod member;
+pub mod named_standbys;
 pub mod operation;
 pub mod reporter;
 pub mod settings;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::by_name;
 use super::member::Role;
+use super::named_standbys::NamedStandbys;
 
 /// The reason of the unknown state of a server that has just been started.
 pub const NOT_PROBED: &str = "not probed yet";
@@ -101,6 +102,8 @@ pub struct Postgres {
     pub waivers: Vec<String>,
     /// Whether too few of the standbys in `synchronous_standby_names` stream.
     pub lacks_named_standbys: bool,
+    /// The administrator's own `synchronous_standby_names`.
+    pub named_standbys: Option<NamedStandbys>,
 }
 
 /// What ramd is doing.

@@ -8,6 +8,15 @@ use pgraft::sys::now_boottime_ns;
 use super::snapshot::{ServerInfo, Standby};
 use super::sql::{Client, Row, Target};
 use crate::base::error::SqlError;
+use crate::model::named_standbys::NamedStandbys;
+
+/// `synchronous_standby_names`; no row if commits ignore it, or if pgraft has set it.
+pub const OWN_NAMES: &str = "\
+    SELECT setting FROM pg_settings WHERE name = 'synchronous_standby_names' \
+      AND current_setting('synchronous_standby_names') <> '' \
+      AND current_setting('synchronous_commit') !~ 'off|local' \
+      AND NOT (setting ~ '^ANY [0-9]+ [(]pgraft_[0-9]+(, pgraft_[0-9]+)*[)]$' \
+        AND coalesce(sourcefile ~ 'postgresql.auto.conf$', true))";
 
 /// One row about the server, then one for each of its standbys. A standby that has replayed all
 /// that it received is up to date only while it streams: otherwise nobody knows what it has not
@@ -38,7 +47,8 @@ const SQL: &str = "\
       WHERE setting ~* '^synchronous_commit=(off|local|false|no|0)$'), \
     NOT r AND names <> '' AND current_setting('synchronous_commit') !~ 'off|local' \
       AND coalesce(substring(names FROM '([0-9]+) *[(]')::numeric, 1) > \
-        (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')) \
+        (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')), \
+    ($OWN_NAMES) \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
@@ -56,7 +66,8 @@ pub struct Probe {
 
 pub fn probe(client: &Client, target: &Target, timeout: Duration) -> Probe {
     let started = Instant::now();
-    let ask = || client.query(target, SQL, timeout);
+    let sql = SQL.replace("$OWN_NAMES", OWN_NAMES);
+    let ask = || client.query(target, &sql, timeout);
     let rows = ask().or_else(|error| match error {
         // A conflict with recovery says nothing about the server.
         SqlError::Server { sqlstate, .. } if sqlstate == "40001" => ask(),
@@ -72,6 +83,9 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
     let (server, standbys) = rows.split_first()?;
     let text = |n: usize| server.get(n).and_then(Option::as_deref);
     let lsn = |n: usize| text(n).and_then(Lsn::parse).unwrap_or_default().0;
+    let standbys: Vec<Standby> = standbys.iter().filter_map(standby).collect();
+    let connected = standbys.iter().filter(|it| it.state == "streaming");
+    let connected = Vec::from_iter(connected.map(|it| it.name.as_str()));
     Some(ServerInfo {
         in_recovery: text(0)? == "t",
         timeline: text(1)?.parse().ok()?,
@@ -88,7 +102,8 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         lacks_pgraft: text(11)? == "t",
         waivers: text(12).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default(),
         lacks_named_standbys: text(13) == Some("t"),
-        standbys: standbys.iter().filter_map(standby).collect(),
+        named_standbys: text(14).map(|names| NamedStandbys::parse(names, &connected)),
+        standbys,
     })
 }
 

@@ -8,6 +8,7 @@ use nix::sys::statvfs::statvfs;
 use pgraft::repair::policy::{Orders, ServerState};
 
 use super::page::{Page, PageError};
+use crate::model::named_standbys::NamedStandbys;
 use crate::model::reporter::Disk;
 use crate::model::state::{KnownMember, Scheduled};
 
@@ -136,6 +137,8 @@ pub struct ServerInfo {
     pub waivers: Vec<String>,
     /// Whether too few of the standbys in `synchronous_standby_names` stream.
     pub lacks_named_standbys: bool,
+    /// The administrator's own `synchronous_standby_names`.
+    pub named_standbys: Option<NamedStandbys>,
 }
 
 /// A row of `pg_stat_replication`.

@@ -3,11 +3,14 @@
 //! are those of Patroni's API, so that its clients work with ramd (docs/ramd-api.md).
 
 use pgraft::cluster::Version;
+use pgraft::cluster::ranking::Occasion;
 use pgraft::primary::goal::receives_nothing;
 use pgraft::shmem::{NodeState, RaftRole};
 
+use super::confirmers::lacks_named;
 use super::findings;
 use super::status::Status;
+use super::successor::best;
 use crate::model::cluster::{Cluster, SiteState, Upgrade, Verdict, Writes};
 use crate::model::finding::Finding;
 use crate::model::member::{Member, Role, State};
@@ -183,9 +186,18 @@ impl Cluster {
             // A delayed standby connects to the next primary only after its delay.
             .filter(|other| !(other.held_back && member.is_primary()))
             .count() as u64;
+        let primary = match member.is_primary() {
+            true => best(self, Occasion::Switchover, None),
+            false => self.members.iter().find(|it| it.is_primary()),
+        };
+        let is_named = primary.filter(|_| !self.is_standby_site()).is_some_and(|primary| {
+            lacks_named(self, primary, Some(id)) && !lacks_named(self, primary, None)
+        });
         if votes.count() <= voters().count() / 2 {
             Some("this ends the majority, so no server accepts writes until it is back")
-        } else if self.is_strict && has_commits(&member) && Some(copies) <= self.standbys_needed {
+        } else if is_named
+            || self.is_strict && has_commits(&member) && Some(copies) <= self.standbys_needed
+        {
             Some(COMMITS_WAIT)
         } else {
             None

@@ -76,11 +76,29 @@ pub fn needed(cluster: &Cluster, config: &Config, primary: &Member) -> usize {
     voters(cluster).filter(|it| confirms(it, primary, spans_zones)).count().min(wanted).max(1)
 }
 
-/// Whether fewer than these work.
+/// Whether commits on `primary` would wait, because fewer than these work.
 pub fn lacks_confirmers(cluster: &Cluster, config: &Config, primary: &Member) -> bool {
+    if !config.needs_standbys() {
+        return lacks_named(cluster, primary, None);
+    }
     let able = voters(cluster).filter(|it| confirms(it, primary, config.spans_zones));
     let working = able.filter(|it| it.is_standby() && it.is_up() && it.repair.is_none());
     working.count() < needed(cluster, config, primary)
+}
+
+/// Whether commits on `primary` would wait because of its own `synchronous_standby_names`, if the
+/// server of node `down` is down.
+pub fn lacks_named(cluster: &Cluster, primary: &Member, down: Option<u32>) -> bool {
+    let is_in_force = cluster.standbys_needed.is_none() && !cluster.synchronous_mode;
+    let Some(named) = primary.named_standbys.as_ref().filter(|_| is_in_force) else { return false };
+    let follows = |it: &&Member| {
+        let source = it.roles.replicate_from.as_deref().unwrap_or("primary");
+        // During a pause, ramd does not make a standby of a former primary.
+        (it.is_up() && it.repair.is_none() && (it.is_standby() || !cluster.pause))
+            && (source == "primary" || is_named(primary, source))
+    };
+    let others = cluster.members.iter().filter(|it| it.id != primary.id && Some(it.id) != down);
+    others.filter(|it| named.includes(it.id)).filter(follows).count() < named.count
 }
 
 fn is_named(member: &Member, node: &str) -> bool {
@@ -91,6 +109,7 @@ fn is_named(member: &Member, node: &str) -> bool {
 mod tests {
     use super::*;
     use crate::model::member::{Role, State};
+    use crate::model::named_standbys::NamedStandbys;
     use serde_json::{Value, json};
 
     /// db1 is the primary, db1 and db2 are in one zone, and db4 is stopped.
@@ -118,6 +137,37 @@ mod tests {
         let text = "raft_node_id = 1\nraft_cluster_id = c\nraft_data_dir = /raft";
         let file = Config::parse("pgraft.conf".as_ref(), text).unwrap();
         stops_commits(&change, &cluster, &file, &shared)
+    }
+
+    #[test]
+    fn the_standbys_that_an_administrator_has_named_must_follow_the_primary() {
+        type Situation = fn(&mut Cluster);
+        // db1 is the primary now.
+        let table: [(_, _, _, Situation, _); 9] = [
+            ("pgraft_2", 1, None, |_| {}, false),
+            ("pgraft_2", 2, None, |_| {}, true),
+            ("pgraft_2", 1, Some(2), |_| {}, true),
+            ("pgraft_2", 1, None, |it| it.members[1].roles.replicate_from = Some("3".into()), true),
+            ("pgraft_2", 2, None, |it| it.standbys_needed = Some(1), false),
+            ("ANY 2 (*)", 2, None, |_| {}, false),
+            ("ANY 2 (*)", 2, None, |it| it.pause = true, true),
+            ("ANY 2 (*)", 2, Some(1), |_| {}, true),
+            ("ANY 1 (*)", 2, Some(1), |_| {}, false),
+        ];
+        for (row, (names, primary, down, situation, expected)) in table.into_iter().enumerate() {
+            let member = |id| Member {
+                id,
+                role: if id == 1 { Role::Leader } else { Role::Replica },
+                state: State::Running,
+                named_standbys: Some(NamedStandbys::parse(names, &[])),
+                ..Member::default()
+            };
+            let mut cluster =
+                Cluster { members: (1..=3).map(member).collect(), ..Cluster::default() };
+            situation(&mut cluster);
+            let primary = cluster.member(primary).unwrap();
+            assert_eq!(lacks_named(&cluster, primary, down), expected, "row {row}");
+        }
     }
 
     #[test]

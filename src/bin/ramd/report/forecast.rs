@@ -6,18 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use pgraft::cluster::keeps_wal;
 use pgraft::config::Config;
 
-use super::confirmers::{confirms, lacks_confirmers, needed};
+use super::confirmers::{confirms, lacks_confirmers, lacks_named, needed};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
 
 const LOGIN_ADVICE: &str = "Check its pg_hba.conf, and the password for replication.";
 
-const NAMED_ADVICE: &str = "Connect them there. Or remove the setting, and set synchronous_mode.";
-
-fn awaits_named(name: &str) -> String {
-    format!("commits on {name} would wait for the standbys in its synchronous_standby_names")
-}
+const NAMED_ADVICE: &str =
+    "Remove synchronous_standby_names there, and set synchronous_mode instead.";
 
 /// What a server has said about itself.
 #[derive(Clone, Debug, Default)]
@@ -26,12 +23,6 @@ pub struct Outlook {
     pub free_senders: u64,
     /// `default_transaction_read_only`
     pub is_read_only: bool,
-    /// For how many standbys an administrator's own `synchronous_standby_names` lets commits wait.
-    pub own_standbys: usize,
-    /// How many of those that it names are connected now.
-    pub named_standbys: usize,
-    /// Whether it names members, also by `*`.
-    pub names_members: bool,
     /// The logical slots that no standby gets, each with its option `failover`.
     pub own_slots: Vec<(String, bool)>,
     /// The physical slots of other programs, each with the oldest WAL that it keeps.
@@ -106,10 +97,18 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
             "Turn default_transaction_read_only off there. A standby does not need it.",
         );
     }
-    let names_others = |it: &Outlook| it.own_standbys > it.named_standbys && !it.names_members;
-    if cluster.standbys_needed.is_none() && facts.servers.get(&next.id).is_some_and(names_others) {
-        // They may follow the primary by themselves.
-        add(Loss, awaits_named(name), NAMED_ADVICE);
+    if lacks_named(cluster, next, None) {
+        let may_follow = next.named_standbys.as_ref().is_some_and(|named| named.names_others);
+        add(
+            if may_follow && !cluster.is_standby_site() { Loss } else { Outage },
+            format!(
+                "commits on {name} would wait for the standbys in its synchronous_standby_names"
+            ),
+            match cluster.pause {
+                true => "First run `pgraftctl resume`, or change that setting.",
+                false => NAMED_ADVICE,
+            },
+        );
     }
     if next.is_impaired {
         add(Loss, format!("{name} is impaired, and may not take over"), "See pgraftctl status.");
@@ -150,20 +149,16 @@ pub fn of_site(
     // The plan says that slots do not move.
     let is_read_only = other.is_some_and(|other| other.is_read_only);
     facts.servers.insert(OTHER, Outlook { is_read_only, ..Outlook::default() });
-    let standbys_needed = Some(needed(cluster, config, next) as u64);
+    let standbys_needed = config.needs_standbys().then(|| needed(cluster, config, next) as u64);
     let promoted =
         Cluster { primary_id: Some(OTHER), standbys_needed, is_strict: true, ..cluster.clone() };
-    let waits = lacks_confirmers(cluster, config, next).then(|| {
+    let waits = (config.needs_standbys() && lacks_confirmers(cluster, config, next)).then(|| {
         let problem =
             format!("as the primary, {} would have too few synchronous standbys", next.name);
         let advice = "Start the standbys of this site, and check their roles and zones. Or set \
                       synchronous_mode_strict = false.";
         (Severity::Outage, Finding::new(problem, advice))
     });
-    let lacks_named = |it: &&Outlook| it.own_standbys > it.named_standbys;
-    let own = facts.servers.get(&next.id).filter(|_| !config.needs_standbys()).filter(lacks_named);
-    let waits = waits
-        .or(own.map(|_| (Severity::Outage, Finding::new(awaits_named(&next.name), NAMED_ADVICE))));
     waits.into_iter().chain(of(&promoted, &facts, next)).collect()
 }
 
@@ -179,12 +174,7 @@ pub fn slots_without_wal<'a>(cluster: &Cluster, facts: &'a Facts, next: &Member)
 
 /// Whether commits on `next` would wait for the present primary, if that is lost. `spans_zones`:
 /// only standbys in other zones confirm commits.
-pub fn without_primary(
-    cluster: &Cluster,
-    facts: &Facts,
-    next: &Member,
-    spans_zones: bool,
-) -> Option<Finding> {
+pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> Option<Finding> {
     let waits = |primary: &Member, advice| {
         let (next, primary) = (&next.name, &primary.name);
         Finding::new(
@@ -193,10 +183,10 @@ pub fn without_primary(
         )
     };
     if cluster.standbys_needed.is_none() {
-        let needed = facts.servers.get(&next.id)?.own_standbys;
-        let advice = "Remove synchronous_standby_names there, and set synchronous_mode instead.";
         let primary = cluster.member(cluster.primary_id?)?;
-        return (needed + 2 > cluster.members.len()).then(|| waits(primary, advice));
+        let is_needed =
+            lacks_named(cluster, next, Some(primary.id)) && !lacks_named(cluster, next, None);
+        return is_needed.then(|| waits(primary, NAMED_ADVICE));
     }
     let needed = cluster.standbys_needed.filter(|_| cluster.is_strict)? as usize;
     let able = Vec::from_iter(cluster.members.iter().filter(|it| confirms(it, next, spans_zones)));
@@ -233,22 +223,8 @@ mod tests {
                 is_strict: true,
                 ..Cluster::default()
             };
-            let found =
-                without_primary(&cluster, &Facts::default(), &cluster.members[1], spans_zones);
+            let found = without_primary(&cluster, &cluster.members[1], spans_zones);
             assert_eq!(found.is_some(), waits, "case {at}");
-        }
-    }
-
-    #[test]
-    fn the_standbys_that_an_administrator_has_named_must_remain_after_a_failover() {
-        for (servers, own_standbys, waits) in [(2, 0, false), (2, 1, true), (3, 1, false)] {
-            let members =
-                Vec::from_iter((1..=servers).map(|id| Member { id, ..Member::default() }));
-            let cluster = Cluster { members, primary_id: Some(1), ..Cluster::default() };
-            let servers = [(2, Outlook { own_standbys, ..Outlook::default() })].into();
-            let facts = Facts { servers, ..Facts::default() };
-            let found = without_primary(&cluster, &facts, &cluster.members[1], false);
-            assert_eq!(found.is_some(), waits, "{own_standbys} of {:?}", cluster.members.len());
         }
     }
 

@@ -98,6 +98,7 @@ impl Postgres {
             streaming: info.is_some_and(|info| info.in_recovery && info.streaming),
             pending_restart: info.map(|info| info.pending_restart),
             lacks_named_standbys: info.is_some_and(|info| info.lacks_named_standbys),
+            named_standbys: info.and_then(|info| info.named_standbys.clone()),
             waivers: info.map(|info| info.waivers.clone()).unwrap_or_default(),
         }
     }

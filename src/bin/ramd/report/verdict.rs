@@ -47,15 +47,18 @@ impl Verdict {
                      synchronous_standby_names",
                     member.name
                 );
-                let stopped = cluster.members.iter().find(|it| it.state == State::Stopped);
-                let streams = |it: &Member| it.id == member.id || it.state == State::Streaming;
-                let command = match cluster.members.iter().all(streams) {
-                    true => format!(
+                let is_missed = |it: &&Member| {
+                    let is_named =
+                        member.named_standbys.as_ref().is_none_or(|own| own.includes(it.id));
+                    it.id != member.id && is_named && it.state != State::Streaming
+                };
+                let command = match cluster.members.iter().find(is_missed) {
+                    Some(missed) => findings::command_in(cluster, missed),
+                    None => format!(
                         "psql -c 'SHOW synchronous_standby_names'  # on {}; connect these, \
                          or change it",
                         member.name
                     ),
-                    false => stopped.map(findings::command).unwrap_or_default(),
                 };
                 return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
             }
