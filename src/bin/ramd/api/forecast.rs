@@ -61,7 +61,6 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             let refuses = !force && other.is_some();
             plan.remark = warnings(site_promotion(api, other), refuses)?;
         }
-        return Ok(plan);
     }
     if let Some(id) = plan.removes
         && let Some(Member { name, unarchived_wal: Some(first), .. }) = api.cluster().member(id)
@@ -74,7 +73,10 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let (file, shared) = (api.daemon.current_pgraft_conf(), api.daemon.state.get().pgraft_settings);
     let may_stop = match change {
         Change::SetSettings { settings, .. } => settings.keys().any(|name| is_of_pgraft(name)),
-        _ => matches!(change, Change::SetRoles { .. } | Change::RemoveNode { .. }),
+        _ => matches!(
+            change,
+            Change::SetRoles { .. } | Change::RemoveNode { .. } | Change::DetachSite {}
+        ),
     };
     if may_stop && stops_commits(change, &api.cluster(), &file, &shared) {
         plan.remark += TOO_FEW_STANDBYS;

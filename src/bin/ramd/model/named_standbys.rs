@@ -11,6 +11,8 @@ pub struct NamedStandbys {
     pub members: Option<Vec<u32>>,
     /// Whether it names other standbys, which may follow the primary by themselves.
     pub names_others: bool,
+    /// Whether `count` would be higher without the leader of the other site.
+    pub needs_site: bool,
 }
 
 impl NamedStandbys {
@@ -23,9 +25,11 @@ impl NamedStandbys {
         let id = |name: &str| name.strip_prefix("pgraft_")?.parse::<u32>().ok();
         let has_all = names.iter().any(|name| name == "*");
         let others = connected.iter().filter(|name| id(name).is_none());
-        let others = others.filter(|name| has_all || names.contains(&name.to_lowercase()));
+        let others =
+            Vec::from_iter(others.filter(|name| has_all || names.contains(&name.to_lowercase())));
         NamedStandbys {
-            count: count.saturating_sub(others.count()),
+            count: count.saturating_sub(others.len()),
+            needs_site: others.contains(&&"pgraft_site") && others.len() <= count,
             members: (!has_all).then(|| names.iter().filter_map(|name| id(name)).collect()),
             names_others: names.iter().any(|name| name != "*" && id(name).is_none()),
         }
@@ -50,8 +54,10 @@ mod tests {
             ("barman", 0, Some(vec![]), true),
             ("ANY 3 (*)", 2, None, false),
         ] {
-            let expected = NamedStandbys { count, members, names_others };
+            let expected = NamedStandbys { count, members, names_others, needs_site: false };
             assert_eq!(NamedStandbys::parse(setting, &["pgraft_2", "barman"]), expected);
         }
+        assert!(NamedStandbys::parse("*", &["pgraft_site"]).needs_site);
+        assert!(!NamedStandbys::parse("*", &["pgraft_site", "barman"]).needs_site);
     }
 }

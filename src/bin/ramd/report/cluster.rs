@@ -4,10 +4,9 @@
 
 use pgraft::cluster::Version;
 use pgraft::cluster::ranking::Occasion;
-use pgraft::primary::goal::receives_nothing;
 use pgraft::shmem::{NodeState, RaftRole};
 
-use super::confirmers::lacks_named;
+use super::confirmers::{lacks_named, receives_wal};
 use super::findings;
 use super::status::Status;
 use super::successor::best;
@@ -179,12 +178,7 @@ impl Cluster {
             .iter()
             .filter(has_commits)
             .filter(|other| other.id != id && other.is_up() && other.repair.is_none())
-            .filter(|other| other.is_primary() || other.is_standby())
-            .filter(|other| {
-                !self.problems.iter().any(|it| it.ends_with(&receives_nothing(other.id)))
-            })
-            // A delayed standby connects to the next primary only after its delay.
-            .filter(|other| !(other.held_back && member.is_primary()))
+            .filter(|other| other.is_primary() || receives_wal(self, other, member.is_primary()))
             .count() as u64;
         let primary = match member.is_primary() {
             true => best(self, Occasion::Switchover, None),
@@ -220,6 +214,7 @@ mod tests {
     use crate::observe::page::PageError;
     use crate::report::samples::*;
     use pgraft::cluster::PgRole;
+    use pgraft::primary::goal::receives_nothing;
     use pgraft::repair::policy::ServerState;
 
     /// The view of a node whose server and pgraft are down.

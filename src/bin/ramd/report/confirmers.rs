@@ -1,13 +1,14 @@
 //! Whether a change of roles, settings or members leaves enough standbys that confirm commits.
 
 use pgraft::cluster::settings::is_of_pgraft;
-use pgraft::cluster::{Demand, SettingValues};
+use pgraft::cluster::{Demand, Impairment, SettingValues};
 use pgraft::config::Config;
-use pgraft::primary::goal::demanded;
+use pgraft::primary::goal::{demanded, receives_nothing};
 
+use super::member::NO_WAL;
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
-use crate::model::member::{Member, RoleValues};
+use crate::model::member::{Member, RoleValues, State};
 
 /// Whether the roles let commits on `primary` wait for `member`. `spans_zones`: only standbys in
 /// other zones count.
@@ -18,6 +19,28 @@ pub fn confirms(member: &Member, primary: &Member, spans_zones: bool) -> bool {
         && (apply_delay_ms.unwrap_or(0) == 0 && !member.held_back)
         && replicate_from.as_ref().is_none_or(|from| from == "primary" || is_named(primary, from))
         && (!spans_zones || !zones.contains(&"") && zones[0] != zones[1])
+}
+
+/// Whether this standby receives WAL, as far as is known. `of_next`: also from a new primary, to
+/// which it connects only when it has replayed all that it has.
+pub fn receives_wal(cluster: &Cluster, member: &Member, of_next: bool) -> bool {
+    let has_primary = cluster.members.iter().any(|it| it.is_primary() && it.is_up());
+    let is_behind = member.held_back || member.reason.ends_with(Impairment::ReplayPaused.name());
+    // Only its own ramd knows whether it streams.
+    let is_idle = member.accepts_writes.is_some() && member.state != State::Streaming;
+    let is_cut_off = (has_primary && member.reason == NO_WAL)
+        || (is_behind && (of_next || is_idle))
+        || cluster.problems.iter().any(|it| it.ends_with(&receives_nothing(member.id)));
+    member.is_standby() && member.is_up() && member.repair.is_none() && !is_cut_off
+}
+
+/// Whether `member` receives WAL from `primary`, or would do so after its promotion.
+fn follows(cluster: &Cluster, member: &Member, primary: &Member) -> bool {
+    match member.is_primary() {
+        // During a pause, ramd does not make a standby of a former primary.
+        true => member.is_up() && !cluster.pause,
+        false => receives_wal(cluster, member, !primary.is_primary() || cluster.is_standby_site()),
+    }
 }
 
 /// Whether commits go on now, but would wait after the change. `file` is `pgraft.conf`, and
@@ -49,6 +72,10 @@ pub fn stops_commits(
                 values.remove(&name);
                 values.extend(value.clone().filter(|_| is_of_pgraft(&name)).map(|it| (name, it)));
             }
+        }
+        Change::DetachSite {} => {
+            let named = after.members.iter_mut().filter_map(|it| it.named_standbys.as_mut());
+            named.for_each(|named| named.count += usize::from(named.needs_site));
         }
         _ => return false,
     }
@@ -82,7 +109,7 @@ pub fn lacks_confirmers(cluster: &Cluster, config: &Config, primary: &Member) ->
         return lacks_named(cluster, primary, None);
     }
     let able = voters(cluster).filter(|it| confirms(it, primary, config.spans_zones));
-    let working = able.filter(|it| it.is_standby() && it.is_up() && it.repair.is_none());
+    let working = able.filter(|it| follows(cluster, it, primary));
     working.count() < needed(cluster, config, primary)
 }
 
@@ -91,14 +118,12 @@ pub fn lacks_confirmers(cluster: &Cluster, config: &Config, primary: &Member) ->
 pub fn lacks_named(cluster: &Cluster, primary: &Member, down: Option<u32>) -> bool {
     let is_in_force = cluster.standbys_needed.is_none() && !cluster.synchronous_mode;
     let Some(named) = primary.named_standbys.as_ref().filter(|_| is_in_force) else { return false };
-    let follows = |it: &&Member| {
+    let confirms = |it: &&Member| {
         let source = it.roles.replicate_from.as_deref().unwrap_or("primary");
-        // During a pause, ramd does not make a standby of a former primary.
-        (it.is_up() && it.repair.is_none() && (it.is_standby() || !cluster.pause))
-            && (source == "primary" || is_named(primary, source))
+        follows(cluster, it, primary) && (source == "primary" || is_named(primary, source))
     };
     let others = cluster.members.iter().filter(|it| it.id != primary.id && Some(it.id) != down);
-    others.filter(|it| named.includes(it.id)).filter(follows).count() < named.count
+    others.filter(|it| named.includes(it.id)).filter(confirms).count() < named.count
 }
 
 fn is_named(member: &Member, node: &str) -> bool {
@@ -108,7 +133,7 @@ fn is_named(member: &Member, node: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::member::{Role, State};
+    use crate::model::member::Role;
     use crate::model::named_standbys::NamedStandbys;
     use serde_json::{Value, json};
 
@@ -143,12 +168,23 @@ mod tests {
     fn the_standbys_that_an_administrator_has_named_must_follow_the_primary() {
         type Situation = fn(&mut Cluster);
         // db1 is the primary now.
-        let table: [(_, _, _, Situation, _); 9] = [
+        let table: [(_, _, _, Situation, _); 14] = [
             ("pgraft_2", 1, None, |_| {}, false),
             ("pgraft_2", 2, None, |_| {}, true),
             ("pgraft_2", 1, Some(2), |_| {}, true),
             ("pgraft_2", 1, None, |it| it.members[1].roles.replicate_from = Some("3".into()), true),
             ("pgraft_2", 2, None, |it| it.standbys_needed = Some(1), false),
+            ("pgraft_3", 1, None, |it| it.members[2].held_back = true, false),
+            ("pgraft_3", 2, None, |it| it.members[2].held_back = true, true),
+            ("pgraft_3", 2, None, |it| it.members[2].reason = "its replay is paused".into(), true),
+            ("*", 1, Some(2), |it| it.members[2].reason = NO_WAL.into(), true),
+            (
+                "*",
+                1,
+                Some(2),
+                |it| (it.members[2].held_back, it.members[2].state) = (true, State::Running),
+                true,
+            ),
             ("ANY 2 (*)", 2, None, |_| {}, false),
             ("ANY 2 (*)", 2, None, |it| it.pause = true, true),
             ("ANY 2 (*)", 2, Some(1), |_| {}, true),
@@ -158,7 +194,8 @@ mod tests {
             let member = |id| Member {
                 id,
                 role: if id == 1 { Role::Leader } else { Role::Replica },
-                state: State::Running,
+                state: State::Streaming,
+                accepts_writes: Some(id == 1),
                 named_standbys: Some(NamedStandbys::parse(names, &[])),
                 ..Member::default()
             };

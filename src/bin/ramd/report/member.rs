@@ -12,6 +12,9 @@ use crate::model::state::KnownMember;
 use crate::observe::page::Page;
 use crate::observe::snapshot::Standby;
 
+/// The reason of a standby that should stream, but does not.
+pub const NO_WAL: &str = "does not receive WAL";
+
 impl Member {
     pub fn new(status: &Status, page: &Page, member: &MemberView) -> Member {
         let raft_address = Address::new(&member.host, member.port).ok();
@@ -132,7 +135,7 @@ impl Member {
             let why = if pgraft.last_error.is_empty() { state } else { &pgraft.last_error };
             self.reason = format!("does not take part: {why}");
         } else if self.is_standby() && !postgres.streaming && !self.held_back {
-            self.reason = "does not receive WAL".to_owned();
+            self.reason = NO_WAL.to_owned();
         } else if let Some(impairment) = &pgraft.impairment {
             self.reason = format!("is impaired: {impairment}");
         }

@@ -53,6 +53,11 @@ impl Verdict {
                     it.id != member.id && is_named && it.state != State::Streaming
                 };
                 let command = match cluster.members.iter().find(is_missed) {
+                    Some(Member { name, roles, state: State::Running, .. })
+                        if roles.apply_delay_ms > Some(0) =>
+                    {
+                        format!("pgraftctl node {name} --apply-delay 0")
+                    }
                     Some(missed) => findings::command_in(cluster, missed),
                     None => format!(
                         "psql -c 'SHOW synchronous_standby_names'  # on {}; connect these, \
