@@ -287,8 +287,8 @@ fn a_stand_in_follows_a_new_secret_and_a_reload_reports_a_bad_file() {
         let _ramds = cluster.start_healthy("")?;
         let primary = cluster.node(1);
         set_secret("short")?;
-        let (status, text) = primary.pgraftctl(&["reload", "1", "--yes"])?;
-        expect(status == 1 && text.contains("secret"), || text)?;
+        let text = primary.change(&["reload", "1", "--yes"])?;
+        expect(text.contains("WARNING: pgraft keeps its former settings"), || text)?;
         set_secret("the first secret")?;
         primary.change(&["stop", "3", "--yes"])?;
         primary.change(&["stop", "2", "--yes"])?;

@@ -17,7 +17,7 @@ use super::{Api, doctor, envelope, forecast, recovery, settings};
 use crate::act::control::{check_pgraft_files, check_restart};
 use crate::act::{rejoin, site};
 use crate::base::clock::{iso8601, unix_ms};
-use crate::base::error::{Error, SqlError};
+use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::answer::{ApiError, DryRun, OUTCOME_UNKNOWN, OneOperation};
 use crate::model::change::{Change, Command, NodeName};
@@ -62,10 +62,10 @@ pub fn answer(
     let wait = flag(request, "wait", waits)?;
     wait_for_start(api);
     let mut plan = forecast::plan(api, &change)?;
-    let refused =
-        |error: Error| ApiError::new(409, "refused", error.to_string()).hint(&error.hint());
-    if plan.executor == Executor::Reconciler(Command::Reload) {
-        check_pgraft_files(&api.daemon).map_err(refused)?;
+    if plan.executor == Executor::Reconciler(Command::Reload)
+        && let Err(error) = check_pgraft_files(&api.daemon)
+    {
+        plan.remark += &format!("; WARNING: pgraft keeps its former settings: {error}");
     }
     let stopped = match plan.executor {
         Executor::Reconciler(Command::Stop | Command::Restart | Command::Reinit) => {
@@ -93,7 +93,9 @@ pub fn answer(
         }
         let is_restart = plan.executor == Executor::Reconciler(Command::Restart);
         if is_restart {
-            check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(refused)?;
+            check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(|error| {
+                ApiError::new(409, "refused", error.to_string()).hint(&error.hint())
+            })?;
         }
         let limits = is_restart.then(|| doctor::limits(api)).flatten();
         let (would, candidate) = (plan.text.clone() + &plan.remark, plan.candidate);
