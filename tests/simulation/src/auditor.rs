@@ -300,6 +300,9 @@ impl Auditor {
             self.voters = [voters, std::mem::take(&mut self.voters[0])];
         }
         let was_whole = self.synchronous && self.rule.as_ref().is_none_or(|it| it.loss_ms == 0);
+        if self.rule.as_ref().is_some_and(|rule| rule.needed == 0) && state.loss_ms() > 0 {
+            self.begin_loss(state);
+        }
         self.rule.clone_from(&state.rule);
         let since = self.ruled_since.or(state.rule.as_ref().map(|_| state.epoch()));
         self.ruled_since = since.filter(|_| state.synchronous);
@@ -317,6 +320,21 @@ impl Auditor {
             false => None,
         };
         begins && !self.gave_up
+    }
+
+    /// A rule with `max_loss` replaces one without standbys. It leaves out the latest commits, also
+    /// those from before it, which were never promised to be on a standby.
+    fn begin_loss(&mut self, state: &ClusterState) {
+        let loss_ns = u64::from(state.loss_ms()) * 1_100_000;
+        let Some(&(last_ns, _)) = self.times.last() else { return };
+        for (commit, &(ns, epoch)) in self.acknowledged.iter().zip(&self.times) {
+            if epoch == state.epoch()
+                && ns + loss_ns > last_ns
+                && let Some(at) = self.safe.iter().position(|safe| safe == commit)
+            {
+                self.recent.push((epoch, ns, self.safe.remove(at)));
+            }
+        }
     }
 
     fn name(&mut self, now_ns: u64, primary: Primary) {
