@@ -89,7 +89,7 @@ impl SecuritySettings {
         })
     }
 
-    /// When each file was last changed.
+    /// The modification times of the files that these settings name.
     pub fn modified(&self) -> [Option<SystemTime>; 5] {
         [&self.token_file, &self.cert_file, &self.key_file, &self.ca_file, &self.crl_file]
             .map(|file| fs::metadata(file.as_ref()?).ok()?.modified().ok())

@@ -17,7 +17,7 @@ use crate::wire::Packet;
 const ANSWER_NS_MAX: u64 = 20_000_000;
 /// For so long after a question, backends are taken to wait for the replay.
 const POLL_NS: u64 = 100_000_000;
-/// A standby that keeps up replays a commit within this time.
+/// For this time after a question, the replay is checked four times as often.
 const IMMINENT_NS: u64 = 10_000_000;
 /// The most questions that wait for their answer, and answers that wait for the replay.
 const WAITING_MAX: usize = 256;

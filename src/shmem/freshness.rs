@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_time_wakes_all_that_need_it_and_not_those_that_need_a_little_more() {
+    fn a_published_time_wakes_the_backends_that_need_no_later_time() {
         for before_ns in (0..20_000_000).step_by(130_000) {
             for fresh_ns in (before_ns..before_ns + 8_000_000).step_by(170_000) {
                 let wakes = |ns| groups(before_ns, fresh_ns) & groups(ns, ns) != 0;

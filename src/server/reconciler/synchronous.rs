@@ -53,7 +53,8 @@ pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &m
     }
 }
 
-/// pgraft writes only to `postgresql.auto.conf`, and always in the same form.
+/// Whether `synchronous_standby_names` is the administrator's own, and stays. pgraft's values are
+/// in `postgresql.auto.conf`, and have the form `ANY 1 (pgraft_2, pgraft_3)`.
 fn are_of_operator(wanted: &SynchronousStandbys, settings: &Settings) -> bool {
     let names = &settings.synchronous_standby_names;
     let list = || names.strip_prefix("ANY ")?.strip_suffix(')')?.split_once(" (");

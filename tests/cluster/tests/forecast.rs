@@ -148,7 +148,7 @@ fn changes_and_a_failover_warn_if_commits_will_wait() {
 }
 
 #[test]
-fn no_failover_is_advised_past_a_restarted_standby_whose_delay_hides_its_commits() {
+fn status_advises_to_end_the_delay_of_a_restarted_standby_that_has_the_last_commits() {
     let pgraft = "synchronous_mode = quorum".to_owned();
     let options = Options { failover: true, pgraft, ..Options::default() };
     with(Cluster::form_with_table("forecast-hidden", options), |cluster| {

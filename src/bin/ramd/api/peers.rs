@@ -32,7 +32,8 @@ pub struct Peers(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     settings: Arc<Settings>,
-    /// With the time of the certificate file that it has read. `None`: it has to be read again.
+    /// The HTTP client, and the modification time of the certificate file when it was created.
+    /// `None`: the next request creates a new client.
     agent: Mutex<Option<(Agent, Option<SystemTime>)>>,
     requests: Mutex<BTreeMap<String, Request>>,
     answered: Condvar,

@@ -10,7 +10,8 @@ use super::sql::{Client, Row, Target};
 use crate::base::error::SqlError;
 use crate::model::named_standbys::NamedStandbys;
 
-/// `synchronous_standby_names`; no row if commits ignore it, or if pgraft has set it.
+/// Selects the administrator's own `synchronous_standby_names`. There is no row if pgraft has set
+/// the value, or if `synchronous_commit` does not wait for standbys.
 pub const OWN_NAMES: &str = "\
     SELECT setting FROM pg_settings WHERE name = 'synchronous_standby_names' \
       AND current_setting('synchronous_standby_names') <> '' \

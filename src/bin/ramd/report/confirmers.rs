@@ -92,7 +92,7 @@ fn voters(cluster: &Cluster) -> impl Iterator<Item = &Member> {
     cluster.members.iter().filter(|it| it.voter != Some(false))
 }
 
-/// The number of standbys without which commits on `primary` would wait, with these settings.
+/// The number of standbys that must confirm each commit on `primary`, with these settings.
 pub fn needed(cluster: &Cluster, config: &Config, primary: &Member) -> usize {
     let (servers, has_witness) = (voters(cluster).count(), !cluster.witnesses.is_empty());
     if !(config.needs_standbys() && servers > 1 && config.is_strict(servers, has_witness)) {
@@ -103,7 +103,7 @@ pub fn needed(cluster: &Cluster, config: &Config, primary: &Member) -> usize {
     voters(cluster).filter(|it| confirms(it, primary, spans_zones)).count().min(wanted).max(1)
 }
 
-/// Whether commits on `primary` would wait, because fewer than these work.
+/// Whether commits on `primary` would wait, because too few standbys can confirm them.
 pub fn lacks_confirmers(cluster: &Cluster, config: &Config, primary: &Member) -> bool {
     if !config.needs_standbys() {
         return lacks_named(cluster, primary, None);

@@ -12,7 +12,7 @@ use crate::model::state::KnownMember;
 use crate::observe::page::Page;
 use crate::observe::snapshot::Standby;
 
-/// The reason of a standby that should stream, but does not.
+/// The value of [`Member::reason`] for a standby that should stream, but does not.
 pub const NO_WAL: &str = "does not receive WAL";
 
 impl Member {
