@@ -130,7 +130,7 @@ pub(crate) struct Operator<'a, E: Effects> {
 
 // On the leader.
 impl<E: Effects> Operator<'_, E> {
-    /// Carries out a request on the leader.
+    /// Carries out a request on a leader that has applied all entries of earlier terms.
     pub(crate) fn begin(&mut self, request: &AdminRequest) -> Step {
         match request {
             AdminRequest::AddNode { node, address } => self.add_node(*node, address),
@@ -217,10 +217,8 @@ impl<E: Effects> Operator<'_, E> {
             (Some(_), Some((at, on))) if (on.node, &on.changes) == (node, changes) => {
                 Step::Next(Stage::OnTrial(*at))
             }
-            (Some(trial), None) if self.cx.leads_knowingly() => {
-                self.propose(&Command::BeginTrial { trial })
-            }
-            (Some(_), _) => Step::Next(Stage::Waiting),
+            (Some(trial), None) => self.propose(&Command::BeginTrial { trial }),
+            (Some(_), Some(_)) => Step::Next(Stage::Waiting),
         }
     }
 
@@ -228,7 +226,7 @@ impl<E: Effects> Operator<'_, E> {
     fn set_site(&mut self, site: &Site, node: Option<NodeId>, timeline: u32) -> Step {
         let cx = &*self.cx;
         // An entry that is not applied yet may invalidate this request.
-        if !cx.leads_knowingly() || self.failover.is_proposing(cx) {
+        if self.failover.is_proposing(cx) {
             return Step::Next(Stage::Waiting);
         }
         let gives_up = site.end == Some(NO_WAL) && cx.cluster.site.role == SiteRole::Standby;
@@ -330,10 +328,6 @@ impl<E: Effects> Operator<'_, E> {
             return refused(failures::is_the_primary(node));
         }
         if member.voter && !force {
-            if !self.cx.leads_knowingly() {
-                // The other voters have not answered this leader yet.
-                return Step::Next(Stage::Waiting);
-            }
             let is_lost = |node| !self.cx.is_alive(node) || self.cx.is_serverless(node);
             let rule = cluster.rule.as_ref().filter(|rule| rule.needed == 1);
             if rule.is_some_and(|rule| rule.standbys.contains(&node))

@@ -292,7 +292,8 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
         // setting may be the reason for that.
         let is_removal = settings_of(&pending.task)
             .is_some_and(|(_, changes)| changes.values().all(Option::is_none));
-        return if cx.has_server() || is_removal {
+        // A new leader would answer by a state that lacks the last changes.
+        return if cx.leads_knowingly() && (cx.has_server() || is_removal) {
             operator.begin(request)
         } else {
             Step::Next(Stage::Waiting)

@@ -85,3 +85,25 @@ fn the_removal_of_a_leader_is_no_failure() {
         }
     }
 }
+
+/// After a power failure, a new leader has not applied the last entries of its predecessor yet.
+#[test]
+fn a_new_leader_answers_requests_with_all_earlier_changes_in_mind() {
+    for seed in 0..10 {
+        for (first, second, is_member) in
+            [(force_remove(9), add(9), true), (add(8), remove(8), false)]
+        {
+            let mut world = three(seed);
+            assert!(world.ask(1, add(9), 1000).unwrap().value);
+            assert!(world.ask(1, first, 1000).unwrap().value);
+            (1..=3).for_each(|node| world.power_cut(node));
+            (1..=3).for_each(|node| world.boot(node, &[]));
+            world.run_ms(10);
+            let requests = [1, 2, 3].map(|node| world.request(node, second.clone(), 20_000));
+            requests.into_iter().for_each(|token| drop(world.wait(token, 20_000).unwrap()));
+            world.run_ms(1000);
+            let node = id(if is_member { 9 } else { 8 });
+            assert_eq!(world.cluster(1).members.contains_key(&node), is_member, "seed {seed}");
+        }
+    }
+}
