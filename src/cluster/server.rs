@@ -65,7 +65,7 @@ pub struct ServerReport {
     pub fork: Option<Switch>,
     /// Whether the WAL receiver runs.
     pub receiving: bool,
-    /// Whether a standby has replayed all WAL that it had on disk when it started.
+    /// Whether a standby has found the end of the WAL that it had on disk when it started.
     pub at_end_of_wal: bool,
     /// Whether the postmaster is shutting down.
     pub stopping: bool,
@@ -175,8 +175,7 @@ pub struct WalStatusRequest {
     pub pause_replication: bool,
     /// A standby that must not be promoted, and whose WAL the paused server is to fetch.
     pub source: Option<NodeId>,
-    /// Whether the server is to end the queries or the pause that hold up its replay. A delayed one
-    /// may then report less WAL than it has, so the answer counts only for its own promotion.
+    /// Whether the server is to end the queries or the pause that hold up its replay.
     pub hurries: bool,
 }
 

@@ -17,6 +17,7 @@
 //! - `reload_errors` — the errors that the postmaster logs during a reload
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `wal_segment` — the files of WAL segments
+//! - `wal_on_disk` — the end of the WAL that a delayed standby has after its start
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `snapshots` — releases those of a session that waits for the replay
 //! - `lost_files` — keeps a member from running without its tables
@@ -49,6 +50,7 @@ mod startup;
 mod synchronous;
 mod timelines;
 mod wait_events;
+mod wal_on_disk;
 mod wal_segment;
 mod worker;
 

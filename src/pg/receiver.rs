@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::pg_sys;
 
-use super::wait_events;
+use super::{startup, wait_events, wal_on_disk};
 
 /// Whether the WAL receiver runs or is about to start, so that more WAL may arrive.
 pub(super) fn is_running() -> bool {
@@ -47,13 +47,31 @@ pub(super) fn end(pid: i32) {
     }
 }
 
-/// Whether this standby has reached the end of the WAL on its disk, at least once since it started.
-/// Before that, the replayed position says nothing about the WAL that it has.
-pub(super) fn has_reached_end_of_wal() -> bool {
+/// Whether the end of the WAL on this standby's disk was reached since its start: by the replay, or
+/// by this function if the replay is delayed. Before that, its position says nothing about the WAL
+/// that it has.
+pub(super) fn reach_end_of_wal() -> bool {
     static REACHED: AtomicBool = AtomicBool::new(false);
-    let reached = REACHED.load(Ordering::Relaxed) || was_requested() || startup_waits_for_wal();
+    let reached = REACHED.load(Ordering::Relaxed)
+        || was_requested()
+        || startup_waits_for_wal()
+        || (startup::is_delaying() && wal_on_disk::end().map(set_received).is_some());
     REACHED.store(reached, Ordering::Relaxed);
     reached
+}
+
+/// Makes WAL count as received, so that WAL senders send it to other standbys. The startup process
+/// resets the position when it first requests a WAL receiver, and does not read it before that.
+fn set_received((lsn, timeline): (u64, u32)) {
+    // SAFETY: as in `connected`.
+    unsafe {
+        let receiver = pg_sys::WalRcv;
+        pg_sys::SpinLockAcquire(&raw mut (*receiver).mutex);
+        if (*receiver).receiveStart == 0 {
+            ((*receiver).flushedUpto, (*receiver).receivedTLI) = (lsn, timeline);
+        }
+        pg_sys::SpinLockRelease(&raw mut (*receiver).mutex);
+    }
 }
 
 /// The startup process requests a WAL receiver only when it has replayed all WAL on the disk.

@@ -1,5 +1,6 @@
 //! The files of WAL segments.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -26,6 +27,14 @@ pub(super) fn path(timeline: u32, lsn: u64) -> PathBuf {
     let number = lsn / bytes();
     let (log, segment) = (number / segments_per_log, number % segments_per_log);
     folder().join(format!("{timeline:08X}{log:08X}{segment:08X}"))
+}
+
+/// The timelines of which there are segments.
+pub(super) fn timelines() -> BTreeSet<u32> {
+    let files = folder().read_dir().into_iter().flatten().flatten();
+    let names = files.filter_map(|file| file.file_name().into_string().ok());
+    let segments = names.filter(|name| name.len() == 24);
+    segments.filter_map(|name| u32::from_str_radix(name.get(..8)?, 16).ok()).collect()
 }
 
 /// Whether the two segments that a promotion may create do not fit.

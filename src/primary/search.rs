@@ -54,8 +54,6 @@ pub(super) struct Search {
     not_paused: BTreeMap<NodeId, String>,
     fetch: Option<Fetch>,
     returning: Returning,
-    /// The delayed standby that a user wants promoted ([`WalStatusRequest::hurries`]).
-    hurried: Option<NodeId>,
 }
 
 /// The result of a step.
@@ -80,14 +78,10 @@ impl Search {
             not_paused: BTreeMap::new(),
             returning: Returning::new(now_ns),
             fetch: None,
-            hurried: None,
         }
     }
 
     pub(super) fn answered(&mut self, from: NodeId, request: &WalStatusRequest, status: WalStatus) {
-        if request.hurries && self.hurried != Some(from) {
-            return;
-        }
         if request.source.is_some() {
             // Streaming from a standby, it confirms no more commits than during its pause.
             let status = WalStatus { replication_paused: true, ..status };
@@ -117,13 +111,6 @@ impl Search {
         let synchronous = now.cluster.synchronous;
         let asked = lost.asked_voters();
         self.forget_all_but(&asked);
-        let candidate = lost.manual.and_then(|manual| manual.candidate);
-        let hurried = candidate.filter(|node| now.report_of(*node).is_delayed);
-        if let Some(former) = std::mem::replace(&mut self.hurried, hurried)
-            && hurried != Some(former)
-        {
-            self.answers.remove(&former);
-        }
         self.returning.update(now, &self.answers);
         // WAL that a standby receives after the end of the former lease was not committed under
         // it. A receiver that lost the connection to its primary does not notice.
@@ -176,8 +163,7 @@ impl Search {
                 let source =
                     self.fetch.filter(|fetch| fetch.node == node).map(|fetch| fetch.source);
                 let pause_replication = request.pause_replication && source.is_none();
-                let hurries = hurried == Some(node);
-                let request = WalStatusRequest { source, pause_replication, hurries, ..request };
+                let request = WalStatusRequest { source, pause_replication, ..request };
                 actions.push(Action::RequestWalStatus(node, request));
             }
         }

@@ -52,15 +52,17 @@ impl KnownWal {
         self.own == OwnWal::Complete || bugs::on(Bug::OlderCopyCounts)
     }
 
-    /// The own server is at this position. If it is a standby, it has replayed all WAL that it had
-    /// on disk when it started. `primary_lsn`: what the primary, another node, has reported
+    /// The own server is at this position. If it is a standby, it has found the end of the WAL
+    /// that it had on disk when it started. `primary_lsn`: what the primary, another node, has reported
     /// since this node started; 0 nothing.
     pub fn observe(&mut self, cluster: &ClusterState, report: &ServerReport, primary_lsn: u64) {
         let &ServerReport { timeline, record_lsn, .. } = report;
+        // A delay may stop the replay before the position that it had reached before the start.
+        let end = if report.receiving { record_lsn } else { record_lsn.max(report.wal_lsn) };
         let has_all = |known: &WalPositions| {
             // The primary of each epoch was chosen because it had all WAL that counts.
             let epoch = |timeline| cluster.timelines.get(&timeline).map_or(0, |known| known.epoch);
-            (epoch(timeline), record_lsn) >= (epoch(known.own_timeline), known.own_lsn)
+            (epoch(timeline), end) >= (epoch(known.own_timeline), known.own_lsn)
         };
         let is_primary = report.pg_role == Some(PgRole::Primary);
         self.own = match self.own {

@@ -25,6 +25,7 @@ use crate::sys;
 pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) -> Server {
     let (now_ns, role) = (sys::now_boottime_ns(), facts::role());
     // This comes before the positions: WAL that arrives in between is then part of them.
+    let has_reached_end_of_wal = role == Some(PgRole::Standby) && receiver::reach_end_of_wal();
     let (is_running, connected) = (receiver::is_running(), receiver::connected());
     let receiver = WalReceiver {
         is_running,
@@ -47,7 +48,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         timeline,
         history: timelines::history(timeline),
         record_lsn,
-        recovery: recovery(role),
+        recovery: recovery(role, has_reached_end_of_wal),
         synchronous: SynchronousReplication {
             is_active: synchronous::is_active(),
             may_change: synchronous::may_change(),
@@ -97,7 +98,7 @@ fn is_backup() -> bool {
     label.is_ok_and(|label| !String::from_utf8_lossy(&label).contains("METHOD: pg_rewind"))
 }
 
-fn recovery(role: Option<PgRole>) -> Recovery {
+fn recovery(role: Option<PgRole>, has_reached_end_of_wal: bool) -> Recovery {
     if role != Some(PgRole::Standby) {
         return Recovery::default();
     }
@@ -105,7 +106,7 @@ fn recovery(role: Option<PgRole>) -> Recovery {
     let is_restoring_file = startup::restoring_pid().is_some();
     Recovery {
         is_standby: facts::has_standby_signal(),
-        has_reached_end_of_wal: receiver::has_reached_end_of_wal(),
+        has_reached_end_of_wal,
         is_consistent: facts::is_consistent(),
         is_paused,
         low_setting: is_paused.then(configuration::low_setting).flatten(),

@@ -635,10 +635,6 @@ impl Reconciler {
     /// Answers the request of the leader, if possible. Returns whether another answer will follow.
     fn answer(&mut self, server: &Server, blocker: &str, actions: &mut Vec<Action>) -> bool {
         let Some((request, is_answered)) = self.request else { return false };
-        // After a start, a delayed standby reaches the end of its WAL only in its promotion.
-        let mut delayed = (request.hurries && server.recovery.is_delaying).then(|| server.clone());
-        delayed.iter_mut().for_each(|server| server.recovery.has_reached_end_of_wal = true);
-        let server = delayed.as_ref().unwrap_or(server);
         let should_pause = request.pause_replication && server.is_standby();
         let is_paused = should_pause && self.replication.is_paused(server);
         if should_pause && !is_paused && !server.recovery.is_promoting {

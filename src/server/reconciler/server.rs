@@ -89,8 +89,8 @@ pub struct WalReceiver {
 pub struct Recovery {
     /// The server was started with `standby.signal`, as opposed to `recovery.signal`.
     pub is_standby: bool,
-    /// The server has replayed all WAL that it had on disk when it started. Before that, its
-    /// position says nothing about the WAL that it has.
+    /// The server has replayed all WAL that it had on disk when it started, or is delayed and has
+    /// read it. Before that, its position says nothing about the WAL that it has.
     pub has_reached_end_of_wal: bool,
     /// The server accepts connections, so it can be promoted.
     pub is_consistent: bool,

@@ -222,7 +222,7 @@ fn a_delayed_standby_is_promoted_on_request_also_after_its_restart() {
         await_value(delayed, &format!("SELECT pg_last_wal_receive_lsn() >= '{end}'"), "t")?;
         old.change(&["restart", "2", "--yes"])?;
         old.change(&["stop", "1", "--yes"])?;
-        delayed.await_output(&["status"], "no server can be promoted")?;
+        delayed.await_output(&["status"], "has the most WAL, but it is delayed")?;
         delayed.change(&["failover", "--to", "2", "--yes"])?;
         await_value(delayed, "SELECT count(*) FROM t", "1")
     });

@@ -146,30 +146,3 @@ fn changes_and_a_failover_warn_if_commits_will_wait() {
         node.await_output(&["failover", "--to", "2", "--dry-run"], WARNING)
     });
 }
-
-#[test]
-fn status_advises_to_end_the_delay_of_a_restarted_standby_that_has_the_last_commits() {
-    let pgraft = "synchronous_mode = quorum".to_owned();
-    let options = Options { failover: true, pgraft, ..Options::default() };
-    with(Cluster::form_with_table("forecast-hidden", options), |cluster| {
-        let mut ramds = cluster.start_healthy("")?;
-        cluster.await_mode(1, pgraft_cluster::check::SOON)?;
-        let delay = |node: &Node, time| {
-            run(node, &format!("ALTER SYSTEM SET recovery_min_apply_delay = '{time}'"))?;
-            run(node, "SELECT pg_reload_conf()")
-        };
-        delay(cluster.node(3), "1h")?;
-        await_value(cluster.node(3), "SHOW recovery_min_apply_delay", "1h")?;
-        run(cluster.node(1), "INSERT INTO t VALUES (1)")?;
-        cluster.node(1).change(&["stop", "2", "--yes"])?;
-        run(cluster.node(1), "INSERT INTO t VALUES (2)")?;
-        cluster.node(1).change(&["restart", "3", "--yes"])?;
-        cluster.kill_node(&mut ramds[0]);
-        let node = cluster.node(2);
-        node.change(&["start", "2", "--yes"])?;
-        node.await_output(&["status"], "# on node3, which may have the last commits")?;
-        node.await_output(&["failover", "--to", "2", "--dry-run"], "node3 may have more WAL")?;
-        delay(cluster.node(3), "0")?;
-        await_value(cluster.node(cluster.primary_after(1)?), "SELECT count(*) FROM t", "2")
-    });
-}

@@ -134,6 +134,56 @@ fn a_delay_in_the_configuration_leaves_the_promotion_to_a_person() {
     });
 }
 
+/// The last record begins more than a segment before the end of the WAL.
+#[test]
+fn the_next_primary_fetches_the_wal_of_a_delayed_standby_that_was_restarted() {
+    for (name, mode) in [("roles-fetch", ""), ("roles-fetch-quorum", QUORUM)] {
+        with(formed(name, 3, mode), |cluster| {
+            await_streams(cluster.node(3), cluster.node(1))?;
+            cluster.node(3).configure(true, "recovery_min_apply_delay = 1h")?;
+            cluster.node(3).reload();
+            await_value(cluster.node(3), "SHOW recovery_min_apply_delay", "1h")?;
+            run(cluster.node(1), INSERT)?;
+            cluster.node_mut(2).stop(Stop::Fast)?;
+            run(cluster.node(1), INSERT)?;
+            let long = "SELECT pg_logical_emit_message(false, '', repeat('x', 40 << 20), true)";
+            let end = cluster.node(1).session()?.value(long)?.unwrap_or_default();
+            let has_all = format!("SELECT pg_last_wal_receive_lsn() >= '{end}'");
+            await_value(cluster.node(3), &has_all, "t")?;
+            cluster.kill_together(&[1, 3]);
+            cluster.node_mut(3).start()?;
+            cluster.node_mut(2).start()?;
+            await_value(cluster.node(3), &has_all, "t")?;
+            equal(cluster.primary_after(1)?, 2, "the primary")?;
+            await_value(cluster.node(2), ROWS, "2")
+        });
+    }
+}
+
+#[test]
+fn a_delayed_standby_finds_the_end_of_its_wal_on_a_later_timeline() {
+    with(formed("roles-timeline", 3, ""), |cluster| {
+        await_value(cluster.node(1), "SELECT count(*) FROM pg_stat_replication", "2")?;
+        run(cluster.node(1), INSERT)?;
+        cluster.node_mut(1).stop(Stop::Fast)?;
+        let primary = cluster.primary_after(1)?;
+        let standby = 5 - primary;
+        run(cluster.node(primary), INSERT)?;
+        await_value(cluster.node(standby), ROWS, "2")?;
+        let end = cluster.node(standby).session()?.value("SELECT pg_last_wal_replay_lsn()")?;
+        cluster.node_mut(standby).kill_all();
+        cluster.node(standby).configure(true, "recovery_min_apply_delay = 1h")?;
+        cluster.node_mut(standby).start()?;
+        let has_all = format!("SELECT pg_last_wal_receive_lsn() >= '{}'", end.unwrap_or_default());
+        await_value(cluster.node(standby), &has_all, "t")?;
+        await_value(
+            cluster.node(standby),
+            "SELECT pg_last_wal_replay_lsn() < pg_last_wal_receive_lsn()",
+            "t",
+        )
+    });
+}
+
 #[test]
 fn commits_do_without_stuck_standbys_after_the_log_has_said_so() {
     let settings = format!(

@@ -91,12 +91,6 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     if cluster.verdict.node_id.is_none() {
         let next = plan.candidate.and_then(|id| cluster.member(id));
         let next = next.or(best(&cluster, Occasion::Failover, None));
-        let is_other = |it: &&Member| next.is_none_or(|next| next.id != it.id);
-        for Member { name, .. } in cluster.members.iter().filter(is_other).filter(|it| it.hides_wal)
-        {
-            plan.remark +=
-                &format!("; WARNING: {name} may have more WAL, which it has not replayed");
-        }
         let config = file.with_shared(&shared);
         if !cluster.is_standby_site()
             && next.is_some_and(|it| lacks_confirmers(&cluster, &config, it))

@@ -82,10 +82,7 @@ fn choices(cluster: &Cluster) -> String {
         Some(format!("{name} has {wal} up to {end}; a failover to it loses {loss}\n"))
     };
     let lines: String = standbys().filter_map(line).collect();
-    // A delayed standby that was restarted does not know the end of its WAL.
-    let is_delayed = |it: &Member| it.hides_wal || it.roles.apply_delay_ms > Some(0);
-    let is_unknown = |it: &&Member| !it.is_up() || (is_delayed(it) && it.wal_end < most);
-    let down = cluster.members.iter().filter(|member| !member.is_primary()).filter(is_unknown);
+    let down = cluster.members.iter().filter(|member| !member.is_primary() && !member.is_up());
     let down: String =
         down.map(|member| format!("{} may have more\n", text(&member.name))).collect();
     if lines.is_empty() { lines } else { format!("\n{lines}{down}") }

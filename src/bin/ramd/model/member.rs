@@ -99,9 +99,6 @@ pub struct Member {
     /// The administrator's own `synchronous_standby_names` on its server.
     #[serde(skip)]
     pub named_standbys: Option<NamedStandbys>,
-    /// Whether it is delayed, and has received no WAL since its start. Its disk may then have more
-    /// than `wal_end`.
-    pub hides_wal: bool,
     /// Whether its ramd votes for it while its server is down.
     pub keeps_vote: bool,
     /// Whether pgraft reports that its server runs as a primary.

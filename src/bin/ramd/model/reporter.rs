@@ -104,8 +104,6 @@ pub struct Postgres {
     pub lacks_named_standbys: bool,
     /// The administrator's own `synchronous_standby_names`.
     pub named_standbys: Option<NamedStandbys>,
-    /// Whether this standby has a `recovery_min_apply_delay`, also without the role.
-    pub is_delayed: bool,
 }
 
 /// What ramd is doing.

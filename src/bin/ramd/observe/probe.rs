@@ -49,7 +49,7 @@ const SQL: &str = "\
     NOT r AND names <> '' AND current_setting('synchronous_commit') !~ 'off|local' \
       AND coalesce(substring(names FROM '([0-9]+) *[(]')::numeric, 1) > \
         (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')), \
-    ($OWN_NAMES), r AND current_setting('recovery_min_apply_delay') <> '0' \
+    ($OWN_NAMES) \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
@@ -104,7 +104,6 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         waivers: text(12).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default(),
         lacks_named_standbys: text(13) == Some("t"),
         named_standbys: text(14).map(|names| NamedStandbys::parse(names, &connected)),
-        is_delayed: text(15) == Some("t"),
         standbys,
     })
 }

@@ -139,8 +139,6 @@ pub struct ServerInfo {
     pub lacks_named_standbys: bool,
     /// The administrator's own `synchronous_standby_names`.
     pub named_standbys: Option<NamedStandbys>,
-    /// Whether this standby has a `recovery_min_apply_delay`, also without the role.
-    pub is_delayed: bool,
 }
 
 /// A row of `pg_stat_replication`.

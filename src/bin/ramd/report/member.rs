@@ -76,7 +76,6 @@ impl Member {
     pub fn update(&mut self, own: &Reporter, primary_id: Option<u32>, synchronous: bool) {
         let postgres = &own.postgres;
         self.keeps_vote = own.keeps_vote;
-        self.hides_wal = postgres.is_delayed && postgres.received_lsn == Some(0);
         self.named_standbys.clone_from(&postgres.named_standbys);
         self.unarchived_wal.clone_from(&own.unarchived_wal);
         let Activity { name: doing, last_error, .. } = &own.activity;

@@ -99,7 +99,6 @@ impl Postgres {
             pending_restart: info.map(|info| info.pending_restart),
             lacks_named_standbys: info.is_some_and(|info| info.lacks_named_standbys),
             named_standbys: info.and_then(|info| info.named_standbys.clone()),
-            is_delayed: info.is_some_and(|info| info.is_delayed),
             waivers: info.map(|info| info.waivers.clone()).unwrap_or_default(),
         }
     }

@@ -226,14 +226,6 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         reason => reason.to_owned(),
     };
     let awaited = pgraft.awaited_id.and_then(|id| cluster.member(id)).filter(is_stopped);
-    let hidden =
-        cluster.members.iter().find(|it| it.hides_wal && it.confirms_commits == Some(true));
-    let failover = hidden.map_or(failover, |Member { name, .. }| {
-        format!(
-            "psql -c 'ALTER SYSTEM SET recovery_min_apply_delay = 0' -c 'SELECT pg_reload_conf()'  \
-             # on {name}, which may have the last commits"
-        )
-    });
     let command = match (cluster.pause, primary.state, help) {
         _ if let Some(awaited) = awaited => findings::command(awaited),
         (_, State::Stopped, _) if is_all_down && !primary.start_is_retried => {
