@@ -154,7 +154,7 @@ fn the_next_primary_fetches_the_wal_of_a_delayed_standby_that_was_restarted() {
             cluster.node_mut(3).start()?;
             cluster.node_mut(2).start()?;
             await_value(cluster.node(3), &has_all, "t")?;
-            equal(cluster.primary_after(1)?, 2, "the primary")?;
+            await_value(cluster.node(2), "SELECT pg_is_in_recovery()", "f")?;
             await_value(cluster.node(2), ROWS, "2")
         });
     }
