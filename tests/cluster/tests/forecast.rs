@@ -146,3 +146,23 @@ fn changes_and_a_failover_warn_if_commits_will_wait() {
         node.await_output(&["failover", "--to", "2", "--dry-run"], WARNING)
     });
 }
+
+#[test]
+fn with_remote_apply_a_standby_whose_replay_is_paused_confirms_no_commit() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let postgresql = "synchronous_commit = remote_apply".to_owned();
+    let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
+    with(Cluster::form("forecast-apply", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        cluster.await_mode(1, pgraft_cluster::check::SOON)?;
+        run(cluster.node(3), "SELECT pg_wal_replay_pause()")?;
+        node.await_output(&["stop", "2", "--dry-run"], "commits wait until it is back")?;
+        node.await_output(&["remove", "2", "--dry-run"], "commits will wait")?;
+        node.await_output(&["status"], "Writes OK")?;
+        node.change(&["stop", "2", "--yes"])?;
+        node.await_output(&["status"], "NO WRITES: commits on node1 wait for the replay on node3")?;
+        node.await_output(&["status"], "pg_wal_replay_resume()'  # on node3")?;
+        run(cluster.node(3), "SELECT pg_wal_replay_resume()")?;
+        node.await_output(&["status"], "Writes OK")
+    });
+}

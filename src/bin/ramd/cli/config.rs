@@ -83,8 +83,8 @@ pub fn run(command: &Command) -> Result<Exit, Failure> {
 pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
     let mut pending = Vec::new();
     for (member, settings) in applied(&Client::new(&how.connection)?)? {
-        // A server that is down gets the settings when it starts.
         if !member.is_up() && member.state != State::Rejecting {
+            eprintln!("{}. Repeat this command when it runs.", member.describe_state());
             continue;
         }
         match settings? {

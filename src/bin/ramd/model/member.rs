@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use pgraft::cluster::Impairment;
 use serde::{Deserialize, Deserializer, Serialize};
-
-use super::named_standbys::NamedStandbys;
 use serde_json::Value;
 
 use super::change::optional_whole;
+use super::named_standbys::NamedStandbys;
 
 /// JSON has the names of Patroni.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +99,12 @@ pub struct Member {
     /// The administrator's own `synchronous_standby_names` on its server.
     #[serde(skip)]
     pub named_standbys: Option<NamedStandbys>,
+    /// Whether commits on its server wait for the replay of standbys (`remote_apply`).
+    #[serde(skip)]
+    pub awaits_replay: bool,
+    /// Whether `default_transaction_read_only` is on in the configuration of its server.
+    #[serde(skip)]
+    pub is_read_only: bool,
     /// Whether its ramd votes for it while its server is down.
     pub keeps_vote: bool,
     /// Whether pgraft reports that its server runs as a primary.
@@ -130,6 +136,11 @@ impl Member {
             State::Unknown => format!("the state of {} is unknown", self.name),
             state => format!("{} is {state}", self.name),
         }
+    }
+
+    /// Whether its replay is delayed or paused on purpose.
+    pub fn holds_replay(&self) -> bool {
+        self.held_back || self.reason.ends_with(Impairment::ReplayPaused.name())
     }
 
     pub fn is_standby(&self) -> bool {

@@ -104,6 +104,10 @@ pub struct Postgres {
     pub lacks_named_standbys: bool,
     /// The administrator's own `synchronous_standby_names`.
     pub named_standbys: Option<NamedStandbys>,
+    /// Whether `synchronous_commit` is `remote_apply`.
+    pub awaits_replay: bool,
+    /// Whether the configuration turns `default_transaction_read_only` on.
+    pub is_read_only: bool,
 }
 
 /// What ramd is doing.

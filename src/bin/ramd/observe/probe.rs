@@ -49,7 +49,9 @@ const SQL: &str = "\
     NOT r AND names <> '' AND current_setting('synchronous_commit') !~ 'off|local' \
       AND coalesce(substring(names FROM '([0-9]+) *[(]')::numeric, 1) > \
         (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')), \
-    ($OWN_NAMES) \
+    ($OWN_NAMES), current_setting('synchronous_commit') = 'remote_apply', \
+    EXISTS (SELECT FROM pg_settings WHERE name = 'default_transaction_read_only' \
+      AND setting = 'on' AND source IN ('configuration file', 'command line')) \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
@@ -104,6 +106,8 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         waivers: text(12).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default(),
         lacks_named_standbys: text(13) == Some("t"),
         named_standbys: text(14).map(|names| NamedStandbys::parse(names, &connected)),
+        awaits_replay: text(15) == Some("t"),
+        is_read_only: text(16) == Some("t"),
         standbys,
     })
 }

@@ -6,7 +6,7 @@ use pgraft::cluster::Version;
 use pgraft::cluster::ranking::Occasion;
 use pgraft::shmem::{NodeState, RaftRole};
 
-use super::confirmers::{lacks_named, receives_wal};
+use super::confirmers::{keeps_up, lacks_named};
 use super::findings;
 use super::status::Status;
 use super::successor::best;
@@ -20,6 +20,9 @@ use crate::observe::page::Page;
 /// One result of [`Cluster::cost_of_stopping`].
 pub const COMMITS_WAIT: &str =
     "commits wait until it is back, because too few synchronous standbys remain";
+/// After a start, a standby connects to the primary only when it has replayed all that it has.
+const AFTER_DELAY: &str = "commits wait until it is back and its delay has passed, because too few \
+                           synchronous standbys remain";
 
 impl Cluster {
     /// The cluster as this node sees it by itself.
@@ -178,7 +181,7 @@ impl Cluster {
             .iter()
             .filter(has_commits)
             .filter(|other| other.id != id && other.is_up() && other.repair.is_none())
-            .filter(|other| other.is_primary() || receives_wal(self, other, member.is_primary()))
+            .filter(|other| other.is_primary() || keeps_up(self, other, member.is_primary()))
             .count() as u64;
         let primary = match member.is_primary() {
             true => best(self, Occasion::Switchover, None),
@@ -192,7 +195,7 @@ impl Cluster {
         } else if is_named
             || self.is_strict && has_commits(&member) && Some(copies) <= self.standbys_needed
         {
-            Some(COMMITS_WAIT)
+            Some(if member.held_back && member.is_standby() { AFTER_DELAY } else { COMMITS_WAIT })
         } else {
             None
         }
@@ -305,6 +308,9 @@ mod tests {
         cluster.members[2].held_back = true;
         assert!(cluster.cost_of_stopping(1).is_some_and(|cost| cost.starts_with("commits wait")));
         assert_eq!(cluster.cost_of_stopping(2), None, "it still receives WAL");
+        let mut alone = cluster.clone();
+        alone.members[1].state = State::Stopped;
+        assert_eq!(alone.cost_of_stopping(3), Some(AFTER_DELAY));
         cluster.members[2].repair = Some("being copied".into());
         assert!(cluster.cost_of_stopping(2).is_some());
         (cluster.members[2].repair, cluster.members[2].role) = (None, Role::Deposed);

@@ -1,7 +1,7 @@
 //! Whether a change of roles, settings or members leaves enough standbys that confirm commits.
 
 use pgraft::cluster::settings::is_of_pgraft;
-use pgraft::cluster::{Demand, Impairment, SettingValues};
+use pgraft::cluster::{Demand, SettingValues};
 use pgraft::config::Config;
 use pgraft::primary::goal::{demanded, receives_nothing};
 
@@ -21,15 +21,15 @@ pub fn confirms(member: &Member, primary: &Member, spans_zones: bool) -> bool {
         && (!spans_zones || !zones.contains(&"") && zones[0] != zones[1])
 }
 
-/// Whether this standby receives WAL, as far as is known. `of_next`: also from a new primary, to
-/// which it connects only when it has replayed all that it has.
-pub fn receives_wal(cluster: &Cluster, member: &Member, of_next: bool) -> bool {
-    let has_primary = cluster.members.iter().any(|it| it.is_primary() && it.is_up());
-    let is_behind = member.held_back || member.reason.ends_with(Impairment::ReplayPaused.name());
+/// Whether this standby gets as far with the WAL as commits need, as far as is known. `of_next`:
+/// also with that of a new primary, to which it connects only when it has replayed all that it has.
+pub fn keeps_up(cluster: &Cluster, member: &Member, of_next: bool) -> bool {
+    let primary = cluster.members.iter().find(|it| it.is_primary() && it.is_up());
+    let must_replay = of_next || primary.is_some_and(|it| it.awaits_replay);
     // Only its own ramd knows whether it streams.
     let is_idle = member.accepts_writes.is_some() && member.state != State::Streaming;
-    let is_cut_off = (has_primary && member.reason == NO_WAL)
-        || (is_behind && (of_next || is_idle))
+    let is_cut_off = (primary.is_some() && member.reason == NO_WAL)
+        || (member.holds_replay() && (must_replay || is_idle))
         || cluster.problems.iter().any(|it| it.ends_with(&receives_nothing(member.id)));
     member.is_standby() && member.is_up() && member.repair.is_none() && !is_cut_off
 }
@@ -39,7 +39,7 @@ fn follows(cluster: &Cluster, member: &Member, primary: &Member) -> bool {
     match member.is_primary() {
         // During a pause, ramd does not make a standby of a former primary.
         true => member.is_up() && !cluster.pause,
-        false => receives_wal(cluster, member, !primary.is_primary() || cluster.is_standby_site()),
+        false => keeps_up(cluster, member, !primary.is_primary() || cluster.is_standby_site()),
     }
 }
 
@@ -118,12 +118,27 @@ pub fn lacks_confirmers(cluster: &Cluster, config: &Config, primary: &Member) ->
 pub fn lacks_named(cluster: &Cluster, primary: &Member, down: Option<u32>) -> bool {
     let is_in_force = cluster.standbys_needed.is_none() && !cluster.synchronous_mode;
     let Some(named) = primary.named_standbys.as_ref().filter(|_| is_in_force) else { return false };
+    let others = || cluster.members.iter().filter(|it| it.id != primary.id && Some(it.id) != down);
     let confirms = |it: &&Member| {
-        let source = it.roles.replicate_from.as_deref().unwrap_or("primary");
-        follows(cluster, it, primary) && (source == "primary" || is_named(primary, source))
+        // A cascading standby follows the primary while its source is gone.
+        let is_indirect = it.roles.replicate_from.as_deref().is_some_and(|source| {
+            source == "archive" || others().any(|other| is_named(other, source) && other.is_up())
+        });
+        follows(cluster, it, primary) && !is_indirect
     };
-    let others = cluster.members.iter().filter(|it| it.id != primary.id && Some(it.id) != down);
-    others.filter(|it| named.includes(it.id)).filter(confirms).count() < named.count
+    others().filter(|it| named.includes(it.id)).filter(confirms).count() < named.count
+}
+
+/// A standby whose replay is delayed or paused, if the commits on `primary` wait for that.
+pub fn awaited_replay<'a>(cluster: &'a Cluster, primary: &Member) -> Option<&'a Member> {
+    let counts = |it: &&Member| match cluster.standbys_needed {
+        Some(_) => it.confirms_commits == Some(true),
+        None => primary.named_standbys.as_ref().is_some_and(|named| named.includes(it.id)),
+    };
+    let standbys = || cluster.members.iter().filter(|it| it.is_standby()).filter(counts);
+    let replaying = standbys().filter(|it| keeps_up(cluster, it, false)).count() as u64;
+    let waits = Some(replaying) < cluster.standbys_needed || lacks_named(cluster, primary, None);
+    standbys().find(|it| primary.awaits_replay && waits && it.is_up() && it.holds_replay())
 }
 
 fn is_named(member: &Member, node: &str) -> bool {
@@ -168,13 +183,21 @@ mod tests {
     fn the_standbys_that_an_administrator_has_named_must_follow_the_primary() {
         type Situation = fn(&mut Cluster);
         // db1 is the primary now.
-        let table: [(_, _, _, Situation, _); 14] = [
+        let table: [(_, _, _, Situation, _); 16] = [
             ("pgraft_2", 1, None, |_| {}, false),
             ("pgraft_2", 2, None, |_| {}, true),
             ("pgraft_2", 1, Some(2), |_| {}, true),
             ("pgraft_2", 1, None, |it| it.members[1].roles.replicate_from = Some("3".into()), true),
+            ("*", 1, Some(3), |it| it.members[1].roles.replicate_from = Some("3".into()), false),
             ("pgraft_2", 2, None, |it| it.standbys_needed = Some(1), false),
             ("pgraft_3", 1, None, |it| it.members[2].held_back = true, false),
+            (
+                "pgraft_3",
+                1,
+                None,
+                |it| (it.members[0].awaits_replay, it.members[2].held_back) = (true, true),
+                true,
+            ),
             ("pgraft_3", 2, None, |it| it.members[2].held_back = true, true),
             ("pgraft_3", 2, None, |it| it.members[2].reason = "its replay is paused".into(), true),
             ("*", 1, Some(2), |it| it.members[2].reason = NO_WAL.into(), true),

@@ -99,6 +99,8 @@ impl Postgres {
             pending_restart: info.map(|info| info.pending_restart),
             lacks_named_standbys: info.is_some_and(|info| info.lacks_named_standbys),
             named_standbys: info.and_then(|info| info.named_standbys.clone()),
+            awaits_replay: info.is_some_and(|info| info.awaits_replay),
+            is_read_only: info.is_some_and(|info| info.is_read_only),
             waivers: info.map(|info| info.waivers.clone()).unwrap_or_default(),
         }
     }

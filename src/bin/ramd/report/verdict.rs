@@ -6,6 +6,7 @@ use pgraft::primary::goal::{NO_ROLES, STUCK};
 use pgraft::server::reconciler::not_vouched;
 use pgraft::shmem::NodeState;
 
+use super::confirmers::awaited_replay;
 use super::findings;
 use super::successor::{ON_REQUEST, best};
 use crate::model::cluster::{Cluster, Verdict, Writes};
@@ -17,64 +18,24 @@ impl Verdict {
     /// `pgraft` is the status of the node that knows most of the cluster.
     pub fn of(cluster: &Cluster, pgraft: &Pgraft) -> Verdict {
         if let Some(member) = writer(cluster).filter(|_| !cluster.is_standby_site()) {
-            if let Some(standby) = awaited_standby(cluster, pgraft) {
-                return Verdict {
-                    writes: Writes::None,
-                    node_id: Some(member.id),
-                    text: format!("NO WRITES: commits on {} wait for a standby", member.name),
-                    command: findings::command_in(cluster, standby),
-                };
+            let node_id = Some(member.id);
+            if let Some((why, command)) = why_commits_wait(cluster, pgraft, member) {
+                let text = format!("NO WRITES: {why}");
+                return Verdict { writes: Writes::None, node_id, text, command };
             }
-            let stops = |it: &&String| *it == STUCK || NO_ROLES.contains(&it.as_str());
-            if let Some(why) = pgraft.server_problems.iter().find(stops) {
-                let text = format!("NO WRITES: on {}, {why}", member.name);
-                let standby = cluster.members.iter().find(|it| it.confirms_commits == Some(true));
-                let command = standby
-                    .filter(|_| why == STUCK)
-                    .map_or_else(|| missing_role(cluster, member, why), findings::command);
-                return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
-            }
-            let is_of_disk = |it: &String| it.ends_with(Impairment::DiskFailed.name());
-            let has_failed_disk = pgraft.server_problems.iter().any(is_of_disk);
-            if member.state == State::Rejecting && has_failed_disk {
-                let text = format!("NO WRITES: the disk of {} has failed", member.name);
-                let command = findings::command(member);
-                return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
-            }
-            if cluster.lacks_named_standbys && cluster.standbys_needed.unwrap_or(0) == 0 {
-                let text = format!(
-                    "NO WRITES: commits on {} wait for the standbys in its \
-                     synchronous_standby_names",
-                    member.name
-                );
-                let is_missed = |it: &&Member| {
-                    let is_named =
-                        member.named_standbys.as_ref().is_none_or(|own| own.includes(it.id));
-                    it.id != member.id && is_named && it.state != State::Streaming
-                };
-                let command = match cluster.members.iter().find(is_missed) {
-                    Some(Member { name, roles, state: State::Running, .. })
-                        if roles.apply_delay_ms > Some(0) =>
-                    {
-                        format!("pgraftctl node {name} --apply-delay 0")
-                    }
-                    Some(missed) => findings::command_in(cluster, missed),
-                    None => format!(
-                        "psql -c 'SHOW synchronous_standby_names'  # on {}; connect these, \
-                         or change it",
-                        member.name
-                    ),
-                };
-                return Verdict { writes: Writes::None, node_id: Some(member.id), text, command };
+            let mut text = format!("Writes OK on {}", member.name);
+            if member.is_read_only {
+                text += ", but only in sessions that turn default_transaction_read_only off";
             }
             // Such a primary stays if too few standbys work, but cannot be used to repair them.
-            let next = best(cluster, Occasion::Switchover, None).filter(|_| has_failed_disk);
+            let next =
+                best(cluster, Occasion::Switchover, None).filter(|_| has_failed_disk(pgraft));
+            let command = next.map(|it| format!("pgraftctl switchover --to {}", it.name));
             return Verdict {
                 writes: Writes::Ok,
-                node_id: Some(member.id),
-                text: format!("Writes OK on {}", member.name),
-                command: next
-                    .map_or(String::new(), |it| format!("pgraftctl switchover --to {}", it.name)),
+                node_id,
+                text,
+                command: command.unwrap_or_default(),
             };
         }
         let (is_known, why, command) = why_none(cluster, pgraft);
@@ -100,6 +61,76 @@ pub fn next_step(cluster: &Cluster) -> Option<String> {
                 .map_or(findings::WATCH, |first| &first.command)
                 .to_owned(),
         ),
+    }
+}
+
+fn has_failed_disk(pgraft: &Pgraft) -> bool {
+    pgraft.server_problems.iter().any(|it| it.ends_with(Impairment::DiskFailed.name()))
+}
+
+/// Why no commit ends on a `primary` whose fence is open, and the command that helps.
+fn why_commits_wait(
+    cluster: &Cluster,
+    pgraft: &Pgraft,
+    primary: &Member,
+) -> Option<(String, String)> {
+    let name = &primary.name;
+    let stops = |it: &&String| *it == STUCK || NO_ROLES.contains(&it.as_str());
+    if let Some(standby) = awaited_standby(cluster, pgraft) {
+        let why = format!("commits on {name} wait for a standby");
+        Some((why, findings::command_in(cluster, standby)))
+    } else if let Some(why) = pgraft.server_problems.iter().find(stops) {
+        let standby = cluster.members.iter().find(|it| it.confirms_commits == Some(true));
+        let command = standby
+            .filter(|_| why == STUCK)
+            .map_or_else(|| missing_role(cluster, primary, why), findings::command);
+        Some((format!("on {name}, {why}"), command))
+    } else if primary.state == State::Rejecting && has_failed_disk(pgraft) {
+        Some((format!("the disk of {name} has failed"), findings::command(primary)))
+    } else if cluster.lacks_named_standbys && cluster.standbys_needed.unwrap_or(0) == 0 {
+        let why =
+            format!("commits on {name} wait for the standbys in its synchronous_standby_names");
+        Some((why, missing_named(cluster, primary)))
+    } else {
+        let standby = awaited_replay(cluster, primary)?;
+        let why = format!(
+            "commits on {name} wait for the replay on {}, because synchronous_commit is \
+             remote_apply",
+            standby.name
+        );
+        Some((why, resume_replay(standby)))
+    }
+}
+
+/// The command that brings back a standby in the `synchronous_standby_names` of `primary`.
+fn missing_named(cluster: &Cluster, primary: &Member) -> String {
+    let is_missed = |it: &&Member| {
+        let is_named = primary.named_standbys.as_ref().is_none_or(|own| own.includes(it.id));
+        it.id != primary.id && is_named && it.state != State::Streaming
+    };
+    match cluster.members.iter().find(is_missed) {
+        Some(missed) if missed.state == State::Running && missed.roles.apply_delay_ms > Some(0) => {
+            resume_replay(missed)
+        }
+        Some(missed) => findings::command_in(cluster, missed),
+        None => format!(
+            "psql -c 'SHOW synchronous_standby_names'  # on {}; connect these, or change it",
+            primary.name
+        ),
+    }
+}
+
+/// The command that ends the delay or the pause of a standby.
+fn resume_replay(Member { name, roles, held_back, .. }: &Member) -> String {
+    if roles.apply_delay_ms > Some(0) {
+        format!("pgraftctl node {name} --apply-delay 0")
+    } else if *held_back {
+        format!(
+            "psql -c 'ALTER SYSTEM SET recovery_min_apply_delay = 0' -c 'SELECT pg_reload_conf()'  \
+             # on {name}"
+        )
+    } else {
+        format!("psql -c 'SELECT pg_wal_replay_resume()'  # on {name}")
     }
 }
 
@@ -289,6 +320,14 @@ mod tests {
             Some(2),
             "node 1 said it before"
         );
+    }
+
+    #[test]
+    fn a_primary_whose_sessions_are_read_only_by_default_says_so() {
+        let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+        cluster.members[0].is_read_only = true;
+        let (writes, text, _) = verdict(&cluster, "");
+        assert!(writes == Writes::Ok && text.contains("default_transaction_read_only"), "{text}");
     }
 
     #[test]
