@@ -442,7 +442,9 @@ impl ClusterState {
         let Some(new) = self.settings.changed(node, &changes).filter(|_| is_valid) else {
             return Applied::Nothing;
         };
-        self.settings = SharedSettings { changed_at: self.applied, ..new };
+        // Otherwise the earlier change would undo this one when its trial ends.
+        let trial = new.trial.filter(|(_, trial)| !trial.overlaps(node, &changes));
+        self.settings = SharedSettings { changed_at: self.applied, trial, ..new };
         Applied::Configured(changes.into_keys().collect())
     }
 

@@ -36,6 +36,11 @@ impl Trial {
     pub fn includes(&self, node: NodeId) -> bool {
         node == self.first || !self.awaited.contains(&self.first) || bugs::on(Bug::TrialOnAll)
     }
+
+    /// Whether it changes one of these settings, and has the same `node`.
+    pub fn overlaps(&self, node: Option<NodeId>, changes: &SettingChanges) -> bool {
+        self.node == node && changes.keys().any(|name| self.changes.contains_key(name))
+    }
 }
 
 impl SharedSettings {

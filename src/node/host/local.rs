@@ -56,6 +56,9 @@ fn receive<T: Wire>(stream: &UnixStream, timeout: Duration) -> io::Result<T> {
     let mut bytes = Vec::new();
     stream.set_read_timeout(Some(timeout))?;
     stream.take(MESSAGE_BYTES_MAX).read_to_end(&mut bytes)?;
+    if bytes.is_empty() {
+        return Err(io::Error::other("the connection was closed"));
+    }
     wire::decode(&bytes).map_err(|error| io::Error::other(error.to_string()))
 }
 

@@ -113,7 +113,8 @@ pub(super) fn on_any_server(api: &Api, sql: &str) -> Option<Result<(), ApiError>
 pub(super) fn remove(api: &Api, node: Option<u32>, changes: &SettingChanges) -> Outcome {
     let changes: SettingChanges = changes.keys().map(|name| (name.to_lowercase(), None)).collect();
     let of = node.and_then(|id| NodeId::new(id.into()));
-    let before = in_log(&api.daemon).map(|(all, _)| all.of(of).cloned().unwrap_or_default());
+    let known = in_log(&api.daemon).filter(|(all, is_applied)| *is_applied && all.trial.is_none());
+    let before = known.map(|(all, _)| all.of(of).cloned().unwrap_or_default());
     let was_unset = |name: &&String| before.as_ref().is_some_and(|set| !set.contains_key(*name));
     let notes: String =
         changes.keys().filter(was_unset).map(|name| format!("; {name} was not set")).collect();

@@ -38,3 +38,16 @@ fn the_next_leader_completes_a_trial() {
         assert_eq!(world.cluster(2).settings.common["app.a"], "1");
     }
 }
+
+#[test]
+fn the_removal_of_a_setting_ends_its_trial() {
+    let mut world = three(0, servers());
+    let token = begin_trial(&mut world);
+    let changes = [("app.a".to_owned(), None)].into();
+    let removal = AdminRequest::SetSettings { node: None, changes, dry_run: false };
+    world.ask(1, removal, 1000).unwrap();
+    let failure = world.wait(token, 30_000).unwrap_err();
+    assert!(failure.message.contains("another one has replaced it"), "{failure:?}");
+    world.run_ms(10_000);
+    assert!(world.cluster(2).settings.common.is_empty());
+}
