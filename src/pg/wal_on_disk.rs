@@ -3,6 +3,7 @@
 //! After a start, PostgreSQL knows only how much it has replayed. It finds the rest when the delay
 //! has passed, although that rest may contain commits that no other standby has.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int};
 use std::fs::File;
@@ -25,6 +26,20 @@ pub(super) fn end() -> Option<(u64, u32)> {
     let (_, timeline) = segments.range(..lsn).next_back()?;
     // A segment is missing for a moment while `restore_command` replaces it.
     (unreplayed().last_key_value() == segments.last_key_value()).then_some((lsn, *timeline))
+}
+
+/// Lets the replay after a crash go on to the present position without a delay, by advancing the
+/// minimum recovery point. Otherwise a new or longer delay could stop it on an earlier timeline,
+/// and a WAL sender sends nothing of a later timeline than that of the replay.
+pub(super) fn keep_replayed_timeline() {
+    thread_local!(static KEPT: Cell<(u32, c_int)> = const { Cell::new((0, 0)) });
+    // SAFETY: a setting that only this thread reloads.
+    let ((lsn, timeline), delay_ms) =
+        (facts::replayed(), unsafe { pg_sys::recovery_min_apply_delay });
+    if KEPT.replace((timeline, delay_ms)) != (timeline, delay_ms) && delay_ms > 0 {
+        // SAFETY: during recovery, this only updates `pg_control`, as before a page is written.
+        unsafe { pg_sys::XLogFlush(lsn) };
+    }
 }
 
 /// The segments from that of the replayed position on. Like PostgreSQL, this takes each one from

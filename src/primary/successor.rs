@@ -226,7 +226,12 @@ impl LostPrimary<'_> {
     ) -> Result<(), NoPrimary> {
         let (now, cluster) = (self.now, self.now.cluster);
         let mut others = answers.iter().filter(|(other, _)| now.is_candidate(**other));
-        let other = others.find(|(_, status)| blocker(cluster, status).is_none());
+        // Such a standby is refused as well, if it cannot fetch the WAL.
+        let may_lack_commits = |other: &WalStatus| {
+            let order = answers.get(&node).and_then(|own| other.position.compare(&own.position));
+            cluster.synchronous && order == Some(Ordering::Less)
+        };
+        let other = others.find(|(_, it)| blocker(cluster, it).is_none() && !may_lack_commits(it));
         let reason = match (answers.get(&node), now.excuse(node), other) {
             (None, ..) => Some("its server did not answer".to_owned()),
             (_, Some(why), _) if cluster.members.roles(node).priority == 0 => Some(why.to_owned()),

@@ -9,7 +9,9 @@ use crate::config::Config;
 use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::segment_end::SegmentEnd;
-use crate::pg::{configuration, facts, receiver, sender, shared, slots, startup, synchronous};
+use crate::pg::{
+    configuration, facts, receiver, sender, shared, slots, startup, synchronous, wal_on_disk,
+};
 use crate::raft::NodeId;
 use crate::server::DesiredState;
 use crate::server::reconciler::{Action, AdminWorker, Reconciler, Server};
@@ -124,6 +126,9 @@ impl Reconciliation {
         }
         let mut server = observe::server(config, admin_worker, &self.files);
         server.shared.checked = checked;
+        if server.recovery.is_consistent {
+            wal_on_disk::keep_replayed_timeline();
+        }
         let plan = self.reconciler.plan(&server);
         self.due_ns = plan.check_at_ns;
         let mut actions = plan.actions.into_iter();

@@ -160,16 +160,36 @@ fn the_next_primary_fetches_the_wal_of_a_delayed_standby_that_was_restarted() {
     }
 }
 
+/// Commits one row on each of two timelines. Returns the standby that is left.
+fn replay_two_timelines(cluster: &mut Cluster) -> Result<u32> {
+    await_value(cluster.node(1), "SELECT count(*) FROM pg_stat_replication", "2")?;
+    run(cluster.node(1), INSERT)?;
+    cluster.node_mut(1).stop(Stop::Fast)?;
+    let primary = cluster.primary_after(1)?;
+    let standby = 5 - primary;
+    run(cluster.node(primary), INSERT)?;
+    await_value(cluster.node(standby), ROWS, "2")?;
+    Ok(standby)
+}
+
+#[test]
+fn a_new_delay_does_not_take_a_standby_back_to_an_earlier_timeline_after_a_crash() {
+    with(formed("roles-kept", 3, ""), |cluster| {
+        let standby = replay_two_timelines(cluster)?;
+        cluster.node(standby).configure(true, "recovery_min_apply_delay = 1h")?;
+        cluster.node(standby).reload();
+        let timeline = "SELECT min_recovery_end_timeline FROM pg_control_recovery()";
+        await_value(cluster.node(standby), timeline, "2")?;
+        cluster.node_mut(standby).kill_all();
+        cluster.node_mut(standby).start()?;
+        await_value(cluster.node(standby), ROWS, "2")
+    });
+}
+
 #[test]
 fn a_delayed_standby_finds_the_end_of_its_wal_on_a_later_timeline() {
     with(formed("roles-timeline", 3, ""), |cluster| {
-        await_value(cluster.node(1), "SELECT count(*) FROM pg_stat_replication", "2")?;
-        run(cluster.node(1), INSERT)?;
-        cluster.node_mut(1).stop(Stop::Fast)?;
-        let primary = cluster.primary_after(1)?;
-        let standby = 5 - primary;
-        run(cluster.node(primary), INSERT)?;
-        await_value(cluster.node(standby), ROWS, "2")?;
+        let standby = replay_two_timelines(cluster)?;
         let end = cluster.node(standby).session()?.value("SELECT pg_last_wal_replay_lsn()")?;
         cluster.node_mut(standby).kill_all();
         cluster.node(standby).configure(true, "recovery_min_apply_delay = 1h")?;

@@ -94,6 +94,16 @@ fn a_delayed_server_is_promoted_only_on_request_and_as_the_last_one() {
 }
 
 #[test]
+fn a_delayed_server_is_promoted_on_request_if_the_others_may_lack_commits() {
+    let mut world = three(2, Mix { auto_failover: false, ..synchronous() });
+    set(&mut world, 3, Delay(60_000));
+    kill_ahead_of(&mut world, 2);
+    world.run_ms(3000);
+    world.ask(3, transfer_to(3), 20_000).unwrap();
+    wait_for_primary(&mut world, 3);
+}
+
+#[test]
 fn a_delay_can_be_ended_while_there_is_no_primary() {
     let mut world = three(8, synchronous());
     set(&mut world, 2, Priority(0));
