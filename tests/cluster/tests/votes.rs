@@ -234,3 +234,15 @@ fn a_switchover_of_a_large_database_stops_writes_no_longer_with_one_machine_down
         expect(one_down < all_up + 1000, || format!("{one_down} ms, instead of {all_up} ms"))
     });
 }
+
+#[test]
+fn dry_runs_know_that_the_witness_or_the_standby_is_lost() {
+    with(formed("votes-dry", true, ""), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        cluster.node_mut(3).kill_all();
+        let node = cluster.node(1);
+        node.await_output(&["remove", "2", "--dry-run"], "without a quorum")?;
+        node.change(&["stop", "2", "--yes"])?;
+        node.await_output(&["restart", "1", "--dry-run"], "no standby can take over")
+    });
+}

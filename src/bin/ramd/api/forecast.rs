@@ -62,6 +62,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             plan.remark = warnings(site_promotion(api, other), refuses)?;
         }
     }
+    if let (Some(id), Change::RemoveNode { force: false, .. }) = (plan.removes, change) {
+        check_majority_without(&api.cluster(), id)?;
+    }
     if let Some(id) = plan.removes
         && let Some(Member { name, unarchived_wal: Some(first), .. }) = api.cluster().member(id)
     {
@@ -123,6 +126,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     };
     let chosen = plan.candidate.and_then(|id| cluster.member(id));
     let Some(mut next) = chosen.or(best(&cluster, Occasion::Switchover, None)) else {
+        if stops && cluster.members.len() > 1 {
+            plan.remark += "; WARNING: no standby can take over now";
+        }
         return Ok(plan);
     };
     if let Change::Switchover { leader, candidate: None, at_unix_ms: None } = change
@@ -140,6 +146,19 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let refuses = matches!(change, Change::Switchover { .. });
     plan.text += &warnings(forecast::of(&cluster, &facts, next), refuses)?;
     Ok(plan)
+}
+
+/// Refuses a removal as pgraft would, so that a dry run does it, too.
+fn check_majority_without(cluster: &Cluster, id: u32) -> Result<(), ApiError> {
+    let voters = cluster.members.iter().chain(&cluster.witnesses);
+    let (removed, left): (Vec<&Member>, _) =
+        voters.filter(|it| it.voter == Some(true)).partition(|it| it.id == id);
+    let alive = left.iter().filter(|it| it.reachable != Some(false)).count();
+    if removed.is_empty() || left.is_empty() || alive > left.len() / 2 {
+        return Ok(());
+    }
+    let message = format!("removing node {id} would leave the cluster without a quorum");
+    Err(ApiError::new(409, "refused", message).hint("Start the other nodes first, or use --force."))
 }
 
 /// The text for a plan. `refuses`: an outage is an error instead.

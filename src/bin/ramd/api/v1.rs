@@ -231,7 +231,9 @@ fn operations(api: &Api, _: &Request) -> Response {
 fn operation(api: &Api, id: &str) -> Response {
     match id.parse().ok().and_then(|id| api.operations.get(id)) {
         Some(it) => envelope::answer(200, &it.name.clone(), OneOperation { operation: Some(it) }),
-        None => ApiError::new(404, "not_found", "this operation is unknown").response(),
+        None => ApiError::new(404, "not_found", "this operation is unknown")
+            .hint("A restart of ramd may have interrupted it. See `pgraftctl status`.")
+            .response(),
     }
 }
 

@@ -209,6 +209,21 @@ pub fn command(member: &Member) -> String {
         }
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
+        _ if member.holds_replay() && !member.held_back => resume_replay(member),
         _ => format!("pgraftctl logs {name}"),
+    }
+}
+
+/// The command that ends the delay or the pause of a standby.
+pub fn resume_replay(Member { name, roles, held_back, .. }: &Member) -> String {
+    if roles.apply_delay_ms > Some(0) {
+        format!("pgraftctl node {name} --apply-delay 0")
+    } else if *held_back {
+        format!(
+            "psql -c 'ALTER SYSTEM SET recovery_min_apply_delay = 0' -c 'SELECT pg_reload_conf()'  \
+             # on {name}"
+        )
+    } else {
+        format!("psql -c 'SELECT pg_wal_replay_resume()'  # on {name}")
     }
 }

@@ -98,7 +98,7 @@ fn why_commits_wait(
              remote_apply",
             standby.name
         );
-        Some((why, resume_replay(standby)))
+        Some((why, findings::resume_replay(standby)))
     }
 }
 
@@ -110,27 +110,13 @@ fn missing_named(cluster: &Cluster, primary: &Member) -> String {
     };
     match cluster.members.iter().find(is_missed) {
         Some(missed) if missed.state == State::Running && missed.roles.apply_delay_ms > Some(0) => {
-            resume_replay(missed)
+            findings::resume_replay(missed)
         }
         Some(missed) => findings::command_in(cluster, missed),
         None => format!(
             "psql -c 'SHOW synchronous_standby_names'  # on {}; connect these, or change it",
             primary.name
         ),
-    }
-}
-
-/// The command that ends the delay or the pause of a standby.
-fn resume_replay(Member { name, roles, held_back, .. }: &Member) -> String {
-    if roles.apply_delay_ms > Some(0) {
-        format!("pgraftctl node {name} --apply-delay 0")
-    } else if *held_back {
-        format!(
-            "psql -c 'ALTER SYSTEM SET recovery_min_apply_delay = 0' -c 'SELECT pg_reload_conf()'  \
-             # on {name}"
-        )
-    } else {
-        format!("psql -c 'SELECT pg_wal_replay_resume()'  # on {name}")
     }
 }
 
