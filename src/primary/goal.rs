@@ -66,6 +66,22 @@ impl Goal {
         now.cluster.synchronous && !now.have_all_commits(answers)
     }
 
+    /// Whether commits would wait for this learner if it voted, because its server is behind.
+    pub fn would_wait_for(&mut self, now: &Observed<'_>, learner: NodeId) -> bool {
+        let members = &now.cluster.members;
+        let confirms = members.data_nodes().any(|node| node == learner)
+            && members.roles(learner).confirms(now.node);
+        if !(now.is_leading_primary() && now.settings.synchronous && confirms)
+            || self.standbys.keeps_up(now, learner)
+        {
+            return false;
+        }
+        let eligible = eligible(now);
+        let wanted = demanded(now.settings.demand, members.voting_servers().count() + 1) as usize;
+        let usable = eligible.iter().filter(|node| self.standbys.keeps_up(now, **node));
+        usable.count() < wanted.clamp(1, eligible.len() + 1)
+    }
+
     fn without_loss(&mut self, now: &Observed<'_>) -> Option<Rule> {
         let (members, leads) = (&now.cluster.members, now.is_leading_primary());
         let is_wanted = if leads { now.settings.synchronous } else { now.cluster.synchronous };

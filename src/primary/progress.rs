@@ -33,9 +33,10 @@ impl Standbys {
             keeps_up,
             stuck: (report.wal_lsn, now.now_ns),
         };
-        // A standby counts as current at first, unless commits waited for no standby before.
+        // A voter counts as current at first, unless commits waited for no standby before.
         let was_alone = now.cluster.rule.as_ref().is_some_and(|rule| rule.needed == 0);
-        let progress = self.0.entry(node).or_insert_with(|| from_now(!was_alone));
+        let is_current = !was_alone && now.voters.contains(&node);
+        let progress = self.0.entry(node).or_insert_with(|| from_now(is_current));
         let limit_ms = now.settings.stall_timeout_ms.max(now.settings.demand.loss_ms);
         let limit_ns = u64::from(limit_ms) * 1_000_000;
         let is_late = now.now_ns >= progress.since_ns + limit_ns;

@@ -331,6 +331,12 @@ impl Failover {
                 && self.goal == Some(Rule::majority(&cx.cluster.members, cx.identity.node)))
     }
 
+    /// [`Goal::would_wait_for`]
+    pub(super) fn would_wait_for<E: Effects>(&mut self, cx: &Context<E>, learner: NodeId) -> bool {
+        let now = self.observe(cx);
+        self.goal_finder.would_wait_for(&now, learner)
+    }
+
     /// Starts to move the primary's role to the server of `to`.
     pub(super) fn start_transfer<E: Effects>(
         &mut self,

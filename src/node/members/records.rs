@@ -37,7 +37,8 @@ impl MemberRecords {
 }
 
 /// On the leader: makes a learner a voter once it has all committed entries and the log contains
-/// its directory. Votes must come from a directory that cannot be exchanged unnoticed.
+/// its directory, unless that would stop commits. Votes must come from a directory that cannot be
+/// exchanged unnoticed.
 pub(crate) fn promote_learner<E: Effects>(cx: &mut Context<E>, failover: &mut Failover) {
     if cx.raft.role() != RoleKind::Leader
         || !cx.has_server()
@@ -55,9 +56,9 @@ pub(crate) fn promote_learner<E: Effects>(cx: &mut Context<E>, failover: &mut Fa
         let peer = cx.peers.get(member.id);
         peer.is_some_and(|peer| member.directory == Some(peer.hello.directory))
     };
-    let mut learners = cx.cluster.members.values().filter(|member| !member.voter);
-    let ready = learners.find(|member| is_on_record(member) && has_caught_up(member.id));
-    let Some(node) = ready.map(|member| member.id) else { return };
+    let learners = cx.cluster.members.values().filter(|it| !it.voter && is_on_record(it));
+    let mut ready = learners.map(|member| member.id).filter(|node| has_caught_up(*node));
+    let Some(node) = ready.find(|node| !failover.would_wait_for(cx, *node)) else { return };
     let command = cx.encode(&Command::Promote { node });
     // The Raft core may refuse, for example during a leadership transfer.
     // The next call tries again.

@@ -7,7 +7,7 @@ use pgraft_simulation::{Mix, World, id};
 use crate::failover::{
     last_error, servers, synchronous, three, wait_for_any_primary, wait_for_primary, with_primary,
 };
-use crate::{remove, transfer_to};
+use crate::{add, remove, transfer_to};
 
 fn change(node: u32, change: RoleChange) -> AdminRequest {
     AdminRequest::SetRoles { node: id(node), changes: vec![change] }
@@ -53,6 +53,25 @@ fn a_standby_that_may_have_the_last_commits_of_a_lost_primary_is_not_removed() {
     world.run_ms(3000);
     let refusal = world.ask(2, remove(3), 5000).unwrap_err();
     assert!(refusal.message.contains("last commits"), "{refusal:?}");
+}
+
+#[test]
+fn a_new_member_for_which_commits_would_wait_votes_only_when_it_has_caught_up() {
+    for (nodes, is_needed) in [(&[1][..], true), (&[1, 2], false), (&[1, 2, 3], false)] {
+        let mut world = with_primary(1, synchronous(), nodes);
+        world.boot(4, &[1]);
+        world.make_standby(4, 1);
+        world.run_ms(1500);
+        world.stall(4, true);
+        world.write_wal(1, 50);
+        world.run_ms(1500);
+        world.ask(1, add(4), 3000).unwrap();
+        world.run_ms(8000);
+        let votes = |world: &World| world.cluster(1).members[&id(4)].voter;
+        assert_eq!(votes(&world), !is_needed, "{nodes:?}");
+        world.stall(4, false);
+        world.wait_for("the new member votes", 10_000, votes);
+    }
 }
 
 #[test]
