@@ -6,6 +6,7 @@
 
 use super::commands::{AdminTask, Operator, Stage, Step, while_unformed};
 use super::trial;
+use crate::bugs::{self, Bug};
 use crate::cluster::{
     AdminRequest, Answer, Done, FailureKind, LeaderRequest, SettingChanges, SharedSettings, Version,
 };
@@ -293,7 +294,8 @@ fn begin<E: Effects>(operator: &mut Operator<'_, E>, pending: &Pending) -> Step 
         let is_removal = settings_of(&pending.task)
             .is_some_and(|(_, changes)| changes.values().all(Option::is_none));
         // A new leader would answer by a state that lacks the last changes.
-        return if cx.leads_knowingly() && (cx.has_server() || is_removal) {
+        let is_informed = cx.leads_knowingly() || bugs::on(Bug::ChangeBeforeCommit);
+        return if is_informed && (cx.has_server() || is_removal) {
             operator.begin(request)
         } else {
             Step::Next(Stage::Waiting)
