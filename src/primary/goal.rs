@@ -66,20 +66,25 @@ impl Goal {
         now.cluster.synchronous && !now.have_all_commits(answers)
     }
 
-    /// Whether commits would wait for this learner if it voted, because its server is behind.
-    pub fn would_wait_for(&mut self, now: &Observed<'_>, learner: NodeId) -> bool {
-        let members = &now.cluster.members;
-        let confirms = members.data_nodes().any(|node| node == learner)
-            && members.roles(learner).confirms(now.node);
-        if !(now.is_leading_primary() && now.settings.synchronous && confirms)
-            || self.standbys.keeps_up(now, learner)
-        {
+    /// Whether a learner must not vote yet, because commits would wait for its server or for a lost
+    /// one. `is_strict`: [`Demand::is_strict`] with one more server.
+    pub fn holds_back(&mut self, now: &Observed<'_>, learner: NodeId, is_strict: bool) -> bool {
+        let (members, demand) = (&now.cluster.members, now.settings.demand);
+        let is_server = members.data_nodes().any(|node| node == learner);
+        if !(now.is_leading_primary() && now.settings.synchronous && is_server) {
             return false;
         }
-        let eligible = eligible(now);
-        let wanted = demanded(now.settings.demand, members.voting_servers().count() + 1) as usize;
-        let usable = eligible.iter().filter(|node| self.standbys.keeps_up(now, **node));
-        usable.count() < wanted.clamp(1, eligible.len() + 1)
+        let counts = members.roles(learner).confirms(now.node) && suits_zones(now, learner);
+        if counts && !self.standbys.keeps_up(now, learner) {
+            return true;
+        }
+        let (servers, eligible) = (members.voting_servers().count(), eligible(now));
+        let usable = eligible.iter().filter(|node| self.standbys.keeps_up(now, **node)).count();
+        let lacks = |servers, more: usize| {
+            ((usable + more) as u32) < needed(demand, servers, eligible.len() + more)
+        };
+        let waits = demand.is_strict && servers > 1 && lacks(servers, 0);
+        !waits && (demand.is_strict || is_strict) && lacks(servers + 1, counts.into())
     }
 
     fn without_loss(&mut self, now: &Observed<'_>) -> Option<Rule> {
@@ -92,8 +97,7 @@ impl Goal {
         }
         let demand = now.settings.demand;
         let eligible = eligible(now);
-        let needed =
-            demanded(demand, members.voting_servers().count()).min(eligible.len() as u32).max(1);
+        let needed = needed(demand, members.voting_servers().count(), eligible.len());
         let confirmers = members.confirmers(now.node);
         let live: BTreeSet<NodeId> =
             confirmers.filter(|n| !leads || self.standbys.keeps_up(now, *n)).collect();
@@ -118,15 +122,20 @@ impl Goal {
 
 /// The standbys that may confirm a commit on this node's server.
 fn eligible(now: &Observed<'_>) -> BTreeSet<NodeId> {
-    let members = &now.cluster.members;
-    let own = &members.roles(now.node).zone;
-    let is_elsewhere = |zone: &String| !own.is_empty() && !zone.is_empty() && zone != own;
-    let counts = |node: &NodeId| {
-        !now.settings.demand.spans_zones
-            || is_elsewhere(&members.roles(*node).zone)
-            || bugs::on(Bug::ZonesIgnored)
-    };
-    members.confirmers(now.node).filter(counts).collect()
+    now.cluster.members.confirmers(now.node).filter(|it| suits_zones(now, *it)).collect()
+}
+
+/// Whether `synchronous_zones` lets a standby confirm the commits on this node's server.
+fn suits_zones(now: &Observed<'_>, standby: NodeId) -> bool {
+    let [own, other] = [now.node, standby].map(|node| &now.cluster.members.roles(node).zone);
+    !now.settings.demand.spans_zones
+        || (!own.is_empty() && !other.is_empty() && other != own)
+        || bugs::on(Bug::ZonesIgnored)
+}
+
+/// For how many standbys a commit waits in strict mode, if so many are eligible.
+fn needed(demand: Demand, servers: usize, eligible: usize) -> u32 {
+    demanded(demand, servers).min(eligible as u32).max(1)
 }
 
 /// For how many standbys a commit should wait in a cluster of so many servers.

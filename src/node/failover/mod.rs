@@ -331,10 +331,12 @@ impl Failover {
                 && self.goal == Some(Rule::majority(&cx.cluster.members, cx.identity.node)))
     }
 
-    /// [`Goal::would_wait_for`]
-    pub(super) fn would_wait_for<E: Effects>(&mut self, cx: &Context<E>, learner: NodeId) -> bool {
-        let now = self.observe(cx);
-        self.goal_finder.would_wait_for(&now, learner)
+    /// [`Goal::holds_back`]
+    pub(super) fn holds_back<E: Effects>(&mut self, cx: &Context<E>, learner: NodeId) -> bool {
+        let (now, members) = (self.observe(cx), &cx.cluster.members);
+        let has_witness = members.values().any(|member| member.is_witness());
+        let is_strict = cx.config.is_strict(members.voting_servers().count() + 1, has_witness);
+        self.goal_finder.holds_back(&now, learner, is_strict)
     }
 
     /// Starts to move the primary's role to the server of `to`.

@@ -58,7 +58,7 @@ pub(crate) fn promote_learner<E: Effects>(cx: &mut Context<E>, failover: &mut Fa
     };
     let learners = cx.cluster.members.values().filter(|it| !it.voter && is_on_record(it));
     let mut ready = learners.map(|member| member.id).filter(|node| has_caught_up(*node));
-    let Some(node) = ready.find(|node| !failover.would_wait_for(cx, *node)) else { return };
+    let Some(node) = ready.find(|node| !failover.holds_back(cx, *node)) else { return };
     let command = cx.encode(&Command::Promote { node });
     // The Raft core may refuse, for example during a leadership transfer.
     // The next call tries again.

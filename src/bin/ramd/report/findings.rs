@@ -71,6 +71,14 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 problem += &why_not_repaired(member, reporters);
             }
             add(&problem, &command_in(cluster, member));
+        } else if member.voter == Some(false) {
+            let name = &member.name;
+            let problem =
+                format!("{name} does not vote yet: it is behind, or its vote would stop commits");
+            match member.lacks_zone {
+                true => add(&problem, &format!("pgraftctl node {name} --zone ZONE")),
+                false => add(&problem, WATCH),
+            }
         } else if member.failover_slots < slots && obstacle(member).is_none() {
             let Member { name, failover_slots, .. } = member;
             let problem =

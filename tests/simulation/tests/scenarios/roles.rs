@@ -55,23 +55,46 @@ fn a_standby_that_may_have_the_last_commits_of_a_lost_primary_is_not_removed() {
     assert!(refusal.message.contains("last commits"), "{refusal:?}");
 }
 
+/// Adds node 4, whose server is behind and receives no WAL.
+fn add_stalled(world: &mut World) {
+    world.boot(4, &[1]);
+    world.make_standby(4, 1);
+    world.run_ms(1500);
+    world.stall(4, true);
+    world.write_wal(1, 50);
+    world.run_ms(1500);
+    world.ask(1, add(4), 3000).unwrap();
+    world.run_ms(8000);
+}
+
+fn votes(world: &World) -> bool {
+    world.cluster(1).members[&id(4)].voter
+}
+
 #[test]
-fn a_new_member_for_which_commits_would_wait_votes_only_when_it_has_caught_up() {
-    for (nodes, is_needed) in [(&[1][..], true), (&[1, 2], false), (&[1, 2, 3], false)] {
-        let mut world = with_primary(1, synchronous(), nodes);
-        world.boot(4, &[1]);
-        world.make_standby(4, 1);
-        world.run_ms(1500);
-        world.stall(4, true);
-        world.write_wal(1, 50);
-        world.run_ms(1500);
-        world.ask(1, add(4), 3000).unwrap();
-        world.run_ms(8000);
-        let votes = |world: &World| world.cluster(1).members[&id(4)].voter;
-        assert_eq!(votes(&world), !is_needed, "{nodes:?}");
+fn with_synchronous_commits_a_new_member_votes_only_when_it_has_caught_up() {
+    for (mix, nodes) in [(synchronous(), &[1][..]), (synchronous(), &[1, 2, 3]), (servers(), &[1])]
+    {
+        let is_synchronous = mix.synchronous;
+        let mut world = with_primary(1, mix, nodes);
+        add_stalled(&mut world);
+        assert_eq!(votes(&world), !is_synchronous, "{nodes:?}");
         world.stall(4, false);
         world.wait_for("the new member votes", 10_000, votes);
     }
+}
+
+#[test]
+fn a_new_member_does_not_vote_while_commits_would_then_wait_for_a_lost_one() {
+    let mut world = three(1, synchronous());
+    world.power_cut(3);
+    add_stalled(&mut world);
+    set(&mut world, 4, Synchronous(false));
+    world.stall(4, false);
+    world.run_ms(8000);
+    assert!(!votes(&world));
+    world.restart(3);
+    world.wait_for("the new member votes", 20_000, votes);
 }
 
 #[test]

@@ -35,10 +35,13 @@ const ANSWERS_MAX: u32 = 120;
 const REMOVED_ANSWERS_MAX: u32 = 10;
 /// pgraft needs a moment to select another slot for the standby.
 const SLOT_ATTEMPTS_MAX: u32 = 60;
-/// Whether this node votes and, as the primary, accepts writes.
+/// Whether this node votes and, as the primary, accepts writes. A standby that streams may remain a
+/// learner for long, so the command waits only for a while for its vote.
 const IS_MEMBER: &str = "\
     SELECT node_id FROM pgraft_status() s JOIN pgraft_get_nodes() n USING (node_id) \
-    WHERE s.state = 'member' AND n.voter AND (pg_is_in_recovery() OR NOT s.fenced)";
+    WHERE s.state = 'member' AND (pg_is_in_recovery() OR NOT s.fenced) AND (n.voter \
+      OR EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming') \
+        AND pg_postmaster_start_time() < now() - interval '20 s')";
 const REMOVED_ID: &str = "SELECT node_id FROM pgraft_status() WHERE state = 'removed'";
 
 fn load() -> Result<(Settings, Config), Failure> {
