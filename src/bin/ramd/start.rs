@@ -88,7 +88,7 @@ pub fn run(options: &Options) -> Result<()> {
     );
     let monitor = Monitor::new(&daemon);
     monitor.start(&daemon)?;
-    stand_in::start(&daemon, &monitor)?;
+    stand_in::start(&daemon)?;
     hooks::start(&daemon, &monitor)?;
     unarchived::start(&daemon)?;
     abandoned::start(&daemon, &monitor)?;

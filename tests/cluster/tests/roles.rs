@@ -160,6 +160,40 @@ fn the_next_primary_fetches_the_wal_of_a_delayed_standby_that_was_restarted() {
     }
 }
 
+#[test]
+fn a_delay_that_is_extended_while_the_standby_is_down_holds_from_its_start() {
+    with(formed("roles-extend", 3, ""), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        for reboots in [false, true] {
+            let (first, third) = (cluster.node(1), cluster.node(3));
+            first.change(&["node", "3", "--apply-delay", "0", "--yes"])?;
+            run(first, INSERT)?;
+            await_value(third, ROWS, "1")?;
+            first.change(&["node", "3", "--apply-delay", "5s", "--yes"])?;
+            await_value(third, "SHOW recovery_min_apply_delay", "5s")?;
+            let mistake = "WITH d AS (DELETE FROM t) SELECT now()";
+            let time = first.session()?.value(mistake)?.unwrap_or_default();
+            await_value(third, "SELECT pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()", "t")?;
+            match reboots {
+                true => cluster.kill_node(&mut ramds[2]),
+                false => drop(first.change(&["stop", "3", "--yes"])?),
+            }
+            let first = cluster.node(1);
+            first.change(&["node", "3", "--apply-delay", "24h", "--yes"])?;
+            await_value(first, &format!("SELECT now() - '{time}' > interval '5 s'"), "t")?;
+            match reboots {
+                true => ramds[2] = cluster.node(3).start_ramd()?,
+                false => drop(first.change(&["start", "3", "--yes"])?),
+            }
+            await_value(cluster.node(3), "SHOW recovery_min_apply_delay", "1d")?;
+            let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event ~ 'ApplyDelay'";
+            await_value(cluster.node(3), waits, "1")?;
+            await_value(cluster.node(3), ROWS, "1")?;
+        }
+        Ok(())
+    });
+}
+
 /// Commits one row on each of two timelines. Returns the standby that is left.
 fn replay_two_timelines(cluster: &mut Cluster) -> Result<u32> {
     await_value(cluster.node(1), "SELECT count(*) FROM pg_stat_replication", "2")?;

@@ -53,7 +53,7 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
         return Err(Error::FailedDisk(wal));
     }
     end_orphans(daemon, server)?;
-    if let Err(error) = settings::apply(daemon) {
+    if let Err(error) = settings::apply(daemon).and_then(|()| settings::apply_delay(daemon)) {
         log::warn!("could not apply the settings of the cluster: {error}");
     }
     check_libraries(daemon, server)?;

@@ -469,7 +469,7 @@ impl Reconciler {
     }
 
     fn site_end(&self, snapshot: &Snapshot) -> Switch {
-        let stand_in = Page::of_stand_in(self.monitor.stand_in_page());
+        let stand_in = Page::of_stand_in(self.daemon.stand_in_page);
         let page = snapshot.page.as_ref().ok().or(stand_in.as_ref());
         page.and_then(|page| page.site.end).unwrap_or(Switch { timeline: u32::MAX, ends: u64::MAX })
     }

@@ -17,12 +17,19 @@ use crate::base::error::{Error, Result};
 use crate::base::files::replace;
 use crate::model::event::Occurrence;
 use crate::observe::configuration;
+use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::settings::{ask, in_log};
 use crate::observe::sql::login_parameters;
 
 /// The worker checks the server within this time after its start.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(12);
+/// A delayed standby waits at most so long before its start, until its node has the whole log.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// A leader sends missing entries within this time after its first message.
+const CURRENT_FOR: Duration = Duration::from_millis(500);
+/// This file tells the worker that pgraft has set the delay.
+const SAVED_DELAY: &str = "pgraft.apply_delay";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn files(daemon: &Daemon) -> SettingFiles {
@@ -95,6 +102,31 @@ pub fn apply(daemon: &Daemon) -> Result<()> {
         });
     }
     write(&files, ledger, &wanted)
+}
+
+/// Writes the delay that the roles give this standby. The worker would do that only after the
+/// server has replayed all that a former, shorter delay allows.
+pub fn apply_delay(daemon: &Daemon) -> Result<()> {
+    let data = &daemon.settings.data;
+    if !daemon.settings.stand_in || !data.join("standby.signal").exists() {
+        return Ok(());
+    }
+    let page = || Page::of_stand_in(daemon.stand_in_page).filter(Page::is_current);
+    let marker = data.join(SAVED_DELAY);
+    // After a reboot, the stand-in first has to get the last entries from the leader.
+    if marker.exists() {
+        let deadline = Instant::now() + LOG_TIMEOUT;
+        let mut behind_at = Instant::now();
+        while behind_at.elapsed() < CURRENT_FOR && Instant::now() < deadline {
+            sleep(POLL_INTERVAL);
+            behind_at = page().map_or_else(Instant::now, |_| behind_at);
+        }
+    }
+    let own = page().and_then(|page| Some(page.standing(page.node_id)?.roles.delay_ms));
+    let Some(ms) = own.filter(|ms| *ms > 0) else { return Ok(()) };
+    replace(&marker, "")?;
+    let change = ("recovery_min_apply_delay".to_owned(), Some(ms.to_string()));
+    Ok(files(daemon).write(&[change].into())?)
 }
 
 /// Repeats a failed start with the last values that have worked. If no value is unproven, it uses

@@ -7,31 +7,27 @@ use pgraft::backoff::Backoff;
 use pgraft::config::Config;
 use pgraft::node::host::serverless::Serverless;
 use pgraft::security::Security;
-use pgraft::shmem::StatusPage;
 use pgraft::storage::{Identity, Vacancy};
 
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::base::threads;
-use crate::observe::monitor::Monitor;
 
 /// A worker that starts waits for so long.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval of checks whether the node has joined a cluster.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
-pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
+pub fn start(daemon: &Daemon) -> Result<()> {
     if !daemon.settings.stand_in {
         return Ok(());
     }
-    let stand_in =
-        StandIn { daemon: daemon.clone(), page: monitor.stand_in_page(), security: None };
+    let stand_in = StandIn { daemon: daemon.clone(), security: None };
     threads::spawn("ramd stand-in", || stand_in.run())
 }
 
 struct StandIn {
     daemon: Daemon,
-    page: &'static StatusPage,
     /// The secrets as they were last read. They may be lost with the data directory.
     security: Option<Security>,
 }
@@ -67,12 +63,15 @@ impl StandIn {
     fn vote(&mut self, vacancy: &Vacancy) -> std::result::Result<(), String> {
         let config = self.daemon.current_pgraft_conf();
         let modified = config.security.modified();
-        let node =
-            match Serverless::start((*config).clone(), self.read_security(&config)?, self.page) {
-                Ok(node) => node,
-                Err(_) if !vacancy.lasts() => return Ok(()),
-                Err(failure) => return Err(failure.message),
-            };
+        let node = match Serverless::start(
+            (*config).clone(),
+            self.read_security(&config)?,
+            self.daemon.stand_in_page,
+        ) {
+            Ok(node) => node,
+            Err(_) if !vacancy.lasts() => return Ok(()),
+            Err(failure) => return Err(failure.message),
+        };
         log::info!("ramd votes for this node until its server does again");
         let mut outcome = Ok(true);
         let is_unchanged = || {

@@ -348,7 +348,7 @@ impl Status {
         let snapshot = api.monitor.latest();
         let activity = api.daemon.activity();
         let page = api.monitor.read_page();
-        let stand_in = Page::of_stand_in(api.monitor.stand_in_page());
+        let stand_in = Page::of_stand_in(api.daemon.stand_in_page);
         let keeps_vote = stand_in.is_some()
             || page.as_ref().is_ok_and(|page| page.keeps_vote(&api.daemon.settings));
         Status {

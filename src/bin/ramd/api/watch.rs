@@ -106,7 +106,7 @@ fn wait(api: &Api, request: &Request) -> Result<Response, ApiError> {
 fn next(api: &Api, since: Option<&str>, deadline: Instant) -> Watch {
     let mut watch = Watch::default();
     PageReader::new(&api.daemon.settings, &api.daemon.pgraft).watch(CHECK_INTERVAL, |page| {
-        let page = page.or_else(|| Page::of_stand_in(api.monitor.stand_in_page()));
+        let page = page.or_else(|| Page::of_stand_in(api.daemon.stand_in_page));
         watch = Watch::of(page.as_ref(), now_boottime_ns());
         since != Some(&watch.version) || Instant::now() >= deadline
     });

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use pgraft::config::Config;
+use pgraft::shmem::StatusPage;
 
 use super::clock::unix_ms;
 use super::error::Result;
@@ -30,6 +31,8 @@ pub struct Daemon {
     pub follows_archive: Arc<AtomicBool>,
     /// The timeline in the archive that an abandoned promotion has begun; 0: none.
     pub abandoned_timeline: Arc<AtomicU32>,
+    /// The page on which the stand-in publishes.
+    pub stand_in_page: &'static StatusPage,
     pgraft_conf: Arc<PgraftConf>,
     activity: Arc<Mutex<Activity>>,
     site_link: Arc<Mutex<SiteLink>>,
@@ -48,6 +51,7 @@ impl Daemon {
             history: Arc::new(history),
             follows_archive: Arc::default(),
             abandoned_timeline: Arc::default(),
+            stand_in_page: StatusPage::private(),
             activity: Arc::default(),
             site_link: Arc::default(),
             exiting: Arc::default(),

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use pgraft::backoff::Backoff;
 use pgraft::cluster::Impairment;
 use pgraft::repair::policy::{Orders, ServerState};
-use pgraft::shmem::StatusPage;
 use pgraft::sys::{is_stopped, now_boottime_ns};
 
 use super::page::{Page, PageError, PageReader};
@@ -45,7 +44,6 @@ pub struct Monitor(Arc<Shared>);
 struct Shared {
     latest: Mutex<Arc<Snapshot>>,
     page: Mutex<PageReader>,
-    stand_in_page: &'static StatusPage,
     failovers: AtomicU64,
 }
 
@@ -54,7 +52,6 @@ impl Monitor {
         Monitor(Arc::new(Shared {
             latest: Mutex::default(),
             page: Mutex::new(PageReader::new(&daemon.settings, &daemon.pgraft)),
-            stand_in_page: StatusPage::private(),
             failovers: AtomicU64::new(0),
         }))
     }
@@ -97,11 +94,6 @@ impl Monitor {
     /// Reads the status page now, for answers that must not be based on the latest snapshot.
     pub fn read_page(&self) -> std::result::Result<Page, PageError> {
         threads::lock(&self.0.page).read()
-    }
-
-    /// The page on which ramd's stand-in publishes.
-    pub fn stand_in_page(&self) -> &'static StatusPage {
-        self.0.stand_in_page
     }
 
     /// How many times the primary has changed since ramd started.
@@ -199,7 +191,7 @@ impl Observer {
             }
             self.save_members(page);
         }
-        let stand_in = Page::of_stand_in(self.monitor.stand_in_page());
+        let stand_in = Page::of_stand_in(self.daemon.stand_in_page);
         stand_in.iter().for_each(|page| self.save_members(page));
         let any_page = page.as_ref().ok().or(stand_in.as_ref());
         if let Some(text) = self.outage.observe(any_page, now_ns, unix_ms()) {

@@ -128,7 +128,9 @@ impl Change {
                 Ok(Plan::new("resume automatic failover on all nodes", resume))
             }
             Change::Cancel {} => {
-                Ok(Plan::new("cancel the switchover planned on this node", Executor::Cancel))
+                let text =
+                    format!("cancel the switchover planned on node {}", status.snapshot.node_id);
+                Ok(Plan::new(text, Executor::Cancel))
             }
             Change::AddNode { id: Whole(id), address } => {
                 let is_id = (1..=u32::MAX.into()).contains(id);
@@ -407,7 +409,11 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
                 return Err(ApiError::new(409, "is_primary", message)
                     .hint("Move its role to another node first."));
             }
-            let text = format!("replace the data of node {own} by a new copy of the primary");
+            let mut text = format!("replace the data of node {own} by a new copy of the primary");
+            let standing = status.page.as_ref().ok().and_then(|page| page.standing(own));
+            if standing.is_some_and(|it| it.is_delayed) {
+                text += "; WARNING: the copy has all commits, also those that its delay holds back";
+            }
             return Ok(Plan::new(text, Executor::Reconciler(command)));
         }
         _ => {}
