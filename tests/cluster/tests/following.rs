@@ -57,7 +57,8 @@ fn write_across_segments(primary: &Node) -> Result<String> {
     // A segment has 2048 pages with headers of 24 bytes; the rest leaves room for small records.
     let length = (16 << 20) - 2048 * 24 + 4000;
     let sql = format!("SELECT pg_logical_emit_message(false, 'test', repeat('x', {length}))");
-    session.run(&sql)?;
+    // After a commit, the WAL writer would flush the rest in its next round.
+    session.run(&format!("BEGIN; {sql}; ROLLBACK"))?;
     let start = "pg_current_wal_insert_lsn() - mod(pg_current_wal_insert_lsn() - '0/0', 16777216)";
     Ok(session.value(&format!("SELECT {start}"))?.unwrap_or_default())
 }

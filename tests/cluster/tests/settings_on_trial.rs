@@ -132,7 +132,8 @@ fn a_setting_can_be_removed_while_no_server_accepts_logins_or_starts() {
         uninstall()?;
         expect(node.session().is_err(), || "a login succeeds".to_owned())?;
         node.await_output(&["config", "show"], "session_preload_libraries = ")?;
-        node.change(&["config", "unset", "session_preload_libraries"])?;
+        let said = node.change(&["config", "unset", "session_preload_libraries", "work_mem"])?;
+        expect(said.contains("work_mem was not set"), || said.clone())?;
         all_have(cluster, "session_preload_libraries", "")?;
 
         install()?;
@@ -147,8 +148,7 @@ fn a_setting_can_be_removed_while_no_server_accepts_logins_or_starts() {
             node.begin_stop(Stop::Immediate);
         }
         node.await_output(&["status"], "library.so")?;
-        let said = node.change(&["config", "unset", "shared_preload_libraries", "work_mem"])?;
-        expect(said.contains("work_mem was not set"), || said.clone())?;
+        node.change(&["config", "unset", "shared_preload_libraries"])?;
         all_have(cluster, "shared_preload_libraries", "pgraft")?;
         cluster.await_primary(SOON).map(drop)
     });
