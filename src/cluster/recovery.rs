@@ -76,6 +76,8 @@ pub struct Survivor {
     pub is_replaying: bool,
     /// Whether the node is a delayed standby.
     pub is_delayed: bool,
+    /// [`Roles::priority`](super::Roles::priority)
+    pub priority: u32,
     /// `default_transaction_read_only`
     pub is_read_only: bool,
     /// The number of standbys that `synchronous_standby_names` requires; 0 if pgraft has set it.
@@ -100,7 +102,8 @@ impl Survivor {
             timelines: state.timelines.iter().map(|(number, it)| (*number, it.epoch)).collect(),
             other_site: state.site.other.clone(),
             follows_site: state.site.follows(),
-            is_delayed: state.members.get(&node).is_some_and(|it| it.roles.delay_ms > 0),
+            is_delayed: state.members.roles(node).delay_ms > 0,
+            priority: state.members.roles(node).priority,
             ..Survivor::default()
         }
     }

@@ -177,7 +177,8 @@ fn most_advanced<'a>(best: &'a Survivor, survivors: &[&'a Survivor]) -> Known<&'
         let epoch = epochs.range(..=position.timeline).next_back().map(|(_, epoch)| *epoch);
         let epoch = epoch.filter(|_| !best.follows_site);
         let is_promoted = it.position != *position;
-        (epoch, position.timeline, position.lsn, is_promoted, it.node == best.primary, rank(it))
+        let preference = (it.node == best.primary, !it.is_delayed, it.priority, rank(it));
+        (epoch, position.timeline, position.lsn, is_promoted, preference)
     });
     Ok(chosen.map_or(best, |(_, server)| server))
 }
@@ -222,7 +223,10 @@ fn describe(
         lines.push(format!("Given up: {names}. Make sure that no client can reach them."));
     }
     if primary.is_delayed && !founder.follows_site {
-        lines.push(format!("WARNING: {name} replays its delayed WAL now, and keeps that role."));
+        lines.push(format!(
+            "WARNING: {name} replays its delayed WAL now, and keeps that role. --to chooses \
+             another server."
+        ));
     }
     if primary.is_read_only && !founder.follows_site {
         lines.push(format!("WARNING: default_transaction_read_only is on at {name}."));

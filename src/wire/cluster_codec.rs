@@ -50,7 +50,8 @@ structs! {
     Survivor {
         node, has_log, recovered_ms, last_entry, settings_at, members, voters, witnesses, heard,
         has_quorum, is_superseded, primary, primary_lsn, timelines, other_site, follows_site,
-        position, is_standby, is_replaying, is_delayed, is_read_only, own_standbys, archived,
+        position, is_standby, is_replaying, is_delayed, priority, is_read_only, own_standbys,
+        archived,
     };
     Read { query, consistent };
     Done { value, found, notice, warning };

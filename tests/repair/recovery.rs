@@ -27,7 +27,8 @@ fn at(timeline: u32, lsn: u64, history: &[(u32, u64)]) -> WalPosition {
 fn the_latest_log_founds_the_cluster_and_the_most_wal_is_promoted() {
     type Change = fn(&mut Survivor);
     // What is different about node 4; the founder and the primary, or the refusal.
-    let cases: [(Change, Result<_, &str>); 14] = [
+    let cases: [(Change, Result<_, &str>); 15] = [
+        (|it| it.priority = 2, Ok((4, 4))),
         (|it| it.position.lsn += 1, Ok((4, 4))),
         (|it| (it.position.lsn, it.last_entry) = (400, (3, 51)), Ok((4, 5))),
         (|it| (it.position.lsn, it.last_entry) = (600, (2, 90)), Ok((5, 4))),
@@ -95,5 +96,16 @@ fn the_plan_warns_if_commits_would_wait_for_lost_standbys() {
         let answers = [4, 5].map(|node| Survivor { own_standbys, ..survivor(node) });
         let text = plan(&answers, &["1", "2", "3"].map(str::to_owned), None).unwrap().text;
         assert_eq!(text.contains("Remove synchronous_standby_names"), warns, "{text}");
+    }
+}
+
+#[test]
+fn a_delayed_standby_is_promoted_only_if_it_has_more_wal() {
+    let lost = ["1", "2", "3"].map(str::to_owned);
+    for (lsn, expected) in [(500, 4), (501, 5)] {
+        let delayed =
+            Survivor { is_delayed: true, position: at(2, lsn, &[(1, 100)]), ..survivor(5) };
+        let (_, recovery) = plan(&[survivor(4), delayed], &lost, None).unwrap().founder.unwrap();
+        assert_eq!(recovery.primary.unwrap().get(), expected);
     }
 }

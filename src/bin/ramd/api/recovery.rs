@@ -58,6 +58,8 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     {
         survivor.position.lsn = Lsn::parse(&end).map_or(survivor.position.lsn, |Lsn(end)| end);
     }
+    let delay = local_value(daemon, "SHOW recovery_min_apply_delay");
+    survivor.is_delayed |= survivor.is_standby && delay.is_ok_and(|value| value != "0");
     // After a restart, it would read the rest of its WAL only when the delay has passed.
     if survivor.is_delayed
         && survivor.is_replaying
