@@ -66,18 +66,20 @@ impl Goal {
         now.cluster.synchronous && !now.have_all_commits(answers)
     }
 
-    /// Whether a learner must not vote yet, because commits would wait for its server or for a lost
-    /// one. `is_strict`: [`Demand::is_strict`] with one more server.
+    /// On the primary: whether a learner must not vote yet, because commits would wait for its
+    /// server or for a lost one. `is_strict`: [`Demand::is_strict`] with one more server.
     pub fn holds_back(&mut self, now: &Observed<'_>, learner: NodeId, is_strict: bool) -> bool {
         let (members, demand) = (&now.cluster.members, now.settings.demand);
         let is_server = members.data_nodes().any(|node| node == learner);
-        if !(now.is_leading_primary() && now.settings.synchronous && is_server) {
+        if !(now.settings.synchronous && is_server) {
             return false;
         }
-        let counts = members.roles(learner).confirms(now.node) && suits_zones(now, learner);
-        if counts && !self.standbys.keeps_up(now, learner) {
+        // Even a server that confirms no commits now may be needed after a failover.
+        let roles = members.roles(learner);
+        if !roles.is_held_back() && !self.standbys.keeps_up(now, learner) {
             return true;
         }
+        let counts = roles.confirms(now.node) && suits_zones(now, learner);
         let (servers, eligible) = (members.voting_servers().count(), eligible(now));
         let usable = eligible.iter().filter(|node| self.standbys.keeps_up(now, **node)).count();
         let lacks = |servers, more: usize| {

@@ -53,8 +53,8 @@ impl KnownWal {
     }
 
     /// The own server is at this position. If it is a standby, it has found the end of the WAL
-    /// that it had on disk when it started. `primary_lsn`: what the primary, another node, has reported
-    /// since this node started; 0 nothing.
+    /// that it had on disk when it started. `primary_lsn`: what the primary, another node, has
+    /// reported since this node started; 0 nothing.
     pub fn observe(&mut self, cluster: &ClusterState, report: &ServerReport, primary_lsn: u64) {
         let &ServerReport { timeline, record_lsn, .. } = report;
         // A delay may stop the replay before the position that it had reached before the start.

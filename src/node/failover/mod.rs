@@ -15,7 +15,7 @@ use super::host::ticker::ticks;
 use super::members::peers::Peer;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Command, Demand, Impairment, NoPrimary, PgRole, Ping, Primary, Rule, Runner,
+    Address, Command, Demand, Impairment, NoPrimary, PgRole, Ping, Primary, Remedy, Rule, Runner,
     ServerReport, SlotReport, Version, WalPosition, WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::primary::goal::{self, Goal};
@@ -334,6 +334,11 @@ impl Failover {
     /// [`Goal::holds_back`]
     pub(super) fn holds_back<E: Effects>(&mut self, cx: &Context<E>, learner: NodeId) -> bool {
         let (now, members) = (self.observe(cx), &cx.cluster.members);
+        if !now.is_leading_primary() {
+            // The next primary decides. If there is none, the learner may be the only candidate.
+            let is_coming = self.controller.reason().is_none_or(|it| it.remedy() == Remedy::Wait);
+            return is_coming && cx.cluster.synchronous && !cx.cluster.site.follows();
+        }
         let has_witness = members.values().any(|member| member.is_witness());
         let is_strict = cx.config.is_strict(members.voting_servers().count() + 1, has_witness);
         self.goal_finder.holds_back(&now, learner, is_strict)

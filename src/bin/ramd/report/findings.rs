@@ -71,7 +71,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 problem += &why_not_repaired(member, reporters);
             }
             add(&problem, &command_in(cluster, member));
-        } else if member.voter == Some(false) {
+        } else if member.voter == Some(false) && has_primary {
             let name = &member.name;
             let problem =
                 format!("{name} does not vote yet: it is behind, or its vote would stop commits");

@@ -79,6 +79,10 @@ fn with_synchronous_commits_a_new_member_votes_only_when_it_has_caught_up() {
         let mut world = with_primary(1, mix, nodes);
         add_stalled(&mut world);
         assert_eq!(votes(&world), !is_synchronous, "{nodes:?}");
+        if nodes.len() > 1 {
+            set(&mut world, 4, Synchronous(false));
+            assert!(!votes(&world), "whatever its roles");
+        }
         world.stall(4, false);
         world.wait_for("the new member votes", 10_000, votes);
     }
@@ -95,6 +99,17 @@ fn a_new_member_does_not_vote_while_commits_would_then_wait_for_a_lost_one() {
     assert!(!votes(&world));
     world.restart(3);
     world.wait_for("the new member votes", 20_000, votes);
+}
+
+#[test]
+fn a_new_member_that_is_behind_does_not_begin_to_vote_in_a_failover() {
+    let mut world = three(1, synchronous());
+    set(&mut world, 3, Synchronous(false));
+    add_stalled(&mut world);
+    world.kill(1);
+    let primary = wait_for_any_primary(&mut world);
+    world.run_ms(3000);
+    assert!(!world.cluster(primary).members[&id(4)].voter);
 }
 
 #[test]
