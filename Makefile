@@ -185,7 +185,7 @@ test-seeds:
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,300) MINUTES= NODES=5 SUBJECT=
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),30000,3000) MINUTES= SUBJECT=repairs
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,100) MINUTES= SUBJECT=recovery
-	@$(MAKE) simulate-bugs SEEDS=120 BUGS='$(SMOKE_BUGS)'
+	@$(MAKE) simulate-bugs SEEDS=600 BUGS='$(SMOKE_BUGS)'
 
 # Runs the production code on a virtual clock, network and disk (docs/testing.md):
 #   make simulate SEEDS=a..b       the seeds a to b; SEEDS=n: the first n
