@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::observed::Observed;
 use super::progress::Standbys;
 use crate::bugs::{self, Bug};
-use crate::cluster::{Demand, Rule, Version};
+use crate::cluster::{Demand, Member, Rule, Version};
 use crate::raft::NodeId;
 
 /// The [`shortfall`] of a primary that commits alone.
@@ -66,8 +66,9 @@ impl Goal {
         now.cluster.synchronous && !now.have_all_commits(answers)
     }
 
-    /// On the primary: whether a learner must not vote yet, because commits would wait for its
-    /// server or for a lost one. `is_strict`: [`Demand::is_strict`] with one more server.
+    /// On the primary, or the leader of a standby site: whether a learner must not vote yet,
+    /// because commits would wait for its server or for a lost one. `is_strict`:
+    /// [`Demand::is_strict`] with one more server.
     pub fn holds_back(&mut self, now: &Observed<'_>, learner: NodeId, is_strict: bool) -> bool {
         let (members, demand) = (&now.cluster.members, now.settings.demand);
         let is_server = members.data_nodes().any(|node| node == learner);
@@ -92,7 +93,8 @@ impl Goal {
     fn without_loss(&mut self, now: &Observed<'_>) -> Option<Rule> {
         let (members, leads) = (&now.cluster.members, now.is_leading_primary());
         let is_wanted = if leads { now.settings.synchronous } else { now.cluster.synchronous };
-        self.standbys.retain(|node| leads && is_wanted && members.contains_key(node));
+        let is_watched = |member: &Member| (leads && is_wanted) || (now.leads && !member.voter);
+        self.standbys.retain(|node| members.get(node).is_some_and(is_watched));
         let majority = is_wanted.then(|| Rule::majority(members, now.node))?;
         if now.cluster.version < Version::V1_1 || majority.standbys.is_empty() {
             return Some(majority);

@@ -334,10 +334,10 @@ impl Failover {
     /// [`Goal::holds_back`]
     pub(super) fn holds_back<E: Effects>(&mut self, cx: &Context<E>, learner: NodeId) -> bool {
         let (now, members) = (self.observe(cx), &cx.cluster.members);
-        if !now.is_leading_primary() {
+        if !now.is_leading_primary() && !cx.cluster.site.follows() {
             // The next primary decides. If there is none, the learner may be the only candidate.
             let is_coming = self.controller.reason().is_none_or(|it| it.remedy() == Remedy::Wait);
-            return is_coming && cx.cluster.synchronous && !cx.cluster.site.follows();
+            return is_coming && cx.cluster.synchronous;
         }
         let has_witness = members.values().any(|member| member.is_witness());
         let is_strict = cx.config.is_strict(members.voting_servers().count() + 1, has_witness);

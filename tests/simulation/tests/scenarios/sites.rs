@@ -72,3 +72,21 @@ fn a_promotion_needs_a_claim_that_was_never_withdrawn() {
     }
     assert!(!set(&mut world, promoted(&standby.with_role(SiteRole::Promoting)), Some(1)));
 }
+
+#[test]
+fn in_a_standby_site_a_new_member_votes_only_when_it_has_caught_up() {
+    let mut world = paired(1, synchronous());
+    world.boot(4, &[1]);
+    world.make_standby(4, 1);
+    world.stall(4, true);
+    world.run_ms(1000);
+    world.note_generation(1, 2);
+    demote(&mut world);
+    let leader = world.leader().unwrap();
+    world.ask(leader, crate::add(4), 3000).unwrap();
+    world.run_ms(8000);
+    let votes = |world: &World| world.cluster(leader).members[&id(4)].voter;
+    assert!(!votes(&world));
+    world.stall(4, false);
+    world.wait_for("the new member votes", 20_000, votes);
+}
