@@ -1,7 +1,7 @@
 //! The end of the WAL in `pg_wal` of a delayed standby.
 //!
-//! After a start, PostgreSQL knows only how much it has replayed. It finds the rest when the delay
-//! has passed, although that rest may contain commits that no other standby has.
+//! After a start, PostgreSQL reports only the WAL that it has replayed. The WAL that waits for the
+//! delay may contain commits that no other standby has, so a failover must know of it.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -137,7 +137,8 @@ fn suits_zones(now: &Observed<'_>, standby: NodeId) -> bool {
         || bugs::on(Bug::ZonesIgnored)
 }
 
-/// For how many standbys a commit waits in strict mode, if so many are eligible.
+/// The number of standbys for which a commit waits in strict mode: at least one, and otherwise no
+/// more than are `eligible`.
 fn needed(demand: Demand, servers: usize, eligible: usize) -> u32 {
     demanded(demand, servers).min(eligible as u32).max(1)
 }

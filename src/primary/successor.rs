@@ -226,7 +226,8 @@ impl LostPrimary<'_> {
     ) -> Result<(), NoPrimary> {
         let (now, cluster) = (self.now, self.now.cluster);
         let mut others = answers.iter().filter(|(other, _)| now.is_candidate(**other));
-        // Such a standby is refused as well, if it cannot fetch the WAL.
+        // With synchronous commits, a standby with less WAL than `node` is no alternative: its
+        // promotion is refused if it cannot fetch the missing WAL.
         let may_lack_commits = |other: &WalStatus| {
             let order = answers.get(&node).and_then(|own| other.position.compare(&own.position));
             cluster.synchronous && order == Some(Ordering::Less)

@@ -52,7 +52,7 @@ impl KnownWal {
         self.own == OwnWal::Complete || bugs::on(Bug::OlderCopyCounts)
     }
 
-    /// The own server is at this position. If it is a standby, it has found the end of the WAL
+    /// Records the position of this node's server. A standby must have found the end of the WAL
     /// that it had on disk when it started. `primary_lsn`: what the primary, another node, has
     /// reported since this node started; 0 nothing.
     pub fn observe(&mut self, cluster: &ClusterState, report: &ServerReport, primary_lsn: u64) {

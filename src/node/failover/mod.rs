@@ -335,7 +335,8 @@ impl Failover {
     pub(super) fn holds_back<E: Effects>(&mut self, cx: &Context<E>, learner: NodeId) -> bool {
         let (now, members) = (self.observe(cx), &cx.cluster.members);
         if !now.is_leading_primary() && !cx.cluster.site.follows() {
-            // The next primary decides. If there is none, the learner may be the only candidate.
+            // Only a primary can tell whether the learner has caught up. If the failover is
+            // blocked, the learner gets its vote, because it may be the only candidate.
             let is_coming = self.controller.reason().is_none_or(|it| it.remedy() == Remedy::Wait);
             return is_coming && cx.cluster.synchronous;
         }

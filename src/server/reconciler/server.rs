@@ -89,8 +89,8 @@ pub struct WalReceiver {
 pub struct Recovery {
     /// The server was started with `standby.signal`, as opposed to `recovery.signal`.
     pub is_standby: bool,
-    /// The server has replayed all WAL that it had on disk when it started, or is delayed and has
-    /// read it. Before that, its position says nothing about the WAL that it has.
+    /// The end of the WAL that the server had on disk at its start is known: from the replay, or
+    /// from the files if the replay is delayed. Until then, the position may be too low.
     pub has_reached_end_of_wal: bool,
     /// The server accepts connections, so it can be promoted.
     pub is_consistent: bool,

@@ -26,7 +26,8 @@ use crate::observe::sql::login_parameters;
 const PROOF_TIMEOUT: Duration = Duration::from_secs(12);
 /// A delayed standby waits at most so long before its start, until its node has the whole log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
-/// A leader sends missing entries within this time after its first message.
+/// The log counts as complete when it has looked so for this time. Just after the first message of
+/// the leader, missing entries may still be on their way.
 const CURRENT_FOR: Duration = Duration::from_millis(500);
 /// This file tells the worker that pgraft has set the delay.
 const SAVED_DELAY: &str = "pgraft.apply_delay";

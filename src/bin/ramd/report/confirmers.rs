@@ -129,7 +129,8 @@ pub fn lacks_named(cluster: &Cluster, primary: &Member, down: Option<u32>) -> bo
     others().filter(|it| named.includes(it.id)).filter(confirms).count() < named.count
 }
 
-/// A standby whose replay is delayed or paused, if the commits on `primary` wait for that.
+/// The delayed or paused standby for whose replay the commits on `primary` wait, with
+/// `synchronous_commit = remote_apply`.
 pub fn awaited_replay<'a>(cluster: &'a Cluster, primary: &Member) -> Option<&'a Member> {
     let counts = |it: &&Member| match cluster.standbys_needed {
         Some(_) => it.confirms_commits == Some(true),

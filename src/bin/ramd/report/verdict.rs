@@ -102,7 +102,8 @@ fn why_commits_wait(
     }
 }
 
-/// The command that brings back a standby in the `synchronous_standby_names` of `primary`.
+/// The command to advise if a standby in the `synchronous_standby_names` of `primary` does not
+/// stream.
 fn missing_named(cluster: &Cluster, primary: &Member) -> String {
     let is_missed = |it: &&Member| {
         let is_named = primary.named_standbys.as_ref().is_none_or(|own| own.includes(it.id));
