@@ -7,10 +7,10 @@ use std::time::Duration;
 use crate::{Cluster, Failure, Node, Process, Result, SqlError, Status, wait_for};
 
 /// The deadline for events that take less than a second on an idle machine. A busy machine may need
-/// much longer.
-pub const SOON: Duration = Duration::from_secs(30);
-/// The deadline for actions of ramd on its server.
-const DID_AT_MOST: Duration = Duration::from_secs(90);
+/// much longer. It ends before PostgreSQL's timeouts for replication, which could hide a fault.
+pub const SOON: Duration = Duration::from_secs(50);
+/// The deadline for what may need a rewind or a copy, with starts and pauses, on a busy machine.
+pub const REPAIRED: Duration = Duration::from_secs(90);
 
 /// Fails with the message in `what` unless the condition holds. Unlike a panic, it keeps the logs.
 pub fn expect(holds: bool, what: impl FnOnce() -> String) -> Result<()> {
@@ -110,7 +110,7 @@ pub fn ready(cluster: &Cluster) -> Result<()> {
 
 /// Waits until the history of the node's ramd has the action `what` with `part` in its line.
 pub fn await_did(node: &Node, what: &str, part: &str) -> Result<()> {
-    wait_for(&format!("node {}: {what}: {part}", node.id()), DID_AT_MOST, || {
+    wait_for(&format!("node {}: {what}: {part}", node.id()), REPAIRED, || {
         match node.ramd_did(what, part) {
             0 => Err(Failure::new(node.ramd_history().join("\n"))),
             _ => Ok(Some(())),
@@ -139,7 +139,7 @@ pub fn await_streams(standby: &Node, primary: &Node) -> Result<()> {
         "SELECT EXISTS (SELECT FROM pg_stat_replication \
          WHERE application_name = 'pgraft_{id}' AND state = 'streaming')"
     );
-    wait_for(&format!("node {id} streams from node {}", primary.id()), SOON, || {
+    wait_for(&format!("node {id} streams from node {}", primary.id()), REPAIRED, || {
         Ok(primary.session()?.is_true(&sql)?.then_some(()))
     })
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::application::{during, through};
-use pgraft_cluster::check::{SOON, await_log, await_process, await_value, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_process, await_value, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Haproxy, Options, Pgbouncer, Result, Session};
 use pgraft_cluster::{repetitions, wait_for, with};
 use rustix::process::Signal;
@@ -35,7 +35,7 @@ fn a_switchover_lets_transactions_end_and_then_ends_the_sessions() {
             [(); 6].map(|()| old.application().expect("a session"));
         // More than the former primary ends in one step.
         let _more = (0..20).map(|_| old.application()).collect::<Result<Vec<_>>>()?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         coordinator.run(&format!("BEGIN; {INSERT}; PREPARE TRANSACTION 'p'"))?;
         running.run(&format!("BEGIN; {INSERT}"))?;
         // Without it, the switchover could go on between two transactions of the others.
@@ -329,7 +329,7 @@ fn haproxy_keeps_its_clients_while_ramd_restarts_and_holds_new_ones_in_a_failove
 fn a_switchover_waits_for_the_end_of_a_procedure_that_commits() {
     with(formed("drain-procedure", PATIENT, false), |cluster| {
         let old = cluster.node(1);
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         let (mut caller, mut admin) = (old.application()?, old.session()?);
         // The procedure is between two transactions for much of its time.
         let procedure = format!(

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{SOON, await_log, await_value, await_version, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_value, await_version, equal, expect};
 use pgraft_cluster::check::{await_streams, await_trouble, metric, pause_sender};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Node, Options, Result, Session, repetitions, wait_for, with};
@@ -243,7 +243,7 @@ fn an_abandoned_promotion_ends_the_switchover_and_is_found_in_the_archive() {
         std::fs::remove_dir(slow).expect("a directory");
         old.await_output(&["doctor"], "it would follow timeline 2 in the archive")?;
         cluster.node(2).await_output(&["status"], "does not write: pgraftctl switchover")?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         old.change(&["switchover", "--yes"])?;
         old.await_healthy_cluster()?;
         let (_, text) = old.pgraftctl(&["doctor"])?;

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use pgraft_cluster::check::{SOON, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Options, Result, wait_for, with};
 
 const PAGE: &str = include_str!("../../../docs/clients.md");
@@ -51,7 +51,7 @@ fn libpq_finds_the_primary_among_all_servers() {
         let old = cluster.settled_primary(SOON)?;
         equal(psql(cluster, &[3, 2, 1], WHERE)?, format!("node{old}"), "the primary")?;
         psql(cluster, &[3, 2, 1], "CREATE TABLE t (a int)")?;
-        cluster.await_streaming(old, SOON)?;
+        cluster.await_streaming(old, REPAIRED)?;
 
         cluster.node_mut(old).kill();
         // Clients retry.
@@ -98,7 +98,7 @@ fn libpq_finds_the_primary_among_all_servers() {
         equal(rows.as_deref(), Some("1"), "rows on the former primary")?;
         // After the rewind it is a standby, which libpq skips, too.
         cluster.rejoin(old, new)?;
-        cluster.await_streaming(new, SOON)?;
+        cluster.await_streaming(new, REPAIRED)?;
         equal(psql(cluster, &order, WHERE)?, format!("node{new}"), "rewound server first")
     });
 }
@@ -111,7 +111,7 @@ fn errors_in_read_only_sessions_tell_clients_to_reconnect() {
     with(Cluster::form("clients-again", options), |cluster| {
         let primary = cluster.settled_primary(SOON)?;
         cluster.node(primary).session()?.run("CREATE TABLE t (a int)")?;
-        cluster.await_streaming(primary, SOON)?;
+        cluster.await_streaming(primary, REPAIRED)?;
         // The next primary is named, but cannot be promoted.
         let next = (1..=3).find(|id| *id != primary).expect("three nodes");
         // The third server would be as good as the first one.

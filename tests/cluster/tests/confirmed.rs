@@ -7,7 +7,7 @@ use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Duration;
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{SOON, await_log, await_process, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_process, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, holds_for};
 use pgraft_cluster::{wait_for, with};
 use rustix::process::Signal;
@@ -30,7 +30,7 @@ fn start(cluster: &mut Cluster) -> Result<()> {
     equal(cluster.settled_primary(SOON)?, 1, "the primary")?;
     await_log(cluster.node(1), "pgraft: commits wait for a majority")?;
     cluster.node(1).session()?.run("CREATE TABLE t (i int PRIMARY KEY)")?;
-    cluster.await_streaming(1, SOON)
+    cluster.await_streaming(1, REPAIRED)
 }
 
 /// Stops the WAL receiver of a standby, which then lacks all later commits.

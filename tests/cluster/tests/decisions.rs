@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgraft_cluster::background_workers::{free_one, use_all};
-use pgraft_cluster::check::{SOON, await_status, equal, expect, others};
+use pgraft_cluster::check::{REPAIRED, SOON, await_status, equal, expect, others};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Status, Stop};
 use pgraft_cluster::{holds_for, wait_for, with};
 
@@ -13,7 +13,7 @@ fn settled(cluster: &mut Cluster) -> Result<u32> {
     cluster.init_and_start()?;
     let primary = cluster.settled_primary(SOON)?;
     cluster.node(primary).session()?.run("CREATE TABLE t (a int)")?;
-    cluster.await_streaming(primary, SOON)?;
+    cluster.await_streaming(primary, REPAIRED)?;
     Ok(primary)
 }
 
@@ -88,7 +88,7 @@ fn without_automatic_failover_only_a_switchover_promotes_a_standby() {
         // The primary continues after its restart.
         cluster.node_mut(old).start()?;
         equal(cluster.settled_primary(SOON)?, old, "the primary")?;
-        cluster.await_streaming(old, SOON)?;
+        cluster.await_streaming(old, REPAIRED)?;
 
         // A forced election on the primary is a switchover and loses nothing.
         let mut session = cluster.node(old).session()?;
@@ -224,7 +224,7 @@ fn a_standby_reports_that_it_cannot_follow_the_primary() {
         await_status(node, &says, |status| status.get("last_error").contains(&says))?;
         node.write_pgraft_conf(&format!("{good}replication_conninfo = user=postgres\n"))?;
         node.reload();
-        cluster.await_streaming(primary, SOON)?;
+        cluster.await_streaming(primary, REPAIRED)?;
         await_status(node, "no error", |status| status.get("last_error").is_empty()).map(drop)
     });
 }

@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{SOON, await_process, await_streams, await_trouble, equal, expect};
+use pgraft_cluster::check::{
+    REPAIRED, SOON, await_process, await_streams, await_trouble, equal, expect,
+};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, holds_for, wait_for, with};
 
@@ -156,7 +158,7 @@ fn planned_moves_lose_nothing(name: &str, pgraft: &str) {
             equal(to.unwrap_or(new), new, "the primary")?;
             expect_all(cluster, &writers, new, &what)?;
             cluster.rejoin(old, new)?;
-            cluster.await_streaming(new, SOON)?;
+            cluster.await_streaming(new, REPAIRED)?;
         }
         Ok(())
     });
@@ -250,7 +252,7 @@ fn a_long_query_on_a_standby_does_not_delay_the_failover() {
         cluster.settled_primary(SOON)?;
         let mut session = cluster.node(1).session()?;
         session.run("CREATE TABLE t AS SELECT generate_series(1, 1000) AS a")?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         let reports = [2, 3].map(|id| {
             let mut session = cluster.node(id).session()?;
             session.run("BEGIN ISOLATION LEVEL REPEATABLE READ")?;

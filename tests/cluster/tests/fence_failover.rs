@@ -3,7 +3,7 @@
 
 use std::thread::JoinHandle;
 
-use pgraft_cluster::check::{SOON, equal, expect, is_error};
+use pgraft_cluster::check::{REPAIRED, SOON, equal, expect, is_error};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, Session, SqlError};
 use pgraft_cluster::{WalFault, wait_for, with};
 use rustix::process::Signal;
@@ -61,7 +61,7 @@ fn form(cluster: &mut Cluster) -> Result<u32> {
     session.run("CREATE TABLE t (a int)")?;
     session.run("BEGIN; INSERT INTO t VALUES (14)")?;
     session.run("PREPARE TRANSACTION 'early'")?;
-    cluster.await_streaming(primary, SOON)?;
+    cluster.await_streaming(primary, REPAIRED)?;
     Ok(primary)
 }
 
@@ -114,7 +114,7 @@ fn a_backend_stopped_during_a_commit_does_not_confirm_it_after_a_failover() {
         is_error(&open.error("COMMIT")?, "25006", &[&message])?;
         equal(open.value(rows)?.as_deref(), Some("11 12 14 15 17"), "visible rows")?;
         cluster.rejoin(old, new)?;
-        cluster.await_streaming(new, SOON)?;
+        cluster.await_streaming(new, REPAIRED)?;
         for id in [old, new] {
             let mut session = cluster.node(id).session()?;
             equal(session.value(rows)?.as_deref(), Some("1"), "rows in the cluster")?;
@@ -193,7 +193,7 @@ fn the_fence_and_a_failover_work_without_free_connections() {
     with(Cluster::form("fence-connections", options), |cluster| {
         let old = cluster.settled_primary(SOON)?;
         cluster.node(old).session()?.run("CREATE TABLE t (a int)")?;
-        cluster.await_streaming(old, SOON)?;
+        cluster.await_streaming(old, REPAIRED)?;
         let mut taken = Vec::new();
         for node in cluster.nodes() {
             let sessions = use_up(node)?;

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 
 use pgraft_cluster::check::{
-    SOON, await_did, await_streams, await_trouble, await_version, equal, expect, others,
+    REPAIRED, SOON, await_did, await_streams, await_trouble, await_version, equal, expect, others,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
 
@@ -161,7 +161,7 @@ fn a_paused_standby_restores_nothing_that_the_former_primary_archives() {
     let options = Options { network: true, ..options("synchronous_mode = quorum\n", ARCHIVE) };
     with(Cluster::form("paused-archive", options), |cluster| {
         let old = with_table(cluster)?;
-        cluster.await_streaming(old, SOON)?;
+        cluster.await_streaming(old, REPAIRED)?;
         let (behind, next) = (old % 3 + 1, (old + 1) % 3 + 1);
         // The next primary cannot restore WAL from the archive.
         cluster.node(next).session()?.run("ALTER SYSTEM SET restore_command = ''")?;
@@ -209,7 +209,7 @@ fn a_standby_that_was_down_during_a_switchover_follows_with_a_shared_archive() {
         let (new, away) = switch_over_without_a_standby(cluster, true)?;
         cluster.node_mut(away).start()?;
         await_rows(cluster.node(away), 1000)?;
-        cluster.await_streaming(new, SOON)
+        cluster.await_streaming(new, REPAIRED)
     });
 }
 
@@ -236,7 +236,7 @@ fn a_standby_that_restored_wal_of_a_former_primary_is_rewound() {
         let _ramd = node.start_ramd()?;
         await_did(node, "rewind", "ok")?;
         await_rows(node, 1000)?;
-        cluster.await_streaming(new, SOON)
+        cluster.await_streaming(new, REPAIRED)
     });
 }
 

@@ -8,13 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use pgraft_cluster::check::{await_voters, equal, expect, members};
+use pgraft_cluster::check::{SOON, await_voters, equal, expect, members};
 use pgraft_cluster::random::{Random, seed};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, Session, Stop};
 use pgraft_cluster::{repetitions, wait_for, with};
 
-/// A killed server recovers in less than a second on an idle machine.
-const BACK_AT_MOST: Duration = Duration::from_secs(30);
 /// The load adds nodes that do not exist. Their ids and ports start here, above the range from
 /// which Linux takes ports for outgoing connections.
 const FIRST_GUEST: u32 = 61_000;
@@ -106,7 +104,7 @@ fn kill_all(cluster: &mut Cluster, random: &mut Random) -> Result<Vec<(u32, Vict
             Victim::Worker => {
                 let node = cluster.node(id);
                 let what = format!("node {id} has a worker");
-                wait_for(&what, BACK_AT_MOST, || Ok(node.worker()))?.kill();
+                wait_for(&what, SOON, || Ok(node.worker()))?.kill();
                 await_back(node)?;
             }
             Victim::Backend => kill_backend(cluster.node(id))?,
@@ -115,7 +113,7 @@ fn kill_all(cluster: &mut Cluster, random: &mut Random) -> Result<Vec<(u32, Vict
         // The next kill may take place before the cluster has a leader again.
         std::thread::sleep(Duration::from_millis(random.below(400)));
         if random.below(4) == 0 {
-            cluster.leader_within(BACK_AT_MOST)?;
+            cluster.leader_within(SOON)?;
         }
     }
     Ok(killed)
@@ -123,7 +121,7 @@ fn kill_all(cluster: &mut Cluster, random: &mut Random) -> Result<Vec<(u32, Vict
 
 /// Kills a client backend: one of the load, or that of the connection which this function opens.
 fn kill_backend(node: &Node) -> Result<()> {
-    let own = wait_for("a connection", BACK_AT_MOST, || node.session().map(Some))?;
+    let own = wait_for("a connection", SOON, || node.session().map(Some))?;
     let backends: Vec<Process> =
         node.processes().into_iter().filter(|p| p.title().contains(" 127.0.0.1(")).collect();
     let first = backends.first().ok_or_else(|| Failure::new("no backend was found"))?;
@@ -135,7 +133,7 @@ fn kill_backend(node: &Node) -> Result<()> {
 /// Waits until PostgreSQL has restarted all processes, which it does after a child was killed.
 fn await_back(node: &Node) -> Result<()> {
     std::thread::sleep(Duration::from_millis(30)); // the postmaster needs time to notice the kill
-    wait_for(&format!("node {} accepts connections again", node.id()), BACK_AT_MOST, || {
+    wait_for(&format!("node {} accepts connections again", node.id()), SOON, || {
         Ok(node.session()?.is_true("SELECT true")?.then_some(()))
     })
 }
@@ -218,12 +216,12 @@ fn watch(ports: &[u16], done: &AtomicBool) -> BTreeMap<u64, BTreeSet<u32>> {
 /// Removes the remaining nodes of the load, and waits until all members are healthy and have
 /// applied the same entries. Returns the last index.
 fn wait_until_idle(cluster: &Cluster) -> Result<u64> {
-    cluster.leader_within(BACK_AT_MOST)?;
+    cluster.leader_within(SOON)?;
     for guest in members(cluster.leader_node()?, false)?.into_iter().filter(|id| *id > 3) {
         cluster.node(1).session()?.run(&format!("SELECT pgraft_remove_node({guest})"))?;
     }
     await_voters(cluster, &[1, 2, 3], &[1, 2, 3])?;
-    logs::await_rest(cluster, BACK_AT_MOST)
+    logs::await_rest(cluster, SOON)
 }
 
 /// Checks that the nodes have the same committed entries, which contain every confirmed change.

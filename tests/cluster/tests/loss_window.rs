@@ -1,7 +1,7 @@
 //! The amount of WAL that asynchronous replication may lose is reported in bytes: by a metric while
 //! the primary runs, and after its loss in the log of the leader that names the next primary.
 
-use pgraft_cluster::check::{SOON, await_process, expect, metric};
+use pgraft_cluster::check::{REPAIRED, SOON, await_process, expect, metric};
 use pgraft_cluster::{Cluster, Node, Options, Process, Result, wait_for, with};
 
 /// More WAL than idle servers write within a second.
@@ -27,7 +27,7 @@ fn the_loss_window_is_reported_before_and_after_a_crash() {
         let standbys: Vec<u32> = (1..=3).filter(|id| *id != old).collect();
         let mut session = cluster.node(old).session()?;
         session.run("CREATE TABLE t (a int, b text)")?;
-        cluster.await_streaming(old, SOON)?;
+        cluster.await_streaming(old, REPAIRED)?;
         // The reports of the servers are at most a second old.
         wait_for("the standbys have all WAL", SOON, || {
             Ok((unreplicated(cluster.node(old))? == 0.0).then_some(()))

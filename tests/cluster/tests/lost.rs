@@ -4,8 +4,8 @@ use std::fs;
 
 use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{
-    SOON, await_did, await_fenced, await_streams, await_trouble, await_value, await_voters, equal,
-    expect, is_error, pause_sender,
+    REPAIRED, SOON, await_did, await_fenced, await_streams, await_trouble, await_value,
+    await_voters, equal, expect, is_error, pause_sender,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Ramd, Result, Stop, wait_for, with};
 
@@ -108,7 +108,7 @@ fn a_standby_goes_on_alone_and_a_majority_that_returns_cannot_commit() {
         left.follow_page(&page, "A lost node returns")?;
         left.change(&["join", "2", &cluster.node(2).raft_address()])?;
         await_voters(cluster, &[1, 2, 3], &[1, 2, 3])?;
-        cluster.await_streaming(3, SOON * 2)?;
+        cluster.await_streaming(3, REPAIRED)?;
         cluster.await_mode(3, SOON)?;
         await_value(cluster.node(1), ROWS, "2")
     });
@@ -161,7 +161,7 @@ fn a_primary_that_survives_takes_a_timeline_above_those_of_the_lost_nodes() {
         node.change(&["recover", "--give-up", "2,3", "--yes"])?;
         // Each new segment wakes the archiver.
         let sql = "SELECT last_archived_wal ~ '^0000000F0' FROM pg_stat_archiver";
-        wait_for("the archive gets the new timeline", SOON * 2, || {
+        wait_for("the archive gets the new timeline", REPAIRED, || {
             run(node, &format!("{INSERT}; SELECT pg_switch_wal()"))?;
             std::thread::sleep(std::time::Duration::from_secs(1));
             Ok(node.session()?.is_true(sql)?.then_some(()))

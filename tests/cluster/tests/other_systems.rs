@@ -5,7 +5,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use pgraft_cluster::check::{
-    SOON, await_fenced, await_log, await_process, await_value, await_worker, equal, is_error,
+    REPAIRED, SOON, await_fenced, await_log, await_process, await_value, await_worker, equal,
+    is_error,
 };
 use pgraft_cluster::{Cluster, Options, Process, Result, Stop, holds_for, wait_for, with};
 use rustix::process::Signal;
@@ -114,7 +115,7 @@ fn a_publisher_sends_again_whatever_a_failover_has_lost() {
         }
         // Each of three subscriptions prepares both transactions, also if they are empty.
         await_value(cluster.node(1), IN_DOUBT, "6")?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
 
         let receivers = pause_receivers(cluster)?;
         for (name, _, _, after, _) in WAYS {
@@ -224,7 +225,7 @@ fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
                 |id| Result::Ok(cluster.node(id).session()?.value(READY)? == Some("1".into()));
             Ok((is_ready(2)? && is_ready(3)?).then_some(()))
         })?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         // The standbys go on voting.
         cluster.node(1).reject_replication()?;
         source.run(

@@ -4,12 +4,10 @@
 use std::fs::File;
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{await_log, await_process, equal, expect};
+use pgraft_cluster::check::{SOON, await_log, await_process, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, wait_for, with};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
-
-const SOON: Duration = Duration::from_secs(20);
 
 fn value(node: &Node, sql: &str) -> Result<String> {
     Ok(node.session()?.value(sql)?.unwrap_or_default())

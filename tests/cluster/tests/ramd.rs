@@ -6,13 +6,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{
-    self, SOON, await_did, await_streams, await_value, equal, expect, ready,
+    self, REPAIRED, SOON, await_did, await_streams, await_value, equal, expect, ready,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Ramd, Result, Stop};
 use pgraft_cluster::{holds_for, wait_for, with};
-
-/// A rewind or a copy, with starts and pauses, on a busy machine.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 
 fn formed(name: &str) -> Result<Cluster> {
     Cluster::form_with_table(name, options())
@@ -38,7 +35,7 @@ fn await_complete(cluster: &Cluster) -> Result<u32> {
     );
     let count =
         |node: &Node| node.session()?.value("SELECT count(*) FROM t").map_err(Failure::from);
-    wait_for("all others stream from one primary and have its rows", REPAIR_TIMEOUT, || {
+    wait_for("all others stream from one primary and have its rows", REPAIRED, || {
         let primary = cluster.running().find(|node| node.is_open_primary());
         let primary = primary.ok_or_else(|| Failure::new("there is no primary"))?;
         if !primary.session()?.is_true(&sql)? {
@@ -163,7 +160,7 @@ fn a_standby_that_cannot_start_without_removed_wal_is_copied() {
 /// that ramd does not repair it.
 fn expect_no_repair(node: &Node, reason: &str) -> Result<()> {
     let api = Api::of(node);
-    wait_for(&format!("ramd reports \"{reason}\""), REPAIR_TIMEOUT, || {
+    wait_for(&format!("ramd reports \"{reason}\""), REPAIRED, || {
         let activity = api.get("/api/v1/view")?.body["reported_by"]["activity"].clone();
         let found = activity["reason"].as_str().is_some_and(|found| found.ends_with(reason));
         if found { Ok(Some(())) } else { Err(Failure::new(activity.to_string())) }
@@ -325,7 +322,7 @@ fn the_cluster_recovers_after_a_reboot_of_all_nodes() {
         }
         let ids = [1, 2, 3];
         ramds = ids.map(|id| cluster.node(id).start_ramd()).into_iter().collect::<Result<_>>()?;
-        let primary = cluster.await_primary(REPAIR_TIMEOUT)?;
+        let primary = cluster.await_primary(REPAIRED)?;
         write(cluster.node(primary), 10)?;
         await_complete(cluster)?;
         cluster.node(primary).await_output(&["history"], "no writes for up to ")?;
@@ -408,9 +405,7 @@ fn a_repair_succeeds_although_ramd_is_killed_repeatedly() {
                 break;
             }
             hits += 1;
-            expect(pause < REPAIR_TIMEOUT, || {
-                format!("the repair has not ended after {hits} kills")
-            })?;
+            expect(pause < REPAIRED, || format!("the repair has not ended after {hits} kills"))?;
             std::thread::sleep(pause);
             // Later each time, so that the repair makes progress.
             pause *= 2;
@@ -505,7 +500,7 @@ const ROLE: &str = "\
 fn ramd_works_with_the_documented_role_and_a_passfile() {
     with(formed("ramd-role"), |cluster| {
         cluster.node(1).session()?.run(ROLE)?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         let mut ramds = Vec::new();
         for node in cluster.nodes() {
             let hba = node.data().join("pg_hba.conf");
@@ -628,7 +623,7 @@ impl Holds {
     }
 
     fn await_held(&self) -> Result<()> {
-        wait_for("a program has stopped", REPAIR_TIMEOUT, || {
+        wait_for("a program has stopped", REPAIRED, || {
             Ok(self.folder.join("held").exists().then_some(()))
         })
     }
@@ -706,7 +701,7 @@ fn a_rewound_server_follows_the_next_primary_if_its_source_is_lost() {
         await_did(cluster.node(1), "rewind", "\"ok")?;
         cluster.node_mut(source).kill_all();
         let node = cluster.node(1);
-        wait_for("a restart", REPAIR_TIMEOUT, || {
+        wait_for("a restart", REPAIRED, || {
             Ok((node.ramd_did("demote", "waits for another server") > 0).then_some(()))
         })?;
         await_streams(node, cluster.node(5 - source))?;

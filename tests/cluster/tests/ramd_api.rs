@@ -6,15 +6,12 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use pgraft_cluster::api::{Answer, Api};
-use pgraft_cluster::check::{SOON, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, equal, expect};
 use pgraft_cluster::{
     Cluster, Failure, Options, Process, Ramd, Reigns, Result, holds_for, http, wait_for, with,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-/// A rewind or a copy, with starts and pauses, on a busy machine.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Three servers with their ramds. Node 1 is the primary.
 fn formed(name: &str, ramd: &str) -> Result<(Cluster, Vec<Ramd>)> {
@@ -48,7 +45,7 @@ fn api(cluster: &Cluster, id: u32) -> Api {
 
 fn await_status(cluster: &Cluster, id: u32, path: &str, status: u16) -> Result<Answer> {
     let what = format!("node {id} returns {status} for {path}");
-    wait_for(&what, REPAIR_TIMEOUT, || {
+    wait_for(&what, REPAIRED, || {
         let answer = api(cluster, id).get(path)?;
         match answer.status == status {
             true => Ok(Some(answer)),
@@ -59,7 +56,7 @@ fn await_status(cluster: &Cluster, id: u32, path: &str, status: u16) -> Result<A
 
 /// Waits until the node and the cluster are healthy.
 fn await_healthy(cluster: &Cluster, id: u32) -> Result<()> {
-    wait_for(&format!("node {id} and the cluster are healthy"), REPAIR_TIMEOUT, || {
+    wait_for(&format!("node {id} and the cluster are healthy"), REPAIRED, || {
         for path in ["/api/v1/health", "/api/v1/cluster/health"] {
             let answer = api(cluster, id).get(path)?;
             expect(answer.status == 200, || answer.text)?;
@@ -235,12 +232,12 @@ fn two_nodes_never_accept_writes_at_the_same_time() {
         let second = cluster.primary_after(1)?;
         await_status(cluster, second, "/primary", 200)?;
         ramds[0] = cluster.node(1).start_ramd()?;
-        cluster.await_streaming(second, REPAIR_TIMEOUT)?;
+        cluster.await_streaming(second, REPAIRED)?;
         await_healthy(cluster, 1)?;
         let moved = api(cluster, 1).post("/api/v1/cluster/switchover", r#"{"candidate": 1}"#)?;
         equal(moved.status, 200, &moved.text)?;
         await_status(cluster, 1, "/primary", 200)?;
-        cluster.await_streaming(1, REPAIR_TIMEOUT)?;
+        cluster.await_streaming(1, REPAIRED)?;
         // The primary is stopped, and continues when another node is the primary.
         cluster.node(1).pause();
         let third = cluster.primary_after(1)?;
@@ -329,7 +326,7 @@ fn switch_over_without_waiting(cluster: &Cluster, node: &Api) -> Result<()> {
     let begun = node.post("/api/v1/cluster/switchover?wait=false", body)?;
     equal(begun.status, 202, &begun.text)?;
     let id = begun.body["data"]["operation"]["id"].as_u64().unwrap_or(0);
-    let ended = wait_for("the operation ends", REPAIR_TIMEOUT, || {
+    let ended = wait_for("the operation ends", REPAIRED, || {
         let operation = node.get(&format!("/api/v1/operations/{id}"))?;
         let running = operation.body["data"]["operation"]["state"] == "running";
         Ok((!running).then_some(operation))

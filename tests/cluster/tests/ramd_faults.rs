@@ -4,11 +4,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{SOON, equal, expect, others, ready};
+use pgraft_cluster::check::{REPAIRED, SOON, equal, expect, others, ready};
 use pgraft_cluster::{Cluster, Failure, Options, Ramd, Reigns, Result, wait_for, with};
-
-/// A rewind or a copy, with starts and pauses, on a busy machine.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Three servers with their ramds, each in its own network and with a clock that can be changed.
 fn formed(name: &str) -> Result<(Cluster, Vec<Ramd>)> {
@@ -48,7 +45,7 @@ fn never_two(
 }
 
 fn await_yes(cluster: &Cluster, id: u32, path: &str) -> Result<()> {
-    wait_for(&format!("node {id} returns 200 for {path}"), REPAIR_TIMEOUT, || {
+    wait_for(&format!("node {id} returns 200 for {path}"), REPAIRED, || {
         let answer = Api::of(cluster.node(id)).get(path)?;
         if answer.status == 200 { Ok(Some(())) } else { Err(Failure::new(answer.text)) }
     })
@@ -67,7 +64,7 @@ fn replaced(
     let no = Api::of(cluster.node(old)).get("/primary")?;
     equal(no.status, 503, &no.text)?;
     undo(cluster)?;
-    cluster.await_streaming(new, REPAIR_TIMEOUT)?;
+    cluster.await_streaming(new, REPAIRED)?;
     await_yes(cluster, old, "/readiness")?;
     Ok(new)
 }
@@ -106,7 +103,7 @@ fn stopped_workers_and_changed_clocks_never_leave_two_writable_primaries() {
         wait_for("another worker", SOON, || {
             Ok(cluster.node(second).worker().filter(|found| *found != worker))
         })?;
-        let third = cluster.settled_primary(REPAIR_TIMEOUT)?;
+        let third = cluster.settled_primary(REPAIRED)?;
         await_yes(cluster, third, "/primary")?;
         // Wall clocks are changed on the primary and on a standby, forward and back.
         const HOUR: i64 = 3600;
@@ -127,7 +124,7 @@ fn stopped_workers_and_changed_clocks_never_leave_two_writable_primaries() {
         let fourth = cluster.primary_after(third)?;
         await_yes(cluster, fourth, "/primary")?;
         ramds[third as usize - 1] = cluster.node(third).start_ramd()?;
-        cluster.await_streaming(fourth, REPAIR_TIMEOUT)?;
+        cluster.await_streaming(fourth, REPAIRED)?;
         await_yes(cluster, third, "/readiness")
     });
 }

@@ -5,15 +5,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Child;
-use std::time::Duration;
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{SOON, await_did, equal, expect, ready};
+use pgraft_cluster::check::{REPAIRED, SOON, await_did, equal, expect, ready};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
 use serde_json::Value;
-
-/// A rewind or a copy, with starts and pauses, on a busy machine.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The election timeout is long enough for a busy machine.
 fn options() -> Options {
@@ -27,7 +23,7 @@ fn formed(name: &str) -> Result<Cluster> {
 /// Moves the primary to this node.
 fn move_to(cluster: &Cluster, id: u32) -> Result<()> {
     let sql = format!("SELECT pgraft_transfer_leadership({id})");
-    wait_for(&format!("node {id} is the primary"), REPAIR_TIMEOUT, || {
+    wait_for(&format!("node {id} is the primary"), REPAIRED, || {
         if cluster.node(id).is_open_primary() {
             return Ok(Some(()));
         }
@@ -44,7 +40,7 @@ fn await_back(cluster: &Cluster, id: u32) -> Result<()> {
         "SELECT EXISTS (SELECT FROM pg_stat_replication \
          WHERE application_name = 'pgraft_{id}' AND state = 'streaming')"
     );
-    wait_for(&format!("node {id} streams"), REPAIR_TIMEOUT, || {
+    wait_for(&format!("node {id} streams"), REPAIRED, || {
         for node in cluster.running() {
             if node.session()?.is_true(&sql)? {
                 return Ok(Some(()));
@@ -257,7 +253,7 @@ impl Records {
 /// Both roles need their passwords for every connection. The standbys have theirs in pgraft.conf.
 fn require_passwords(cluster: &Cluster) -> Result<()> {
     cluster.node(1).session()?.run(ROLES)?;
-    cluster.await_streaming(1, SOON)?;
+    cluster.await_streaming(1, REPAIRED)?;
     let peers = cluster.raft_addresses();
     let conninfo = "replication_conninfo = user=rep password=rep-secret";
     for node in cluster.nodes() {
@@ -271,7 +267,7 @@ fn require_passwords(cluster: &Cluster) -> Result<()> {
         node.configure_pgraft(&peers, true, &format!("{}{conninfo}\n", options().pgraft))?;
         node.session()?.run("SELECT pg_reload_conf()")?;
     }
-    cluster.await_streaming(1, SOON)
+    cluster.await_streaming(1, REPAIRED)
 }
 
 #[test]

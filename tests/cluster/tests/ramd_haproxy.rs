@@ -7,12 +7,9 @@ use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{SOON, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, equal, expect};
 use pgraft_cluster::haproxy::check_shipped;
 use pgraft_cluster::{Cluster, Failure, Haproxy, Options, Session, repetitions, wait_for, with};
-
-/// A rewind, with starts and pauses, on a busy machine.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The results of the client.
 #[derive(Debug, Default)]
@@ -117,7 +114,7 @@ fn haproxy_sends_writes_only_to_the_primary() {
             let next = cluster.primary_after(primary)?;
             served(&format!("node{next}"))?;
             ramds[at] = cluster.node(primary).start_ramd()?;
-            cluster.await_streaming(next, REPAIR_TIMEOUT)?;
+            cluster.await_streaming(next, REPAIRED)?;
             primary = next;
         }
         let before = acked.load(Ordering::Relaxed);

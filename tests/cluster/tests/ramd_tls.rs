@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{SOON, await_did, equal, expect, ready};
+use pgraft_cluster::check::{REPAIRED, SOON, await_did, equal, expect, ready};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, wait_for, with};
 use rcgen::{DnType, SanType};
 
@@ -63,7 +63,7 @@ fn formed(name: &str, nodes: u32, authority: &Authority) -> Result<Cluster> {
         cluster.init_and_start()?;
         ready(cluster)?;
         cluster.node(1).session()?.run(ROLES)?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         let peers = cluster.raft_addresses();
         for node in cluster.nodes() {
             let lines = "hostssl all,replication ramd all scram-sha-256\n\
@@ -81,7 +81,7 @@ fn formed(name: &str, nodes: u32, authority: &Authority) -> Result<Cluster> {
             node.configure_pgraft(&peers, true, &format!("{}{conninfo}", Options::calm().pgraft))?;
             allow_first(node, lines)?;
         }
-        cluster.await_streaming(1, SOON)
+        cluster.await_streaming(1, REPAIRED)
     })?;
     Ok(cluster)
 }
@@ -123,7 +123,7 @@ fn rewind_and_copy_use_verified_connections() {
         let _ramd = cluster.node(1).start_ramd()?;
         await_did(cluster.node(1), "clone", "\"ok")?;
         expect(programs.join("rewound").exists(), || "pg_rewind has failed".to_owned())?;
-        cluster.await_streaming(new, SOON)
+        cluster.await_streaming(new, REPAIRED)
     });
 }
 

@@ -1,7 +1,7 @@
 //! A former primary rejoins by the steps in docs/failover.md, and no acknowledged commit is lost
 //! unnoticed.
 
-use pgraft_cluster::check::{SOON, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, equal, expect};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Options, Rejoined, with};
 
@@ -16,7 +16,7 @@ fn a_server_that_wrote_after_a_promotion_can_be_rewound() {
     with(Cluster::form("rejoin-by-hand", options), |cluster| {
         let writers = Writers::start(cluster, cluster.node(1), &Kind::ALL, Pace::default())?;
         writers.ledger().await_commit(1, SOON)?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         cluster.node(2).session()?.run("SELECT pg_promote()")?;
         writers.ledger().await_commit(2, SOON)?;
         writers.ledger().await_commit(1, SOON)?;
@@ -30,7 +30,7 @@ fn a_server_that_wrote_after_a_promotion_can_be_rewound() {
 
         equal(cluster.rejoin(1, 2)?, Rejoined::Rewound, "node 1")?;
         cluster.rejoin(3, 2)?;
-        cluster.await_streaming(2, SOON)?;
+        cluster.await_streaming(2, REPAIRED)?;
         writers.ledger().await_commit(2, SOON)?;
         let ledger = writers.stop()?;
         let verdict = ledger.compare(cluster.node(2))?;
@@ -50,12 +50,12 @@ fn a_crashed_primary_can_rejoin_as_a_standby() {
         let kinds = [Kind::Insert, Kind::Prepared];
         let writers = Writers::start(cluster, cluster.node(old), &kinds, Pace::default())?;
         writers.ledger().await_commit(old, SOON)?;
-        cluster.await_streaming(old, SOON)?;
+        cluster.await_streaming(old, REPAIRED)?;
         cluster.node_mut(old).kill();
         let new = cluster.primary_after(old)?;
         writers.ledger().await_commit(new, SOON)?;
         cluster.rejoin(old, new)?;
-        cluster.await_streaming(new, SOON)?;
+        cluster.await_streaming(new, REPAIRED)?;
         let ledger = writers.stop()?;
         let verdict = ledger.compare(cluster.node(new))?;
         println!("{verdict}; failures: {:?}", ledger.failures());

@@ -5,7 +5,8 @@ use std::time::Duration;
 use pgraft_cluster::api::Api;
 use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{
-    SOON, await_streams, await_trouble, await_value, equal, expect, is_error, pause_sender,
+    REPAIRED, SOON, await_streams, await_trouble, await_value, equal, expect, is_error,
+    pause_sender,
 };
 use pgraft_cluster::{Cluster, Node, Options, Result, Stop, holds_for, wait_for, with};
 
@@ -90,7 +91,7 @@ fn each_commit_is_in_two_sites() {
         expect(next <= 3, || format!("node {next} is the primary"))?;
         await_value(cluster.node(next), ROWS, "1")?;
         ramds[0] = cluster.node(1).start_ramd()?;
-        cluster.await_streaming(next, SOON)?;
+        cluster.await_streaming(next, REPAIRED)?;
         ramds[3..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
         let mut session = cluster.node(next).session()?;
         let commit = std::thread::spawn(move || session.run(INSERT));

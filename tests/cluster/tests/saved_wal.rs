@@ -3,15 +3,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use pgraft_cluster::check::{await_did, equal, expect};
+use pgraft_cluster::check::{REPAIRED, await_did, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Ramd, Result};
 use pgraft_cluster::{wait_for, with};
 use serde_json::Value;
-
-/// A rewind or a copy, with starts and pauses, on a busy machine.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts a ramd for this node, and waits until it sees the server.
 fn start(node: &Node, more: &str) -> Result<Ramd> {
@@ -38,7 +34,7 @@ fn lose(cluster: &mut Cluster, ramd: &mut Ramd, statements: &[&str]) -> Result<u
 fn await_back(cluster: &Cluster, primary: u32) -> Result<()> {
     let sql = "SELECT EXISTS (SELECT FROM pg_stat_replication \
                WHERE application_name = 'pgraft_1' AND state = 'streaming')";
-    wait_for("node 1 streams", REPAIR_TIMEOUT, || {
+    wait_for("node 1 streams", REPAIRED, || {
         Ok(cluster.node(primary).session()?.is_true(sql)?.then_some(()))
     })
 }
@@ -111,7 +107,7 @@ fn wal_of_lost_transactions_is_saved_before_a_rewind() {
             expect(cluster.node(from).session()?.is_true(&sql)?, || format!("not moved to {to}"))?;
             cluster.primary_after(from)?;
         }
-        wait_for("node 1 is a standby again", REPAIR_TIMEOUT, || {
+        wait_for("node 1 is a standby again", REPAIRED, || {
             let did = |what| cluster.node(1).ramd_did(what, "\"ok");
             Ok((did("rewind") + did("demote") == 2).then_some(()))
         })?;

@@ -15,7 +15,7 @@ use pgraft::raft::NodeId;
 use pgraft::security::{Authentication, Secret, Security};
 use pgraft::tls::Identity;
 use pgraft::wire::{Hello, Versions};
-use pgraft_cluster::check::{SOON, equal, expect, members};
+use pgraft_cluster::check::{REPAIRED, SOON, equal, expect, members};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Status, wait_for, with};
 use rcgen::date_time_ymd;
@@ -80,7 +80,7 @@ fn secrets_certificates_and_the_authority_are_replaced_under_write_load() {
     let options = Options { failover: true, ..Options::default() };
     with(Cluster::form("security-reload", options), |cluster| {
         let primary = cluster.await_primary(SOON)?;
-        cluster.await_streaming(primary, SOON)?;
+        cluster.await_streaming(primary, REPAIRED)?;
         await_proof(cluster, "loopback")?;
         let (leader, term) = cluster.leader()?;
         let (first, second) =

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgraft_cluster::check::{SOON, await_process, await_value, equal, pause_sender};
+use pgraft_cluster::check::{REPAIRED, SOON, await_process, await_value, equal, pause_sender};
 use pgraft_cluster::consumers::{Connector, Running};
 use pgraft_cluster::{
     Cluster, Node, Options, Result, Stop, holds_for, repetitions, wait_for, with,
@@ -87,7 +87,7 @@ fn three_consumers_lose_nothing_in_failovers_and_switchovers() {
         for round in 0..repetitions(3, 20) {
             let next = primary % 3 + 1;
             await_ready(cluster, primary, &[next, next % 3 + 1], "3", || receiver.keep())?;
-            cluster.await_streaming(primary, SOON)?;
+            cluster.await_streaming(primary, REPAIRED)?;
             // The move meets changes that are on their way.
             write(cluster.node(primary))?;
             let ramd = &mut ramds[primary as usize - 1];
@@ -170,7 +170,7 @@ fn a_former_primary_replaces_its_slot_by_a_copy_and_drops_that_when_delayed() {
             Ok(node.session()?.run(sql)?)
         };
         await_ready(cluster, 1, &[2, 3], "1", || consume(cluster.node(1)))?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
 
         cluster.node_mut(1).stop(Stop::Fast)?;
         let new = cluster.primary_after(1)?;
@@ -226,7 +226,7 @@ fn permanent_slots_keep_wal_on_all_servers_and_end_with_their_member() {
             switch(first)?;
             first.session()?.run("CHECKPOINT")?;
         }
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         cluster
             .nodes()
             .iter()

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{available_parallelism, sleep, spawn};
 use std::time::Duration;
 
-use pgraft_cluster::check::{SOON, await_process, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_process, equal, expect};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, DiskFault, Failure, LONG_CHANGES, Named, Node, Options, Result};
 use pgraft_cluster::{WalFault, holds_for, wait_for, with};
@@ -106,7 +106,7 @@ impl Scene<'_> {
         println!("over: {what}");
         self.goes_on(what)?;
         self.cluster
-            .await_streaming(self.named.node, SOON)
+            .await_streaming(self.named.node, REPAIRED)
             .map_err(|failure| Failure::new(format!("{what}: {failure}")))?;
         equal(self.cluster.last_named()?, self.named, what)
     }

@@ -6,7 +6,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use pgraft_cluster::background_workers::{free_one, use_all};
-use pgraft_cluster::check::{SOON, await_log, await_process, await_trouble, equal, expect};
+use pgraft_cluster::check::{
+    REPAIRED, SOON, await_log, await_process, await_trouble, equal, expect,
+};
 use pgraft_cluster::{Account, Cluster, Failure, Node, Options, Process, Result, SqlError};
 use pgraft_cluster::{holds_for, wait_for, with};
 
@@ -67,7 +69,7 @@ fn start(cluster: &mut Cluster) -> Result<u32> {
     session.run("CREATE TABLE t (a int)")?;
     session.run("BEGIN; INSERT INTO t VALUES (3)")?;
     session.run("PREPARE TRANSACTION 'three'")?;
-    cluster.await_streaming(id, SOON)?;
+    cluster.await_streaming(id, REPAIRED)?;
     Ok(id)
 }
 

@@ -2,14 +2,9 @@
 
 mod layouts;
 
-use std::time::Duration;
-
 use layouts::{lose_slot, with_tablespace};
-use pgraft_cluster::check::{SOON, await_did, await_value, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_did, await_value, equal, expect};
 use pgraft_cluster::{Cluster, Node, Options, Result, Stop, wait_for, with};
-
-/// The time limit of a rewind or a copy, with starts and pauses, on a busy machine.
-const BACK_AT_MOST: Duration = Duration::from_secs(90);
 
 fn write(node: &Node, rows: u32) -> Result<()> {
     let sql = format!("INSERT INTO t SELECT generate_series(1, {rows})");
@@ -23,7 +18,7 @@ fn await_rows(cluster: &Cluster, id: u32, primary: u32) -> Result<()> {
          WHERE application_name = 'pgraft_{id}' AND state = 'streaming')"
     );
     let count = "SELECT count(*) FROM t";
-    wait_for(&format!("node {id} has the rows"), BACK_AT_MOST, || {
+    wait_for(&format!("node {id} has the rows"), REPAIRED, || {
         let mut session = cluster.node(primary).session()?;
         let rows = session.value(count)?;
         let same = session.is_true(&streams)? && cluster.node(id).session()?.value(count)? == rows;
@@ -52,7 +47,7 @@ fn a_server_with_tablespaces_is_rewound_and_cloned_when_its_slot_has_lost_its_wa
             cluster.node_mut(1).stop(Stop::Fast)?;
             lose_slot(cluster.node(new), 1)?;
             ramd = cluster.node(1).start_ramd()?;
-            wait_for("node 1 is copied", BACK_AT_MOST, || {
+            wait_for("node 1 is copied", REPAIRED, || {
                 Ok((cluster.node(1).ramd_did("clone", "\"ok") == copies).then_some(()))
             })?;
             await_rows(cluster, 1, new)?;

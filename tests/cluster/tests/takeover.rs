@@ -5,7 +5,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::check::{
-    SOON, await_log, await_process, await_trouble, equal, expect, pause_sender,
+    REPAIRED, SOON, await_log, await_process, await_trouble, equal, expect, pause_sender,
 };
 use pgraft_cluster::{Cluster, Failure, Options, Result, Stop, wait_for, with};
 use rustix::process::Signal;
@@ -74,7 +74,7 @@ fn a_standby_with_a_full_disk_is_not_chosen() {
         cluster.node_mut(3).stop(Stop::Fast)?;
         let disk = cluster.small_disk_at(3, &cluster.node(3).data().join("pg_wal"), 100)?;
         cluster.node_mut(3).start()?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         disk.fill_but(5)?;
         await_trouble(cluster.node(3), "the file system of its WAL is full")?;
         put_node_3_ahead(cluster)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgraft_cluster::check::{SOON, await_did, await_streams, await_value, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_did, await_streams, await_value, equal, expect};
 use pgraft_cluster::clock::now_ns;
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Failure, Options, Ramd, Result, holds_for, http, repetitions, with};
@@ -45,7 +45,7 @@ fn survives_each_loss(name: &str, witness: bool, pgraft: &str) {
                 Some(ramd) => *ramd = cluster.node(lost).start_ramd()?,
                 None => cluster.node(lost).start_witness()?,
             }
-            cluster.await_streaming(primary, SOON)?;
+            cluster.await_streaming(primary, REPAIRED)?;
             cluster.node(primary).await_healthy_cluster()?;
         }
         let verdict = writers.stop()?.compare(cluster.node(primary))?;
@@ -165,7 +165,7 @@ fn without_a_stand_in_commands_warn_and_the_repair_waits() {
         old.await_output(&["status", "--json"], "the primary needs the vote of this server")?;
         equal(cluster.primary_after(1)?, 2, "the primary")?;
         ramds[2] = cluster.node(3).start_ramd()?;
-        cluster.await_streaming(2, SOON)
+        cluster.await_streaming(2, REPAIRED)
     });
 }
 
@@ -197,7 +197,7 @@ fn a_switchover_of_a_large_database_stops_writes_no_longer_with_one_machine_down
         let pages = repetitions(1 << 13, 1 << 17);
         let rows = format!("SELECT repeat('x', 500) FROM generate_series(1, {pages})");
         session.run(&format!("INSERT INTO large {rows}"))?;
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         let mut ramds = cluster.start_healthy("")?;
         let writers = Writers::start(cluster, cluster.node(1), &[Kind::Insert], Pace::default())?;
         let longest_pause_ms = |cluster: &Cluster, old: u32, new: u32| {

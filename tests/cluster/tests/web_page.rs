@@ -5,7 +5,7 @@ use std::path::Path;
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::browser::{Browser, key};
-use pgraft_cluster::check::{SOON, await_status, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_status, equal, expect};
 use pgraft_cluster::{API_TOKEN, Cluster, Failure, Options, Result, wait_for, with};
 
 /// Returns the texts that are hard to read: their contrast is below 4.5:1, the limit of WCAG.
@@ -173,7 +173,7 @@ fn the_page_describes_and_changes_the_cluster_in_every_state() {
         await_text(page, "#history", &told)?;
 
         cluster.rejoin(1, primary)?;
-        cluster.await_streaming(primary, SOON)?;
+        cluster.await_streaming(primary, REPAIRED)?;
         switches_over(page, cluster, primary, 1)?;
         let former = format!("node{primary} is a former primary and not a standby yet");
         shows(page, "former-primary", &["Writes OK on node1", &former])?;

@@ -4,7 +4,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use pgraft_cluster::check::{self, SOON, await_fenced, await_process, equal, expect};
+use pgraft_cluster::check::{self, REPAIRED, SOON, await_fenced, await_process, equal, expect};
 use pgraft_cluster::clock::now_ns;
 use pgraft_cluster::random::{Random, seed};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
@@ -160,7 +160,7 @@ fn a_rolling_restart_needs_one_switchover() {
             cluster.node_mut(*id).stop(Stop::Fast)?;
             writers.ledger().await_commit(old, SOON)?;
             cluster.node_mut(*id).start()?;
-            cluster.await_streaming(old, SOON)?;
+            cluster.await_streaming(old, REPAIRED)?;
         }
         equal(cluster.last_named()?, named, "the primary while standbys restart")?;
         let new = standbys[0];
@@ -169,7 +169,7 @@ fn a_rolling_restart_needs_one_switchover() {
         equal(cluster.primary_after(old)?, new, "the new primary")?;
         writers.ledger().await_commit(new, SOON)?;
         cluster.rejoin(old, new)?;
-        cluster.await_streaming(new, SOON)?;
+        cluster.await_streaming(new, REPAIRED)?;
         writers.ledger().await_commit(new, SOON)?;
         for (node, before) in cluster.nodes().iter().zip(before) {
             expect(started(node)? != before, || format!("node {} was not restarted", node.id()))?;
@@ -243,7 +243,7 @@ fn steps_of_the_wall_clock_have_no_effect() {
             // Longer than the election timeout of a second.
             holds_for(&what, Duration::from_millis(1500), || Ok(cluster.last_named()? == named))?;
             writers.ledger().await_commit(old, SOON)?;
-            cluster.await_streaming(old, SOON)?;
+            cluster.await_streaming(old, REPAIRED)?;
             equal(cluster.last_named()?, named, &what)?;
             let acks = writers.ledger().acks().into_iter().map(|ack| ack.acked_ns);
             let times: Vec<u64> = acks.filter(|at| *at >= began_ns).collect();

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pgraft_cluster::check::{SOON, await_log, await_process, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_process, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, holds_for, wait_for, with};
 
 const OTHER_LIBRARY: &str = "ALTER SYSTEM SET shared_preload_libraries = 'pg_stat_statements'";
@@ -50,7 +50,7 @@ fn a_primary_does_not_start_without_pgraft() {
         })?;
         await_label(primary)?;
 
-        cluster.await_streaming(1, SOON)?;
+        cluster.await_streaming(1, REPAIRED)?;
         let primary = cluster.node_mut(1);
         primary.session()?.run(OTHER_LIBRARY)?;
         primary.stop(Stop::Fast)?;

@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 use super::layout::shell;
 use super::{Loss, Soak, fault};
 use crate::chaos::{Mode, verdict};
-use crate::check::SOON;
 use crate::clock::now_ns;
 use crate::{Result, Session, wait_for};
 
-/// `status` may be wrong while pgraft waits for a server that hangs.
+/// `status` and settings may be wrong while pgraft waits for a server that hangs.
 const WRONG_AT_MOST: Duration = Duration::from_secs(15);
 /// A client reads its clock at most so long after its commit.
 const CLIENTS_LATE_MS: f64 = 300.0;
@@ -165,7 +164,7 @@ impl Soak<'_> {
             let mut holds = self.story.lines("holds").into_iter();
             Ok(holds.find(|sql| !session.is_true(sql).unwrap_or(false)).map(str::to_owned))
         };
-        match wait_for("", SOON / 2, || Ok(wrong()?.is_none().then_some(()))) {
+        match wait_for("", WRONG_AT_MOST, || Ok(wrong()?.is_none().then_some(()))) {
             Ok(()) => Ok(()),
             Err(_) => fault("a setting or an object is lost", format!("node {id}: {:?}", wrong())),
         }
