@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgraft_cluster::api::Api;
 use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_streams, await_trouble, await_value, equal, expect, is_error,
+    REPAIRED, SOON, await_streams, await_trouble, await_value, equal, expect, is_error, members,
     pause_sender,
 };
 use pgraft_cluster::{Cluster, Node, Options, Result, Stop, holds_for, wait_for, with};
@@ -72,6 +72,28 @@ fn a_reporting_standby_and_a_delayed_one_are_not_promoted() {
         cluster.node(3).follow_page(REPLICAS, "End the delay")?;
         await_value(cluster.node(4), ROWS, "2")?;
         await_check(cluster.node(4), "/replica", 200)
+    });
+}
+
+#[test]
+fn a_new_member_does_not_vote_while_that_would_stop_commits() {
+    let zones = format!("{QUORUM}synchronous_zones = 2\nsynchronous_mode_strict = on\n");
+    with(formed("roles-learner", 1, &zones), |cluster| {
+        alter(cluster.node(1), "1, zone => 'east'")?;
+        let id = cluster.add_node()?;
+        cluster.node_mut(id).start()?;
+        run(cluster.node(id), "SELECT pgraft_init(); SELECT pgraft_start()")?;
+        let _ramds = cluster.start_ramds("")?;
+        let (primary, address) = (cluster.node(1), cluster.node(id).raft_address());
+        run(primary, &format!("SELECT pgraft_add_node('{address}', {id})"))?;
+        await_streams(cluster.node(id), primary)?;
+        primary.await_output(&["status"], "pgraftctl node node2 --zone ZONE")?;
+        holds_for("node 2 is a learner, and commits go on", Duration::from_secs(2), || {
+            Ok(run(primary, INSERT).is_ok() && members(primary, true)?.len() == 1)
+        })?;
+        primary.change(&["node", "node2", "--zone", "west"])?;
+        await_rule(primary, "1 of 2")?;
+        run(primary, INSERT)
     });
 }
 

@@ -53,8 +53,11 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
         return Err(Error::FailedDisk(wal));
     }
     end_orphans(daemon, server)?;
-    if let Err(error) = settings::apply(daemon).and_then(|()| settings::apply_delay(daemon)) {
+    if let Err(error) = settings::apply(daemon) {
         log::warn!("could not apply the settings of the cluster: {error}");
+    }
+    if let Err(error) = settings::apply_delay(daemon) {
+        log::warn!("could not apply the delay of this standby: {error}");
     }
     check_libraries(daemon, server)?;
     remove_stale_lock_files(daemon)?;

@@ -175,7 +175,7 @@ pub fn slots_without_wal<'a>(cluster: &Cluster, facts: &'a Facts, next: &Member)
 /// Whether commits on `next` would wait for the present primary, if that is lost. `spans_zones`:
 /// only standbys in other zones confirm commits.
 pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> Option<Finding> {
-    let waits = |primary: &Member, advice| {
+    let waits = |primary: &Member, advice: &str| {
         let (next, primary) = (&next.name, &primary.name);
         Finding::new(
             format!("after a failover to {next}, commits would wait for {primary}"),
@@ -191,7 +191,11 @@ pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> O
     let needed = cluster.standbys_needed.filter(|_| cluster.is_strict)? as usize;
     let able = Vec::from_iter(cluster.members.iter().filter(|it| confirms(it, next, spans_zones)));
     let primary = able.iter().find(|it| Some(it.id) == cluster.primary_id)?;
-    let advice = "Let another standby confirm commits, or set synchronous_mode_strict = false.";
+    let advice = match cluster.members.iter().find(|it| it.lacks_zone && confirms(it, next, false))
+    {
+        Some(member) => &format!("Run pgraftctl node {} --zone ZONE.", member.name),
+        None => "Let another standby confirm commits, or set synchronous_mode_strict = false.",
+    };
     (able.len() <= needed).then(|| waits(primary, advice))
 }
 
@@ -204,17 +208,19 @@ mod tests {
     #[test]
     fn a_failover_needs_a_standby_that_confirms_besides_the_lost_primary() {
         type Change = fn(&mut RoleValues);
-        let cases: [(Change, _, _); 5] = [
-            (|_| {}, false, false),
-            (|roles| roles.synchronous = Some(false), false, true),
-            (|roles| roles.apply_delay_ms = Some(1), false, true),
-            (|roles| roles.zone = Some("1".into()), true, false),
-            (|roles| roles.zone = Some("2".into()), true, true),
+        let cases: [(Change, _, _); 6] = [
+            (|_| {}, false, None),
+            (|roles| roles.synchronous = Some(false), false, Some("another standby")),
+            (|roles| roles.apply_delay_ms = Some(1), false, Some("another standby")),
+            (|roles| roles.zone = Some("1".into()), true, None),
+            (|roles| roles.zone = Some("2".into()), true, Some("another standby")),
+            (|roles| roles.zone = None, true, Some("--zone")),
         ];
-        for (at, (change, spans_zones, waits)) in cases.into_iter().enumerate() {
+        for (at, (change, spans_zones, advice)) in cases.into_iter().enumerate() {
             let mut members = [1, 2, 3].map(|id| Member { id, ..Member::default() });
             members.iter_mut().for_each(|it| it.roles.zone = Some(it.id.to_string()));
             change(&mut members[2].roles);
+            members[2].lacks_zone = members[2].roles.zone.is_none();
             let (members, primary_id, standbys_needed) = (members.into(), Some(1), Some(1));
             let cluster = Cluster {
                 members,
@@ -224,7 +230,11 @@ mod tests {
                 ..Cluster::default()
             };
             let found = without_primary(&cluster, &cluster.members[1], spans_zones);
-            assert_eq!(found.is_some(), waits, "case {at}");
+            assert_eq!(found.is_some(), advice.is_some(), "case {at}");
+            assert!(
+                found.zip(advice).is_none_or(|(it, part)| it.advice.contains(part)),
+                "case {at}"
+            );
         }
     }
 
