@@ -774,9 +774,12 @@ fn a_new_node_joins_through_any_member() {
         wait_for("a copy is under way", SOON, || {
             Ok(node.place.folder.join("data.ramd-clone").exists().then_some(()))
         })?;
-        // The interrupted join continues, also without --join.
+        // The interrupted join continues, also without --join, and without that member.
         ramd.kill();
-        let ramd = node.start_ramd()?;
+        cluster.node_mut(2).stop(Stop::Fast)?;
+        let ramd = cluster.node(id).start_ramd()?;
+        check::await_voters(cluster, &[1, 2, 3, id], &[1])?;
+        cluster.node_mut(2).start()?;
         check::await_voters(cluster, &[1, 2, 3, id], &[1, 2, 3, id])?;
         await_complete(cluster)?;
         let node = cluster.node(id);

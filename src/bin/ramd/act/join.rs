@@ -2,6 +2,7 @@
 //! copy, starts pgraft on it, and adds the node to the cluster. With `follow`, the node founds a
 //! standby site instead. Each step can be repeated after an interruption.
 
+use std::iter::once;
 use std::net::UdpSocket;
 use std::time::Duration;
 
@@ -31,7 +32,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub fn prepare(daemon: &Daemon, server: &Server) -> Result<()> {
     let settings = &daemon.settings;
     let Some(member) = settings.join.as_ref().or(settings.follow.as_ref()) else { return Ok(()) };
-    if server.has_data() || daemon.state.get().joining.is_some() {
+    if daemon.state.get().joining.is_some() {
+        // The administrator may have named another member.
+        return daemon.state.update(|state| state.joining = Some(member.to_string()));
+    }
+    if server.has_data() {
         return Ok(());
     }
     if !new_directory::is_unused(&settings.data)? {
@@ -49,6 +54,7 @@ pub fn prepare(daemon: &Daemon, server: &Server) -> Result<()> {
 /// Does the remaining steps. `member` is the PostgreSQL address of any member.
 pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> {
     let member = Address::parse(member).map_err(|_| Error::JoinAddress(member.to_owned()))?;
+    let member = responding_member(daemon, &member).unwrap_or(member);
     if daemon.state.get().progress.stage == Stage::Replacing {
         replace_by_copy(daemon, server)?;
     }
@@ -94,6 +100,16 @@ pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> 
     }
     daemon.state.update(|state| state.joining = None)?;
     Ok(format!("added to the cluster through {member}"))
+}
+
+/// The first server that responds: `named`, or another member that an earlier attempt has found.
+fn responding_member(daemon: &Daemon, named: &Address) -> Option<Address> {
+    let others = daemon.state.get().members.into_iter();
+    let others = others.filter(|it| it.id != daemon.pgraft.node_id.get());
+    let others = others.filter_map(|it| Address::parse(&it.pg_address).ok());
+    once(named.clone()).chain(others).find(|address| {
+        query(&Target::member(daemon, address), "SELECT 1", daemon.settings.probe_timeout).is_ok()
+    })
 }
 
 fn founds_site(daemon: &Daemon) -> bool {
