@@ -13,8 +13,8 @@ fn is_ours(name: &str) -> bool {
     name.strip_prefix("pgraft_").is_some_and(|id| id == "site" || id.parse::<u32>().is_ok())
 }
 
-/// Whether a list such as `ANY 1 (pgraft_2, pgraft_3)` has only such names.
-fn names_members(value: &str) -> bool {
+/// Whether a list such as `ANY 1 (pgraft_2, pgraft_3)` names only members or the other site.
+pub fn names_members(value: &str) -> bool {
     let list = value.rsplit('(').next().unwrap_or(value).trim_end_matches(')');
     list.split(',').all(|name| is_ours(name.trim_matches([' ', '"'])))
 }

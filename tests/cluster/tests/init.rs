@@ -374,6 +374,46 @@ fn a_server_joins_while_a_copied_one_is_the_primary() -> Result<()> {
     equal(db3.as_owner(own)?.as_str(), "*\n/var/lib/shop/etc/pg_hba.conf", "the settings of db3")
 }
 
+#[test]
+fn removed_machines_leave_or_join_again_in_quorum_mode() -> Result<()> {
+    const END_RAMD: &str =
+        "pid=$(cat $PGDATA.ramd/ramd.lock); kill $pid; tail --pid=$pid -f /dev/null";
+    let machines = Machines::start(3)?;
+    let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
+    [db1, db2, db3].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
+    let join = format!("pgraftctl init --yes --join {}", db1.init()?);
+    db2.as_root(&join)?;
+    db3.as_root(&join)?;
+    db1.as_root(
+        "pgraftctl node db1 --zone a; pgraftctl node db2 --zone a; pgraftctl node db3 --zone b
+        pgraftctl config set synchronous_mode=quorum synchronous_zones=2",
+    )?;
+    db1.await_true(
+        "postgres",
+        "SELECT current_setting('synchronous_standby_names') = 'ANY 1 (pgraft_3)'",
+    )?;
+    let plan = db3.as_root("pgraftctl leave --dry-run")?;
+    expect(plan.contains("commits will wait"), || plan.clone())?;
+
+    // Without its ramd, the former primary does not become a standby.
+    db1.as_root(END_RAMD)?;
+    wait_for("a switchover", TIMEOUT, || {
+        db3.as_root("pgraftctl switchover -y --to db3").map(Some)
+    })?;
+    wait_for("the removal", TIMEOUT, || db3.as_root("pgraftctl remove -y db1").map(Some))?;
+    db1.await_true("postgres", "SELECT state = 'removed' FROM pgraft_status()")?;
+    db1.refuses("root", &join, "was removed from the cluster")?;
+    let said = db1.as_root("pgraftctl leave -y --force")?;
+    expect(said.contains("It accepts writes"), || said.clone())?;
+
+    db3.as_root("pgraftctl remove -y db2")?;
+    db2.as_root(END_RAMD)?;
+    db2.sql("postgres", "SELECT pgraft_stop()")?;
+    db2.as_root("rm -r /etc/pgraft/pgraft.conf /var/lib/pgraft/*")?;
+    db2.as_root(&format!("pgraftctl init --yes --join {}", db3.init()?))?;
+    db2.await_true("postgres", IS_STREAMING)
+}
+
 /// The first node does not know its address until another node connects.
 #[test]
 fn ramd_joins_a_first_node_that_advertises_no_address() -> Result<()> {

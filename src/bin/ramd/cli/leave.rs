@@ -13,7 +13,7 @@ use pgraft::cluster::StateCopy;
 use pgraft::config::Config;
 use pgraft::server::release::LEFT_FILE;
 
-use super::change::{confirm, execute};
+use super::change::{confirm, dry_run, execute};
 use super::client::Client;
 use super::context::{RAMD_CONF, with_ramd_conf};
 use super::init::systemd;
@@ -23,6 +23,7 @@ use crate::base::error::Error;
 use crate::base::files::replace;
 use crate::base::lock::{LockFile, lock_data_directory};
 use crate::base::settings::Settings;
+use crate::model::answer::DryRun;
 use crate::model::change::{Change, NodeName};
 use crate::observe::server::Server;
 use crate::observe::unarchived;
@@ -79,6 +80,11 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
             eprintln!("{what}");
         }
     }
+    if let Some((client, change)) = &removal {
+        let would = dry_run(client, change)?.data::<DryRun>()?.would;
+        let warnings = would.split("; WARNING: ").skip(1).map(|it| format!("; WARNING: {it}"));
+        what.extend(warnings);
+    }
     if options.how.mode.dry_run {
         print(&format!("this would {what}\n"));
         return Ok(Exit::Success);
@@ -102,6 +108,8 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     }
     if server.is_standby().unwrap_or(false) {
         print("It is a standby. To let it accept writes, run SELECT pg_promote().\n");
+    } else if settings.is_some() {
+        print("It accepts writes. Remove it from the hosts of the cluster's clients.\n");
     }
     Ok(Exit::Success)
 }

@@ -4,6 +4,7 @@
 use std::net::{IpAddr, TcpListener, ToSocketAddrs};
 use std::path::Path;
 
+use pgraft::server::release::names_members;
 use pgraft::sys::libpq::Connection;
 
 use super::cluster::Cluster;
@@ -55,7 +56,9 @@ pub fn server(
             ));
         }
     }
-    if !facts.synchronous_standby_names.is_empty() {
+    // A standby that was a member before still has pgraft's own value.
+    let names = &facts.synchronous_standby_names;
+    if !(names.is_empty() || method == Method::Adopt && names_members(names)) {
         return Err(refused(
             "synchronous_standby_names is set, but the names of the standbys will change",
             "Remove the setting. synchronous_mode in pgraft.conf replaces it.",

@@ -59,13 +59,22 @@ pub fn check_cluster(join: &JoinString, site: Option<&str>) -> Result<(), Failur
         let message = format!("this server belongs to the cluster \"{}\"", config.cluster_id);
         return Err(refused(message, "A second site needs servers of its own."));
     }
-    if Secrets::read(&settings, &config)?.secret == join.secrets.secret {
-        return Ok(());
+    if Secrets::read(&settings, &config)?.secret != join.secrets.secret {
+        return Err(refused(
+            format!("this server belongs to another cluster than {}", join.member),
+            "If that cluster was created by mistake, docs/operations/install.md says how to undo it.",
+        ));
     }
-    Err(refused(
-        format!("this server belongs to another cluster than {}", join.member),
-        "If that cluster was created by mistake, docs/operations/install.md says how to undo it.",
-    ))
+    let has_joined = settings.data.join("pgraft.member").exists();
+    if let Some(former) = settings.join.filter(|it| *it != join.member && !has_joined) {
+        eprintln!(
+            "ramd joins through {former}. If that server is lost, set join = {} in {}, and restart \
+             ramd.",
+            join.member,
+            files::RAMD_CONF
+        );
+    }
+    Ok(())
 }
 
 /// `is_new`: this server has just joined a cluster.
@@ -111,7 +120,7 @@ fn create_or_adopt(
     if progress.wait(data, "SELECT pg_is_in_recovery()")? == "t" {
         // The extension comes from the primary.
         progress.wait(data, "SELECT extname FROM pg_extension WHERE extname = 'pgraft'")?;
-    } else {
+    } else if query(data, REMOVED_ID).ok().flatten().is_none() {
         let password = literal(Some(&read_password(settings, config)?));
         query(data, &ROLE.replace("'{password}'", &password))?;
     }
