@@ -28,6 +28,8 @@ pub fn receives_nothing(node: u32) -> String {
 #[derive(Debug, Default)]
 pub struct Goal {
     standbys: Standbys,
+    /// The same on a primary whose commits wait for no standby. It is only reported.
+    asynchronous: Standbys,
 }
 
 impl Goal {
@@ -53,7 +55,10 @@ impl Goal {
 
     /// A sentence for each standby that hangs, although commits go on without it.
     pub fn hanging(&self, now: &Observed<'_>) -> Vec<String> {
-        let hangs = |node: &NodeId| now.streams(*node) && self.standbys.hangs(now, *node);
+        let hangs = |node: &NodeId| {
+            now.streams(*node)
+                && (self.standbys.hangs(now, *node) || self.asynchronous.hangs(now, *node))
+        };
         let nodes = now.cluster.members.confirmers(now.node).filter(hangs);
         let nodes = nodes.filter(|_| !self.is_stuck(now));
         nodes.map(|node| receives_nothing(node.get())).collect()
@@ -95,6 +100,10 @@ impl Goal {
         let is_wanted = if leads { now.settings.synchronous } else { now.cluster.synchronous };
         let is_watched = |member: &Member| (leads && is_wanted) || (now.leads && !member.voter);
         self.standbys.retain(|node| members.get(node).is_some_and(is_watched));
+        self.asynchronous.retain(|node| leads && !is_wanted && members.contains_key(node));
+        for node in members.confirmers(now.node).filter(|_| leads && !is_wanted) {
+            self.asynchronous.keeps_up(now, node);
+        }
         let majority = is_wanted.then(|| Rule::majority(members, now.node))?;
         if now.cluster.version < Version::V1_1 || majority.standbys.is_empty() {
             return Some(majority);
