@@ -37,6 +37,7 @@ impl Status {
         has_diverged: bool,
         admission: Admission,
         pace: Pace,
+        primary_lsn: u64,
         problems: impl FnOnce(&Context<E>) -> Problems,
     ) {
         let consensus = consensus_status(cx);
@@ -63,7 +64,7 @@ impl Status {
                 self.announced_epoch.take_if(|epoch| *epoch != view.epoch);
             }
             let was_announced = self.announced_epoch == Some(view.epoch);
-            cx.fx.publish(&View { was_announced, admission, pace, ..view });
+            cx.fx.publish(&View { was_announced, admission, pace, primary_lsn, ..view });
         }
     }
 }
@@ -161,6 +162,7 @@ fn view<E: Effects>(
         was_announced: false,
         admission: Admission::Open,
         pace: Pace::default(),
+        primary_lsn: 0,
         max_loss_ms: cx.cluster.loss_ms(),
         replay_ms: cx
             .cluster

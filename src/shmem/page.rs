@@ -132,6 +132,7 @@ pub struct StatusPage {
     failover_ms: AtomicU32,
     max_loss_ms: AtomicU32,
     replay_ms: [AtomicU32; MEMBERS_MAX],
+    primary_lsn: AtomicU64,
 }
 
 /// The offset of each field.
@@ -254,6 +255,7 @@ impl StatusPage {
             self.failover_ms.set(&view.pace.failover_ms);
             self.max_loss_ms.set(&view.max_loss_ms);
             self.replay_ms.iter().zip(&view.replay_ms).for_each(|(cell, value)| cell.set(value));
+            self.primary_lsn.set(&view.primary_lsn);
             self.leaving.set(&view.leaving);
             self.was_announced.set(&view.was_announced);
             self.pgraft_settings.set(&view.pgraft_settings);
@@ -338,6 +340,7 @@ impl StatusPage {
                 problems: self.problems.get(),
                 site: self.site.get(),
                 epoch: self.epoch.get(),
+                primary_lsn: self.primary_lsn.get(),
                 leaving: self.leaving.get(),
                 was_announced: self.was_announced.get(),
                 admission: self.admission(),

@@ -160,6 +160,8 @@ pub struct View {
     pub max_loss_ms: u32,
     /// For each of `standings`, the time that a standby needs for the WAL that it has received.
     pub replay_ms: Vec<u32>,
+    /// The last known end of the primary's WAL, also if only another node has heard it; 0 unknown.
+    pub primary_lsn: u64,
 }
 
 impl View {

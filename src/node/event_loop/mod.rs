@@ -412,7 +412,10 @@ impl<E: Effects> EventLoop<E> {
         let (connections, snapshots) = (&self.connections, &self.snapshots);
         let has_diverged = self.failover.has_diverged(&self.cx);
         let admission = self.failover.admission(&self.cx);
-        self.status.publish(&mut self.cx, has_diverged, admission, self.failover.pace, |cx| {
+        let (epoch, lsn) = self.failover.primary_wal();
+        let (pace, lsn) =
+            (self.failover.pace, if epoch == self.cx.cluster.epoch() { lsn } else { 0 });
+        self.status.publish(&mut self.cx, has_diverged, admission, pace, lsn, |cx| {
             let problems = [cx.problem(), connections.problem(), snapshots.problem()];
             Problems {
                 no_primary: self.failover.no_primary(cx),

@@ -69,6 +69,7 @@ fn view_of(n: u64) -> View {
         pace: Default::default(),
         max_loss_ms: 0,
         replay_ms: Vec::new(),
+        primary_lsn: 0,
         admission: Default::default(),
         record_lsn: 9,
         standbys_needed: Some(n),

@@ -385,7 +385,7 @@ fn primary_wal(page: Option<&Page>, server: &ServerStatus, last: (u32, u64)) -> 
     let reported = page.member(page.primary_id).map_or(0, |primary| primary.wal_lsn);
     let received = server.info.as_ref().map_or(0, |info| info.primary_lsn);
     let before = if last.0 == page.primary_id { last.1 } else { 0 };
-    (page.primary_id, reported.max(received).max(before))
+    (page.primary_id, reported.max(page.primary_lsn).max(received).max(before))
 }
 
 #[cfg(test)]
