@@ -2,7 +2,7 @@
 
 use std::process::{Child, Stdio};
 
-use pgraft_cluster::check::{await_value, equal, expect};
+use pgraft_cluster::check::{await_value, equal, expect, pause_sender};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, with};
 
 fn run(node: &Node, sql: &str) -> Result<()> {
@@ -50,6 +50,49 @@ fn a_switchover_avoids_a_server_on_which_no_client_could_commit() {
         run(next, "SELECT pg_reload_conf()")?;
         let refusal = "no client could commit: node1, node3 cannot connect to node2";
         next.await_output(&["switchover", "--to", "node2", "--dry-run"], refusal)
+    });
+}
+
+#[test]
+fn links_that_drop_packets_are_reported_before_a_failover_needs_them() {
+    let options = Options { failover: true, network: true, ..Options::default() };
+    with(Cluster::form_with_table("forecast-links", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let sender = pause_sender(cluster.node(1), 3)?;
+        run(cluster.node(1), "INSERT INTO t VALUES (1)")?;
+        cluster.node(1).await_output(&["status"], "node 3 is connected, but receives no WAL")?;
+        sender.resume();
+
+        cluster.cut_both(2, 3)?;
+        let (node, switchover) = (cluster.node(1), ["switchover", "--to", "node2", "--dry-run"]);
+        node.await_output(&switchover, "WARNING: node3 cannot connect to node2")?;
+        node.change(&["config", "set", "synchronous_mode=quorum"])?;
+        node.change(&["pause"])?;
+        node.await_output(&switchover, "no client could commit: node3 cannot connect to node2")
+    });
+}
+
+#[test]
+fn the_loss_of_a_failover_includes_what_only_the_witness_has_heard() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let options = Options {
+        nodes: 2,
+        witness: true,
+        failover: true,
+        network: true,
+        pgraft,
+        ..Options::default()
+    };
+    with(Cluster::form_with_table("forecast-loss", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.cut_both(1, 2)?;
+        run(cluster.node(1), "INSERT INTO t SELECT generate_series(1, 100000)")?;
+        // The primary reports its position once a second.
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        cluster.kill_node(&mut ramds[0]);
+        let standby = cluster.node(2);
+        standby.await_output(&["status"], "a failover to it loses at least 6")?;
+        standby.await_output(&["failover", "--to", "node2", "--dry-run"], "bytes of WAL are lost")
     });
 }
 

@@ -1,6 +1,8 @@
 //! Which servers would refuse this node as their standby. Only a node itself can try its login, so
 //! the ramd that plans a switchover asks the others.
 
+use std::io::ErrorKind;
+use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -55,5 +57,14 @@ fn try_all(api: &Api) -> Logins {
 fn is_refused(daemon: &Daemon, address: &Address) -> bool {
     let fails =
         || log_in_as_standby(daemon, address, TIMEOUT).is_err_and(|it| it != SqlError::Timeout);
-    fails() && ping(address, TIMEOUT) == Ping::Accept && fails()
+    is_cut_off(address) || fails() && ping(address, TIMEOUT) == Ping::Accept && fails()
+}
+
+/// Whether the network drops the packets. The kernel answers even for a server that is slow or down.
+fn is_cut_off(address: &Address) -> bool {
+    let is_dropped = |target| {
+        let connection = TcpStream::connect_timeout(&target, TIMEOUT);
+        connection.is_err_and(|error| error.kind() != ErrorKind::ConnectionRefused)
+    };
+    (address.host(), address.port()).to_socket_addrs().is_ok_and(|mut all| all.all(is_dropped))
 }

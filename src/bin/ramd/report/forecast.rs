@@ -11,7 +11,7 @@ use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
 
-const LOGIN_ADVICE: &str = "Check its pg_hba.conf, and the password for replication.";
+const LOGIN_ADVICE: &str = "Check the network, its pg_hba.conf, and the password for replication.";
 
 const NAMED_ADVICE: &str =
     "Remove synchronous_standby_names there, and set synchronous_mode instead.";
@@ -80,9 +80,12 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
         Some(own) => {
             let refused = followers.iter().filter(|it| own.refuses.contains(&it.id));
             let names = Vec::from_iter(refused.map(|it| it.name.as_str()));
+            // During a pause, ramd does not make a standby of the former primary.
+            let stays = |it: &Member| cluster.pause && Some(it.id) == cluster.primary_id;
+            let able = followers.iter().filter(|it| !own.refuses.contains(&it.id) && !stays(it));
             if !names.is_empty() {
                 add(
-                    if count < needed + names.len() as u64 { Outage } else { Loss },
+                    if (able.count() as u64) < needed { Outage } else { Loss },
                     format!("{} cannot connect to {name} as a standby", names.join(", ")),
                     LOGIN_ADVICE,
                 );
