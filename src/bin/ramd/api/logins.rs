@@ -60,7 +60,7 @@ fn is_refused(daemon: &Daemon, address: &Address) -> bool {
     is_cut_off(address) || fails() && ping(address, TIMEOUT) == Ping::Accept && fails()
 }
 
-/// Whether the network drops the packets. The kernel answers even for a server that is slow or down.
+/// Whether the network drops the packets. The kernel answers even if the server is slow or down.
 fn is_cut_off(address: &Address) -> bool {
     let is_dropped = |target| {
         let connection = TcpStream::connect_timeout(&target, TIMEOUT);

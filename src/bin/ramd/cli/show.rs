@@ -72,7 +72,9 @@ fn choices(cluster: &Cluster) -> String {
     let most = standbys().filter_map(|member| member.wal_end).max();
     let line = |member: &Member| {
         let end = member.wal_end?;
-        let loss = match cluster.primary_location.map(|known| known.max(most.unwrap_or(0)) - end) {
+        // Without a majority here, the primary may still be committing.
+        let known = cluster.primary_location.filter(|_| cluster.has_quorum);
+        let loss = match known.map(|known| known.max(most.unwrap_or(0)) - end) {
             None => "an unknown amount".to_owned(),
             Some(0) => "nothing that is known".to_owned(),
             Some(lost) => format!("at least {}", size::format(lost)),

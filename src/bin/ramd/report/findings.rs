@@ -10,7 +10,7 @@ use pgraft::shmem::NodeState;
 
 use super::successor::obstacle;
 use crate::base::error::NO_DATA;
-use crate::model::cluster::Cluster;
+use crate::model::cluster::{Cluster, Writes};
 use crate::model::finding::Finding;
 use crate::model::member::{Member, Role, State};
 use crate::model::reporter::Reporter;
@@ -27,7 +27,10 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     let mut add =
         |problem: &str, command: &str| found.push(Finding::with_command(problem, command));
     if !cluster.has_quorum {
-        add("no majority of the nodes can reach each other", "");
+        match cluster.verdict.writes {
+            Writes::Unknown => add("no majority of the nodes can be reached from here", ""),
+            _ => add("no majority of the nodes can reach each other", ""),
+        }
     }
     if cluster.primary_id.is_none() {
         add("there is no primary", "");

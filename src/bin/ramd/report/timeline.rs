@@ -25,6 +25,7 @@ pub type NodeEvent = (u32, Event);
 pub fn tell(mut events: Vec<NodeEvent>, names: &BTreeMap<u32, String>) -> Vec<Moment> {
     events.sort_by_key(|(_, event)| event.unix_ms);
     let planned = Vec::from_iter(events.iter().filter_map(|(_, event)| planned_time(event)));
+    forget_outdated_primaries(&mut events);
     put_outage_before_failover(&mut events, &planned);
     let mut teller = Teller {
         names,
@@ -52,6 +53,25 @@ fn planned_time(event: &Event) -> Option<RangeInclusive<u64>> {
     };
     let at = event.unix_ms;
     Some(at.saturating_sub(before_ms)..=at.saturating_add(PRIMARY_SEEN_MS_MAX))
+}
+
+/// A node that starts records the primary in its old log before it learns of the present one.
+fn forget_outdated_primaries(events: &mut [NodeEvent]) {
+    let mut present = None;
+    for at in 0..events.len() {
+        let (node, Event { value: Occurrence::Primary { from, to, .. }, .. }) = events[at] else {
+            continue;
+        };
+        let next = events[at + 1..].iter().find_map(|(other, event)| match event.value {
+            Occurrence::Primary { to, .. } if *other == node => Some(to),
+            _ => None,
+        });
+        if from.is_none() && present.is_some() && next == present {
+            events[at].1.value = Occurrence::Unknown;
+        } else {
+            present = Some(to);
+        }
+    }
 }
 
 /// Corrects the time of outages that a ramd has seen after the failover.
@@ -235,6 +255,9 @@ mod tests {
             (3, change(1400, "primary", "node 1 -> node 2")),
             (1, action(2000, "rewind", &format!("ok, from node 2{NO_LOSS}"))),
             (1, change(2500, "postgres", "stopped -> running")),
+            // Its log is older than the failover.
+            (1, change(1500, "primary", "unknown -> node 1")),
+            (1, change(1600, "primary", "node 1 -> node 2")),
         ];
         let expected = [
             "db1 stopped",

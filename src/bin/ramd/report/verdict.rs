@@ -80,7 +80,8 @@ fn why_commits_wait(
         let why = format!("commits on {name} wait for a standby");
         Some((why, findings::command_in(cluster, standby)))
     } else if let Some(why) = pgraft.server_problems.iter().find(stops) {
-        let standby = cluster.members.iter().find(|it| it.confirms_commits == Some(true));
+        let standbys = cluster.members.iter().filter(|it| it.is_standby());
+        let standby = standbys.min_by_key(|it| it.confirms_commits != Some(true));
         let command = standby
             .filter(|_| why == STUCK)
             .map_or_else(|| missing_role(cluster, primary, why), findings::command);

@@ -62,7 +62,8 @@ pub fn check_cluster(join: &JoinString, site: Option<&str>) -> Result<(), Failur
     if Secrets::read(&settings, &config)?.secret != join.secrets.secret {
         return Err(refused(
             format!("this server belongs to another cluster than {}", join.member),
-            "If that cluster was created by mistake, docs/operations/install.md says how to undo it.",
+            "If that cluster was created by mistake, docs/operations/install.md says how to undo \
+             it.",
         ));
     }
     let has_joined = settings.data.join("pgraft.member").exists();
