@@ -73,6 +73,36 @@ fn links_that_drop_packets_are_reported_before_a_failover_needs_them() {
 }
 
 #[test]
+fn all_nodes_know_when_commits_depend_on_a_link_to_another_zone() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let options = Options { failover: true, network: true, pgraft, ..Options::default() };
+    with(Cluster::form_with_table("forecast-zones", options), |cluster| {
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        for (node, zone) in [("node1", "a"), ("node2", "a"), ("node3", "b")] {
+            primary.change(&["node", node, "--zone", zone])?;
+        }
+        primary.change(&["config", "set", "synchronous_zones=2"])?;
+        primary.await_output(&["doctor"], "if node3 fails, commits will wait for it")?;
+
+        cluster.cut_both(2, 3)?;
+        let switchover = ["switchover", "--to", "node2", "--dry-run"];
+        cluster.node(1).await_output(&switchover, "no client could commit: node3 cannot")?;
+        cluster.heal()?;
+        cluster.node(1).await_healthy_cluster()?;
+
+        cluster.cut_both(1, 3)?;
+        let mut session = cluster.node(1).session()?;
+        let commit = std::thread::spawn(move || session.run("INSERT INTO t VALUES (1)"));
+        cluster.node(2).await_output(&["status"], "NO WRITES: commits on node1 wait")?;
+        cluster.node(3).await_output(&["status"], "WRITES UNKNOWN")?;
+        cluster.heal()?;
+        // The statement may have timed out.
+        let _ = commit.join();
+        cluster.node(2).await_output(&["status"], "Writes OK")
+    });
+}
+
+#[test]
 fn the_loss_of_a_failover_includes_what_only_the_witness_has_heard() {
     let pgraft = "synchronous_mode = quorum".to_owned();
     let options = Options {

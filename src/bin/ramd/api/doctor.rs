@@ -16,12 +16,14 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::changes::check_extension;
+use super::logins::{is_cut_off, unreached_raft_address};
 use super::{Api, forecast, repairs, settings};
 use crate::act::control::check_pgraft_files;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
 use crate::model::answer::Examination;
 use crate::model::finding::Finding;
+use crate::model::member::Member;
 use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
 use crate::model::state::KnownMember;
@@ -30,8 +32,9 @@ use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
 use crate::observe::unarchived;
+use crate::report::cluster::COMMITS_WAIT;
 use crate::report::findings::misleads_restore;
-use crate::report::forecast::{Severity, of as consequences, without_primary};
+use crate::report::forecast::{MORE_CONFIRMERS, Severity, of as consequences, without_primary};
 use crate::report::status::Status;
 use crate::report::successor::obstacle;
 
@@ -229,9 +232,13 @@ fn connections(api: &Api, status: &Status) -> Vec<Finding> {
         others.filter(|member| !status.page().is_ok_and(|page| page.has_stand_in(member.id)));
     let check = |member: &KnownMember| {
         let address = Address::parse(&member.pg_address).ok()?;
-        let error = query(&Target::member(&api.daemon, &address), "SELECT 1", TIMEOUT)
-            .and_then(|_| forecast::log_in_as_standby(&api.daemon, &address, TIMEOUT))
-            .err()?;
+        let login = query(&Target::member(&api.daemon, &address), "SELECT 1", TIMEOUT)
+            .and_then(|_| forecast::log_in_as_standby(&api.daemon, &address, TIMEOUT));
+        let Err(error) = login else {
+            let raft = unreached_raft_address(status, member.id).filter(is_cut_off)?;
+            let problem = format!("this node cannot reach pgraft on {} at {raft}", member.name);
+            return Some(Finding::new(problem, "Check the network and the firewalls."));
+        };
         let problem = format!("this node cannot connect to the server of {}: {error}", member.name);
         let advice = "Start that server, or allow the connection in its pg_hba.conf.";
         Some(Finding::new(problem, advice_on_login(&error).unwrap_or(advice)))
@@ -245,7 +252,8 @@ fn advice_on_login(error: &SqlError) -> Option<&'static str> {
     error.to_string().contains("password").then_some(PASSWORD)
 }
 
-/// On the primary: what would go wrong with any server that may replace it.
+/// On the primary: the standbys without which commits would wait, and what would go wrong with any
+/// server that may replace it.
 fn successors(api: &Api, status: &Status) -> Vec<Finding> {
     if status.check_writable().is_err() {
         return Vec::new();
@@ -256,7 +264,12 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
     for server in facts.servers.values_mut() {
         (server.login_error, server.refuses) = Default::default();
     }
-    let mut found = Vec::new();
+    let is_needed =
+        |it: &&Member| it.is_standby() && cluster.cost_of_stopping(it.id) == Some(COMMITS_WAIT);
+    let mut found = Vec::from_iter(cluster.members.iter().filter(is_needed).map(|standby| {
+        let problem = format!("if {} fails, commits will wait for it", standby.name);
+        Finding::new(problem, MORE_CONFIRMERS)
+    }));
     let able = cluster.members.iter().filter(|it| obstacle(it).is_none());
     for next in able.filter(|it| facts.servers.contains_key(&it.id)) {
         found.extend(without_primary(&cluster, next, api.daemon.pgraft_in_force().spans_zones));

@@ -228,7 +228,8 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
         let refuses = refused.map(|(_, it)| it.node_id).collect();
         Some((id, Outlook { refuses, ..answer.recv().ok()?? }))
     });
-    Facts { servers: answers.collect(), unlogged }
+    let spans_zones = api.daemon.pgraft_in_force().spans_zones;
+    Facts { servers: answers.collect(), unlogged, spans_zones }
 }
 
 fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {

@@ -16,6 +16,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::state::KnownMember;
+use crate::report::status::Status;
 
 pub const PATH: &str = "/api/v1/logins";
 /// Less than the time for which a ramd waits for the others.
@@ -41,16 +42,24 @@ pub fn own(api: &Api) -> Logins {
 }
 
 fn try_all(api: &Api) -> Logins {
-    let node_id = api.daemon.pgraft.node_id.get();
+    let (node_id, status) = (api.daemon.pgraft.node_id.get(), Status::now(api));
     let begin = |member: &KnownMember| {
         let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
-        let ask = move || is_refused(&daemon, &address);
+        let raft = unreached_raft_address(&status, member.id);
+        let ask = move || raft.is_some_and(|it| is_cut_off(&it)) || is_refused(&daemon, &address);
         Some((member.id, threads::ask("ramd query", ask).ok()?))
     };
     let members = api.daemon.state.get().members;
     let attempts = Vec::from_iter(members.iter().filter(|it| it.id != node_id).filter_map(begin));
     let refused = attempts.iter().filter(|(_, outcome)| outcome.recv() == Ok(true));
     Logins { node_id, refused_by: refused.map(|(id, _)| *id).collect() }
+}
+
+/// The Raft address of a member to which pgraft on this node is not connected. Without that
+/// connection, this node could neither follow that member nor confirm its commits.
+pub fn unreached_raft_address(status: &Status, node: u32) -> Option<Address> {
+    let member = status.page().ok()?.member(node).filter(|it| it.reachable == Some(false))?;
+    Address::new(&member.host, member.port).ok()
 }
 
 /// A server that is starting does not count, because the answer is still used after its start.
@@ -61,7 +70,7 @@ fn is_refused(daemon: &Daemon, address: &Address) -> bool {
 }
 
 /// Whether the network drops the packets. The kernel answers even if the server is slow or down.
-fn is_cut_off(address: &Address) -> bool {
+pub fn is_cut_off(address: &Address) -> bool {
     let is_dropped = |target| {
         let connection = TcpStream::connect_timeout(&target, TIMEOUT);
         connection.is_err_and(|error| error.kind() != ErrorKind::ConnectionRefused)

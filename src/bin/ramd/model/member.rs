@@ -105,6 +105,12 @@ pub struct Member {
     /// Whether `default_transaction_read_only` is on in the configuration of its server.
     #[serde(skip)]
     pub is_read_only: bool,
+    /// Whether a commit on its server has waited for standbys for seconds.
+    #[serde(skip)]
+    pub commits_wait: bool,
+    /// Whether its ramd says that it does not hear from a leader.
+    #[serde(skip)]
+    pub is_cut_off: bool,
     /// Whether its ramd votes for it while its server is down.
     pub keeps_vote: bool,
     /// Whether pgraft reports that its server runs as a primary.

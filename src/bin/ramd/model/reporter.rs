@@ -102,6 +102,8 @@ pub struct Postgres {
     pub waivers: Vec<String>,
     /// Whether too few of the standbys in `synchronous_standby_names` stream.
     pub lacks_named_standbys: bool,
+    /// Whether a commit has waited for standbys for seconds.
+    pub commits_wait: bool,
     /// The administrator's own `synchronous_standby_names`.
     pub named_standbys: Option<NamedStandbys>,
     /// Whether `synchronous_commit` is `remote_apply`.

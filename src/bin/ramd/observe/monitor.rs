@@ -15,7 +15,7 @@ use pgraft::repair::policy::{Orders, ServerState};
 use pgraft::sys::{is_stopped, now_boottime_ns};
 
 use super::page::{Page, PageError, PageReader};
-use super::probe::{Probe, probe};
+use super::probe::{Probe, WaitingCommit, probe};
 use super::server::{Postmaster, Server};
 use super::settings::Seen;
 use super::snapshot::{INTERVAL_OF_CHANGES, SNAPSHOT_AGE_MAX, ServerInfo, ServerStatus, Snapshot};
@@ -118,6 +118,7 @@ fn probe_regularly(daemon: &Daemon, latest: &LatestProbe) {
     let (server, client) = (Server::new(daemon), Client::default());
     let interval = daemon.settings.monitor_interval;
     let mut backoff = Backoff::new(INTERVAL_OF_CHANGES, interval);
+    let mut waiting = WaitingCommit::default();
     loop {
         let started = Instant::now();
         let result = server.postmaster().map(|postmaster| {
@@ -129,7 +130,7 @@ fn probe_regularly(daemon: &Daemon, latest: &LatestProbe) {
                     result: Err(SqlError::NoConnection(Error::NotListening.to_string())),
                 },
             };
-            (postmaster.pid, result)
+            (postmaster.pid, waiting.judge(result))
         });
         // A server that has just started is probed more often. The pauses grow, because each probe
         // that it rejects adds a line to its log.

@@ -51,7 +51,9 @@ const SQL: &str = "\
         (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')), \
     ($OWN_NAMES), current_setting('synchronous_commit') = 'remote_apply', \
     EXISTS (SELECT FROM pg_settings WHERE name = 'default_transaction_read_only' \
-      AND setting = 'on' AND source IN ('configuration file', 'command line')) \
+      AND setting = 'on' AND source IN ('configuration file', 'command line')), \
+    CASE WHEN NOT r AND names <> '' THEN (SELECT min(backend_xid::text::bigint) \
+      FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') END \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
@@ -108,8 +110,32 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         named_standbys: text(14).map(|names| NamedStandbys::parse(names, &connected)),
         awaits_replay: text(15) == Some("t"),
         is_read_only: text(16) == Some("t"),
+        waiting_xid: text(17).and_then(|xid| xid.parse().ok()),
+        commits_wait: false,
         standbys,
     })
+}
+
+/// Finds out from successive probes whether a commit has waited for standbys for a long time.
+#[derive(Default)]
+pub struct WaitingCommit {
+    xid: Option<u32>,
+    since_ns: u64,
+}
+
+impl WaitingCommit {
+    const LONG_NS: u64 = 2_000_000_000;
+
+    /// Sets [`ServerInfo::commits_wait`].
+    pub fn judge(&mut self, mut probe: Probe) -> Probe {
+        if let Ok(info) = &mut probe.result {
+            if info.waiting_xid.is_none() || info.waiting_xid != self.xid {
+                *self = WaitingCommit { xid: info.waiting_xid, since_ns: probe.ended_ns };
+            }
+            info.commits_wait = probe.ended_ns >= self.since_ns + Self::LONG_NS;
+        }
+        probe
+    }
 }
 
 fn standby(row: &Row) -> Option<Standby> {

@@ -143,6 +143,10 @@ pub struct ServerInfo {
     pub awaits_replay: bool,
     /// Whether the configuration turns `default_transaction_read_only` on.
     pub is_read_only: bool,
+    /// The lowest id of a transaction whose commit waits for standbys.
+    pub waiting_xid: Option<u32>,
+    /// Whether it has done so for seconds.
+    pub commits_wait: bool,
 }
 
 /// A row of `pg_stat_replication`.

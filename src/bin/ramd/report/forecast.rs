@@ -13,6 +13,9 @@ use crate::model::member::Member;
 
 const LOGIN_ADVICE: &str = "Check the network, its pg_hba.conf, and the password for replication.";
 
+pub const MORE_CONFIRMERS: &str =
+    "Let another standby confirm commits, or set synchronous_mode_strict = false.";
+
 const NAMED_ADVICE: &str =
     "Remove synchronous_standby_names there, and set synchronous_mode instead.";
 
@@ -39,6 +42,8 @@ pub struct Facts {
     pub servers: BTreeMap<u32, Outlook>,
     /// The names of the databases with unlogged tables.
     pub unlogged: Vec<String>,
+    /// Whether only standbys in other zones confirm commits.
+    pub spans_zones: bool,
 }
 
 /// From the least serious one on.
@@ -83,6 +88,7 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
             // During a pause, ramd does not make a standby of the former primary.
             let stays = |it: &Member| cluster.pause && Some(it.id) == cluster.primary_id;
             let able = followers.iter().filter(|it| !own.refuses.contains(&it.id) && !stays(it));
+            let able = able.filter(|it| confirms(it, next, facts.spans_zones));
             if !names.is_empty() {
                 add(
                     if (able.count() as u64) < needed { Outage } else { Loss },
@@ -197,7 +203,7 @@ pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> O
     let advice = match cluster.members.iter().find(|it| it.lacks_zone && confirms(it, next, false))
     {
         Some(member) => &format!("Run pgraftctl node {} --zone ZONE.", member.name),
-        None => "Let another standby confirm commits, or set synchronous_mode_strict = false.",
+        None => MORE_CONFIRMERS,
     };
     (able.len() <= needed).then(|| waits(primary, advice))
 }

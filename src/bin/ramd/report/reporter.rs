@@ -98,6 +98,7 @@ impl Postgres {
             streaming: info.is_some_and(|info| info.in_recovery && info.streaming),
             pending_restart: info.map(|info| info.pending_restart),
             lacks_named_standbys: info.is_some_and(|info| info.lacks_named_standbys),
+            commits_wait: info.is_some_and(|info| info.commits_wait),
             named_standbys: info.and_then(|info| info.named_standbys.clone()),
             awaits_replay: info.is_some_and(|info| info.awaits_replay),
             is_read_only: info.is_some_and(|info| info.is_read_only),

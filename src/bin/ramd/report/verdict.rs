@@ -23,6 +23,15 @@ impl Verdict {
                 let text = format!("NO WRITES: {why}");
                 return Verdict { writes: Writes::None, node_id, text, command };
             }
+            if member.accepts_writes.is_none() && has_lost_confirmers(cluster) {
+                let text = format!(
+                    "WRITES UNKNOWN: the ramd of {} does not answer, and its synchronous standbys \
+                     have lost contact with it",
+                    member.name
+                );
+                let command = findings::DOCTOR.to_owned();
+                return Verdict { writes: Writes::Unknown, node_id, text, command };
+            }
             let mut text = format!("Writes OK on {}", member.name);
             if member.is_read_only {
                 text += ", but only in sessions that turn default_transaction_read_only off";
@@ -76,9 +85,15 @@ fn why_commits_wait(
 ) -> Option<(String, String)> {
     let name = &primary.name;
     let stops = |it: &&String| *it == STUCK || NO_ROLES.contains(&it.as_str());
-    if let Some(standby) = awaited_standby(cluster, pgraft) {
+    if let Some(standby) = awaited_standby(cluster, pgraft, primary) {
         let why = format!("commits on {name} wait for a standby");
-        Some((why, findings::command_in(cluster, standby)))
+        match standby.state {
+            // It runs, so the doctor has to find the broken connection.
+            State::Streaming if standby.reachable == Some(false) => {
+                Some((why, findings::DOCTOR.to_owned()))
+            }
+            _ => Some((why, findings::command_in(cluster, standby))),
+        }
     } else if let Some(why) = pgraft.server_problems.iter().find(stops) {
         let standbys = cluster.members.iter().filter(|it| it.is_standby());
         let standby = standbys.min_by_key(|it| it.confirms_commits != Some(true));
@@ -156,15 +171,30 @@ fn writer(cluster: &Cluster) -> Option<&Member> {
     members().find(accepts).or_else(|| members().find(leads))
 }
 
-/// A synchronous standby that is missing, if pgraft and the ramds agree that commits wait for it.
-fn awaited_standby<'a>(cluster: &'a Cluster, pgraft: &Pgraft) -> Option<&'a Member> {
+/// Whether commits need standbys that say that they do not hear from the leader.
+fn has_lost_confirmers(cluster: &Cluster) -> bool {
+    let standbys = cluster.members.iter().filter(|member| member.confirms_commits == Some(true));
+    let (lost, others): (Vec<&Member>, _) = standbys.partition(|member| member.is_cut_off);
+    cluster.is_strict && !lost.is_empty() && Some(others.len() as u64) < cluster.standbys_needed
+}
+
+/// A synchronous standby that is missing, if pgraft and the ramds agree that commits wait for it,
+/// or if a commit on `primary` is seen to wait.
+fn awaited_standby<'a>(
+    cluster: &'a Cluster,
+    pgraft: &Pgraft,
+    primary: &Member,
+) -> Option<&'a Member> {
     let standbys = cluster.members.iter().filter(|member| member.confirms_commits == Some(true));
     let (streaming, missing): (Vec<&Member>, _) = standbys.partition(|member| {
         member.state == State::Streaming
             && !pgraft.server_problems.contains(&not_vouched(member.id))
+            // Its WAL receiver notices a broken link only after `wal_receiver_timeout`.
+            && !(primary.commits_wait && member.reachable == Some(false))
     });
     let are_too_few = Some(streaming.len() as u64) < cluster.standbys_needed;
-    let waits = cluster.lacks_standbys && are_too_few
+    let waits = primary.commits_wait
+        || cluster.lacks_standbys && are_too_few
         || cluster.lacks_named_standbys && cluster.standbys_needed > Some(0);
     missing.into_iter().min_by_key(|member| member.state != State::Stopped).filter(|_| waits)
 }
@@ -393,6 +423,19 @@ mod tests {
         let (_, text, command) = verdict(&cluster, "");
         assert_eq!(text, "NO WRITES: commits on db1 wait for a standby");
         assert_eq!(command, "pgraftctl start db3");
+    }
+
+    #[test]
+    fn a_commit_that_waits_shows_that_a_standby_which_seems_to_stream_is_cut_off() {
+        let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+        cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+        (cluster.standbys_needed, cluster.members[0].commits_wait) = (Some(1), true);
+        assert_eq!(verdict(&cluster, "").0, Writes::Ok, "one session may use remote_apply");
+        cluster.members[2].reachable = Some(false);
+        let (writes, _, command) = verdict(&cluster, "");
+        assert_eq!((writes, command.as_str()), (Writes::None, findings::DOCTOR));
+        cluster.members[0].commits_wait = false;
+        assert_eq!(verdict(&cluster, "").0, Writes::Ok, "only Raft may be cut off");
     }
 
     #[test]
