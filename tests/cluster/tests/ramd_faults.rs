@@ -1,7 +1,7 @@
 //! /primary never returns 200 on two nodes at once, whatever fails: networks that are cut in one or
 //! both directions, workers that are stopped or killed, clocks that are changed.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{REPAIRED, SOON, equal, expect, others, ready};
