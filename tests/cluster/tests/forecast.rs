@@ -115,6 +115,12 @@ fn the_loss_of_a_failover_includes_what_only_the_witness_has_heard() {
     };
     with(Cluster::form_with_table("forecast-loss", options), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
+        cluster.cut_both(2, 3)?;
+        cluster
+            .node(1)
+            .await_output(&["doctor"], "node2: this node cannot reach pgraft on node3")?;
+        cluster.heal()?;
+        cluster.node(1).await_output(&["doctor"], "No problems found")?;
         cluster.cut_both(1, 2)?;
         run(cluster.node(1), "INSERT INTO t SELECT generate_series(1, 100000)")?;
         // The primary reports its position once a second.

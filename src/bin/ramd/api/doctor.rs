@@ -34,7 +34,9 @@ use crate::observe::sql::{Row, Target, first_value, query};
 use crate::observe::unarchived;
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::findings::misleads_restore;
-use crate::report::forecast::{MORE_CONFIRMERS, Severity, of as consequences, without_primary};
+use crate::report::forecast::{
+    MORE_CONFIRMERS, NAMED_ADVICE, Severity, of as consequences, without_primary,
+};
 use crate::report::status::Status;
 use crate::report::successor::obstacle;
 
@@ -234,16 +236,23 @@ fn connections(api: &Api, status: &Status) -> Vec<Finding> {
         let address = Address::parse(&member.pg_address).ok()?;
         let login = query(&Target::member(&api.daemon, &address), "SELECT 1", TIMEOUT)
             .and_then(|_| forecast::log_in_as_standby(&api.daemon, &address, TIMEOUT));
-        let Err(error) = login else {
-            let raft = unreached_raft_address(status, member.id).filter(is_cut_off)?;
-            let problem = format!("this node cannot reach pgraft on {} at {raft}", member.name);
-            return Some(Finding::new(problem, "Check the network and the firewalls."));
-        };
+        let Err(error) = login else { return raft_link(status, member.id, &member.name) };
         let problem = format!("this node cannot connect to the server of {}: {error}", member.name);
         let advice = "Start that server, or allow the connection in its pg_hba.conf.";
         Some(Finding::new(problem, advice_on_login(&error).unwrap_or(advice)))
     };
-    others.filter_map(check).collect()
+    let page = status.page().ok();
+    let witnesses =
+        page.iter().flat_map(|page| page.members.iter().filter(|it| page.is_witness(it.id)));
+    let witnesses = witnesses.filter_map(|it| raft_link(status, it.id, &it.name));
+    others.filter_map(check).chain(witnesses).collect()
+}
+
+/// The state of the cluster shows only the connections of the leader.
+fn raft_link(status: &Status, node: u32, name: &str) -> Option<Finding> {
+    let address = unreached_raft_address(status, node).filter(is_cut_off)?;
+    let problem = format!("this node cannot reach pgraft on {name} at {address}");
+    Some(Finding::new(problem, "Check the network and the firewalls."))
 }
 
 fn advice_on_login(error: &SqlError) -> Option<&'static str> {
@@ -268,7 +277,7 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
         |it: &&Member| it.is_standby() && cluster.cost_of_stopping(it.id) == Some(COMMITS_WAIT);
     let mut found = Vec::from_iter(cluster.members.iter().filter(is_needed).map(|standby| {
         let problem = format!("if {} fails, commits will wait for it", standby.name);
-        Finding::new(problem, MORE_CONFIRMERS)
+        Finding::new(problem, cluster.standbys_needed.map_or(NAMED_ADVICE, |_| MORE_CONFIRMERS))
     }));
     let able = cluster.members.iter().filter(|it| obstacle(it).is_none());
     for next in able.filter(|it| facts.servers.contains_key(&it.id)) {

@@ -105,10 +105,10 @@ pub struct Member {
     /// Whether `default_transaction_read_only` is on in the configuration of its server.
     #[serde(skip)]
     pub is_read_only: bool,
-    /// Whether a commit on its server has waited for standbys for seconds.
+    /// The end of the WAL of a commit on its server that has waited for standbys for seconds.
     #[serde(skip)]
-    pub commits_wait: bool,
-    /// Whether its ramd says that it does not hear from a leader.
+    pub awaited_lsn: Option<u64>,
+    /// Whether its ramd says that it hears no leader, or does not get the primary's WAL.
     #[serde(skip)]
     pub is_cut_off: bool,
     /// Whether its ramd votes for it while its server is down.

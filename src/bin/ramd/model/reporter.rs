@@ -102,8 +102,10 @@ pub struct Postgres {
     pub waivers: Vec<String>,
     /// Whether too few of the standbys in `synchronous_standby_names` stream.
     pub lacks_named_standbys: bool,
-    /// Whether a commit has waited for standbys for seconds.
-    pub commits_wait: bool,
+    /// The end of the WAL of a commit that has waited for standbys for seconds.
+    pub awaited_lsn: Option<u64>,
+    /// Whether this standby has received nothing for seconds, although the primary has more WAL.
+    pub misses_wal: bool,
     /// The administrator's own `synchronous_standby_names`.
     pub named_standbys: Option<NamedStandbys>,
     /// Whether `synchronous_commit` is `remote_apply`.

@@ -30,6 +30,8 @@ use crate::model::event::Occurrence;
 use crate::model::reporter::{Disk, NOT_PROBED};
 use crate::model::state::KnownMember;
 
+/// A standby that is behind and receives nothing for this time is taken to be cut off.
+const MISSED_WAL_NS: u64 = 5_000_000_000;
 /// A node is silent for a moment whenever its server starts or stops.
 const SILENT_MS_MIN: u64 = 2000;
 
@@ -76,6 +78,7 @@ impl Monitor {
             paused: false,
             guarantee: None,
             outage,
+            received: (0, 0),
             silent: BTreeSet::new(),
             seen: Seen::default(),
             state_error: String::new(),
@@ -160,6 +163,8 @@ struct Observer {
     /// On a primary with a rule for commits, whether that needs standbys.
     guarantee: Option<bool>,
     outage: Outage,
+    /// The end of a standby's WAL, and when that last moved or was the end of the primary's.
+    received: (u64, u64),
     silent: BTreeSet<u32>,
     seen: Seen,
     /// The last error of the state file, which is logged once.
@@ -189,6 +194,11 @@ impl Observer {
         if let Ok(page) = &page {
             if let Some(info) = &mut server.info {
                 info.lag_bytes = lag_bytes(info, page);
+                let received = info.received_lsn.max(info.lsn);
+                if received != self.received.0 || received >= previous.primary_wal.1 {
+                    self.received = (received, now_ns);
+                }
+                info.misses_wal = info.in_recovery && now_ns >= self.received.1 + MISSED_WAL_NS;
             }
             self.save_members(page);
         }

@@ -111,7 +111,8 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         awaits_replay: text(15) == Some("t"),
         is_read_only: text(16) == Some("t"),
         waiting_xid: text(17).and_then(|xid| xid.parse().ok()),
-        commits_wait: false,
+        awaited_lsn: None,
+        misses_wal: false,
         standbys,
     })
 }
@@ -121,18 +122,25 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
 pub struct WaitingCommit {
     xid: Option<u32>,
     since_ns: u64,
+    /// The end of the WAL at that time.
+    lsn: u64,
 }
 
 impl WaitingCommit {
     const LONG_NS: u64 = 2_000_000_000;
 
-    /// Sets [`ServerInfo::commits_wait`].
+    /// Sets [`ServerInfo::awaited_lsn`].
     pub fn judge(&mut self, mut probe: Probe) -> Probe {
         if let Ok(info) = &mut probe.result {
             if info.waiting_xid.is_none() || info.waiting_xid != self.xid {
-                *self = WaitingCommit { xid: info.waiting_xid, since_ns: probe.ended_ns };
+                *self = WaitingCommit {
+                    xid: info.waiting_xid,
+                    since_ns: probe.ended_ns,
+                    lsn: info.lsn,
+                };
             }
-            info.commits_wait = probe.ended_ns >= self.since_ns + Self::LONG_NS;
+            info.awaited_lsn =
+                (probe.ended_ns >= self.since_ns + Self::LONG_NS).then_some(self.lsn);
         }
         probe
     }

@@ -145,8 +145,10 @@ pub struct ServerInfo {
     pub is_read_only: bool,
     /// The lowest id of a transaction whose commit waits for standbys.
     pub waiting_xid: Option<u32>,
-    /// Whether it has done so for seconds.
-    pub commits_wait: bool,
+    /// If it has done so for seconds, the end of the WAL when it was first seen.
+    pub awaited_lsn: Option<u64>,
+    /// Standby: whether it has received nothing for seconds, although the primary has more WAL.
+    pub misses_wal: bool,
 }
 
 /// A row of `pg_stat_replication`.

@@ -16,7 +16,7 @@ const LOGIN_ADVICE: &str = "Check the network, its pg_hba.conf, and the password
 pub const MORE_CONFIRMERS: &str =
     "Let another standby confirm commits, or set synchronous_mode_strict = false.";
 
-const NAMED_ADVICE: &str =
+pub const NAMED_ADVICE: &str =
     "Remove synchronous_standby_names there, and set synchronous_mode instead.";
 
 /// What a server has said about itself.

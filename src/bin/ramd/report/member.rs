@@ -78,8 +78,8 @@ impl Member {
         self.keeps_vote = own.keeps_vote;
         self.named_standbys.clone_from(&postgres.named_standbys);
         (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);
-        self.commits_wait = postgres.commits_wait;
-        self.is_cut_off = own.pgraft.known && !own.pgraft.has_quorum;
+        self.awaited_lsn = postgres.awaited_lsn;
+        self.is_cut_off = (own.pgraft.known && !own.pgraft.has_quorum) || postgres.misses_wal;
         self.unarchived_wal.clone_from(&own.unarchived_wal);
         let Activity { name: doing, last_error, .. } = &own.activity;
         let is_starting = ["start", "restart"].contains(&doing.as_str());

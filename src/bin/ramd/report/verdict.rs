@@ -25,8 +25,8 @@ impl Verdict {
             }
             if member.accepts_writes.is_none() && has_lost_confirmers(cluster) {
                 let text = format!(
-                    "WRITES UNKNOWN: the ramd of {} does not answer, and its synchronous standbys \
-                     have lost contact with it",
+                    "WRITES UNKNOWN: the ramd of {} does not answer, and commits may wait for a \
+                     standby that is cut off",
                     member.name
                 );
                 let command = findings::DOCTOR.to_owned();
@@ -107,6 +107,8 @@ fn why_commits_wait(
         let why =
             format!("commits on {name} wait for the standbys in its synchronous_standby_names");
         Some((why, missing_named(cluster, primary)))
+    } else if lack_awaited_wal(cluster, primary) {
+        Some((format!("commits on {name} wait for a standby"), findings::DOCTOR.to_owned()))
     } else {
         let standby = awaited_replay(cluster, primary)?;
         let why = format!(
@@ -171,8 +173,28 @@ fn writer(cluster: &Cluster) -> Option<&Member> {
     members().find(accepts).or_else(|| members().find(leads))
 }
 
-/// Whether commits need standbys that say that they do not hear from the leader.
+/// Whether too few standbys have received a commit that waits on `primary`. pgraft 1.2 does not
+/// report that, and no version does for the administrator's own `synchronous_standby_names`.
+fn lack_awaited_wal(cluster: &Cluster, primary: &Member) -> bool {
+    let Some(lsn) = primary.awaited_lsn else { return false };
+    // The link may have broken between the commit and its confirmation.
+    let has = |it: &&Member| it.id != primary.id && it.wal_end >= Some(lsn) && !it.is_cut_off;
+    let have = cluster.members.iter().filter(has);
+    match (cluster.standbys_needed.filter(|needed| *needed > 0), &primary.named_standbys) {
+        (Some(needed), _) => {
+            (have.filter(|it| it.confirms_commits == Some(true)).count() as u64) < needed
+        }
+        (None, Some(named)) => have.filter(|it| named.includes(it.id)).count() < named.count,
+        (None, None) => false,
+    }
+}
+
+/// Whether commits may need standbys that are cut off from a primary whose ramd does not answer.
 fn has_lost_confirmers(cluster: &Cluster) -> bool {
+    // Its own `synchronous_standby_names` is unknown, but usually all servers have one, or none.
+    if cluster.members.iter().any(|member| member.named_standbys.is_some()) {
+        return cluster.members.iter().any(|it| it.is_cut_off || it.reachable == Some(false));
+    }
     let standbys = cluster.members.iter().filter(|member| member.confirms_commits == Some(true));
     let (lost, others): (Vec<&Member>, _) = standbys.partition(|member| member.is_cut_off);
     cluster.is_strict && !lost.is_empty() && Some(others.len() as u64) < cluster.standbys_needed
@@ -190,10 +212,10 @@ fn awaited_standby<'a>(
         member.state == State::Streaming
             && !pgraft.server_problems.contains(&not_vouched(member.id))
             // Its WAL receiver notices a broken link only after `wal_receiver_timeout`.
-            && !(primary.commits_wait && member.reachable == Some(false))
+            && !(primary.awaited_lsn.is_some() && member.reachable == Some(false))
     });
     let are_too_few = Some(streaming.len() as u64) < cluster.standbys_needed;
-    let waits = primary.commits_wait
+    let waits = primary.awaited_lsn.is_some()
         || cluster.lacks_standbys && are_too_few
         || cluster.lacks_named_standbys && cluster.standbys_needed > Some(0);
     missing.into_iter().min_by_key(|member| member.state != State::Stopped).filter(|_| waits)
@@ -429,13 +451,30 @@ mod tests {
     fn a_commit_that_waits_shows_that_a_standby_which_seems_to_stream_is_cut_off() {
         let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
         cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
-        (cluster.standbys_needed, cluster.members[0].commits_wait) = (Some(1), true);
+        (cluster.standbys_needed, cluster.members[0].awaited_lsn) = (Some(1), Some(100));
+        assert_eq!(verdict(&cluster, "").0, Writes::None, "no standby has the commit");
+        cluster.members[1].wal_end = Some(100);
         assert_eq!(verdict(&cluster, "").0, Writes::Ok, "one session may use remote_apply");
         cluster.members[2].reachable = Some(false);
         let (writes, _, command) = verdict(&cluster, "");
         assert_eq!((writes, command.as_str()), (Writes::None, findings::DOCTOR));
-        cluster.members[0].commits_wait = false;
+        cluster.members[0].awaited_lsn = None;
         assert_eq!(verdict(&cluster, "").0, Writes::Ok, "only Raft may be cut off");
+    }
+
+    #[test]
+    fn without_the_ramd_of_the_primary_a_lost_standby_makes_writes_uncertain() {
+        let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+        cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+        (cluster.standbys_needed, cluster.is_strict) = (Some(1), true);
+        cluster.members[1].is_cut_off = true;
+        assert_eq!(verdict(&cluster, "").0, Writes::Ok);
+        cluster.members[2].is_cut_off = true;
+        assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
+        (cluster.standbys_needed, cluster.members[2].is_cut_off) = (None, false);
+        assert_eq!(verdict(&cluster, "").0, Writes::Ok);
+        cluster.members[2].named_standbys = Some(Default::default());
+        assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
     }
 
     #[test]
