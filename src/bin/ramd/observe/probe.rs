@@ -52,7 +52,8 @@ const SQL: &str = "\
     ($OWN_NAMES), current_setting('synchronous_commit') = 'remote_apply', \
     EXISTS (SELECT FROM pg_settings WHERE name = 'default_transaction_read_only' \
       AND setting = 'on' AND source IN ('configuration file', 'command line')), \
-    CASE WHEN NOT r AND names <> '' THEN (SELECT min(backend_xid::text::bigint) \
+    CASE WHEN NOT r AND names <> '' THEN (SELECT min(coalesce(backend_xid::text::bigint, \
+        (extract(epoch FROM query_start) * 1000000)::bigint)) \
       FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') END \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
@@ -110,7 +111,7 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         named_standbys: text(14).map(|names| NamedStandbys::parse(names, &connected)),
         awaits_replay: text(15) == Some("t"),
         is_read_only: text(16) == Some("t"),
-        waiting_xid: text(17).and_then(|xid| xid.parse().ok()),
+        waiting_commit: text(17).and_then(|id| id.parse().ok()),
         awaited_lsn: None,
         misses_wal: false,
         standbys,
@@ -120,7 +121,7 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
 /// Finds out from successive probes whether a commit has waited for standbys for a long time.
 #[derive(Default)]
 pub struct WaitingCommit {
-    xid: Option<u32>,
+    id: Option<u64>,
     since_ns: u64,
     /// The end of the WAL at that time.
     lsn: u64,
@@ -132,9 +133,9 @@ impl WaitingCommit {
     /// Sets [`ServerInfo::awaited_lsn`].
     pub fn judge(&mut self, mut probe: Probe) -> Probe {
         if let Ok(info) = &mut probe.result {
-            if info.waiting_xid.is_none() || info.waiting_xid != self.xid {
+            if info.waiting_commit.is_none() || info.waiting_commit != self.id {
                 *self = WaitingCommit {
-                    xid: info.waiting_xid,
+                    id: info.waiting_commit,
                     since_ns: probe.ended_ns,
                     lsn: info.lsn,
                 };

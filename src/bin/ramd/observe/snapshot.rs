@@ -143,8 +143,9 @@ pub struct ServerInfo {
     pub awaits_replay: bool,
     /// Whether the configuration turns `default_transaction_read_only` on.
     pub is_read_only: bool,
-    /// The lowest id of a transaction whose commit waits for standbys.
-    pub waiting_xid: Option<u32>,
+    /// Identifies a commit that waits for standbys: its transaction id, or the start of its
+    /// statement. pgraft's own wait comes after the end of the transaction.
+    pub waiting_commit: Option<u64>,
     /// If it has done so for seconds, the end of the WAL when it was first seen.
     pub awaited_lsn: Option<u64>,
     /// Standby: whether it has received nothing for seconds, although the primary has more WAL.

@@ -4,6 +4,7 @@ use pgraft::cluster::settings::is_of_pgraft;
 use pgraft::cluster::{Demand, SettingValues};
 use pgraft::config::Config;
 use pgraft::primary::goal::{demanded, receives_nothing};
+use pgraft::server::reconciler::not_vouched;
 
 use super::member::NO_WAL;
 use crate::model::change::{Change, NodeName};
@@ -30,7 +31,9 @@ pub fn keeps_up(cluster: &Cluster, member: &Member, of_next: bool) -> bool {
     let is_idle = member.accepts_writes.is_some() && member.state != State::Streaming;
     let is_cut_off = (primary.is_some() && member.reason == NO_WAL)
         || (member.holds_replay() && (must_replay || is_idle))
-        || cluster.problems.iter().any(|it| it.ends_with(&receives_nothing(member.id)));
+        || [receives_nothing(member.id), not_vouched(member.id)]
+            .iter()
+            .any(|end| cluster.problems.iter().any(|it| it.ends_with(end)));
     member.is_standby() && member.is_up() && member.repair.is_none() && !is_cut_off
 }
 
