@@ -131,7 +131,8 @@ fn wal_of_lost_transactions_is_saved_once_before_a_copy_as_far_as_it_fits() {
         let programs = format!("postgresql_bin_directory = {}", programs.display());
         let mut ramd = start(node, &format!("{programs}\nsaved_wal_size_mb = 16"))?;
         let lost = [
-            "CREATE TABLE only_here AS SELECT generate_series(1, 300000)",
+            // More than a segment, in few records, which ramd reads quickly.
+            "CREATE TABLE only_here AS SELECT repeat('x', 1600) FROM generate_series(1, 12000)",
             "INSERT INTO t VALUES (4711)",
         ];
         let new = lose(cluster, &mut ramd, &lost)?;
