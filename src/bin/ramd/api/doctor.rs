@@ -248,7 +248,8 @@ fn connections(api: &Api, status: &Status) -> Vec<Finding> {
     others.filter_map(check).chain(witnesses).collect()
 }
 
-/// The state of the cluster shows only the connections of the leader.
+/// Reports a member whose Raft port this node cannot reach. `pgraftctl status` does not show that,
+/// because it has only the leader's view of the connections.
 fn raft_link(status: &Status, node: u32, name: &str) -> Option<Finding> {
     let address = unreached_raft_address(status, node).filter(is_cut_off)?;
     let problem = format!("this node cannot reach pgraft on {name} at {address}");
@@ -261,8 +262,8 @@ fn advice_on_login(error: &SqlError) -> Option<&'static str> {
     error.to_string().contains("password").then_some(PASSWORD)
 }
 
-/// On the primary: the standbys without which commits would wait, and what would go wrong with any
-/// server that may replace it.
+/// On the primary, reports each standby whose failure would stop commits, and the problems of a
+/// failover to each candidate.
 fn successors(api: &Api, status: &Status) -> Vec<Finding> {
     if status.check_writable().is_err() {
         return Vec::new();

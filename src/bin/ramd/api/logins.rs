@@ -69,7 +69,8 @@ fn is_refused(daemon: &Daemon, address: &Address) -> bool {
     is_cut_off(address) || fails() && ping(address, TIMEOUT) == Ping::Accept && fails()
 }
 
-/// Whether the network drops the packets. The kernel answers even if the server is slow or down.
+/// Whether TCP connections to this address get no answer. A server that is only slow or stopped
+/// does not cause that, because its kernel still accepts or refuses them.
 pub fn is_cut_off(address: &Address) -> bool {
     let is_dropped = |target| {
         let connection = TcpStream::connect_timeout(&target, TIMEOUT);

@@ -118,7 +118,7 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
     })
 }
 
-/// Finds out from successive probes whether a commit has waited for standbys for a long time.
+/// Compares successive probes to find a commit that has waited for standbys for two seconds.
 #[derive(Default)]
 pub struct WaitingCommit {
     id: Option<u64>,

@@ -88,7 +88,7 @@ fn why_commits_wait(
     if let Some(standby) = awaited_standby(cluster, pgraft, primary) {
         let why = format!("commits on {name} wait for a standby");
         match standby.state {
-            // It runs, so the doctor has to find the broken connection.
+            // The standby runs, so a link is broken. `pgraftctl doctor` finds out which.
             State::Streaming if standby.reachable == Some(false) => {
                 Some((why, findings::DOCTOR.to_owned()))
             }
@@ -200,8 +200,8 @@ fn has_lost_confirmers(cluster: &Cluster) -> bool {
     cluster.is_strict && !lost.is_empty() && Some(others.len() as u64) < cluster.standbys_needed
 }
 
-/// A synchronous standby that is missing, if pgraft and the ramds agree that commits wait for it,
-/// or if a commit on `primary` is seen to wait.
+/// A synchronous standby that cannot confirm commits, if commits wait. They do if pgraft and the
+/// ramds both count too few standbys, or if the ramd of `primary` has seen a commit wait.
 fn awaited_standby<'a>(
     cluster: &'a Cluster,
     pgraft: &Pgraft,
