@@ -19,7 +19,7 @@ pub const NO_ROLES: [&str; 2] = [
 /// The problem of a primary for which [`Goal::is_stuck`] holds.
 pub const STUCK: &str = "commits wait for standbys that are connected, but receive no WAL";
 
-/// The problem of a primary whose standby hangs, although commits go on.
+/// The problem of a primary or a site's leader whose standby hangs, while no commit waits for it.
 pub fn receives_nothing(node: u32) -> String {
     format!("node {node} is connected, but receives no WAL")
 }
@@ -28,7 +28,8 @@ pub fn receives_nothing(node: u32) -> String {
 #[derive(Debug, Default)]
 pub struct Goal {
     standbys: Standbys,
-    /// The same on a primary whose commits wait for no standby. It is only reported.
+    /// The same on a primary whose commits wait for no standby, and on the leader of a standby
+    /// site. It is only reported.
     asynchronous: Standbys,
 }
 
@@ -100,8 +101,9 @@ impl Goal {
         let is_wanted = if leads { now.settings.synchronous } else { now.cluster.synchronous };
         let is_watched = |member: &Member| (leads && is_wanted) || (now.leads && !member.voter);
         self.standbys.retain(|node| members.get(node).is_some_and(is_watched));
-        self.asynchronous.retain(|node| leads && !is_wanted && members.contains_key(node));
-        for node in members.confirmers(now.node).filter(|_| leads && !is_wanted) {
+        let only_sends = (leads && !is_wanted) || now.is_site_leader();
+        self.asynchronous.retain(|node| only_sends && members.contains_key(node));
+        for node in members.confirmers(now.node).filter(|_| only_sends) {
             self.asynchronous.keeps_up(now, node);
         }
         let majority = is_wanted.then(|| Rule::majority(members, now.node))?;

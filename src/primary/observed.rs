@@ -118,11 +118,17 @@ impl Observed<'_> {
 
     /// Whether this node leads and the log names it as the primary.
     pub fn is_leading_primary(&self) -> bool {
+        self.is_named_leader() && !self.cluster.site.follows()
+    }
+
+    /// Whether this node leads a standby site, and its server passes the WAL on to the others.
+    pub fn is_site_leader(&self) -> bool {
+        self.is_named_leader() && self.cluster.site.follows()
+    }
+
+    fn is_named_leader(&self) -> bool {
         let own = |primary: Primary| primary.node == self.node;
-        self.settings.enabled
-            && self.leads
-            && self.primary().is_some_and(own)
-            && !self.cluster.site.follows()
+        self.settings.enabled && self.leads && self.primary().is_some_and(own)
     }
 
     /// The last report on the server of `node`.

@@ -27,8 +27,10 @@ impl Standbys {
 
     pub(super) fn keeps_up(&mut self, now: &Observed<'_>, node: NodeId) -> bool {
         let (own, report) = (now.own_report(), now.report_of(node));
+        // A standby may have WAL that it has not replayed, and cannot pass on.
+        let awaited_lsn = if now.is_site_leader() { own.record_lsn } else { own.wal_lsn };
         let from_now = |keeps_up| Progress {
-            awaited_lsn: own.wal_lsn,
+            awaited_lsn,
             since_ns: now.now_ns,
             keeps_up,
             stuck: (report.wal_lsn, now.now_ns),
