@@ -11,6 +11,7 @@ mod login;
 mod run;
 
 pub(super) use area::AdminArea;
+pub(super) use run::keep_delay;
 
 use std::ptr;
 

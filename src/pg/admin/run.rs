@@ -132,6 +132,19 @@ fn set(name: &str, value: &str) -> Result<(), String> {
     alter_system(&format!("SET \"{name}\" TO E'{value}'"))
 }
 
+/// Writes the delay of this node's roles again, in a session that has run `ALTER SYSTEM RESET ALL`.
+/// The worker would do so only after the reload, when the standby has already replayed its WAL.
+#[pgrx::pg_guard]
+pub(in crate::pg) extern "C-unwind" fn keep_delay() {
+    let view = shared::get_or_raise().page().view().unwrap_or_default();
+    let ms = view.standing(view.node_id).map_or(0, |own| own.roles.delay_ms);
+    if ms > 0
+        && let Err(error) = alter_system(&format!("SET recovery_min_apply_delay TO '{ms}'"))
+    {
+        pgrx::warning!("could not keep the delay of this standby: {error}");
+    }
+}
+
 /// Runs ALTER SYSTEM by PostgreSQL's own function, with its lock and its checks.
 fn alter_system(action: &str) -> Result<(), String> {
     let sql = c_string(&format!("ALTER SYSTEM {action}"))?;

@@ -6,7 +6,7 @@ use std::ffi::c_char;
 use pgrx::pg_sys;
 
 use super::{admission, commit, foreign};
-use crate::pg::read;
+use crate::pg::{admin, read};
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
 
@@ -45,6 +45,8 @@ enum Kind {
     Irreversible,
     /// The statement may write to a foreign table without the executor.
     MayBeForeign,
+    /// `ALTER SYSTEM RESET ALL`, which also removes the settings of pgraft.
+    ResetsSettings,
 }
 
 /// The hook. It has no guard, so an ERROR in a function that it calls jumps over it. Nothing in
@@ -70,7 +72,7 @@ unsafe extern "C-unwind" fn process_utility(
         }
         read::before_utility((*(*pstmt).utilityStmt).type_);
         match kind {
-            Kind::Ordinary | Kind::MayBeForeign => {}
+            Kind::Ordinary | Kind::MayBeForeign | Kind::ResetsSettings => {}
             Kind::EndsPrepared => before_end_of_prepared(),
             Kind::Irreversible => before_irreversible_change(),
         }
@@ -79,8 +81,10 @@ unsafe extern "C-unwind" fn process_utility(
             None => standard_ProcessUtility,
         };
         next(pstmt, query, read_only_tree, context, params, environment, dest, completion);
-        if matches!(kind, Kind::MayBeForeign) {
-            foreign::check_first();
+        match kind {
+            Kind::MayBeForeign => foreign::check_first(),
+            Kind::ResetsSettings => admin::keep_delay(),
+            _ => {}
         }
     }
 }
@@ -104,6 +108,12 @@ unsafe fn kind(statement: *mut pg_sys::Node) -> Kind {
             | T_CreateSubscriptionStmt
             | T_AlterSubscriptionStmt
             | T_DropSubscriptionStmt => Kind::Irreversible,
+            T_AlterSystemStmt => {
+                match (*(*statement.cast::<pg_sys::AlterSystemStmt>()).setstmt).kind {
+                    pg_sys::VariableSetKind::VAR_RESET_ALL => Kind::ResetsSettings,
+                    _ => Kind::Ordinary,
+                }
+            }
             T_CopyStmt | T_TruncateStmt => Kind::MayBeForeign,
             _ => Kind::Ordinary,
         }
