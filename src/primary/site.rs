@@ -46,10 +46,14 @@ pub(super) fn lead(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
     // Both sites can get the last WAL of this one only from its leader.
     let has_last_wal = |node: NodeId| {
         let other = now.report_of(node);
-        site.end.is_some_and(|end| {
-            (own.timeline, own.wal_lsn) < (end.timeline, end.ends)
-                && (other.timeline == end.timeline && other.wal_lsn >= end.ends)
-        })
+        match site.end {
+            Some(end) => {
+                (own.timeline, own.wal_lsn) < (end.timeline, end.ends)
+                    && (other.timeline == end.timeline && other.wal_lsn >= end.ends)
+            }
+            // The last primary may have returned after the end of the demotion.
+            None => other.timeline == own.timeline && other.record_lsn > own.wal_lsn,
+        }
     };
     let last = now.voters.iter().copied().find(|node| has_last_wal(*node) && now.is_alive(*node));
     match last.into_iter().chain(now.successor()).find(|node| is_fit(*node)) {

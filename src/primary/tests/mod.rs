@@ -8,6 +8,7 @@ mod operation;
 mod outage;
 mod own_server;
 mod search;
+mod site;
 mod switchover;
 
 use std::collections::{BTreeMap, BTreeSet};

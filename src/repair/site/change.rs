@@ -141,7 +141,7 @@ impl Sites {
                     Err(_) if force => None,
                     leader => Some(leader?),
                 };
-            } else if let Some(end) = other.site.end.filter(|end| end.timeline == own.timeline) {
+            } else if let Some(end) = other.known_end().filter(|end| end.timeline == own.timeline) {
                 // Whatever else is lost, this is on its way.
                 let _ = caught(facts.wait(&own.servers, Until::Near(end.timeline, Lsn(end.ends))))?;
             }

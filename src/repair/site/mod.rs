@@ -121,6 +121,17 @@ impl SiteView {
         end == NO_WAL || ends.any(|it| it.timeline == end.timeline && it.ends >= end.ends)
     }
 
+    /// Where the WAL of its site ends, or else that of its leader, if the site is demoted.
+    fn known_end(&self) -> Option<Switch> {
+        let present = Switch { timeline: self.timeline, ends: self.lsn.0 };
+        self.site.end.or(self.has_no_end().then_some(present))
+    }
+
+    /// Whether its site was demoted without its last primary.
+    fn has_no_end(&self) -> bool {
+        self.site.role == SiteRole::Standby && self.site.end.is_none()
+    }
+
     /// Whether the server is still on the timeline that its own site has written.
     fn has_not_followed(&self) -> bool {
         self.site.end.is_some_and(|end| end.timeline == self.timeline)

@@ -56,6 +56,12 @@ impl Sites {
         })
     }
 
+    /// A site that was demoted without its last primary, if neither site accepts writes.
+    fn without_end(&self) -> Option<&SiteView> {
+        let other = self.other.as_ref().ok().filter(|other| other.leads && other.site.follows())?;
+        [other, &self.own].into_iter().find(|site| site.has_no_end())
+    }
+
     /// Why a promotion might lose commits, however long it waits for WAL.
     pub(super) fn obstacle(&self) -> Option<String> {
         let (own, other) = match &self.other {
@@ -68,17 +74,13 @@ impl Sites {
         // This site will never get WAL that its timeline has left behind.
         let is_passed =
             |end: Switch| !own.has(end) && (end.timeline < own.timeline || !other.site.follows());
-        let has_no_end =
-            |site: &&SiteView| site.site.role == SiteRole::Standby && site.site.end.is_none();
-        let has_more = |site: &&SiteView| has_no_end(site) || site.site.end.is_some_and(is_passed);
+        let has_more = |site: &&SiteView| site.has_no_end() || site.site.end.is_some_and(is_passed);
         Some(if !other.leads {
-            format!("site {theirs} has no leader")
+            format!("site {theirs} has no leader that answers")
         } else if !other.is_named && other.site.role != SiteRole::Standby {
             format!("site {theirs} has no primary")
-        } else if let Some(site) =
-            [other, own].into_iter().find(has_no_end).filter(|_| other.site.follows())
-        {
-            format!("site {} has lost its last primary", site.name)
+        } else if let Some(site) = self.without_end() {
+            format!("site {} has lost its last primary, or it returned too late", site.name)
         } else if own.cannot_reach(other) || own.has_forked(other) {
             format!("this site does not follow timeline {} of site {theirs}", other.timeline)
         } else {
@@ -153,6 +155,9 @@ impl Sites {
             {
                 "the commits that only that server has are lost".to_owned()
             }
+            Ok(other) if self.without_end().is_some() && best.timeline == other.timeline => {
+                "any commits that no running server has are lost".to_owned()
+            }
             _ if best.has_not_followed() => {
                 format!("all its commits since its promotion are lost{time}")
             }
@@ -165,7 +170,9 @@ impl Sites {
             Ok(format!("promote site {name} although {why}; {loss}"))
         } else {
             let answers = self.other.as_ref().is_ok_and(|other| other.leads);
-            let hint = if answers || self.own.site.other.is_empty() {
+            let hint = if self.without_end().is_some() {
+                "Start that server if you can, and then add --force."
+            } else if answers || self.own.site.other.is_empty() {
                 "If this lasts, and you accept the loss, add --force."
             } else {
                 FORCE

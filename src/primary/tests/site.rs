@@ -1,0 +1,18 @@
+//! The leader of a standby site.
+
+use super::*;
+use crate::cluster::site::NO_WAL;
+use crate::cluster::{Site, SiteRole};
+
+#[test]
+fn a_server_with_more_wal_leads_a_site_whose_end_is_unknown() {
+    for (end, lsn, moves) in [(None, 200, true), (None, 100, false), (Some(NO_WAL), 200, false)] {
+        let mut cluster = Cluster::with_primary(1);
+        cluster.set_role(1, Some(PgRole::Standby));
+        cluster.state.site = Site { role: SiteRole::Standby, end, ..Site::default() };
+        let report = cluster.nodes.get_mut(&id(3)).unwrap().report.as_mut().unwrap();
+        (report.wal_lsn, report.record_lsn, report.at_end_of_wal) = (lsn, lsn, true);
+        let action = crate::primary::site::lead(&cluster.observed(), 0);
+        assert_eq!(action, moves.then_some(Action::TransferLeadership(id(3))), "{end:?}, {lsn}");
+    }
+}
