@@ -16,7 +16,8 @@ use authority::Authority;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Problems with the beginning of their advice.
-const FINDINGS: [(&str, &str); 8] = [
+const FINDINGS: [(&str, &str); 9] = [
+    ("pg_hba.conf\" has changed, and would take effect", "Run pgraftctl reload node2"),
     ("node2: wal_keep_size is 0", "set it to the value of max_wal_size"),
     ("node2: changed settings need a restart: max_files_per", "Run pgraftctl restart --pending."),
     ("of pg_hba.conf has an error: end-of-line before auth", "Correct the line, and run"),
@@ -102,6 +103,9 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
         certify(second, &ca, 3 * DAY + DAY / 2)?;
         third.set_clock(10)?;
         doctor_says(cluster, 4, |text| FINDINGS.iter().all(|finding| has(text, *finding)))?;
+        let switchover = ["switchover", "--to", "node2", "--dry-run"];
+        first
+            .await_output(&switchover, "node2 would load configuration files that have changed")?;
 
         third.set_clock(0)?;
         certify(second, &ca, 90 * DAY)?;
@@ -112,7 +116,11 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
         run(second, "ALTER SYSTEM RESET wal_keep_size")?;
         second.change(&["reload", "--all"])?;
         second.change(&["restart", "node2", "--yes"])?;
-        doctor_says(cluster, 0, is_clean)
+        doctor_says(cluster, 0, is_clean)?;
+
+        run(second, "ALTER SYSTEM SET archive_command = ''")?;
+        second.change(&["reload", "node2"])?;
+        doctor_says(cluster, 4, |text| has(text, ("node2 would not archive its WAL", "Set ")))
     });
 }
 

@@ -218,11 +218,28 @@ fn changes_and_a_failover_warn_if_commits_will_wait() {
         cluster.await_mode(1, pgraft_cluster::check::SOON)?;
         node.await_output(&["config", "set", "synchronous_zones=2", "--dry-run"], WARNING)?;
         node.change(&["stop", "3", "--yes"])?;
+        let set = ["config", "set", "work_mem=8MB", "--dry-run"];
+        node.await_output(&set, "node3 gets the change when it is back")?;
         node.await_output(&["node", "2", "--synchronous", "off", "--dry-run"], WARNING)?;
         node.await_output(&["remove", "2", "--dry-run"], WARNING)?;
         node.change(&["pause", "--yes"])?;
         node.change(&["stop", "1", "--yes"])?;
         node.await_output(&["failover", "--to", "2", "--dry-run"], WARNING)
+    });
+}
+
+#[test]
+fn the_last_standby_is_neither_removed_without_a_warning_nor_stopped_alone() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let options = Options { nodes: 2, failover: true, pgraft, ..Options::default() };
+    with(Cluster::form("forecast-last", options), |cluster| {
+        let (mut ramds, standby) = (cluster.start_healthy("")?, cluster.node(2));
+        standby.await_output(&["remove", "2", "--dry-run"], "commits will wait for no standby")?;
+        ramds[0].kill();
+        standby.await_output(&["status"], "the ramd of node1 does not answer")?;
+        let (code, text) = standby.pgraftctl(&["stop", "--all", "--yes"])?;
+        expect(code != 0 && text.contains("the ramd of node1 does not answer"), || text)?;
+        await_value(standby, "SELECT pg_is_in_recovery()", "t")
     });
 }
 

@@ -68,6 +68,15 @@ fn a_reporting_standby_and_a_delayed_one_are_not_promoted() {
         cluster.node(2).change(&["restart", "node4", "--yes"])?;
         cluster.node(3).follow_page(REPLICAS, "After a mistake")?;
         await_value(cluster.node(4), "SHOW recovery_min_apply_delay", "1d")?;
+        run(cluster.node(4), "ALTER SYSTEM RESET ALL")?;
+        let in_file = "SELECT setting FROM pg_file_settings WHERE name ~ 'apply_delay'";
+        let delay = cluster.node(4).session()?.value(in_file)?;
+        equal(delay.as_deref(), Some("86400000"), "the delay for the next reload")?;
+        cluster.node(2).change(&["stop", "node4", "--yes"])?;
+        let text = cluster.node(2).change(&["restart", "--all", "--dry-run"])?;
+        expect(text.contains("node4 is delayed and stays stopped"), || text.clone())?;
+        expect(!text.contains("node4:"), || text)?;
+        cluster.node(2).change(&["start", "node4"])?;
         await_value(cluster.node(4), ROWS, "0")?;
         cluster.node(3).follow_page(REPLICAS, "End the delay")?;
         await_value(cluster.node(4), ROWS, "2")?;

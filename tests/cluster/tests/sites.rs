@@ -277,7 +277,11 @@ fn a_move_in_quorum_mode_keeps_its_promise_while_the_standbys_lack_the_commits()
             pause_sender(west.cluster.node(leader), standby)?;
         }
         east.write(1)?;
-        west.cluster.node(leader).change(PROMOTE)?;
+        west.first().await_output(&["status"], "is connected, but receives no WAL")?;
+        let dry_run = ["site", "promote", "--dry-run"];
+        west.first().await_output(&dry_run, "too few synchronous standbys")?;
+        let text = west.cluster.node(leader).change(FORCE)?;
+        expect(text.contains("nothing is lost"), || text)?;
         await_value(west.cluster.node(leader), "SELECT pg_is_in_recovery()", "f")?;
         west.kill(leader);
         await_trouble(west.first(), "no synchronous standby")?;
@@ -299,6 +303,12 @@ fn the_writes_do_not_move_to_a_site_that_could_not_commit() {
         expect(status == 1 && text.contains("too few synchronous standbys"), || text)?;
         leader.change(&["start", &standby, "--yes"])?;
         leader.await_healthy_cluster()?;
+        east.cluster.node(2).reject_replication()?;
+        let problem = format!("cannot connect to {} at site", east.cluster.node(2).pg_address());
+        leader.await_output(&["doctor"], &problem)?;
+        east.cluster.node(2).accept_replication()?;
+        leader.change(&["node", &standby, "--failover-priority", "0"])?;
+        leader.await_output(&["doctor"], "the roles let no other server of the site replace it")?;
         let set_read_only = |site: &Site| {
             let mut session = site.cluster.node(site.cluster.leader()?.0).session()?;
             session.run("ALTER SYSTEM SET default_transaction_read_only = on")?;

@@ -20,7 +20,9 @@ use super::logins::{is_cut_off, unreached_raft_address};
 use super::{Api, forecast, repairs, settings};
 use crate::act::control::check_pgraft_files;
 use crate::base::clock::unix_ms;
+use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
+use crate::base::threads;
 use crate::model::answer::Examination;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
@@ -31,18 +33,20 @@ use crate::observe::abandoned;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::unarchived;
+use crate::observe::{unarchived, unloaded};
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::findings::misleads_restore;
 use crate::report::forecast::{
     MORE_CONFIRMERS, NAMED_ADVICE, Severity, of as consequences, without_primary,
 };
 use crate::report::status::Status;
+use crate::report::successor::Obstacle::{HeldBack, IsPrimary, NoPriority, NoZone};
 use crate::report::successor::obstacle;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Less free space is a finding.
 const DISK_FREE_MIN: u64 = 1 << 30;
+const NETWORK: &str = "Check the network and the firewalls.";
 const NO_PRIVILEGE: &str = "42501";
 const EXPIRY_DAYS: u64 = 30;
 const DAY_SECONDS: u64 = 86_400;
@@ -127,6 +131,11 @@ fn findings(api: &Api) -> Vec<Finding> {
             format!("changed settings need a restart: {}", own.pending_restart.join(", "));
         found.push(Finding::new(problem, "Run pgraftctl restart --pending."));
     }
+    found.extend(unloaded::files(daemon, TIMEOUT).into_iter().map(|file| {
+        let problem = format!("{file:?} has changed, and would take effect in a failover");
+        let name = &daemon.pgraft.node_name;
+        Finding::new(problem, format!("Run pgraftctl reload {name}, and the doctor once more."))
+    }));
     let conflicts = own.cluster.iter().filter(|setting| setting.value.is_some());
     found.extend(conflicts.filter_map(Setting::difference));
     let pgraft = daemon.pgraft_in_force();
@@ -161,6 +170,7 @@ fn findings(api: &Api) -> Vec<Finding> {
         ));
     }
     found.extend(connections(api, &status));
+    found.extend(connections_to_other_site(api, &status));
     found.extend(successors(api, &status));
     found.extend(site_promotion(api, &status));
     found.extend(repairs::findings(daemon, &server));
@@ -232,20 +242,46 @@ fn connections(api: &Api, status: &Status) -> Vec<Finding> {
     // The state of the cluster says which servers are down.
     let others =
         others.filter(|member| !status.page().is_ok_and(|page| page.has_stand_in(member.id)));
-    let check = |member: &KnownMember| {
-        let address = Address::parse(&member.pg_address).ok()?;
-        let login = query(&Target::member(&api.daemon, &address), "SELECT 1", TIMEOUT)
-            .and_then(|_| forecast::log_in_as_standby(&api.daemon, &address, TIMEOUT));
-        let Err(error) = login else { return raft_link(status, member.id, &member.name) };
-        let problem = format!("this node cannot connect to the server of {}: {error}", member.name);
-        let advice = "Start that server, or allow the connection in its pg_hba.conf.";
-        Some(Finding::new(problem, advice_on_login(&error).unwrap_or(advice)))
+    let begin = |member: &KnownMember| {
+        let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
+        let name = format!("the server of {}", member.name);
+        threads::ask("ramd query", move || login(&daemon, &address, &name, true)).ok()
     };
+    let logins = Vec::from_iter(others.filter_map(|member| Some((member, begin(member)?))));
+    let servers = logins.into_iter().filter_map(|(member, login)| {
+        login.recv().ok()?.or_else(|| raft_link(status, member.id, &member.name))
+    });
     let page = status.page().ok();
     let witnesses =
         page.iter().flat_map(|page| page.members.iter().filter(|it| page.is_witness(it.id)));
     let witnesses = witnesses.filter_map(|it| raft_link(status, it.id, &it.name));
-    others.filter_map(check).chain(witnesses).collect()
+    servers.chain(witnesses).collect()
+}
+
+/// After a failover at either site, any server may have to follow any server of the other one.
+fn connections_to_other_site(api: &Api, status: &Status) -> Vec<Finding> {
+    let Ok(site) = status.page().map(|page| &page.site) else { return Vec::new() };
+    let begin = |address: &Address| {
+        let (daemon, address, streams) = (api.daemon.clone(), address.clone(), site.streams);
+        let name = format!("{address} at site {}", site.other);
+        threads::ask("ramd query", move || login(&daemon, &address, &name, streams)).ok()
+    };
+    let logins = Vec::from_iter(site.servers.iter().filter_map(begin));
+    logins.into_iter().filter_map(|login| login.recv().ok()?).collect()
+}
+
+/// Reports a server to which this node's ramd cannot log in, or its standby if that `streams`.
+fn login(daemon: &Daemon, address: &Address, name: &str, streams: bool) -> Option<Finding> {
+    let as_standby = || streams.then(|| forecast::log_in_as_standby(daemon, address, TIMEOUT));
+    let as_ramd = query(&Target::member(daemon, address), "SELECT 1", TIMEOUT);
+    let error = as_ramd.err().or_else(|| as_standby()?.err())?;
+    let problem = format!("this node cannot connect to {name}: {error}");
+    let advice = match advice_on_login(&error) {
+        Some(advice) => advice,
+        None if is_cut_off(address) => NETWORK,
+        None => "Start that server, or allow the connection in its pg_hba.conf.",
+    };
+    Some(Finding::new(problem, advice))
 }
 
 /// Reports a member whose Raft port this node cannot reach. `pgraftctl status` does not show that,
@@ -253,7 +289,7 @@ fn connections(api: &Api, status: &Status) -> Vec<Finding> {
 fn raft_link(status: &Status, node: u32, name: &str) -> Option<Finding> {
     let address = unreached_raft_address(status, node).filter(is_cut_off)?;
     let problem = format!("this node cannot reach pgraft on {name} at {address}");
-    Some(Finding::new(problem, "Check the network and the firewalls."))
+    Some(Finding::new(problem, NETWORK))
 }
 
 fn advice_on_login(error: &SqlError) -> Option<&'static str> {
@@ -270,9 +306,9 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
     }
     let cluster = api.cluster();
     let mut facts = forecast::facts(api, &cluster);
-    // Each node reports its own connections.
+    // Each node reports its own connections and files.
     for server in facts.servers.values_mut() {
-        (server.login_error, server.refuses) = Default::default();
+        (server.login_error, server.refuses, server.has_unloaded_files) = Default::default();
     }
     let is_needed =
         |it: &&Member| it.is_standby() && cluster.cost_of_stopping(it.id) == Some(COMMITS_WAIT);
@@ -292,14 +328,23 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
     found
 }
 
-/// On the leader of a standby site: what would keep it from accepting the writes.
+/// On the leader of a standby site: what would keep it from accepting the writes, or from being
+/// replaced.
 fn site_promotion(api: &Api, status: &Status) -> Vec<Finding> {
     if !status.page().is_ok_and(|page| page.site.follows() && page.primary_id == page.node_id) {
         return Vec::new();
     }
     let other = forecast::primary_of_other_site(api, status);
     let consequences = forecast::site_promotion(api, other).into_iter();
-    consequences.filter(|(severity, _)| *severity == Severity::Outage).map(|(_, it)| it).collect()
+    let outages = consequences.filter(|(severity, _)| *severity == Severity::Outage);
+    let members = api.cluster().members;
+    let is_excluded = |member: &Member| {
+        matches!(obstacle(member), Some(IsPrimary | HeldBack | NoPriority | NoZone))
+    };
+    let is_alone = members.len() > 1 && members.iter().all(is_excluded);
+    let problem = "if this server fails, the roles let no other server of the site replace it";
+    let alone = is_alone.then(|| Finding::new(problem, "See pgraftctl node --help."));
+    outages.map(|(_, finding)| finding).chain(alone).collect()
 }
 
 /// A full file system stops PostgreSQL or pgraft. Several directories may share one.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use pgraft::cluster::Address;
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_of_pgraft;
+use pgraft::config::Config;
 use pgraft::repair::site::SiteChange;
 
 use super::Api;
@@ -20,7 +21,7 @@ use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
-use crate::model::member::Member;
+use crate::model::member::{Member, State};
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::report::cluster::COMMITS_WAIT;
@@ -41,6 +42,8 @@ const SQL: &str = "\
         current_setting('default_transaction_read_only') \
     FROM pg_stat_replication \
     WHERE application_name !~ '^pgraft_[0-9]+$' AND application_name <> 'ramd'; \
+    SELECT current_setting('archive_mode') <> 'off', \
+        current_setting('archive_command') || current_setting('archive_library') <> ''; \
     SELECT slot_name, restart_lsn - '0/0' FROM pg_replication_slots \
     WHERE slot_type = 'physical' AND NOT temporary AND slot_name !~ '^pgraft_' \
         AND restart_lsn IS NOT NULL; \
@@ -60,6 +63,14 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             // Unless the other site accepts writes, nothing can get worse.
             let refuses = !force && other.is_some();
             plan.remark = warnings(site_promotion(api, other), refuses)?;
+            if !status.site_link.error.is_empty()
+                && let Some(other) = api.cluster().members.iter().find(|it| it.reaches_other_site)
+            {
+                plan.remark += &format!(
+                    "; WARNING: {} still reaches the other site, so run this command there",
+                    other.name
+                );
+            }
         }
     }
     if let (Some(id), Change::RemoveNode { force: false, .. }) = (plan.removes, change) {
@@ -83,6 +94,10 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     };
     if may_stop && stops_commits(change, &api.cluster(), &file, &shared) {
         plan.remark += TOO_FEW_STANDBYS;
+    }
+    plan.remark += loses_last_copy(api, &plan, &file.with_shared(&shared)).unwrap_or_default();
+    if let Change::SetSettings { node: None, .. } = change {
+        plan.remark += &absent_members(&status);
     }
     let stops = matches!(plan.executor, Executor::Reconciler(Command::Stop | Command::Restart))
         && status.page().is_ok_and(|page| page.primary_id == page.node_id && !page.paused);
@@ -146,6 +161,22 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let refuses = matches!(change, Change::Switchover { .. });
     plan.text += &warnings(forecast::of(&cluster, &facts, next), refuses)?;
     Ok(plan)
+}
+
+/// A warning if commits wait for standbys now, and the plan removes the last one.
+fn loses_last_copy(api: &Api, plan: &Plan, config: &Config) -> Option<&'static str> {
+    let id = plan.removes.filter(|_| config.needs_standbys())?;
+    let cluster = api.cluster();
+    (cluster.members.len() == 2 && cluster.member(id).is_some())
+        .then_some("; WARNING: only one server remains, so commits will wait for no standby")
+}
+
+/// A remark for each server that cannot take a new setting now.
+fn absent_members(status: &Status) -> String {
+    let members = Cluster::seen_by(status).members;
+    let absent =
+        members.iter().filter(|it| matches!(it.state, State::Stopped | State::Unreachable));
+    absent.map(|it| format!("; {} gets the change when it is back", it.name)).collect()
 }
 
 /// Refuses a removal as pgraft would, so that a dry run does it, too.
@@ -226,7 +257,9 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
     let answers = asked.into_iter().filter_map(|(id, answer)| {
         let refused = logins.iter().filter(|(_, it)| it.refused_by.contains(&id));
         let refuses = refused.map(|(_, it)| it.node_id).collect();
-        Some((id, Outlook { refuses, ..answer.recv().ok()?? }))
+        let has_unloaded_files =
+            logins.iter().any(|(_, it)| it.node_id == id && it.has_unloaded_files);
+        Some((id, Outlook { refuses, has_unloaded_files, ..answer.recv().ok()?? }))
     });
     let spans_zones = api.daemon.pgraft_in_force().spans_zones;
     Facts { servers: answers.collect(), unlogged, spans_zones }
@@ -246,11 +279,13 @@ fn ask_server(target: &Target) -> Option<Outlook> {
     let mut pairs =
         rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
     let (free, read_only) = pairs.next()?;
+    let (has_archive_mode, has_archiver) = pairs.next()?;
     let (physical, logical): (Vec<_>, Vec<_>) = pairs.partition(|it| it.1.parse::<u64>().is_ok());
     Some(Outlook {
         physical_slots: physical.into_iter().map(|it| (it.0, it.1.parse().unwrap_or(0))).collect(),
         free_senders: free.parse().unwrap_or(0),
         is_read_only: read_only == "on",
+        archives: has_archive_mode == "t" && has_archiver == "t",
         own_slots: logical.into_iter().map(|(name, failover)| (name, failover == "t")).collect(),
         ..Outlook::default()
     })

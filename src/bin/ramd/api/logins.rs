@@ -1,5 +1,5 @@
-//! Which servers would refuse this node as their standby. Only a node itself can try its login, so
-//! the ramd that plans a switchover asks the others.
+//! Which servers would refuse this node as their standby. Only a node itself can try its login and
+//! see its files, so the ramd that plans a switchover asks the others.
 
 use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -16,6 +16,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::state::KnownMember;
+use crate::observe::unloaded;
 use crate::report::status::Status;
 
 pub const PATH: &str = "/api/v1/logins";
@@ -28,6 +29,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub struct Logins {
     pub node_id: u32,
     pub refused_by: Vec<u32>,
+    /// Whether its server would read other rules or settings at a promotion.
+    #[serde(default)]
+    pub has_unloaded_files: bool,
 }
 
 pub fn own(api: &Api) -> Logins {
@@ -51,8 +55,9 @@ fn try_all(api: &Api) -> Logins {
     };
     let members = api.daemon.state.get().members;
     let attempts = Vec::from_iter(members.iter().filter(|it| it.id != node_id).filter_map(begin));
+    let has_unloaded_files = !unloaded::files(&api.daemon, TIMEOUT).is_empty();
     let refused = attempts.iter().filter(|(_, outcome)| outcome.recv() == Ok(true));
-    Logins { node_id, refused_by: refused.map(|(id, _)| *id).collect() }
+    Logins { node_id, refused_by: refused.map(|(id, _)| *id).collect(), has_unloaded_files }
 }
 
 /// The Raft address of a member to which pgraft on this node is not connected. Without that

@@ -42,7 +42,16 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
     }
     let (primary, standbys): (Vec<&Member>, Vec<&Member>) =
         cluster.members.iter().partition(|member| Some(member.id) == cluster.primary_id);
-    let is_due = |member: &&&Member| only.is_none_or(|only| only.contains(&member.id));
+    // A user may have stopped it to keep data that it would remove by its replay.
+    let is_kept = |member: &Member| {
+        (member.state == State::Stopped && member.roles.apply_delay_ms > Some(0))
+            && (member.repair.is_none() && !member.start_is_retried && !is_single)
+    };
+    for Member { name, .. } in standbys.iter().filter(|it| is_kept(it)) {
+        eprintln!("{name} is delayed and stays stopped. `pgraftctl start {name}` starts it.");
+    }
+    let is_due =
+        |member: &&&Member| !is_kept(member) && only.is_none_or(|only| only.contains(&member.id));
     let primary = primary.iter().find(is_due);
     standbys.iter().filter(is_due).try_for_each(|standby| restart.check(standby).map(drop))?;
     let changes = primary.map_or(Ok(Vec::new()), |primary| restart.check(primary))?;

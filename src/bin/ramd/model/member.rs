@@ -111,6 +111,9 @@ pub struct Member {
     /// Whether its ramd says that it hears no leader, or does not get the primary's WAL.
     #[serde(skip)]
     pub is_cut_off: bool,
+    /// Whether its ramd gets answers from the other site.
+    #[serde(skip)]
+    pub reaches_other_site: bool,
     /// Whether its ramd votes for it while its server is down.
     pub keeps_vote: bool,
     /// Whether pgraft reports that its server runs as a primary.

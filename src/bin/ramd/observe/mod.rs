@@ -19,6 +19,7 @@ pub mod snapshot;
 pub mod sql;
 pub mod trends;
 pub mod unarchived;
+pub mod unloaded;
 pub mod wal;
 pub mod waldump;
 mod writes;

@@ -26,7 +26,7 @@ enum Cause {
 pub struct Outage {
     /// When some server was last known to accept writes.
     writable_unix_ms: Option<u64>,
-    /// Whether that time is from before the start of ramd, so that the outage may be shorter.
+    /// Whether the outage may be shorter, because ramd did not run or its node was cut off.
     is_estimate: bool,
     /// The number of snapshots since then that showed each cause.
     causes: BTreeMap<Cause, u32>,
@@ -54,6 +54,9 @@ impl Outage {
         }
         if let Some(cause) = page.map_or(Some(Cause::NoPrimary), |page| cause(page, now_ns)) {
             *self.causes.entry(cause).or_default() += 1;
+            self.is_estimate |= page.is_some_and(|page| {
+                page.primary_id != page.node_id && page.reachable <= page.voters / 2
+            });
             // A silent primary still counts as the leader for an election timeout.
             if let Some(heard_us) = page.and_then(|page| {
                 page.member(page.primary_id)?

@@ -97,9 +97,10 @@ impl Cluster {
         // Nodes may see one follower at different addresses.
         merged.followers.dedup_by(|one, other| one.name == other.name);
         for member in &mut merged.members {
-            let mut reporters = views.iter().map(|view| &view.reported_by);
-            if let Some(own) = reporters.find(|own| own.node_id == member.id) {
-                member.update(own, merged.primary_id, merged.synchronous_mode);
+            if let Some(own) = views.iter().find(|view| view.reported_by.node_id == member.id) {
+                member.update(&own.reported_by, merged.primary_id, merged.synchronous_mode);
+                member.reaches_other_site =
+                    own.site.as_ref().is_some_and(|site| site.link.other_role.is_some());
             }
             if member.role == Role::QuorumStandby && merged.max_loss_ms.is_some() {
                 member.role = Role::Replica;
@@ -212,11 +213,12 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::cluster::SiteLink;
     use crate::model::member::State;
     use crate::model::state::KnownMember;
     use crate::observe::page::PageError;
     use crate::report::samples::*;
-    use pgraft::cluster::PgRole;
+    use pgraft::cluster::{PgRole, SiteRole};
     use pgraft::primary::goal::receives_nothing;
     use pgraft::repair::policy::ServerState;
 
@@ -384,6 +386,32 @@ mod tests {
         let expected = ["node2 is a former primary and not a standby yet", "node3 is unreachable"];
         assert_eq!(cluster.problems[..2], expected);
         assert_eq!(cluster.healthy_members(), 1);
+    }
+
+    #[test]
+    fn a_standby_that_streams_without_contact_to_the_leader_is_a_problem() {
+        let mut status = primary();
+        page_of(&mut status).view.members[1].reachable = Some(false);
+        let merged = Cluster::seen_by(&status).merge(vec![from(Cluster::seen_by(&standby()))]);
+        assert_eq!(merged.problems[0], "node2 runs, but has no contact with the Raft leader");
+    }
+
+    #[test]
+    fn a_switchover_is_advised_if_only_the_leader_of_a_site_is_cut_off_from_the_other() {
+        let view = |status: Status, error: &str| {
+            let other_role = error.is_empty().then_some(SiteRole::Primary);
+            let link = SiteLink { other_role, error: error.into(), ..SiteLink::default() };
+            let (role, other) = (Some(SiteRole::Standby), "east".into());
+            let site = Some(SiteState { role, generation: 1, other, streams: true, link });
+            Cluster { site, ..Cluster::seen_by(&status) }
+        };
+        for (error_of_standby, command) in
+            [("", "pgraftctl switchover --to node2"), ("timeout", "pgraftctl site promote")]
+        {
+            let others = vec![from(view(standby(), error_of_standby))];
+            let found = view(site_leader(), "timeout").merge(others).findings.remove(0);
+            assert!(found.command.starts_with(command), "{found:?}");
+        }
     }
 
     #[test]

@@ -45,13 +45,20 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         let is_explained = leader.is_some()
             && site.link.diverged
             && site.link.other_role == Some(SiteRole::Primary);
-        if let Some((problem, command)) = site.problem().filter(|_| !is_explained) {
+        if let Some(Member { name, .. }) = site_link_elsewhere(cluster) {
+            let problem =
+                format!("the leader has no contact with site {}, but {name} has", site.other);
+            add(&problem, &format!("pgraftctl switchover --to {name}  # or repair the network"));
+        } else if let Some((problem, command)) = site.problem().filter(|_| !is_explained) {
             add(&problem, command);
         } else if let Some(leader) = leader {
             let why = why_not_repaired(leader, reporters);
             let problem =
                 format!("{} does not receive WAL from site {}{why}", leader.name, site.other);
-            add(&problem, &command(leader));
+            match cluster.pause && site.link.diverged {
+                true => add(&problem, "pgraftctl resume  # then ramd repairs the servers"),
+                false => add(&problem, &command(leader)),
+            }
         }
     }
     // A witness that has just joined is briefly listed as a synchronous standby.
@@ -68,12 +75,18 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         .find(|m| m.is_promoted && m.is_primary())
         .map_or(0, |primary| primary.failover_slots);
     let has_primary = cluster.members.iter().any(|m| m.is_primary() && m.is_up());
+    // Otherwise, `reachable` is the view of a follower.
+    let leader_answers = reporters.iter().any(|own| Some(own.node_id) == cluster.leader_id);
     for member in cluster.members.iter().chain(&cluster.witnesses) {
         if let Some(mut problem) = problem(member, has_primary) {
             if member.role == Role::Deposed && member.repair.is_none() {
                 problem += &why_not_repaired(member, reporters);
             }
             add(&problem, &command_in(cluster, member));
+        } else if (cluster.has_quorum && member.reachable == Some(false))
+            && (leader_answers || member.is_cut_off)
+        {
+            add(&format!("{} runs, but has no contact with the Raft leader", member.name), DOCTOR);
         } else if member.voter == Some(false) && has_primary {
             let name = &member.name;
             let problem =
@@ -104,7 +117,8 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         match reporters.iter().find(|own| own.node_id == member.id) {
             Some(own) => {
                 // Other problems of a standby are part of its state in the table.
-                let is_well = member.is_primary() && member.is_promoted && member.reason.is_empty();
+                let has_role = member.is_promoted || cluster.is_standby_site();
+                let is_well = member.is_primary() && has_role && member.reason.is_empty();
                 let is_new = |problem: &&String| {
                     (is_well && *problem != NO_STANDBY)
                         || (problem.contains(TAKEN_BACK) && !member.reason.contains(*problem))
@@ -119,7 +133,9 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 {
                     add(&format!("{name}: {}", own.activity.last_error), "");
                 }
-                if let Some(later) = own.abandoned_timeline.filter(|_| is_well) {
+                if let Some(later) =
+                    own.abandoned_timeline.filter(|_| is_well && member.is_promoted)
+                {
                     add(&format!("{name}: {}", misleads_restore(later)), "pgraftctl switchover");
                 }
                 for mistake in &own.mistakes {
@@ -165,6 +181,16 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         add("if the majority is lost for good, \"pgraftctl recover\" shows how to go on", "");
     }
     found
+}
+
+/// A standby that could replace the leader of a standby site, if only that one is cut off from the
+/// other site.
+fn site_link_elsewhere(cluster: &Cluster) -> Option<&Member> {
+    let leader = cluster.members.iter().find(|it| it.is_primary() && it.is_up())?;
+    let site = cluster.site.as_ref().filter(|site| site.follows() && site.streams)?;
+    let is_cut_off = !site.link.error.is_empty() && !leader.reaches_other_site;
+    let is_able = |it: &&Member| it.reaches_other_site && obstacle(it).is_none();
+    cluster.members.iter().find(is_able).filter(|_| is_cut_off && leader.accepts_writes.is_some())
 }
 
 /// The problem of a primary whose archive has a `later` timeline than its own.

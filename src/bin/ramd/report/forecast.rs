@@ -26,6 +26,10 @@ pub struct Outlook {
     pub free_senders: u64,
     /// `default_transaction_read_only`
     pub is_read_only: bool,
+    /// Whether it archives its WAL as a primary.
+    pub archives: bool,
+    /// Whether a configuration file has changed since it was read.
+    pub has_unloaded_files: bool,
     /// The logical slots that no standby gets, each with its option `failover`.
     pub own_slots: Vec<(String, bool)>,
     /// The physical slots of other programs, each with the oldest WAL that it keeps.
@@ -106,6 +110,18 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
             "Turn default_transaction_read_only off there. A standby does not need it.",
         );
     }
+    let own = facts.servers.get(&next.id);
+    if primary.is_some_and(|it| it.archives) && own.is_some_and(|it| !it.archives) {
+        add(
+            Loss,
+            format!("as the primary, {name} would not archive its WAL"),
+            "Set archive_mode and archive_command there.",
+        );
+    }
+    if own.is_some_and(|it| it.has_unloaded_files) {
+        let problem = format!("{name} would load configuration files that have changed");
+        add(Loss, problem, "See pgraftctl doctor.");
+    }
     if lacks_named(cluster, next, None) {
         let may_follow = next.named_standbys.as_ref().is_some_and(|named| named.names_others);
         add(
@@ -156,8 +172,8 @@ pub fn of_site(
     const OTHER: u32 = 0;
     let Some(next) = cluster.primary_id.and_then(|id| cluster.member(id)) else { return vec![] };
     // The plan says that slots do not move.
-    let is_read_only = other.is_some_and(|other| other.is_read_only);
-    facts.servers.insert(OTHER, Outlook { is_read_only, ..Outlook::default() });
+    let Outlook { is_read_only, archives, .. } = other.unwrap_or_default();
+    facts.servers.insert(OTHER, Outlook { is_read_only, archives, ..Outlook::default() });
     let standbys_needed = config.needs_standbys().then(|| needed(cluster, config, next) as u64);
     let promoted =
         Cluster { primary_id: Some(OTHER), standbys_needed, is_strict: true, ..cluster.clone() };
@@ -250,8 +266,11 @@ mod tests {
     #[test]
     fn a_consequence_is_an_outage_only_if_no_client_can_commit() {
         type Change = fn(&mut Outlook, &mut Outlook, &mut Facts);
-        let cases: [(Change, _, _); 10] = [
+        let cases: [(Change, _, _); 13] = [
             (|_, _, _| {}, None, None),
+            (|old, _, _| old.archives = true, Some(Loss), Some(Loss)),
+            (|_, next, _| next.archives = true, None, None),
+            (|_, next, _| next.has_unloaded_files = true, Some(Loss), Some(Loss)),
             (|_, next, _| next.free_senders = 0, Some(Loss), Some(Outage)),
             (|_, next, _| next.free_senders = 1, Some(Loss), Some(Loss)),
             (|_, next, _| next.login_error = Some("no entry".into()), Some(Loss), Some(Outage)),

@@ -104,9 +104,12 @@ fn why_commits_wait(
     } else if primary.state == State::Rejecting && has_failed_disk(pgraft) {
         Some((format!("the disk of {name} has failed"), findings::command(primary)))
     } else if cluster.lacks_named_standbys && cluster.standbys_needed.unwrap_or(0) == 0 {
-        let why =
-            format!("commits on {name} wait for the standbys in its synchronous_standby_names");
-        Some((why, missing_named(cluster, primary)))
+        let whom = match primary.named_standbys {
+            Some(_) => "the standbys in its synchronous_standby_names",
+            // pgraft has set them, and the log does not have its rule yet.
+            None => "a standby",
+        };
+        Some((format!("commits on {name} wait for {whom}"), missing_named(cluster, primary)))
     } else if lack_awaited_wal(cluster, primary) {
         Some((format!("commits on {name} wait for a standby"), findings::DOCTOR.to_owned()))
     } else {
@@ -132,6 +135,7 @@ fn missing_named(cluster: &Cluster, primary: &Member) -> String {
             findings::resume_replay(missed)
         }
         Some(missed) => findings::command_in(cluster, missed),
+        None if primary.named_standbys.is_none() => findings::DOCTOR.to_owned(),
         None => format!(
             "psql -c 'SHOW synchronous_standby_names'  # on {}; connect these, or change it",
             primary.name
@@ -270,11 +274,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         } else {
             format!("site {}", site.other)
         };
-        return (
-            true,
-            format!("this is a standby site, in which {name} follows {source}"),
-            String::new(),
-        );
+        let follows = if primary.is_up() { "follows" } else { "should follow" };
+        let why = format!("this is a standby site, in which {name} {follows} {source}");
+        return (true, why, String::new());
     }
     if primary.is_up() {
         let why = match pgraft.last_error.as_str() {
@@ -429,7 +431,9 @@ mod tests {
     #[test]
     fn commits_may_wait_for_standbys_that_the_administrator_has_named() {
         let alone = Cluster { lacks_named_standbys: true, ..cluster([State::Running; 3]) };
-        assert_eq!(verdict(&alone, "").0, Writes::None);
+        let (_, text, command) = verdict(&alone, "");
+        assert_eq!(text, "NO WRITES: commits on db1 wait for a standby", "pgraft has named them");
+        assert_eq!(command, "pgraftctl logs db2");
         let states = [State::Running, State::Stopped, State::Stopped];
         let stopped = Cluster { lacks_named_standbys: true, ..cluster(states) };
         assert_eq!(verdict(&stopped, "").2, "pgraftctl start db2");

@@ -1,0 +1,112 @@
+//! Configuration files that have changed since the running server has read them. pgraft reloads a
+//! server whenever its role changes, so such an edit would take effect in the middle of a failover.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pgraft::postgresql_conf;
+use pgraft::server::auto_conf;
+
+use super::sql::{Target, query};
+use crate::base::clock::unix_ms;
+use crate::base::daemon::Daemon;
+
+/// The time of the last reload, the main file, and the files for authentication.
+const SQL: &str = "\
+    SELECT (extract(epoch FROM pg_conf_load_time()) * 1000)::bigint, \
+        current_setting('config_file'); \
+    SELECT current_setting('hba_file') UNION SELECT current_setting('ident_file') \
+    UNION SELECT file_name FROM pg_hba_file_rules \
+    UNION SELECT file_name FROM pg_ident_file_mappings";
+/// pgraft reloads the server within this time after it has changed a file itself.
+const RELOAD_TIME: Duration = Duration::from_millis(200);
+/// Larger files are not searched for `include`.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// Ends the search in files that include each other.
+const FILES_MAX: usize = 1000;
+
+/// Empty if the server does not answer within `timeout`.
+pub fn files(daemon: &Daemon, timeout: Duration) -> Vec<PathBuf> {
+    let first = changed(daemon, timeout).unwrap_or_default();
+    if first.is_empty() {
+        return first;
+    }
+    std::thread::sleep(RELOAD_TIME);
+    changed(daemon, timeout).into_iter().flatten().filter(|file| first.contains(file)).collect()
+}
+
+fn changed(daemon: &Daemon, timeout: Duration) -> Option<Vec<PathBuf>> {
+    let rows = query(&Target::local(daemon).ok()?, SQL, timeout).ok()?;
+    let mut values = rows.into_iter().flatten().flatten();
+    let loaded_ms: i64 = values.next()?.parse().ok()?;
+    let mut files = with_included(values.next()?.into());
+    files.extend(values.map(PathBuf::from));
+    let settings = &daemon.settings;
+    files.extend([settings.data.join(auto_conf::FILE), settings.pgraft_config.clone()]);
+    // Unlike the modification time, this one is not preserved by programs that copy files. It is in
+    // the future if the clock was set back.
+    let is_changed = |file: &PathBuf| {
+        let ms = file.metadata().map_or(0, |it| it.ctime() * 1000 + it.ctime_nsec() / 1_000_000);
+        loaded_ms < ms && ms.unsigned_abs() <= unix_ms()
+    };
+    Some(files.into_iter().filter(is_changed).collect())
+}
+
+/// `main` and all files that it includes, directly or not.
+fn with_included(main: PathBuf) -> BTreeSet<PathBuf> {
+    let (mut found, mut unread) = (BTreeSet::new(), vec![main]);
+    while let Some(file) = unread.pop().filter(|_| found.len() < FILES_MAX) {
+        if found.insert(file.clone()) {
+            unread.extend(included(&file).unwrap_or_default());
+        }
+    }
+    found
+}
+
+fn included(file: &Path) -> Option<Vec<PathBuf>> {
+    file.metadata().ok().filter(|it| it.is_file() && it.len() <= FILE_BYTES_MAX)?;
+    let (text, directory) = (fs::read(file).ok()?, file.parent()?);
+    let is_read = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        name.ends_with(b".conf") && !name.starts_with(b".")
+    };
+    let mut files = Vec::new();
+    for (name, value) in postgresql_conf::settings(&String::from_utf8_lossy(&text)).flatten() {
+        match name.to_ascii_lowercase().as_str() {
+            "include" | "include_if_exists" => files.push(directory.join(value)),
+            "include_dir" => {
+                let entries = fs::read_dir(directory.join(value)).into_iter().flatten().flatten();
+                files.extend(entries.map(|entry| entry.path()).filter(is_read));
+            }
+            _ => {}
+        }
+    }
+    Some(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn included_files_are_found_as_postgresql_finds_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        fs::create_dir(path("conf.d")).unwrap();
+        for (name, text) in [
+            ("main", &b"# caf\xe9\r\nINCLUDE 'a'\r\ninclude_dir = 'conf.d'\n#include 'b'"[..]),
+            ("a", b"include_if_exists 'main'"),
+            ("b", b""),
+            ("conf.d/1.conf", b"include 'c'"),
+            ("conf.d/1.conf.bak", b""),
+            ("conf.d/.1.conf", b""),
+        ] {
+            fs::write(path(name), text).unwrap();
+        }
+        let expected = ["a", "conf.d/1.conf", "conf.d/c", "main"].map(path);
+        assert_eq!(with_included(path("main")), expected.into());
+    }
+}
