@@ -3,7 +3,6 @@
 
 use std::ffi::{CStr, CString, c_int};
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::panic::AssertUnwindSafe;
 use std::ptr;
 
@@ -12,9 +11,10 @@ use pgrx::pg_sys::panic::CaughtError;
 use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{Lane, login};
-use crate::pg::{facts, shared, slots, synchronous};
+use crate::pg::{facts, guc, shared, slots, synchronous};
 use crate::server::auto_conf;
 use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, decode};
+use crate::storage::replace_file;
 use crate::text::one_line;
 
 /// The longest error message in the outcome.
@@ -148,12 +148,12 @@ pub(in crate::pg) extern "C-unwind" fn keep_delay() {
 /// Runs ALTER SYSTEM by PostgreSQL's own function, with its lock and its checks.
 fn alter_system(action: &str) -> Result<(), String> {
     let sql = c_string(&format!("ALTER SYSTEM {action}"))?;
-    // Some users forbid ALTER SYSTEM by making the file read-only. If the mode cannot be changed,
+    // The file may be read-only, or belong to root. If it cannot be replaced by a copy either,
     // ALTER SYSTEM reports the error.
-    if let Ok(mode) = fs::metadata(auto_conf::FILE).map(|file| file.mode())
-        && mode & 0o200 == 0
+    if fs::File::options().append(true).open(auto_conf::FILE).is_err()
+        && let Ok(text) = fs::read(auto_conf::FILE)
     {
-        let _ = fs::set_permissions(auto_conf::FILE, fs::Permissions::from_mode(mode | 0o200));
+        let _ = replace_file(&guc::data_directory().join(auto_conf::FILE), text, 0o600);
     }
     // SAFETY: within a transaction, in whose memory the parse tree lives. One statement of this
     // form gives a list of one RawStmt around an AlterSystemStmt.
@@ -170,9 +170,30 @@ fn alter_system(action: &str) -> Result<(), String> {
         // With allow_alter_system = off, users change no settings. pgraft still has to: otherwise
         // standbys would not follow a new primary, and commits would not wait for a majority.
         pg_sys::AllowAlterSystem = true;
+        let _superuser = pg_sys::RecoveryInProgress().then(SuperuserWithoutCatalog::new);
         pg_sys::AlterSystemSetConfigFile((*raw).stmt.cast());
     }
     Ok(())
+}
+
+/// While this exists, `superuser()` accepts the role that initdb has created without reading
+/// `pg_authid`, as in single-user mode. A standby may have replayed an exclusive lock of a lost
+/// primary on that catalog, which only the promotion releases.
+struct SuperuserWithoutCatalog;
+
+impl SuperuserWithoutCatalog {
+    fn new() -> SuperuserWithoutCatalog {
+        // SAFETY: a variable of this process, which has one thread.
+        unsafe { pg_sys::IsUnderPostmaster = false };
+        SuperuserWithoutCatalog
+    }
+}
+
+impl Drop for SuperuserWithoutCatalog {
+    fn drop(&mut self) {
+        // SAFETY: as above. pgrx turns an ERROR into a panic, so this also runs then.
+        unsafe { pg_sys::IsUnderPostmaster = true };
+    }
 }
 
 /// Waits until the startup process has applied the configuration that was in force before the call.

@@ -116,6 +116,30 @@ fn a_synchronous_failover_pauses_replication_before_the_promotion() {
     });
 }
 
+/// Nobody can log in to the standbys until a promotion has released the lock.
+#[test]
+fn a_lock_of_the_lost_primary_on_pg_authid_prevents_no_failover() {
+    let pgraft = "synchronous_mode = quorum\n".to_owned();
+    let options = Options { failover: true, pgraft, ..Options::default() };
+    with(Cluster::form("duty-authid", options), |cluster| {
+        cluster.await_mode(1, SOON)?;
+        let mut session = cluster.node(1).session()?;
+        session.run("CREATE TABLE written (n int)")?;
+        let mut watchers = [cluster.node(2).session()?, cluster.node(3).session()?];
+        let is_locked = "SELECT count(*) = 1 FROM pg_locks WHERE relation = 1260";
+        // This fills the caches of the sessions, which cannot read the catalog later.
+        watchers.iter_mut().try_for_each(|watcher| watcher.is_true(is_locked).map(drop))?;
+        session.run("BEGIN; LOCK pg_authid; SELECT pg_switch_wal()")?;
+        for watcher in &mut watchers {
+            wait_for("the lock is replayed", SOON, || {
+                Ok(watcher.is_true(is_locked)?.then_some(()))
+            })?;
+        }
+        kill_all(cluster, 1);
+        write_somewhere(cluster, &[2, 3]).map(drop)
+    });
+}
+
 /// The primary that was named last according to the logs.
 fn named(cluster: &Cluster, timeline: u32) -> Result<u32> {
     let end = format!(", timeline {timeline}");
