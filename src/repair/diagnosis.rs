@@ -1,7 +1,7 @@
 //! Whether a server that does not start, or a standby that receives no WAL, needs a repair.
 
 use super::{Facts, Goal, Next, Progress, Question, Step};
-use crate::cluster::WalPosition;
+use crate::cluster::{Switch, WalPosition};
 use crate::lsn::Lsn;
 
 /// The recovery of a standby.
@@ -9,6 +9,9 @@ use crate::lsn::Lsn;
 pub struct Recovery {
     /// The end of the replayed WAL; `None` while the server accepts no connections.
     pub replayed: Option<WalPosition>,
+    /// The timeline of the last replayed record; 0 if unknown. That of `replayed` may be one that
+    /// recovery only tries to reach.
+    pub record_timeline: u32,
     /// The beginning of the segment that it replays or needs next, if that is known.
     pub segment: Option<Lsn>,
     /// pgraft reports that it cannot follow. It knows this also of a standby that receives the
@@ -38,7 +41,13 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
     facts.check_system()?;
     facts.run(Step::DropLostSlot)?;
     let needed = if let Some(own) = &recovery.replayed {
-        if primary.has_left(own, &facts.primary_timeline()??) || recovery.cannot_follow {
+        // PostgreSQL replays an older timeline past its end while it lacks the newer segment. The
+        // timeline and the position belong together only if the replay has stopped.
+        let is_passed =
+            |end: &Switch| end.timeline == recovery.record_timeline && own.lsn > end.ends;
+        let cannot_follow =
+            recovery.cannot_follow || (recovery.is_stuck && own.history.iter().any(is_passed));
+        if primary.has_left(own, &facts.primary_timeline()??) || cannot_follow {
             let reason = format!("it has WAL that {primary} does not have");
             return Ok(Diagnosis::Needs(Goal::Standby, reason));
         } else if recovery.is_paused {

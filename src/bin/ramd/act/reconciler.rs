@@ -542,6 +542,9 @@ impl Reconciler {
         });
         let recovery = Recovery {
             replayed,
+            record_timeline: page
+                .and_then(|it| it.presence(it.node_id))
+                .map_or(0, |it| it.timeline),
             segment: segment.map(Lsn),
             cannot_follow: page.is_some_and(Page::cannot_follow),
             is_paused: info.is_some_and(|info| info.replay_paused),
