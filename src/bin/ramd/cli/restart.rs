@@ -19,6 +19,7 @@ use crate::report::successor::{Obstacle, obstacle};
 const TIMEOUT: Duration = Duration::from_secs(300);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
+const REPEAT: &str = "The primary has moved meanwhile. Repeat the command if it is still due.";
 
 struct Restart<'a> {
     client: Client,
@@ -128,6 +129,10 @@ impl Restart<'_> {
     }
 
     fn standby(&self, member: &Member) -> Result<(), Failure> {
+        if is_promoted(&self.client.cluster()?, member.id) {
+            let message = format!("{} has become the primary, and was not restarted", member.name);
+            return Err(Failure::new(Exit::Refused, message).hint(REPEAT));
+        }
         self.server(member)?;
         self.wait_for(member, |cluster| is_standby_again(cluster, member.id, self.is_single))
             .map(drop)
@@ -166,9 +171,7 @@ impl Restart<'_> {
         let cluster = restarted?;
         if is_replaced(&cluster, primary) {
             let message = format!("{} is no longer the primary", primary.name);
-            return Err(Failure::new(Exit::Refused, message).hint(
-                "Another command has moved the primary. Repeat this one if it is still due.",
-            ));
+            return Err(Failure::new(Exit::Refused, message).hint(REPEAT));
         }
         // A standby learns the new values from the WAL.
         let end = cluster.member(primary.id).and_then(|now| now.location);
@@ -250,12 +253,16 @@ fn is_replaced(cluster: &Cluster, primary: &Member) -> bool {
     cluster.primary_id.is_some_and(|id| id != primary.id) || cluster.is_standby_site()
 }
 
+fn is_promoted(cluster: &Cluster, id: u32) -> bool {
+    cluster.primary_id == Some(id) && !cluster.is_standby_site()
+}
+
 /// A standby cannot stream from a stopped primary. A rolling restart waits nevertheless, because
 /// the primary may have crashed, and the failover needs the next standby.
 fn is_standby_again(cluster: &Cluster, id: u32, is_single: bool) -> bool {
     let primary = cluster.primary_id.and_then(|id| cluster.member(id));
-    let need_not_stream =
-        is_single && primary.is_some_and(|primary| primary.state == State::Stopped);
+    let need_not_stream = is_promoted(cluster, id)
+        || is_single && primary.is_some_and(|primary| primary.state == State::Stopped);
     cluster.member(id).is_some_and(|member| takes_part(member) || need_not_stream && member.is_up())
 }
 
@@ -279,6 +286,13 @@ mod tests {
             assert_eq!(is_standby_again(&cluster, 2, true), has_ended, "{state:?}");
             assert!(!is_standby_again(&cluster, 2, false), "{state:?}");
         }
+    }
+
+    #[test]
+    fn a_restart_does_not_wait_for_a_standby_that_was_promoted_to_stream() {
+        let members = vec![Member { id: 2, state: State::Running, ..Member::default() }];
+        let cluster = Cluster { members, primary_id: Some(2), ..Cluster::default() };
+        assert!(is_standby_again(&cluster, 2, false));
     }
 
     #[test]
