@@ -516,10 +516,10 @@ fn a_site_follows_the_archive_and_fetches_the_rest_for_a_move() {
                 format!("archive_command=cp %p ../%f && mv ../%f {archive}"),
                 format!("restore_command=cp {archive}/%f %p"),
             ];
-            for site in [east.first(), west.first()] {
-                site.change(&["config", "set", &commands[0], &commands[1]])?;
-            }
+            east.first().change(&["config", "set", &commands[0], &commands[1]])?;
             west.first().change(&["site", "demote", "--archive-only", "--yes"])?;
+            west.first().await_output(&["doctor"], "without restore_command, this server")?;
+            west.first().change(&["config", "set", &commands[0], &commands[1]])?;
             await_value(east.first(), "SELECT count(*) FROM pg_stat_replication", "0")?;
             await_value(east.first(), "SELECT count(*) FROM pg_replication_slots", "0")?;
             east.first()

@@ -1,12 +1,12 @@
 //! ramd with servers that an administrator has changed by hand: their files, or their logins.
 
 use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, chown};
 
 use pgraft_cluster::check::{
     SOON, await_did, await_log, await_streams, await_value, equal, expect,
 };
-use pgraft_cluster::{Cluster, Options, Result, wait_for, with};
+use pgraft_cluster::{Cluster, Failure, Options, Result, wait_for, with};
 
 fn formed(name: &str) -> Result<Cluster> {
     Cluster::form_with_table(name, Options { failover: true, ..Options::default() })
@@ -52,14 +52,32 @@ fn a_standby_that_has_run_in_single_user_mode_is_copied() {
 }
 
 #[test]
-fn a_failover_does_not_depend_on_the_mode_of_postgresql_auto_conf() {
+fn a_failover_does_not_depend_on_the_mode_or_owner_of_postgresql_auto_conf() {
     with(formed("read-only-conf"), |cluster| {
         cluster.settled_primary(SOON)?;
         for node in cluster.nodes() {
             let file = node.data().join("postgresql.auto.conf");
-            node.account.run("/bin/chmod", &["400", &file.to_string_lossy()])?;
+            node.account.run("/bin/chmod", &["444", &file.to_string_lossy()])?;
+            chown(&file, Some(0), None).map_err(Failure::while_doing("give a file to root"))?;
         }
         cluster.node_mut(1).kill_all();
+        let new = cluster.primary_after_within(1, SOON)?;
+        await_streams(cluster.node(5 - new), cluster.node(new))
+    });
+}
+
+#[test]
+fn a_restore_command_without_its_program_is_reported_and_prevents_no_failover() {
+    with(formed("no-program"), |cluster| {
+        let (mut ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        node.session()?.run("ALTER ROLE ALL SET default_transaction_read_only = on")?;
+        node.await_output(&["status"], "only in sessions that turn default_transaction_read_only")?;
+        let mut session = node.session()?;
+        session.run("SET default_transaction_read_only = off")?;
+        session.run("ALTER ROLE ALL RESET ALL")?;
+        node.change(&["config", "set", "restore_command=/nonexistent %f %p"])?;
+        node.await_output(&["doctor"], "node2: restore_command cannot be executed")?;
+        cluster.kill_node(&mut ramds[0]);
         let new = cluster.primary_after_within(1, SOON)?;
         await_streams(cluster.node(5 - new), cluster.node(new))
     });

@@ -8,8 +8,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::errno::Errno;
 use pgraft::cluster::Address;
 use pgraft::repair::policy::ServerState;
+use pgraft::server::auto_conf;
 use pgraft::size;
 use pgraft::tls::{self, Identity};
 use rustls::pki_types::CertificateDer;
@@ -30,6 +32,7 @@ use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
 use crate::model::state::KnownMember;
 use crate::observe::abandoned;
+use crate::observe::archive;
 use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
@@ -66,6 +69,10 @@ const SQL: &str = "\
     SELECT format('line %s of pg_hba.conf has an error: %s', line_number, error), \
       'Correct the line, and run pgraftctl reload --all.' \
     FROM pg_hba_file_rules WHERE error IS NOT NULL \
+    UNION ALL \
+    SELECT 'pgraft.fence is off for all sessions, so a former primary would accept writes', \
+      'Remove the setting.' \
+    FROM pg_settings WHERE name = 'pgraft.fence' AND setting = 'off' AND source <> 'user' \
     UNION ALL \
     SELECT format('the server cannot archive %s', last_failed_wal), 'See the log of the server.' \
     FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') \
@@ -173,10 +180,16 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(connections_to_other_site(api, &status));
     found.extend(successors(api, &status));
     found.extend(site_promotion(api, &status));
+    found.extend(archive_for_site(api, &status, &server));
     found.extend(repairs::findings(daemon, &server));
     found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
     found.extend(certificates(api));
     found.extend(later_timeline(api, &status));
+    found.extend(immutable_settings(&daemon.settings.data));
+    if archive::is_fatal(daemon, &server) {
+        let problem = "restore_command cannot be executed, which ends a standby in a failover";
+        found.push(Finding::new(problem, "Install its program, or correct the setting."));
+    }
     let kept = unarchived::directory(&daemon.settings);
     if let Some(first) = unarchived::first_needed(&kept) {
         let problem =
@@ -191,6 +204,15 @@ fn findings(api: &Api) -> Vec<Finding> {
         found.push(Finding::new(problem, "Start it, or archive these files yourself."));
     }
     found
+}
+
+/// pgraft replaces a file for which it lacks permissions, but cannot do so with an immutable one.
+fn immutable_settings(data: &Path) -> Option<Finding> {
+    let file = data.join(auto_conf::FILE);
+    let error = fs::File::options().append(true).open(&file).err()?;
+    let problem = format!("a failover must change {file:?}: {error}");
+    let advice = "Run chattr -i on it. To forbid ALTER SYSTEM, set allow_alter_system = off.";
+    (error.raw_os_error() == Some(Errno::EPERM as i32)).then(|| Finding::new(problem, advice))
 }
 
 /// An interrupted promotion or a test restore may have left one in the archive.
@@ -345,6 +367,15 @@ fn site_promotion(api: &Api, status: &Status) -> Vec<Finding> {
     let problem = "if this server fails, the roles let no other server of the site replace it";
     let alone = is_alone.then(|| Finding::new(problem, "See pgraftctl node --help."));
     outages.map(|(_, finding)| finding).chain(alone).collect()
+}
+
+/// Any candidate may become the leader of a site that follows only the archive.
+fn archive_for_site(api: &Api, status: &Status, server: &Server) -> Option<Finding> {
+    let page = status.page().ok().filter(|page| page.site.follows() && !page.site.streams)?;
+    page.standing(page.node_id).filter(|own| own.roles.is_candidate())?;
+    let command = configuration::value(&api.daemon.settings, server, "restore_command").ok()?;
+    let problem = "without restore_command, this server gets no WAL as the leader of its site";
+    command.is_empty().then(|| Finding::new(problem, "Set it by pgraftctl config set."))
 }
 
 /// A full file system stops PostgreSQL or pgraft. Several directories may share one.

@@ -1,5 +1,5 @@
-//! Finds the timeline of an abandoned promotion in the WAL archive. A restore would follow it, and
-//! lose the later commits of the primary.
+//! Finds the timeline of an abandoned promotion, or of a site that has lost its role, in the WAL
+//! archive. A restore would follow it, and lose the later commits of the primary.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
@@ -12,32 +12,31 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Result, SqlError};
 use crate::base::threads;
 
-/// The last timeline in the archive that branches off from `timeline`.
+/// The timeline that a restore would follow, if it is later than `timeline`.
 pub fn in_archive(daemon: &Daemon, timeline: u32) -> Option<u32> {
-    let later = archive::later_timelines(daemon, &Server::new(daemon), timeline);
-    let branch = later.iter().rfind(|it| it.history.iter().any(|at| at.timeline == timeline));
-    branch.map(|it| it.timeline)
+    archive::later_timelines(daemon, &Server::new(daemon), timeline).last().map(|it| it.timeline)
 }
 
-/// Keeps [`Daemon::abandoned_timeline`] up to date. It searches the archive only while the log has
-/// assigned a later timeline than that of this primary.
+/// Keeps [`Daemon::abandoned_timeline`] up to date. It searches the archive only if the log has
+/// assigned a later timeline than that of this primary, or the other site may have begun one.
 pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let (daemon, monitor) = (daemon.clone(), monitor.clone());
     threads::spawn("ramd timelines", move || {
-        // The last epoch in which the primary was known to have the latest timeline.
+        // The last epoch and role of the other site with which the primary had the latest timeline.
         let mut settled = None;
         while !daemon.is_exiting() {
             sleep(daemon.settings.retry_interval * 3);
             let snapshot = monitor.latest();
             let page = snapshot.page.as_ref().ok().filter(|it| it.primary_id == snapshot.node_id);
-            let epoch = page.map(|page| page.epoch).filter(|epoch| settled != Some(*epoch));
+            let other_role = daemon.site_link().other_role;
+            let now = page.map(|page| (page.epoch, other_role)).filter(|now| settled != Some(*now));
             let info = snapshot.server.info.as_ref().filter(|info| !info.in_recovery);
-            let found = epoch.zip(info).and_then(|(epoch, info)| {
-                if last_assigned(&daemon)? > info.timeline {
-                    return in_archive(&daemon, info.timeline);
-                }
-                settled = Some(epoch);
-                None
+            let found = now.zip(info).and_then(|(now, info)| {
+                let is_expected = last_assigned(&daemon)? > info.timeline;
+                let may_exist = is_expected || other_role.is_some();
+                let found = may_exist.then(|| in_archive(&daemon, info.timeline)).flatten();
+                settled = (found.is_none() && !is_expected).then_some(now);
+                found
             });
             daemon.abandoned_timeline.store(found.unwrap_or(0), Relaxed);
         }

@@ -1,6 +1,7 @@
 //! Runs the commands for the WAL archive as PostgreSQL does.
 
 use std::path::Path;
+use std::process::ExitStatus;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -53,14 +54,26 @@ fn restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
     command.ok().filter(|command| !command.is_empty())
 }
 
+/// Whether `restore_command` fails in a way that ends the server, as it does if its program is
+/// missing (`RestoreArchivedFile`). A standby that streams runs it only when its primary is lost.
+pub fn is_fatal(daemon: &Daemon, server: &Server) -> bool {
+    let outcome = restore_command(daemon, server).and_then(|it| restore(daemon, &it, u32::MAX));
+    outcome.is_some_and(|(status, _)| status.code().is_none_or(|code| code > 125))
+}
+
 fn history_file(daemon: &Daemon, command: &str, timeline: u32) -> Option<String> {
+    restore(daemon, command, timeline).filter(|(status, _)| status.success())?.1
+}
+
+/// Restores a history file. `None` if the command does not end in time.
+fn restore(daemon: &Daemon, command: &str, timeline: u32) -> Option<(ExitStatus, Option<String>)> {
     static PATH_IN_USE: Mutex<()> = Mutex::new(());
     let _held = PATH_IN_USE.lock();
     let path = daemon.settings.state.join("restored.history");
     remove(&path).ok()?;
     let program = program(daemon, command, &path, &timeline_history::file_name(timeline));
-    program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?.status.success().then_some(())?;
-    read_text(&path).ok()?
+    let status = program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?.status;
+    Some((status, read_text(&path).ok().flatten()))
 }
 
 /// Replaces `%p`, `%f` and `%%`.

@@ -51,7 +51,10 @@ const SQL: &str = "\
         (SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')), \
     ($OWN_NAMES), current_setting('synchronous_commit') = 'remote_apply', \
     EXISTS (SELECT FROM pg_settings WHERE name = 'default_transaction_read_only' \
-      AND setting = 'on' AND source IN ('configuration file', 'command line')), \
+      AND setting = 'on' AND source IN ('configuration file', 'command line')) \
+      OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS setting \
+        WHERE setrole = 0 AND setdatabase = 0 \
+          AND setting ~* '^default_transaction_read_only=(on|t|y|1)'), \
     CASE WHEN NOT r AND names <> '' THEN (SELECT min(coalesce(backend_xid::text::bigint, \
         (extract(epoch FROM query_start) * 1000000)::bigint)) \
       FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') END \
