@@ -162,6 +162,9 @@ impl ClusterState {
         self.awaits_primary = !self.site.follows();
         if self.awaits_primary {
             self.timelines = [(timeline, super::Timeline { epoch, fork: None })].into();
+        } else {
+            // The lost nodes may have promoted this site.
+            self.add_timeline(timeline_after(timeline, node), super::Timeline::RESERVED);
         }
     }
 }

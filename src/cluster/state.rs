@@ -39,7 +39,7 @@ pub struct Timeline {
 
 impl Timeline {
     /// A number that no primary of this site has, and that none may take.
-    const RESERVED: Timeline = Timeline { epoch: 0, fork: None };
+    pub(super) const RESERVED: Timeline = Timeline { epoch: 0, fork: None };
 }
 
 /// A change of the state. The log contains these commands.
@@ -493,7 +493,7 @@ impl ClusterState {
         Applied::PrimaryNamed(primary)
     }
 
-    fn add_timeline(&mut self, number: u32, timeline: Timeline) {
+    pub(super) fn add_timeline(&mut self, number: u32, timeline: Timeline) {
         self.timelines.insert(number, timeline);
         if self.timelines.len() > TIMELINES_MAX {
             self.timelines.pop_first();

@@ -244,7 +244,8 @@ fn describe(
     if !founder.other_site.is_empty() && !founder.follows_site {
         let site = &founder.other_site;
         lines.push(format!(
-            "WARNING: site {site} may have more WAL. See `pgraftctl site status` there."
+            "WARNING: site {site} may have more WAL. If it was promoted, both sites will accept \
+             writes. See `pgraftctl site status` there."
         ));
     }
     lines.join("\n") + "\n"

@@ -6,8 +6,8 @@ use super::records::own_record;
 use crate::bugs::{self, Bug};
 use crate::cluster::recovery::timeline_after;
 use crate::cluster::{
-    Answer, ClusterState, Done, Failure, FailureKind, PgRole, Recovery, StateCopy, Survivor, Uuid,
-    WalPosition,
+    Answer, ClusterState, Done, Failure, FailureKind, PgRole, Recovery, Site, SiteRole, StateCopy,
+    Survivor, Uuid, WalPosition,
 };
 use crate::node::ToMain;
 use crate::node::context::{Context, command_of};
@@ -58,8 +58,22 @@ pub(crate) fn has_quorum<E: Effects>(cx: &Context<E>) -> bool {
     cx.raft.has_quorum() && !cx.is_superseded()
 }
 
-/// The state after all entries of the log, because any of them may be committed.
+/// The state from which a recovered cluster begins. A node that was down when the other site was
+/// promoted knows of that only from its ramd.
 fn whole_state<E: Effects>(cx: &Context<E>, clone: fn(&ClusterState) -> ClusterState) -> StateCopy {
+    let mut copy = after_all_entries(cx, clone);
+    let (site, generation) = (&mut copy.state.site, cx.report.other_generation);
+    if !site.other.is_empty() && !site.follows() && generation > site.generation {
+        *site = Site { generation, ..site.with_role(SiteRole::Demoting) };
+    }
+    copy
+}
+
+/// Any entry of the log may be committed.
+fn after_all_entries<E: Effects>(
+    cx: &Context<E>,
+    clone: fn(&ClusterState) -> ClusterState,
+) -> StateCopy {
     if cx.is_unformed() {
         return cx.copy.clone();
     }

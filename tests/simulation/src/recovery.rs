@@ -43,8 +43,7 @@ pub fn run(seed: u64, aloud: bool) -> Outcome {
 
     world.drift_apart(survivors);
     let keys = world.stored_keys(survivors);
-    (world.judge.is_retired, world.auditor.is_retired) = (true, true);
-    lost.iter().for_each(|node| world.power_cut(*node));
+    world.lose_majority(lost);
     if loses_logs {
         survivors.iter().for_each(|node| world.kill(*node));
         survivors.iter().for_each(|node| world.wipe(*node));

@@ -336,6 +336,12 @@ impl World {
         self.pg_mut(node).other_generation = generation;
     }
 
+    /// Loses these nodes for good. The rules of Raft do not hold for the recovery that follows.
+    pub fn lose_majority(&mut self, lost: &[u32]) {
+        (self.judge.is_retired, self.auditor.is_retired) = (true, true);
+        lost.iter().for_each(|node| self.power_cut(*node));
+    }
+
     /// Makes a stopped server start as a primary, as an operator may.
     pub fn make_primary(&mut self, node: u32) {
         self.pg_mut(node).standby_signal = false;

@@ -1,6 +1,6 @@
 //! One of two sites. The tests play the parts of ramd and of the other site.
 
-use pgraft::cluster::{AdminRequest, PgRole, Site, SiteRole};
+use pgraft::cluster::{AdminRequest, NodeRequest, PgRole, Recovery, Site, SiteRole};
 use pgraft::random::Random;
 use pgraft_simulation::{Mix, World, id};
 
@@ -56,6 +56,26 @@ fn a_superseded_site_ends_its_commits_despite_restarts_and_can_be_promoted_again
         assert!(set(&mut world, claim, None) && set(&mut world, promoted, leader));
         wait_for_primary(&mut world, leader.unwrap());
     }
+}
+
+#[test]
+fn a_survivor_that_has_missed_the_promotion_of_the_other_site_is_not_promoted() {
+    let mut world = paired(1, servers());
+    world.run_ms(1000);
+    let primary = world.committing().unwrap();
+    let (lost, survivor) = ([primary, primary % 3 + 1], (primary + 1) % 3 + 1);
+    world.lose_majority(&lost);
+    world.note_generation(survivor, 2);
+    world.run_ms(5000);
+    let (give_up, primary) = (lost.map(id).into(), Some(id(survivor)));
+    let recovery = NodeRequest::Recover(Recovery { give_up, primary, last_timeline: 0 });
+    world.ask(survivor, recovery, 10_000).unwrap();
+    world.run_ms(5000);
+    assert_eq!(site(&world).role, SiteRole::Standby);
+    assert_eq!(world.role(survivor), Some(PgRole::Standby));
+    // A forced promotion by the lost nodes would have skipped ten timelines.
+    let state = world.cluster(survivor);
+    assert!(state.last_timeline() > state.primary.unwrap().timeline + 11);
 }
 
 #[test]
