@@ -3,6 +3,7 @@
 
 use std::ffi::{CStr, CString, c_int};
 use std::fs;
+use std::io::ErrorKind;
 use std::panic::AssertUnwindSafe;
 use std::ptr;
 
@@ -148,9 +149,17 @@ pub(in crate::pg) extern "C-unwind" fn keep_delay() {
 /// Runs ALTER SYSTEM by PostgreSQL's own function, with its lock and its checks.
 fn alter_system(action: &str) -> Result<(), String> {
     let sql = c_string(&format!("ALTER SYSTEM {action}"))?;
-    // The file may be read-only, or belong to root. If it cannot be replaced by a copy either,
-    // ALTER SYSTEM reports the error.
-    if fs::File::options().append(true).open(auto_conf::FILE).is_err()
+    // Its files may be read-only, or belong to root. If they cannot be replaced either, ALTER SYSTEM
+    // reports the error.
+    let is_denied = |file: &str| {
+        let opened = fs::File::options().append(true).open(file);
+        opened.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+    let temporary = format!("{}.tmp", auto_conf::FILE);
+    if is_denied(&temporary) {
+        let _ = fs::remove_file(temporary);
+    }
+    if is_denied(auto_conf::FILE)
         && let Ok(text) = fs::read(auto_conf::FILE)
     {
         let _ = replace_file(&guc::data_directory().join(auto_conf::FILE), text, 0o600);

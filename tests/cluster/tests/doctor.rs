@@ -120,7 +120,14 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
 
         run(second, "ALTER SYSTEM SET archive_command = ''")?;
         second.change(&["reload", "node2"])?;
-        doctor_says(cluster, 4, |text| has(text, ("node2 would not archive its WAL", "Set ")))
+        run(
+            first,
+            "CREATE SUBSCRIPTION s CONNECTION 'host=/none' PUBLICATION p WITH (connect = off)",
+        )?;
+        run(first, "ALTER SUBSCRIPTION s ENABLE")?;
+        let findings =
+            [("node2 would not archive its WAL", "Set "), ("subscription s receives no", "See ")];
+        doctor_says(cluster, 4, |text| findings.iter().all(|finding| has(text, *finding)))
     });
 }
 

@@ -128,6 +128,18 @@ fn rewind_and_copy_use_verified_connections() {
 }
 
 #[test]
+fn a_new_key_is_reported_and_one_that_others_may_read_prevents_a_restart() {
+    with(formed("ramd-key", 1, &Authority::new()), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        let key = node.data().join("server.key");
+        node.account.run("/bin/chmod", &["644", &key.to_string_lossy()])?;
+        node.await_output(&["doctor"], "server.key\" has changed")?;
+        node.await_output(&["doctor"], "the key has group or world access")?;
+        node.await_output(&["restart", "1", "--dry-run"], "the server would not start")
+    });
+}
+
+#[test]
 fn ramd_uses_the_tls_parameters_in_postgresql_conninfo() {
     let authority = Authority::new();
     with(formed("ramd-libpq", 1, &authority), |cluster| {

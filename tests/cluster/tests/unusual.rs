@@ -57,6 +57,7 @@ fn a_failover_does_not_depend_on_the_mode_or_owner_of_postgresql_auto_conf() {
         cluster.settled_primary(SOON)?;
         for node in cluster.nodes() {
             let file = node.data().join("postgresql.auto.conf");
+            std::fs::write(file.with_extension("conf.tmp"), "").expect("a file of root");
             node.account.run("/bin/chmod", &["444", &file.to_string_lossy()])?;
             chown(&file, Some(0), None).map_err(Failure::while_doing("give a file to root"))?;
         }

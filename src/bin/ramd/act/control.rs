@@ -19,7 +19,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files;
 use crate::base::program::Program;
-use crate::observe::configuration::loads_pgraft;
+use crate::observe::configuration::{check_permissions, loads_pgraft};
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
 use crate::observe::sql::{Target, first_value, query};
 use crate::observe::{control_data, server_log};
@@ -122,10 +122,11 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     {
         return Err(Error::WithoutPgraft);
     }
+    check_permissions(settings, server)?;
     // A server that does not answer may need the restart all the more.
     let rows =
         Target::local(daemon).ok().and_then(|own| query(&own, SQL, settings.probe_timeout).ok());
-    rows.and_then(first_value).map_or(Ok(()), |error| Err(Error::HbaFile(error)))
+    rows.and_then(first_value).map_or(Ok(()), |error| Err(Error::BrokenFile(error)))
 }
 
 /// Fails if `pgraft.conf` or a file that it names has an error. A reload would ignore them all.

@@ -54,8 +54,7 @@ const NO_PRIVILEGE: &str = "42501";
 const EXPIRY_DAYS: u64 = 30;
 const DAY_SECONDS: u64 = 86_400;
 
-/// Each row is a problem and its solution: unused slots that keep much WAL, what holds back VACUUM,
-/// errors in pg_hba.conf, failing archiving, and copies of logical slots that are not ready.
+/// Each row is a problem and its solution.
 const SQL: &str = "\
     SELECT format('replication slot %I is not in use and keeps %s of WAL', slot_name, \
         pg_size_pretty(pg_wal_lsn_diff(lsn, restart_lsn))), \
@@ -73,6 +72,11 @@ const SQL: &str = "\
     SELECT 'pgraft.fence is off for all sessions, so a former primary would accept writes', \
       'Remove the setting.' \
     FROM pg_settings WHERE name = 'pgraft.fence' AND setting = 'off' AND source <> 'user' \
+    UNION ALL \
+    SELECT format('subscription %I receives no changes', subname), \
+      'See the log of the server, and max_logical_replication_workers.' \
+    FROM pg_subscription s WHERE subenabled AND NOT pg_is_in_recovery() AND NOT EXISTS \
+      (SELECT FROM pg_stat_subscription WHERE subid = s.oid AND received_lsn IS NOT NULL) \
     UNION ALL \
     SELECT format('the server cannot archive %s', last_failed_wal), 'See the log of the server.' \
     FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') \
@@ -151,6 +155,9 @@ fn findings(api: &Api) -> Vec<Finding> {
     );
     if let Err(error) = check_pgraft_files(daemon) {
         found.push(Finding::new(error.to_string(), error.hint()));
+    }
+    if let Err(error) = configuration::check_permissions(&daemon.settings, &server) {
+        found.push(Finding::new(error.to_string(), "Correct the owner and the mode of the file."));
     }
     match configuration::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
         Ok(warnings) => found.extend(warnings),

@@ -42,8 +42,10 @@ const SQL: &str = "\
         current_setting('default_transaction_read_only') \
     FROM pg_stat_replication \
     WHERE application_name !~ '^pgraft_[0-9]+$' AND application_name <> 'ramd'; \
-    SELECT current_setting('archive_mode') <> 'off', \
-        current_setting('archive_command') || current_setting('archive_library') <> ''; \
+    SELECT current_setting('archive_mode') <> 'off' \
+            AND current_setting('archive_command') || current_setting('archive_library') <> '', \
+        count(*) > current_setting('max_logical_replication_workers')::int \
+    FROM pg_subscription WHERE subenabled; \
     SELECT slot_name, restart_lsn - '0/0' FROM pg_replication_slots \
     WHERE slot_type = 'physical' AND NOT temporary AND slot_name !~ '^pgraft_' \
         AND restart_lsn IS NOT NULL; \
@@ -279,13 +281,14 @@ fn ask_server(target: &Target) -> Option<Outlook> {
     let mut pairs =
         rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
     let (free, read_only) = pairs.next()?;
-    let (has_archive_mode, has_archiver) = pairs.next()?;
+    let (archives, lacks_workers) = pairs.next()?;
     let (physical, logical): (Vec<_>, Vec<_>) = pairs.partition(|it| it.1.parse::<u64>().is_ok());
     Some(Outlook {
         physical_slots: physical.into_iter().map(|it| (it.0, it.1.parse().unwrap_or(0))).collect(),
         free_senders: free.parse().unwrap_or(0),
         is_read_only: read_only == "on",
-        archives: has_archive_mode == "t" && has_archiver == "t",
+        archives: archives == "t",
+        lacks_workers: lacks_workers == "t",
         own_slots: logical.into_iter().map(|(name, failover)| (name, failover == "t")).collect(),
         ..Outlook::default()
     })

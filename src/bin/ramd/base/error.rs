@@ -120,7 +120,7 @@ pub enum Error {
     )]
     WithoutPgraft,
     #[error("the server would not start because of {0}")]
-    HbaFile(String),
+    BrokenFile(String),
     #[error("the server did not start: {reason}; see {log:?}")]
     StartFailed { reason: String, log: PathBuf },
     #[error("its replay has failed: {0}")]

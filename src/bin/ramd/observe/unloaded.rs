@@ -14,13 +14,13 @@ use super::sql::{Target, query};
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 
-/// The time of the last reload, the main file, and the files for authentication.
+/// The time of the last reload, the three configuration files, and the files for TLS.
 const SQL: &str = "\
     SELECT (extract(epoch FROM pg_conf_load_time()) * 1000)::bigint, \
-        current_setting('config_file'); \
-    SELECT current_setting('hba_file') UNION SELECT current_setting('ident_file') \
-    UNION SELECT file_name FROM pg_hba_file_rules \
-    UNION SELECT file_name FROM pg_ident_file_mappings";
+        current_setting('config_file'), current_setting('hba_file'), \
+        current_setting('ident_file'); \
+    SELECT setting FROM pg_settings \
+    WHERE name ~ '^ssl_.*_file$' AND setting <> '' AND current_setting('ssl')::bool";
 /// pgraft reloads the server within this time after it has changed a file itself.
 const RELOAD_TIME: Duration = Duration::from_millis(200);
 /// Larger files are not searched for `include`.
@@ -42,9 +42,10 @@ fn changed(daemon: &Daemon, timeout: Duration) -> Option<Vec<PathBuf>> {
     let rows = query(&Target::local(daemon).ok()?, SQL, timeout).ok()?;
     let mut values = rows.into_iter().flatten().flatten();
     let loaded_ms: i64 = values.next()?.parse().ok()?;
-    let mut files = with_included(values.next()?.into());
-    files.extend(values.map(PathBuf::from));
     let settings = &daemon.settings;
+    let mut files = with_included(values.next()?.into(), in_settings);
+    files.extend(values.by_ref().take(2).flat_map(|file| with_included(file.into(), in_rules)));
+    files.extend(values.map(|file| settings.data.join(file)));
     files.extend([settings.data.join(auto_conf::FILE), settings.pgraft_config.clone()]);
     // Unlike the modification time, this one is not preserved by programs that copy files. It is in
     // the future if the clock was set back.
@@ -55,18 +56,38 @@ fn changed(daemon: &Daemon, timeout: Duration) -> Option<Vec<PathBuf>> {
     Some(files.into_iter().filter(is_changed).collect())
 }
 
+/// The directives in the text of a file, each with the file or directory that it names.
+type Directives = fn(&str) -> Vec<(String, String)>;
+
+fn in_settings(text: &str) -> Vec<(String, String)> {
+    let settings = postgresql_conf::settings(text).flatten();
+    settings.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect()
+}
+
+/// In `pg_hba.conf` and `pg_ident.conf`, `@name` includes a list of users or databases.
+fn in_rules(text: &str) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for line in text.lines().filter_map(|line| line.split('#').next()).map(str::trim) {
+        let first = line.split_once([' ', '\t']);
+        found.extend(first.map(|(name, rest)| (name.into(), rest.trim().trim_matches('"').into())));
+        let lists = line.split([' ', '\t', ',']).filter_map(|word| word.strip_prefix('@'));
+        found.extend(lists.map(|file| ("include".to_owned(), file.to_owned())));
+    }
+    found
+}
+
 /// `main` and all files that it includes, directly or not.
-fn with_included(main: PathBuf) -> BTreeSet<PathBuf> {
+fn with_included(main: PathBuf, directives: Directives) -> BTreeSet<PathBuf> {
     let (mut found, mut unread) = (BTreeSet::new(), vec![main]);
     while let Some(file) = unread.pop().filter(|_| found.len() < FILES_MAX) {
         if found.insert(file.clone()) {
-            unread.extend(included(&file).unwrap_or_default());
+            unread.extend(included(&file, directives).unwrap_or_default());
         }
     }
     found
 }
 
-fn included(file: &Path) -> Option<Vec<PathBuf>> {
+fn included(file: &Path, directives: Directives) -> Option<Vec<PathBuf>> {
     file.metadata().ok().filter(|it| it.is_file() && it.len() <= FILE_BYTES_MAX)?;
     let (text, directory) = (fs::read(file).ok()?, file.parent()?);
     let is_read = |path: &PathBuf| {
@@ -74,8 +95,8 @@ fn included(file: &Path) -> Option<Vec<PathBuf>> {
         name.ends_with(b".conf") && !name.starts_with(b".")
     };
     let mut files = Vec::new();
-    for (name, value) in postgresql_conf::settings(&String::from_utf8_lossy(&text)).flatten() {
-        match name.to_ascii_lowercase().as_str() {
+    for (name, value) in directives(&String::from_utf8_lossy(&text)) {
+        match name.as_str() {
             "include" | "include_if_exists" => files.push(directory.join(value)),
             "include_dir" => {
                 let entries = fs::read_dir(directory.join(value)).into_iter().flatten().flatten();
@@ -100,6 +121,8 @@ mod tests {
             ("main", &b"# caf\xe9\r\nINCLUDE 'a'\r\ninclude_dir = 'conf.d'\n#include 'b'"[..]),
             ("a", b"include_if_exists 'main'"),
             ("b", b""),
+            ("hba", b"include \"my rules\"\r\nhost all a,@admins ::1/128 trust # @b"),
+            ("admins", b"@more"),
             ("conf.d/1.conf", b"include 'c'"),
             ("conf.d/1.conf.bak", b""),
             ("conf.d/.1.conf", b""),
@@ -107,6 +130,8 @@ mod tests {
             fs::write(path(name), text).unwrap();
         }
         let expected = ["a", "conf.d/1.conf", "conf.d/c", "main"].map(path);
-        assert_eq!(with_included(path("main")), expected.into());
+        assert_eq!(with_included(path("main"), in_settings), expected.into());
+        let expected = ["admins", "hba", "more", "my rules"].map(path);
+        assert_eq!(with_included(path("hba"), in_rules), expected.into());
     }
 }

@@ -28,6 +28,8 @@ pub struct Outlook {
     pub is_read_only: bool,
     /// Whether it archives its WAL as a primary.
     pub archives: bool,
+    /// Whether it has more subscriptions than workers for them.
+    pub lacks_workers: bool,
     /// Whether a configuration file has changed since it was read.
     pub has_unloaded_files: bool,
     /// The logical slots that no standby gets, each with its option `failover`.
@@ -117,6 +119,11 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
             format!("as the primary, {name} would not archive its WAL"),
             "Set archive_mode and archive_command there.",
         );
+    }
+    if own.is_some_and(|it| it.lacks_workers) {
+        let problem =
+            format!("as the primary, {name} would have too few workers for subscriptions");
+        add(Loss, problem, "Raise max_logical_replication_workers there.");
     }
     if own.is_some_and(|it| it.has_unloaded_files) {
         let problem = format!("{name} would load configuration files that have changed");
@@ -266,9 +273,10 @@ mod tests {
     #[test]
     fn a_consequence_is_an_outage_only_if_no_client_can_commit() {
         type Change = fn(&mut Outlook, &mut Outlook, &mut Facts);
-        let cases: [(Change, _, _); 13] = [
+        let cases: [(Change, _, _); 14] = [
             (|_, _, _| {}, None, None),
             (|old, _, _| old.archives = true, Some(Loss), Some(Loss)),
+            (|_, next, _| next.lacks_workers = true, Some(Loss), Some(Loss)),
             (|_, next, _| next.archives = true, None, None),
             (|_, next, _| next.has_unloaded_files = true, Some(Loss), Some(Loss)),
             (|_, next, _| next.free_senders = 0, Some(Loss), Some(Outage)),
