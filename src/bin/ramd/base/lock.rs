@@ -5,10 +5,15 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use super::error::{Error, Result};
 
 const NAME: &str = "ramd.lock";
+/// A child of a killed ramd holds the locks from its fork until it executes its program.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The lock file in the state directory, which contains ramd's process id.
 #[derive(Debug)]
@@ -65,9 +70,31 @@ pub fn lock_data_directory(path: &Path) -> Result<File> {
 }
 
 fn try_lock(file: &File, path: &Path) -> Result<bool> {
-    match file.try_lock() {
-        Ok(()) => Ok(true),
-        Err(TryLockError::WouldBlock) => Ok(false),
-        Err(TryLockError::Error(error)) => Err(Error::file("lock", path)(error)),
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(true),
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(POLL_INTERVAL),
+            Err(TryLockError::WouldBlock) => return Ok(false),
+            Err(TryLockError::Error(error)) => return Err(Error::file("lock", path)(error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_that_is_released_after_a_moment_does_not_prevent_a_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let former = LockFile::lock(directory.path()).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                sleep(5 * POLL_INTERVAL);
+                drop(former);
+            });
+            LockFile::lock(directory.path()).unwrap();
+        });
     }
 }
