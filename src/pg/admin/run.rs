@@ -149,8 +149,8 @@ pub(in crate::pg) extern "C-unwind" fn keep_delay() {
 /// Runs ALTER SYSTEM by PostgreSQL's own function, with its lock and its checks.
 fn alter_system(action: &str) -> Result<(), String> {
     let sql = c_string(&format!("ALTER SYSTEM {action}"))?;
-    // Its files may be read-only, or belong to root. If they cannot be replaced either, ALTER SYSTEM
-    // reports the error.
+    // The files of ALTER SYSTEM may be read-only, or belong to root. If they cannot be replaced
+    // either, it reports the error.
     let is_denied = |file: &str| {
         let opened = fs::File::options().append(true).open(file);
         opened.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use pgraft::cluster::Address;
 use pgraft::repair::policy::ServerState;
 use pgraft::server::auto_conf;
 use pgraft::size;
@@ -18,25 +17,19 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::changes::check_extension;
-use super::logins::{is_cut_off, unreached_raft_address};
+use super::connections::{self, advice_on_login};
 use super::{Api, forecast, repairs, settings};
 use crate::act::control::check_pgraft_files;
 use crate::base::clock::unix_ms;
-use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
-use crate::base::threads;
 use crate::model::answer::Examination;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
 use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
-use crate::model::state::KnownMember;
-use crate::observe::abandoned;
-use crate::observe::archive;
-use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::{unarchived, unloaded};
+use crate::observe::{abandoned, archive, configuration, unarchived, unloaded};
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::findings::misleads_restore;
 use crate::report::forecast::{
@@ -46,10 +39,9 @@ use crate::report::status::Status;
 use crate::report::successor::Obstacle::{HeldBack, IsPrimary, NoPriority, NoZone};
 use crate::report::successor::obstacle;
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Less free space is a finding.
 const DISK_FREE_MIN: u64 = 1 << 30;
-const NETWORK: &str = "Check the network and the firewalls.";
 const NO_PRIVILEGE: &str = "42501";
 const EXPIRY_DAYS: u64 = 30;
 const DAY_SECONDS: u64 = 86_400;
@@ -183,8 +175,8 @@ fn findings(api: &Api) -> Vec<Finding> {
             "Run CREATE EXTENSION pgraft on the primary, or repeat the grants of conf/role.sql.",
         ));
     }
-    found.extend(connections(api, &status));
-    found.extend(connections_to_other_site(api, &status));
+    found.extend(connections::within_site(api, &status));
+    found.extend(connections::to_other_site(api, &status));
     found.extend(successors(api, &status));
     found.extend(site_promotion(api, &status));
     found.extend(archive_for_site(api, &status, &server));
@@ -261,70 +253,6 @@ pub fn limits(api: &Api) -> Option<Limits> {
 fn from_row(row: Row) -> Option<Finding> {
     let mut columns = row.into_iter().flatten();
     Some(Finding::new(columns.next()?, columns.next()?))
-}
-
-/// After a failover, this server must be able to connect to any other one, for replication and
-/// `pg_rewind`.
-fn connections(api: &Api, status: &Status) -> Vec<Finding> {
-    let own = status.snapshot.node_id;
-    let others = status.snapshot.known_members.iter().filter(|member| member.id != own);
-    // The state of the cluster says which servers are down.
-    let others =
-        others.filter(|member| !status.page().is_ok_and(|page| page.has_stand_in(member.id)));
-    let begin = |member: &KnownMember| {
-        let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
-        let name = format!("the server of {}", member.name);
-        threads::ask("ramd query", move || login(&daemon, &address, &name, true)).ok()
-    };
-    let logins = Vec::from_iter(others.filter_map(|member| Some((member, begin(member)?))));
-    let servers = logins.into_iter().filter_map(|(member, login)| {
-        login.recv().ok()?.or_else(|| raft_link(status, member.id, &member.name))
-    });
-    let page = status.page().ok();
-    let witnesses =
-        page.iter().flat_map(|page| page.members.iter().filter(|it| page.is_witness(it.id)));
-    let witnesses = witnesses.filter_map(|it| raft_link(status, it.id, &it.name));
-    servers.chain(witnesses).collect()
-}
-
-/// After a failover at either site, any server may have to follow any server of the other one.
-fn connections_to_other_site(api: &Api, status: &Status) -> Vec<Finding> {
-    let Ok(site) = status.page().map(|page| &page.site) else { return Vec::new() };
-    let begin = |address: &Address| {
-        let (daemon, address, streams) = (api.daemon.clone(), address.clone(), site.streams);
-        let name = format!("{address} at site {}", site.other);
-        threads::ask("ramd query", move || login(&daemon, &address, &name, streams)).ok()
-    };
-    let logins = Vec::from_iter(site.servers.iter().filter_map(begin));
-    logins.into_iter().filter_map(|login| login.recv().ok()?).collect()
-}
-
-/// Reports a server to which this node's ramd cannot log in, or its standby if that `streams`.
-fn login(daemon: &Daemon, address: &Address, name: &str, streams: bool) -> Option<Finding> {
-    let as_standby = || streams.then(|| forecast::log_in_as_standby(daemon, address, TIMEOUT));
-    let as_ramd = query(&Target::member(daemon, address), "SELECT 1", TIMEOUT);
-    let error = as_ramd.err().or_else(|| as_standby()?.err())?;
-    let problem = format!("this node cannot connect to {name}: {error}");
-    let advice = match advice_on_login(&error) {
-        Some(advice) => advice,
-        None if is_cut_off(address) => NETWORK,
-        None => "Start that server, or allow the connection in its pg_hba.conf.",
-    };
-    Some(Finding::new(problem, advice))
-}
-
-/// Reports a member whose Raft port this node cannot reach. `pgraftctl status` does not show that,
-/// because it has only the leader's view of the connections.
-fn raft_link(status: &Status, node: u32, name: &str) -> Option<Finding> {
-    let address = unreached_raft_address(status, node).filter(is_cut_off)?;
-    let problem = format!("this node cannot reach pgraft on {name} at {address}");
-    Some(Finding::new(problem, NETWORK))
-}
-
-fn advice_on_login(error: &SqlError) -> Option<&'static str> {
-    const PASSWORD: &str =
-        "Correct the password in the passfile of this node, or that of the role.";
-    error.to_string().contains("password").then_some(PASSWORD)
 }
 
 /// On the primary, reports each standby whose failure would stop commits, and the problems of a

@@ -4,7 +4,7 @@
 //!
 //! - `v1`, `envelope`: `/api/v1`
 //! - `changes`, `operations`: the execution of a change, and its progress
-//! - `doctor`, `repairs`, `settings`: what a node finds out about itself on request
+//! - `doctor`, `connections`, `repairs`, `settings`: what a node finds out about itself on request
 //! - `forecast`, `logins`: ask the servers what a new primary would mean
 //! - `recovery`: the part of this node in `pgraftctl recover`
 //! - `watch`: changes of the primary, and the followers
@@ -18,6 +18,7 @@ mod attempts;
 pub mod auth;
 mod changes;
 mod chart;
+mod connections;
 mod doctor;
 mod envelope;
 mod forecast;

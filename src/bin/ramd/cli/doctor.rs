@@ -10,7 +10,7 @@ use crate::model::member::Member;
 use crate::report::differences::{self, Report};
 use crate::report::findings::DOCTOR;
 
-/// A node waits up to 5 s for each step that a server does not answer.
+/// A node waits up to 5 s for each question that a server does not answer.
 const TIMEOUT_SECONDS: u64 = 60;
 
 pub fn run(connection: &Connection) -> Result<Exit, Failure> {

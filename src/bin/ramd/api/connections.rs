@@ -1,0 +1,80 @@
+//! The doctor's checks of the connections that this node needs after a failover.
+
+use pgraft::cluster::Address;
+
+use super::doctor::TIMEOUT;
+use super::logins::{is_cut_off, unreached_raft_address};
+use super::{Api, forecast};
+use crate::base::daemon::Daemon;
+use crate::base::error::SqlError;
+use crate::base::threads;
+use crate::model::finding::Finding;
+use crate::model::state::KnownMember;
+use crate::observe::sql::{Target, query};
+use crate::report::status::Status;
+
+const NETWORK: &str = "Check the network and the firewalls.";
+
+/// After a failover, this server must be able to connect to any other one, for replication and
+/// `pg_rewind`.
+pub fn within_site(api: &Api, status: &Status) -> Vec<Finding> {
+    let own = status.snapshot.node_id;
+    let others = status.snapshot.known_members.iter().filter(|member| member.id != own);
+    // The state of the cluster says which servers are down.
+    let others =
+        others.filter(|member| !status.page().is_ok_and(|page| page.has_stand_in(member.id)));
+    let begin = |member: &KnownMember| {
+        let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
+        let name = format!("the server of {}", member.name);
+        threads::ask("ramd query", move || login(&daemon, &address, &name, true)).ok()
+    };
+    let logins = Vec::from_iter(others.filter_map(|member| Some((member, begin(member)?))));
+    let servers = logins.into_iter().filter_map(|(member, login)| {
+        login.recv().ok()?.or_else(|| raft_link(status, member.id, &member.name))
+    });
+    let page = status.page().ok();
+    let witnesses =
+        page.iter().flat_map(|page| page.members.iter().filter(|it| page.is_witness(it.id)));
+    let witnesses = witnesses.filter_map(|it| raft_link(status, it.id, &it.name));
+    servers.chain(witnesses).collect()
+}
+
+/// After a failover at either site, any server may have to follow any server of the other one.
+pub fn to_other_site(api: &Api, status: &Status) -> Vec<Finding> {
+    let Ok(site) = status.page().map(|page| &page.site) else { return Vec::new() };
+    let begin = |address: &Address| {
+        let (daemon, address, streams) = (api.daemon.clone(), address.clone(), site.streams);
+        let name = format!("{address} at site {}", site.other);
+        threads::ask("ramd query", move || login(&daemon, &address, &name, streams)).ok()
+    };
+    let logins = Vec::from_iter(site.servers.iter().filter_map(begin));
+    logins.into_iter().filter_map(|login| login.recv().ok()?).collect()
+}
+
+/// Reports a server to which this node's ramd cannot log in, or its standby if that `streams`.
+fn login(daemon: &Daemon, address: &Address, name: &str, streams: bool) -> Option<Finding> {
+    let as_standby = || streams.then(|| forecast::log_in_as_standby(daemon, address, TIMEOUT));
+    let as_ramd = query(&Target::member(daemon, address), "SELECT 1", TIMEOUT);
+    let error = as_ramd.err().or_else(|| as_standby()?.err())?;
+    let problem = format!("this node cannot connect to {name}: {error}");
+    let advice = match advice_on_login(&error) {
+        Some(advice) => advice,
+        None if is_cut_off(address) => NETWORK,
+        None => "Start that server, or allow the connection in its pg_hba.conf.",
+    };
+    Some(Finding::new(problem, advice))
+}
+
+/// Reports a member whose Raft port this node cannot reach. `pgraftctl status` does not show that,
+/// because it has only the leader's view of the connections.
+fn raft_link(status: &Status, node: u32, name: &str) -> Option<Finding> {
+    let address = unreached_raft_address(status, node).filter(is_cut_off)?;
+    let problem = format!("this node cannot reach pgraft on {name} at {address}");
+    Some(Finding::new(problem, NETWORK))
+}
+
+pub fn advice_on_login(error: &SqlError) -> Option<&'static str> {
+    const PASSWORD: &str =
+        "Correct the password in the passfile of this node, or that of the role.";
+    error.to_string().contains("password").then_some(PASSWORD)
+}
