@@ -69,7 +69,7 @@ fn whole_state<E: Effects>(cx: &Context<E>, clone: fn(&ClusterState) -> ClusterS
     copy
 }
 
-/// Any entry of the log may be committed.
+/// The state after all entries of the log, because the lost nodes may have committed any of them.
 fn after_all_entries<E: Effects>(
     cx: &Context<E>,
     clone: fn(&ClusterState) -> ClusterState,

@@ -134,7 +134,7 @@ fn set(name: &str, value: &str) -> Result<(), String> {
 }
 
 /// Writes the delay of this node's roles again, in a session that has run `ALTER SYSTEM RESET ALL`.
-/// The worker would do so only after the reload, when the standby has already replayed its WAL.
+/// Otherwise, the next reload would end the delay until the pgraft worker has restored it.
 #[pgrx::pg_guard]
 pub(in crate::pg) extern "C-unwind" fn keep_delay() {
     let view = shared::get_or_raise().page().view().unwrap_or_default();

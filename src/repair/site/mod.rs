@@ -121,7 +121,7 @@ impl SiteView {
         end == NO_WAL || ends.any(|it| it.timeline == end.timeline && it.ends >= end.ends)
     }
 
-    /// Where the WAL of its site ends, or else that of its leader, if the site is demoted.
+    /// The recorded end of its site's WAL. If a demoted site has none, that of this server's WAL.
     fn known_end(&self) -> Option<Switch> {
         let present = Switch { timeline: self.timeline, ends: self.lsn.0 };
         self.site.end.or(self.has_no_end().then_some(present))

@@ -336,7 +336,7 @@ impl World {
         self.pg_mut(node).other_generation = generation;
     }
 
-    /// Loses these nodes for good. The rules of Raft do not hold for the recovery that follows.
+    /// Cuts the power of these nodes, and ends the checks of Raft's rules, which a recovery breaks.
     pub fn lose_majority(&mut self, lost: &[u32]) {
         (self.judge.is_retired, self.auditor.is_retired) = (true, true);
         lost.iter().for_each(|node| self.power_cut(*node));

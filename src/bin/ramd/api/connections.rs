@@ -51,7 +51,7 @@ pub fn to_other_site(api: &Api, status: &Status) -> Vec<Finding> {
     logins.into_iter().filter_map(|login| login.recv().ok()?).collect()
 }
 
-/// Reports a server to which this node's ramd cannot log in, or its standby if that `streams`.
+/// Reports a server that refuses the login of ramd. `streams`: replication is checked, too.
 fn login(daemon: &Daemon, address: &Address, name: &str, streams: bool) -> Option<Finding> {
     let as_standby = || streams.then(|| forecast::log_in_as_standby(daemon, address, TIMEOUT));
     let as_ramd = query(&Target::member(daemon, address), "SELECT 1", TIMEOUT);

@@ -46,7 +46,7 @@ const NO_PRIVILEGE: &str = "42501";
 const EXPIRY_DAYS: u64 = 30;
 const DAY_SECONDS: u64 = 86_400;
 
-/// Each row is a problem and its solution.
+/// Finds problems in the catalogs and statistics of the server. Each row has a problem and advice.
 const SQL: &str = "\
     SELECT format('replication slot %I is not in use and keeps %s of WAL', slot_name, \
         pg_size_pretty(pg_wal_lsn_diff(lsn, restart_lsn))), \

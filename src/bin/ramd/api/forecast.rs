@@ -165,7 +165,7 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     Ok(plan)
 }
 
-/// A warning if commits wait for standbys now, and the plan removes the last one.
+/// A warning if the plan removes the last standby of a cluster with synchronous replication.
 fn loses_last_copy(api: &Api, plan: &Plan, config: &Config) -> Option<&'static str> {
     let id = plan.removes.filter(|_| config.needs_standbys())?;
     let cluster = api.cluster();

@@ -43,7 +43,7 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
     }
     let (primary, standbys): (Vec<&Member>, Vec<&Member>) =
         cluster.members.iter().partition(|member| Some(member.id) == cluster.primary_id);
-    // A user may have stopped it to keep data that it would remove by its replay.
+    // A user may have stopped a delayed standby to rescue data, which its replay would remove.
     let is_kept = |member: &Member| {
         (member.state == State::Stopped && member.roles.apply_delay_ms > Some(0))
             && (member.repair.is_none() && !member.start_is_retried && !is_single)

@@ -22,7 +22,7 @@ pub fn in_archive(daemon: &Daemon, timeline: u32) -> Option<u32> {
 pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let (daemon, monitor) = (daemon.clone(), monitor.clone());
     threads::spawn("ramd timelines", move || {
-        // The last epoch and role of the other site with which the primary had the latest timeline.
+        // The epoch and the other site's role when a search last found no later timeline.
         let mut settled = None;
         while !daemon.is_exiting() {
             sleep(daemon.settings.retry_interval * 3);

@@ -75,7 +75,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         .find(|m| m.is_promoted && m.is_primary())
         .map_or(0, |primary| primary.failover_slots);
     let has_primary = cluster.members.iter().any(|m| m.is_primary() && m.is_up());
-    // Otherwise, `reachable` is the view of a follower.
+    // Without the leader's ramd, `reachable` shows only the connections of a follower.
     let leader_answers = reporters.iter().any(|own| Some(own.node_id) == cluster.leader_id);
     for member in cluster.members.iter().chain(&cluster.witnesses) {
         if let Some(mut problem) = problem(member, has_primary) {
@@ -183,8 +183,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     found
 }
 
-/// A standby that could replace the leader of a standby site, if only that one is cut off from the
-/// other site.
+/// If the leader of this standby site cannot reach the other site, returns a candidate that can.
 fn site_link_elsewhere(cluster: &Cluster) -> Option<&Member> {
     let leader = cluster.members.iter().find(|it| it.is_primary() && it.is_up())?;
     let site = cluster.site.as_ref().filter(|site| site.follows() && site.streams)?;

@@ -106,7 +106,7 @@ fn why_commits_wait(
     } else if cluster.lacks_named_standbys && cluster.standbys_needed.unwrap_or(0) == 0 {
         let whom = match primary.named_standbys {
             Some(_) => "the standbys in its synchronous_standby_names",
-            // pgraft has set them, and the log does not have its rule yet.
+            // pgraft has named the standbys, but the log does not have the rule for commits yet.
             None => "a standby",
         };
         Some((format!("commits on {name} wait for {whom}"), missing_named(cluster, primary)))
@@ -204,8 +204,8 @@ fn has_lost_confirmers(cluster: &Cluster) -> bool {
     cluster.is_strict && !lost.is_empty() && Some(others.len() as u64) < cluster.standbys_needed
 }
 
-/// A synchronous standby that cannot confirm commits, if commits wait. They do if pgraft and the
-/// ramds both count too few standbys, or if the ramd of `primary` has seen a commit wait.
+/// The synchronous standby for which commits wait, if any. Commits are taken to wait if pgraft and
+/// the ramds both count too few standbys, or if the ramd of `primary` has seen a waiting commit.
 fn awaited_standby<'a>(
     cluster: &'a Cluster,
     pgraft: &Pgraft,
