@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{SOON, await_state, equal, expect, is_error};
+use pgraft_cluster::check::{SOON, await_state, await_value, equal, expect, is_error};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Session, SqlError, Status, Stop};
 use pgraft_cluster::{wait_for, with};
 
@@ -172,18 +172,19 @@ fn a_commit_that_waits_can_be_interrupted() {
         prepare_two(&mut session)?;
         restart_as_member(node)?;
         let mut session = node.session()?;
-        let backends = WAITING;
+        // Between two checks of the fence, a backend has no wait event, so one attempt can miss it.
+        let signal = |how| await_value(node, &format!("SELECT {how}(pid) {WAITING}"), "t");
 
         let running = begin_waiting(node, "INSERT INTO t VALUES (101)")?;
-        session.run(&format!("SELECT pg_cancel_backend(pid) {backends}"))?;
+        signal("pg_cancel_backend")?;
         is_error(&outcome(running)?, CANCELED, &[])?;
 
         let running = begin_waiting(node, "COMMIT PREPARED 'one'")?;
-        session.run(&format!("SELECT pg_cancel_backend(pid) {backends}"))?;
+        signal("pg_cancel_backend")?;
         is_error(&outcome(running)?, CANCELED, &[])?;
 
         let running = begin_waiting(node, "INSERT INTO t VALUES (102)")?;
-        session.run(&format!("SELECT pg_terminate_backend(pid) {backends}"))?;
+        signal("pg_terminate_backend")?;
         has_lost_connection(&outcome(running)?)?;
 
         // statement_timeout does not include the commit after a statement, but commits within it.
