@@ -68,6 +68,8 @@ pub struct Survivor {
     pub other_site: String,
     /// Whether its cluster is a standby site.
     pub follows_site: bool,
+    /// Whether the leader of the other site has just said that it is a standby site.
+    pub other_site_follows: bool,
     /// The end of its server's WAL. It is unknown unless the server runs as a primary or a standby.
     pub position: WalPosition,
     /// Whether the server is a standby.

@@ -19,6 +19,8 @@ pub struct Plan {
     pub survivors: Vec<u32>,
     /// If the archive has a later timeline: whether the next primary could replay it.
     pub can_replay: Option<bool>,
+    /// The other site, if it may be accepting writes, as this one would after the recovery.
+    pub rival: Option<String>,
     /// For the user, a sentence a line.
     pub text: String,
 }
@@ -40,7 +42,7 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
             return refuse("a majority of the nodes answers".to_owned(), hint);
         }
         let text = "The cluster is recovered already.\n".to_owned();
-        return Ok(Plan { founder: None, survivors: ids, can_replay: None, text });
+        return Ok(Plan { founder: None, survivors: ids, can_replay: None, rival: None, text });
     }
     let lost = lost_members(best, &survivors)?;
     // An interrupted recovery has given up some of them already.
@@ -64,6 +66,12 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
     // Without a reason, the log and the WAL come from one node.
     let founder = if rank(primary) == rank(best) { primary } else { best };
     let mut text = describe(founder, primary, &survivors, &lost);
+    let site = Some(&founder.other_site).filter(|site| !site.is_empty() && !founder.follows_site);
+    let rival = site.filter(|_| !survivors.iter().any(|it| it.other_site_follows)).cloned();
+    if let Some(site) = site {
+        text += &format!("WARNING: site {site} may have more WAL.");
+        text += rival.as_ref().map_or("\n", |_| " If it was promoted, both sites accept writes.\n");
+    }
     let is_later =
         |it: &&WalPosition| survivors.iter().all(|of| it.timeline > of.position.timeline);
     let later = Some(&primary.archived).filter(is_later).filter(|_| !best.follows_site);
@@ -93,7 +101,7 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
         primary: id(primary.node),
         last_timeline: timelines.copied().max().unwrap_or(0),
     };
-    Ok(Plan { founder: Some((founder.node, recovery)), survivors: ids, can_replay, text })
+    Ok(Plan { founder: Some((founder.node, recovery)), survivors: ids, can_replay, rival, text })
 }
 
 /// Of two logs, the one with the later last entry has all committed entries of the other (Raft
@@ -240,13 +248,6 @@ fn describe(
     if founder.is_superseded {
         let why = "the cluster was recovered before without these nodes";
         lines.push(format!("WARNING: {why}, and that one may have later commits."));
-    }
-    if !founder.other_site.is_empty() && !founder.follows_site {
-        let site = &founder.other_site;
-        lines.push(format!(
-            "WARNING: site {site} may have more WAL. If it was promoted, both sites will accept \
-             writes. See `pgraftctl site status` there."
-        ));
     }
     lines.join("\n") + "\n"
 }

@@ -51,7 +51,7 @@ structs! {
         node, has_log, recovered_ms, last_entry, settings_at, members, voters, witnesses, heard,
         has_quorum, is_superseded, primary, primary_lsn, timelines, other_site, follows_site,
         position, is_standby, is_replaying, is_delayed, priority, is_read_only, own_standbys,
-        archived,
+        archived, other_site_follows,
     };
     Read { query, consistent };
     Done { value, found, notice, warning };

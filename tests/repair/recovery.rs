@@ -109,3 +109,21 @@ fn a_delayed_standby_is_promoted_only_if_it_has_more_wal() {
         assert_eq!(recovery.primary.unwrap().get(), expected);
     }
 }
+
+#[test]
+fn the_other_site_is_a_rival_unless_it_has_said_that_it_follows() {
+    let lost = ["1", "2", "3"].map(str::to_owned);
+    for (site, follows_site, other_site_follows, is_rival) in [
+        ("", false, false, false),
+        ("west", false, false, true),
+        ("west", false, true, false),
+        ("west", true, false, false),
+    ] {
+        let mut answers =
+            [4, 5].map(|id| Survivor { other_site: site.into(), follows_site, ..survivor(id) });
+        answers[0].other_site_follows = other_site_follows;
+        let plan = plan(&answers, &lost, None).unwrap();
+        assert_eq!(plan.rival.is_some(), is_rival, "{plan:?}");
+        assert_eq!(plan.text.contains("both sites accept writes"), is_rival, "{plan:?}");
+    }
+}

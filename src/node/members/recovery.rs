@@ -114,10 +114,14 @@ impl Pending {
         let refuse =
             |message: String, hint: &str| Err(failure(FailureKind::WrongState, message, "", hint));
         let (own, Recovery { give_up, primary, .. }) = (cx.identity.node, &self.recovery);
-        let members = whole_state(cx, ClusterState::without_store).state.members;
+        let ClusterState { members, site, .. } = whole_state(cx, ClusterState::without_store).state;
         if has_quorum(cx) {
             let hint = "Remove lost nodes with pgraft_remove_node().";
             return refuse("a majority of the nodes answers".to_owned(), hint);
+        }
+        if primary.is_none() && !site.other.is_empty() && !site.follows() {
+            let hint = "Use pgraftctl recover, which asks that site.";
+            return refuse(format!("site {} may have been promoted", site.other), hint);
         }
         if let Some(node) = give_up.iter().find(|node| **node == own || cx.is_heard(**node)) {
             return refuse(format!("node {node} answers"), "Give up only nodes that are lost.");

@@ -232,6 +232,23 @@ fn a_lost_site_returns_as_the_standby_without_accepting_a_write() {
 }
 
 #[test]
+fn the_primary_site_is_recovered_only_if_the_other_one_says_that_it_follows() {
+    with_sites("recover", Options { nodes: 2, ..Options::default() }, |east, west| {
+        let recover = ["recover", "--give-up", "1", "--yes"];
+        east.kill(1);
+        east.first().await_output(&["recover", "--give-up", "1", "--dry-run"], "more WAL.\n")?;
+        // The remaining server of that site cannot know whether the lost one has promoted it.
+        west.kill(1);
+        east.first().await_output(&["recover"], "both sites accept writes")?;
+        east.refuses(&recover, "site west does not confirm that it is the standby site")?;
+        let error = east.first().session()?.error("SELECT pgraft_recover('{1}')")?;
+        expect(error.to_string().contains("may have been promoted"), || error.to_string())?;
+        east.first().change(&[&recover[..], &["--force"]].concat())?;
+        east.write(1)
+    });
+}
+
+#[test]
 fn a_site_that_was_frozen_stops_its_writes_when_it_continues() {
     with_sites("cut", alone(), |east, west| {
         let ramd = Process { pid: east.ramds[0].pid() };

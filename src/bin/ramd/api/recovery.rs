@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::{
-    FailureKind, Found, NodeRequest, StateCopy, Survivor, Uuid, Version, WalPosition,
+    FailureKind, Found, NodeRequest, SiteRole, StateCopy, Survivor, Uuid, Version, WalPosition,
 };
 use pgraft::lsn::Lsn;
 use pgraft::node::host::directory::state_in;
@@ -15,6 +15,8 @@ use pgraft::storage::Identity;
 use super::Api;
 use super::changes::{SQL_TIMEOUT, api_error, send_command};
 use super::operations::{Outcome, Running};
+use crate::act::site;
+use crate::base::threads;
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
 use crate::model::change::Command;
 use crate::model::named_standbys::NamedStandbys;
@@ -46,6 +48,7 @@ fn ask_pgraft(api: &Api) -> Option<Survivor> {
 /// Changes nothing, so a node without its log may have to do without pgraft.
 pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     let mut survivor = ask_pgraft(api).map_or_else(|| without_pgraft(api), Ok)?;
+    survivor.other_site_follows = !survivor.other_site.is_empty() && other_site_follows(api);
     let (daemon, server) = (&api.daemon, Server::new(&api.daemon));
     let timeline = survivor.position.timeline;
     if timeline == 0 {
@@ -76,6 +79,14 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     let archived = archive::later_timelines(daemon, &server, timeline).into_iter().rfind(is_real);
     survivor.archived = archived.unwrap_or_default();
     Ok(survivor)
+}
+
+/// Only a leader counts: any other server of that site may have missed its promotion.
+fn other_site_follows(api: &Api) -> bool {
+    let daemon = api.daemon.clone();
+    let answer = threads::ask("ramd query", move || site::watch::check(&daemon).ok());
+    let view = answer.ok().and_then(|answer| answer.recv_timeout(SURVEY_TIMEOUT).ok()?);
+    view.is_some_and(|view| view.leads && view.site.role == SiteRole::Standby)
 }
 
 /// Restarts the server so that it follows the latest timeline of the archive, up to its end.

@@ -35,6 +35,10 @@ pub struct Options {
     /// First replay a later timeline from the WAL archive, if the plan names one.
     #[arg(long)]
     from_archive: bool,
+    /// Recover the primary site although the other site does not confirm that it is the standby
+    /// site.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     how: How,
 }
@@ -52,13 +56,21 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Refused, message)
             .hint("Follow the warning of the plan, or leave out --from-archive."));
     }
+    if let Some(site) = plan.rival.as_ref().filter(|_| !options.force) {
+        let message = format!("site {} does not confirm that it is the standby site", text(site));
+        return Err(Failure::new(Exit::Refused, message).hint(
+            "Run `pgraftctl site status` there. If that site accepts no writes, or is lost, add \
+             --force.",
+        ));
+    }
     if how.mode.dry_run {
         return Ok(Exit::Success);
     }
     if let Some((founder, recovery)) = &plan.founder {
         if !how.mode.yes {
             confirm("recover the cluster")?;
-            if options.plan(&client)?.0.founder != plan.founder {
+            let (now, _) = options.plan(&client)?;
+            if (&now.founder, &now.rival) != (&plan.founder, &plan.rival) {
                 return Err(Failure::new(Exit::Refused, "the situation has changed"));
             }
         }
