@@ -54,6 +54,31 @@ fn a_switchover_avoids_a_server_on_which_no_client_could_commit() {
 }
 
 #[test]
+fn settings_in_which_a_standby_differs_are_reported_unless_that_is_intended() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("forecast-settings", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        let mut session = cluster.node(2).session()?;
+        for setting in [
+            "session_replication_role = replica",
+            "transaction_timeout = '1h'",
+            "default_transaction_isolation = serializable",
+            "max_standby_streaming_delay = '1min'",
+        ] {
+            session.run(&format!("ALTER SYSTEM SET {setting}"))?;
+        }
+        session.run("SELECT pg_reload_conf()")?;
+        node.change(&["config", "set", "work_mem=9MB", "--node", "node2"])?;
+        let problem = "node2 differs from the primary in default_transaction_isolation, \
+                       session_replication_role, transaction_timeout\n";
+        node.await_output(&["doctor"], problem)?;
+        node.await_output(&["switchover", "--to", "node2", "--dry-run"], problem.trim_end())?;
+        let text = node.change(&["switchover", "--to", "node3", "--dry-run"])?;
+        expect(!text.contains("WARNING"), || text.clone())
+    });
+}
+
+#[test]
 fn links_that_drop_packets_are_reported_before_a_failover_needs_them() {
     let options = Options { failover: true, network: true, ..Options::default() };
     with(Cluster::form_with_table("forecast-links", options), |cluster| {

@@ -22,6 +22,8 @@ use crate::model::change::{Change, Command, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
+use crate::observe::in_force::InForce;
+use crate::observe::settings::in_log;
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::report::cluster::COMMITS_WAIT;
@@ -31,7 +33,7 @@ use crate::report::plan::{Executor, Plan};
 use crate::report::status::Status;
 use crate::report::successor::{best, obstacle};
 
-/// For each of two questions to a server. pgraftctl waits 5 s for a plan.
+/// For a question to a server. pgraftctl waits 5 s for a plan.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
 const TOO_FEW_STANDBYS: &str =
@@ -271,9 +273,14 @@ fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
     let is_own = node == daemon.pgraft.node_id.get();
     let target = if is_own { Target::local(daemon).ok()? } else { Target::member(daemon, address) };
     let outlook = ask_server(&target)?;
+    let mut settings = InForce::of(target, TIMEOUT / 2);
+    // An exception for a node is intended.
+    let exceptions = in_log(daemon).map(|(all, _)| all.exceptions).unwrap_or_default();
+    let own = exceptions.iter().filter(|(id, _)| id.get() == node);
+    own.flat_map(|(_, values)| values.keys()).for_each(|name| settings.ignore(name));
     let error = (!is_own).then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
     let login_error = error.filter(|it| *it != SqlError::Timeout).map(|it| it.to_string());
-    Some(Outlook { login_error, ..outlook })
+    Some(Outlook { login_error, settings, ..outlook })
 }
 
 fn ask_server(target: &Target) -> Option<Outlook> {

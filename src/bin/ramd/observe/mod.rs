@@ -6,6 +6,7 @@ pub mod archive;
 pub mod checkpoint;
 pub mod configuration;
 pub mod control_data;
+pub mod in_force;
 pub mod monitor;
 pub mod page;
 pub mod primary;

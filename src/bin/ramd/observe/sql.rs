@@ -62,6 +62,8 @@ pub struct Target {
     hosts: Vec<String>,
     port: u16,
     parameters: Conninfo,
+    /// Whether the session has the settings of the server, without [`OPTIONS`].
+    is_plain: bool,
 }
 
 impl Target {
@@ -88,11 +90,16 @@ impl Target {
 
     fn new(daemon: &Daemon, hosts: Vec<String>, port: u16) -> Target {
         let parameters = daemon.settings.connection(&daemon.current_pgraft_conf());
-        Target { hosts, port, parameters }
+        Target { hosts, port, parameters, is_plain: false }
     }
 
     pub fn with_database(self, name: &str) -> Target {
         Target { parameters: self.parameters.with("dbname", name), ..self }
+    }
+
+    /// The same server with the settings that an application has, under which a query may fail.
+    pub fn plain(self) -> Target {
+        Target { is_plain: true, ..self }
     }
 
     /// The same server, but the connection fails if it requests the password in clear text.
@@ -105,7 +112,8 @@ impl Target {
     /// A replication connection with the login of a standby.
     pub fn for_replication(address: &Address, login: Conninfo) -> Target {
         let parameters = login.with("replication", "true");
-        Target { hosts: vec![address.host().to_owned()], port: address.port(), parameters }
+        let hosts = vec![address.host().to_owned()];
+        Target { hosts, port: address.port(), parameters, is_plain: false }
     }
 
     fn connect(&self, timeout: Duration) -> Result<Connection, QueryError> {
@@ -130,7 +138,7 @@ impl Target {
             ("port", &self.port.to_string()),
             ("application_name", "ramd"),
             ("client_encoding", "UTF8"),
-            ("options", options.trim()),
+            ("options", if self.is_plain { "" } else { options.trim() }),
             // End connections to hosts that have disappeared.
             ("keepalives_idle", "10"),
             ("keepalives_interval", "5"),

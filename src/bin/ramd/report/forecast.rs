@@ -10,6 +10,7 @@ use super::confirmers::{confirms, lacks_confirmers, lacks_named, needed};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
+use crate::observe::in_force::InForce;
 
 const LOGIN_ADVICE: &str = "Check the network, its pg_hba.conf, and the password for replication.";
 
@@ -32,6 +33,7 @@ pub struct Outlook {
     pub lacks_workers: bool,
     /// Whether a configuration file has changed since it was read.
     pub has_unloaded_files: bool,
+    pub settings: InForce,
     /// The logical slots that no standby gets, each with its option `failover`.
     pub own_slots: Vec<(String, bool)>,
     /// The physical slots of other programs, each with the oldest WAL that it keeps.
@@ -128,6 +130,15 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
     if own.is_some_and(|it| it.has_unloaded_files) {
         let problem = format!("{name} would load configuration files that have changed");
         add(Loss, problem, "See pgraftctl doctor.");
+    }
+    let settings = own.zip(primary).map(|(own, it)| own.settings.differences(&it.settings));
+    if let Some(names) = settings.filter(|names| !names.is_empty()) {
+        add(
+            Loss,
+            format!("{name} differs from the primary in {}", names.join(", ")),
+            "Give all servers one value. If a difference is intended, set it with pgraftctl config \
+             set --node.",
+        );
     }
     if lacks_named(cluster, next, None) {
         let may_follow = next.named_standbys.as_ref().is_some_and(|named| named.names_others);

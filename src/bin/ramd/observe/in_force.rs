@@ -1,0 +1,112 @@
+//! The settings in force on a server that should be the same on all servers, because clients would
+//! notice a difference after a failover. These are all settings that are not known to be exempt.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pgraft::server::settings::{STANDBY_LIMITS, is_reserved};
+
+use super::sql::{Row, Target, query};
+
+/// A standby refuses serializable transactions, and `search_path` may have any value.
+const SQL: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
+    SELECT name, setting, source, context, pending_restart FROM pg_catalog.pg_settings";
+
+#[derive(Clone, Debug, Default)]
+pub struct InForce(BTreeMap<String, Value>);
+
+#[derive(Clone, Debug)]
+struct Value {
+    text: String,
+    /// PostgreSQL derives some defaults from the machine or from other settings.
+    is_default: bool,
+}
+
+impl InForce {
+    /// Empty if the server does not answer.
+    pub fn of(target: Target, timeout: Duration) -> InForce {
+        InForce::from_rows(query(&target.plain(), SQL, timeout).unwrap_or_default())
+    }
+
+    fn from_rows(rows: Vec<Row>) -> InForce {
+        let setting = |row: Row| {
+            let columns = Vec::from_iter(row.into_iter().map(Option::unwrap_or_default));
+            let [name, text, source, context, is_pending] = columns.try_into().ok()?;
+            let is_configurable = context != "internal" && source != "override";
+            let value = Value { text, is_default: source == "default" };
+            (is_configurable && is_pending == "f" && !is_exempt(&name)).then_some((name, value))
+        };
+        InForce(rows.into_iter().filter_map(setting).collect())
+    }
+
+    /// Leaves out a setting, given in lower case.
+    pub fn ignore(&mut self, name: &str) {
+        self.0.retain(|own, _| !own.eq_ignore_ascii_case(name));
+    }
+
+    /// The names of the settings that both have, with different values.
+    pub fn differences<'a>(&'a self, other: &InForce) -> Vec<&'a str> {
+        let differs = |name: &str, own: &Value| {
+            let other = other.0.get(name);
+            other.is_some_and(|it| it.text != own.text && !(it.is_default && own.is_default))
+        };
+        self.0.iter().filter(|(name, own)| differs(name, own)).map(|(name, _)| &**name).collect()
+    }
+}
+
+/// Whether a setting describes the machine, concerns only standbys or logs, or has its own check.
+fn is_exempt(name: &str) -> bool {
+    const NAMES: [&str; 8] = [
+        "archive_cleanup_command",
+        "archive_mode",
+        "cluster_name",
+        "default_transaction_read_only",
+        "hot_standby_feedback",
+        "listen_addresses",
+        "port",
+        "restore_command",
+    ];
+    const PREFIXES: [&str; 8] = [
+        "log_",
+        "logging_",
+        "max_standby_",
+        "pgraft.read",
+        "recovery_",
+        "syslog_",
+        "unix_socket_",
+        "wal_receiver_",
+    ];
+    const SUFFIXES: [&str; 4] = ["_dir", "_directory", "_file", "_keyfile"];
+    NAMES.contains(&name)
+        || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+        || STANDBY_LIMITS.contains(&name)
+        || is_reserved(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_setting_differs_unless_it_is_exempt_derived_or_about_to_change() {
+        // The name, then the source, the context and `pending_restart` on the second server.
+        for (name, rest, differs) in [
+            ("autovacuum", ["configuration file", "sighup", "f"], true),
+            ("extension.option", ["command line", "user", "f"], true),
+            ("ssl_cert_file", ["configuration file", "sighup", "f"], false),
+            ("wal_buffers", ["default", "postmaster", "f"], false),
+            ("shared_buffers", ["configuration file", "postmaster", "t"], false),
+            ("transaction_read_only", ["override", "user", "f"], false),
+            ("server_version", ["configuration file", "internal", "f"], false),
+        ] {
+            let server = |value, rest: [&str; 3]| {
+                let row = [name, value].into_iter().chain(rest).map(|it| Some(it.to_owned()));
+                InForce::from_rows(vec![row.collect()])
+            };
+            let (one, other) = (server("1", ["default", "user", "f"]), server("2", rest));
+            assert_eq!(one.differences(&other) == [name], differs, "{name}");
+            assert_eq!(other.differences(&one) == [name], differs, "{name}");
+        }
+    }
+}
