@@ -158,6 +158,8 @@ pub enum Error {
     NoOtherSite,
     #[error("cluster \"{0}\" is not paired with this one")]
     NotPaired(String),
+    #[error("that site has no leader")]
+    SiteWithoutLeader,
 
     // Repairs
     #[error("{}", .0.message)]

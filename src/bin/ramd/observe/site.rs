@@ -111,6 +111,8 @@ pub fn ask_other(daemon: &Daemon, known: &KnownSite) -> Result<SiteView> {
     let view = ask(daemon, &addresses(&known.servers))?;
     match view.is_paired(&daemon.pgraft.cluster_id, &known.other) {
         true => Ok(view),
+        // A server that has restarted knows of the pairing only when its site has a leader.
+        false if !view.leads && view.name == known.other => Err(Error::SiteWithoutLeader),
         false => Err(Error::NotPaired(view.name)),
     }
 }

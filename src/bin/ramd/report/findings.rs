@@ -50,7 +50,8 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 format!("the leader has no contact with site {}, but {name} has", site.other);
             add(&problem, &format!("pgraftctl switchover --to {name}  # or repair the network"));
         } else if let Some((problem, command)) = site.problem().filter(|_| !is_explained) {
-            add(&problem, command);
+            // The commands for sites need a majority.
+            add(&problem, if cluster.has_quorum { command } else { "" });
         } else if let Some(leader) = leader {
             let why = why_not_repaired(leader, reporters);
             let problem =

@@ -146,15 +146,15 @@ impl Change {
                 let page = usable_page(status)?;
                 let member = find_member(page, node)?;
                 if member.id == page.primary_id && !force {
-                    let message = format!("node {} is the primary", member.id);
+                    let message = format!("node {} is {}", member.id, leading_role(page));
                     return Err(ApiError::new(409, "refused", message)
                         .hint("First run `pgraftctl switchover`. --force may lose commits."));
                 }
                 let mut text =
                     format!("remove {} from the cluster; its data remains", name(member));
-                text.extend(
-                    (member.id == page.primary_id).then_some("; WARNING: it is the primary"),
-                );
+                if member.id == page.primary_id {
+                    text += &format!("; WARNING: it is {}", leading_role(page));
+                }
                 if page.standing(member.id).is_some_and(|it| it.roles != Default::default()) {
                     text += "; its roles are forgotten";
                 }
@@ -324,7 +324,8 @@ fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
         true => "; WARNING: it lacks failover slots, which are lost unless it has them within 5 s",
         false => "",
     };
-    let text = format!("move the primary from {from} to {to} without data loss{warning}");
+    let role = leading_role(page);
+    let text = format!("move {role} from {from} to {to} without data loss{warning}");
     let sql = Executor::LocalServer(format!("SELECT pgraft_transfer_leadership({})", candidate.id));
     Plan { candidate: Some(candidate.id), replaces: Some(primary.id), ..Plan::new(text, sql) }
 }
@@ -403,9 +404,8 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
         }
         Command::Stop | Command::Reload => check_running(status)?,
         Command::Reinit => {
-            let is_primary = status.page.as_ref().is_ok_and(|page| page.primary_id == own);
-            if is_primary {
-                let message = format!("node {own} is the primary");
+            if let Some(page) = status.page.as_ref().ok().filter(|page| page.primary_id == own) {
+                let message = format!("node {own} is {}", leading_role(page));
                 return Err(ApiError::new(409, "is_primary", message)
                     .hint("Move its role to another node first."));
             }
@@ -520,6 +520,11 @@ pub fn settings_statement(
         "SET pgraft.command_timeout = '12s'; \
          SELECT pgraft_set_config(ARRAY[{names}], ARRAY[{values}]::text[], {node}, {dry_run})"
     ))
+}
+
+/// What the server that the log names is.
+fn leading_role(page: &Page) -> &'static str {
+    if page.site.follows() { "the leader of this standby site" } else { "the primary" }
 }
 
 #[cfg(test)]

@@ -274,7 +274,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         } else {
             format!("site {}", site.other)
         };
-        let follows = if primary.is_up() { "follows" } else { "should follow" };
+        let is_connected = primary.state == State::Streaming && !site.link.diverged;
+        let is_following = if site.streams { is_connected } else { primary.is_up() };
+        let follows = if is_following { "follows" } else { "should follow" };
         let why = format!("this is a standby site, in which {name} {follows} {source}");
         return (true, why, String::new());
     }
