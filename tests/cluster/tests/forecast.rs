@@ -79,6 +79,23 @@ fn settings_in_which_a_standby_differs_are_reported_unless_that_is_intended() {
 }
 
 #[test]
+fn what_would_end_a_promotion_or_a_start_is_reported() {
+    let postgresql = "recovery_end_command = 'true %r'".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form("forecast-ends", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        node.await_output(&["doctor"], "No problems found")?;
+        run(node, "ALTER SYSTEM SET recovery_end_command = '/nonexistent/clean %r'")?;
+        node.await_output(&["doctor"], "node2: recovery_end_command cannot be executed")?;
+        run(node, "ALTER SYSTEM SET wal_level = minimal")?;
+        node.await_output(&["restart", "2", "--dry-run"], "would not start because of wal_level")?;
+        run(node, "ALTER SYSTEM SET pgraft.fence = off")?;
+        run(node, "SELECT pg_reload_conf()")?;
+        node.await_output(&["doctor"], "node2: pgraft.fence is off for all sessions")
+    });
+}
+
+#[test]
 fn links_that_drop_packets_are_reported_before_a_failover_needs_them() {
     let options = Options { failover: true, network: true, ..Options::default() };
     with(Cluster::form_with_table("forecast-links", options), |cluster| {

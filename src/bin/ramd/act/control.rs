@@ -19,7 +19,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files;
 use crate::base::program::Program;
-use crate::observe::configuration::{check_permissions, loads_pgraft};
+use crate::observe::configuration::{check_next_start, loads_pgraft};
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
 use crate::observe::sql::{Target, first_value, query};
 use crate::observe::{control_data, server_log};
@@ -122,7 +122,7 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     {
         return Err(Error::WithoutPgraft);
     }
-    check_permissions(settings, server)?;
+    check_next_start(settings, server)?;
     // A server that does not answer may need the restart all the more.
     let rows =
         Target::local(daemon).ok().and_then(|own| query(&own, SQL, settings.probe_timeout).ok());

@@ -148,8 +148,8 @@ fn findings(api: &Api) -> Vec<Finding> {
     if let Err(error) = check_pgraft_files(daemon) {
         found.push(Finding::new(error.to_string(), error.hint()));
     }
-    if let Err(error) = configuration::check_permissions(&daemon.settings, &server) {
-        found.push(Finding::new(error.to_string(), "Correct the owner and the mode of the file."));
+    if let Err(error) = configuration::check_next_start(&daemon.settings, &server) {
+        found.push(Finding::new(error.to_string(), "Correct that before the next restart."));
     }
     match configuration::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
         Ok(warnings) => found.extend(warnings),
@@ -187,6 +187,11 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(immutable_settings(&daemon.settings.data));
     if archive::is_fatal(daemon, &server) {
         let problem = "restore_command cannot be executed, which ends a standby in a failover";
+        found.push(Finding::new(problem, "Install its program, or correct the setting."));
+    }
+    if archive::lacks_end_program(daemon, &server) {
+        let problem =
+            "recovery_end_command cannot be executed, which ends a server in its promotion";
         found.push(Finding::new(problem, "Install its program, or correct the setting."));
     }
     let kept = unarchived::directory(&daemon.settings);

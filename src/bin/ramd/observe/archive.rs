@@ -61,6 +61,17 @@ pub fn is_fatal(daemon: &Daemon, server: &Server) -> bool {
     outcome.is_some_and(|(status, _)| status.code().is_none_or(|code| code > 125))
 }
 
+/// Whether the shell cannot find the program of `recovery_end_command`, which ends the server in its
+/// promotion. The command itself may change anything, so it is not run.
+pub fn lacks_end_program(daemon: &Daemon, server: &Server) -> bool {
+    let command = configuration::value(&daemon.settings, server, "recovery_end_command");
+    let is_plain = |word: &&str| word.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
+    command.unwrap_or_default().split_whitespace().next().filter(is_plain).is_some_and(|name| {
+        let search = program(daemon, &format!("command -v -- {name}"), Path::new(""), "");
+        search.run_with(daemon, HISTORY_TIMEOUT, last_part).is_ok_and(|it| !it.status.success())
+    })
+}
+
 fn history_file(daemon: &Daemon, command: &str, timeline: u32) -> Option<String> {
     restore(daemon, command, timeline).filter(|(status, _)| status.success())?.1
 }

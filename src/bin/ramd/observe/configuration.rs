@@ -49,18 +49,22 @@ pub fn loads_pgraft(settings: &Settings, server: &Server) -> Result<bool> {
     Ok(value(settings, server, "shared_preload_libraries")?.contains("pgraft"))
 }
 
-/// Fails if the next start would fail because of the permissions of the key for TLS, or of the log.
-/// A server that runs does not notice that.
-pub fn check_permissions(settings: &Settings, server: &Server) -> Result<()> {
+/// Fails if the next start would fail because of `wal_level`, or of the permissions of the key for
+/// TLS or of the log. A server that runs does not notice that.
+pub fn check_next_start(settings: &Settings, server: &Server) -> Result<()> {
     let obstacle = |file: &Path, why: &dyn Display| Error::BrokenFile(format!("{file:?}: {why}"));
     let log = &settings.server_log;
     if log.is_file() {
         File::options().append(true).open(log).map_err(|error| obstacle(log, &error))?;
     }
     // Other checks report an error in the configuration.
-    let [Ok(ssl), Ok(key)] = values(settings, server, ["ssl", "ssl_key_file"]) else {
+    let names = ["wal_level", "max_wal_senders", "ssl", "ssl_key_file"];
+    let [Ok(level), Ok(senders), Ok(ssl), Ok(key)] = values(settings, server, names) else {
         return Ok(());
     };
+    if level == "minimal" && senders != "0" {
+        return Err(Error::BrokenFile("wal_level = minimal".to_owned()));
+    }
     if ssl != "on" {
         return Ok(());
     }
