@@ -3,8 +3,19 @@
 use crate::random::Random;
 
 const TABLE: &str = include_str!("habits.txt");
-const KEYS: [&str; 10] =
-    ["group", "initdb", "conf", "sql", "sh", "keeps", "pgraftctl", "busy", "holds", "often"];
+const KEYS: [&str; 11] = [
+    "group",
+    "initdb",
+    "conf",
+    "sql",
+    "sh",
+    "keeps",
+    "pgraftctl",
+    "busy",
+    "holds",
+    "often",
+    "since",
+];
 
 /// A paragraph of the table.
 #[derive(Clone, Copy, Debug)]

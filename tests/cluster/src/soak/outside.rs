@@ -80,7 +80,10 @@ impl Outside {
         let is_copied = "SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel";
         wait_for("the table is copied", APPLIED_AT_MOST, || {
             Ok(own.is_true(is_copied)?.then_some(()))
-        })
+        })?;
+        // Until ramd has looked again, `status` cannot say that the slot is not ready.
+        std::thread::sleep(Duration::from_secs(2));
+        Ok(())
     }
 
     /// Publishes some rows.

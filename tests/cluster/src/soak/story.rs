@@ -117,8 +117,9 @@ impl Story {
         let layout = Layout::draw(random, wishes);
         let mut numbers = 1..;
         let habits = habits::draw(random).into_iter().zip(numbers.by_ref());
-        let habits = Vec::from_iter(habits.map(|(habit, number)| (number, habit)));
+        let mut habits = Vec::from_iter(habits.map(|(habit, number)| (number, habit)));
         let is_upgraded = random.one_in(8) && wishes.release.is_some() && layout.major == 18;
+        habits.retain(|(_, habit)| !is_upgraded || habit.lines("since").next().is_none());
         let mut round = |random: &mut Random, actions: Vec<Action>| Round {
             steps: numbers.by_ref().zip(actions).map(|(n, it)| (n, step(random, it))).collect(),
             hold: Duration::from_millis(random.scaled(200, 7000)),
