@@ -20,6 +20,8 @@ pub struct Recovery {
     pub primary: Option<NodeId>,
     /// The highest timeline that any survivor knows of; 0 unknown.
     pub last_timeline: u32,
+    /// The highest [`Survivor::other_generation`].
+    pub other_generation: u64,
 }
 
 /// The state without the key/value store, as a member keeps it in the data directory of its server.
@@ -66,6 +68,14 @@ pub struct Survivor {
     pub timelines: BTreeMap<u32, u64>,
     /// The name of the other site; empty if there is none.
     pub other_site: String,
+    /// The servers of that site, separated by commas.
+    pub other_servers: String,
+    /// Whether the cluster has had another site.
+    pub had_other_site: bool,
+    /// [`Site::generation`](super::Site::generation)
+    pub generation: u64,
+    /// That of the other site, if it has just said that it was promoted later; otherwise 0.
+    pub other_generation: u64,
     /// Whether its cluster is a standby site.
     pub follows_site: bool,
     /// Whether the leader of the other site has just said that it is a standby site.
@@ -103,6 +113,9 @@ impl Survivor {
             primary: state.primary.map_or(0, |primary| primary.node.get()),
             timelines: state.timelines.iter().map(|(number, it)| (*number, it.epoch)).collect(),
             other_site: state.site.other.clone(),
+            other_servers: state.site.server_list(),
+            had_other_site: state.site.serial > 0,
+            generation: state.site.generation,
             follows_site: state.site.follows(),
             is_delayed: state.members.roles(node).delay_ms > 0,
             priority: state.members.roles(node).priority,
@@ -156,9 +169,10 @@ impl ClusterState {
         (self.settings.trial, self.settings.rejection) = (None, None);
         self.settings.changed_at = self.applied;
         if self.site.role == SiteRole::Demoting {
-            // Only its last primary knew where its WAL ends.
             self.site = self.site.with_role(SiteRole::Standby);
         }
+        // The lost nodes may have written WAL, also in a site that this state calls a standby site.
+        self.site.end = None;
         let epoch = self.epoch() + SKIPPED_EPOCHS;
         self.primary = Some(Primary { node, epoch, timeline });
         self.awaits_primary = !self.site.follows();

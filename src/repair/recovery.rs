@@ -19,8 +19,8 @@ pub struct Plan {
     pub survivors: Vec<u32>,
     /// If the archive has a later timeline: whether the next primary could replay it.
     pub can_replay: Option<bool>,
-    /// The other site, if it may be accepting writes, as this one would after the recovery.
-    pub rival: Option<String>,
+    /// Why another site may be accepting writes, as this one would after the recovery.
+    pub doubt: Option<String>,
     /// For the user, a sentence a line.
     pub text: String,
 }
@@ -42,7 +42,7 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
             return refuse("a majority of the nodes answers".to_owned(), hint);
         }
         let text = "The cluster is recovered already.\n".to_owned();
-        return Ok(Plan { founder: None, survivors: ids, can_replay: None, rival: None, text });
+        return Ok(Plan { founder: None, survivors: ids, can_replay: None, doubt: None, text });
     }
     let lost = lost_members(best, &survivors)?;
     // An interrupted recovery has given up some of them already.
@@ -65,16 +65,18 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
     };
     // Without a reason, the log and the WAL come from one node.
     let founder = if rank(primary) == rank(best) { primary } else { best };
+    let other_generation = survivors.iter().map(|it| it.other_generation).max().unwrap_or(0);
+    let follows_site = founder.follows_site
+        || (other_generation > founder.generation && !founder.other_site.is_empty());
+    let founder = &Survivor { follows_site, ..founder.clone() };
     let mut text = describe(founder, primary, &survivors, &lost);
-    let site = Some(&founder.other_site).filter(|site| !site.is_empty() && !founder.follows_site);
-    let rival = site.filter(|_| !survivors.iter().any(|it| it.other_site_follows)).cloned();
-    if let Some(site) = site {
-        text += &format!("WARNING: site {site} may have more WAL.");
-        text += rival.as_ref().map_or("\n", |_| " If it was promoted, both sites accept writes.\n");
+    let doubt = doubt(founder, &survivors);
+    if let Some(doubt) = &doubt {
+        text += &format!("WARNING: {doubt}. If it was promoted, both sites accept writes.\n");
     }
     let is_later =
         |it: &&WalPosition| survivors.iter().all(|of| it.timeline > of.position.timeline);
-    let later = Some(&primary.archived).filter(is_later).filter(|_| !best.follows_site);
+    let later = Some(&primary.archived).filter(is_later).filter(|_| !follows_site);
     let is_able = |it: &Survivor| later.is_some_and(|later| !has_diverged(&it.position, later));
     let can_replay = later.map(|_| is_able(primary));
     if let Some(WalPosition { timeline, .. }) = later {
@@ -100,8 +102,21 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
         give_up: lost.into_iter().filter_map(id).collect(),
         primary: id(primary.node),
         last_timeline: timelines.copied().max().unwrap_or(0),
+        other_generation,
     };
-    Ok(Plan { founder: Some((founder.node, recovery)), survivors: ids, can_replay, rival, text })
+    Ok(Plan { founder: Some((founder.node, recovery)), survivors: ids, can_replay, doubt, text })
+}
+
+/// See [`Plan::doubt`]. The `founder` may have missed any change of the sites.
+fn doubt(founder: &Survivor, survivors: &[&Survivor]) -> Option<String> {
+    match founder.other_site.as_str() {
+        _ if founder.follows_site || survivors.iter().any(|it| it.other_site_follows) => None,
+        "" if founder.had_other_site => {
+            Some("the lost nodes may have paired this cluster with its former site again".into())
+        }
+        "" => None,
+        site => Some(format!("site {site} does not confirm that it is the standby site")),
+    }
 }
 
 /// Of two logs, the one with the later last entry has all committed entries of the other (Raft
@@ -212,7 +227,9 @@ fn describe(
     let of_primary = all.iter().filter(|it| it.timelines == founder.timelines);
     let lacks = of_primary.map(|it| it.primary_lsn).max().unwrap_or(0).saturating_sub(end.lsn);
     lines.push(match if primary.is_replaying { 0 } else { lacks } {
-        _ if founder.follows_site => "This site remains a standby site.".to_owned(),
+        _ if founder.follows_site => {
+            "This is a standby site. Commits that only lost servers have are lost.".to_owned()
+        }
         0 => format!("{name} becomes the primary. Commits that only other servers have are lost."),
         bytes => format!("{name} becomes the primary. At least {bytes} bytes of WAL are lost."),
     });
@@ -248,6 +265,12 @@ fn describe(
     if founder.is_superseded {
         let why = "the cluster was recovered before without these nodes";
         lines.push(format!("WARNING: {why}, and that one may have later commits."));
+    }
+    if !founder.other_site.is_empty() && !founder.follows_site {
+        let site = &founder.other_site;
+        lines.push(format!(
+            "WARNING: site {site} may have more WAL, which only its promotion keeps."
+        ));
     }
     lines.join("\n") + "\n"
 }

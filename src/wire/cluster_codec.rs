@@ -46,12 +46,12 @@ structs! {
     Trial { node, changes, first, awaited };
     Rejection { trial, node, why };
     Site { role, serial, generation, other: valid_name, servers: valid_servers, streams, end };
-    Recovery { give_up, primary, last_timeline };
+    Recovery { give_up, primary, last_timeline, other_generation };
     Survivor {
         node, has_log, recovered_ms, last_entry, settings_at, members, voters, witnesses, heard,
         has_quorum, is_superseded, primary, primary_lsn, timelines, other_site, follows_site,
         position, is_standby, is_replaying, is_delayed, priority, is_read_only, own_standbys,
-        archived, other_site_follows,
+        archived, other_site_follows, other_servers, had_other_site, generation, other_generation,
     };
     Read { query, consistent };
     Done { value, found, notice, warning };

@@ -111,19 +111,29 @@ fn a_delayed_standby_is_promoted_only_if_it_has_more_wal() {
 }
 
 #[test]
-fn the_other_site_is_a_rival_unless_it_has_said_that_it_follows() {
-    let lost = ["1", "2", "3"].map(str::to_owned);
-    for (site, follows_site, other_site_follows, is_rival) in [
-        ("", false, false, false),
-        ("west", false, false, true),
-        ("west", false, true, false),
-        ("west", true, false, false),
-    ] {
-        let mut answers =
-            [4, 5].map(|id| Survivor { other_site: site.into(), follows_site, ..survivor(id) });
-        answers[0].other_site_follows = other_site_follows;
-        let plan = plan(&answers, &lost, None).unwrap();
-        assert_eq!(plan.rival.is_some(), is_rival, "{plan:?}");
-        assert_eq!(plan.text.contains("both sites accept writes"), is_rival, "{plan:?}");
+fn a_primary_site_is_recovered_without_doubt_only_if_the_other_site_has_answered() {
+    type Change = fn(&mut Survivor);
+    // What is different about node 4, the founder, and about node 5; a part of the plan.
+    let cases: [(Change, Change, &str); 6] = [
+        (|_| {}, |_| {}, "site west does not confirm"),
+        (|it| it.other_site.clear(), |_| {}, "may have paired this cluster"),
+        (|_| {}, |it| it.other_generation = 2, "site west does not confirm"),
+        (|_| {}, |it| it.other_generation = 3, "This is a standby site"),
+        (|it| it.follows_site = true, |_| {}, "This is a standby site"),
+        (|_| {}, |it| it.other_site_follows = true, "db4 becomes the primary"),
+    ];
+    for (number, (of_founder, of_other, part)) in cases.into_iter().enumerate() {
+        let mut answers = [4, 5].map(|node| Survivor {
+            other_site: "west".into(),
+            had_other_site: true,
+            generation: 2,
+            last_entry: (3, 60 - u64::from(node)),
+            ..survivor(node)
+        });
+        of_founder(&mut answers[0]);
+        of_other(&mut answers[1]);
+        let plan = plan(&answers, &["1", "2", "3"].map(str::to_owned), None).unwrap();
+        assert!(plan.text.contains(part), "case {number}: {plan:?}");
+        assert_eq!(plan.doubt.is_some(), number < 3, "case {number}");
     }
 }

@@ -32,7 +32,7 @@ pub struct Pending {
 
 /// What this node knows. The history of its timeline is left to ramd.
 pub(crate) fn survey<E: Effects>(cx: &Context<E>, primary_wal: (u64, u64)) -> Survivor {
-    let (copy, report) = (whole_state(cx, ClusterState::without_store), cx.report);
+    let (copy, report) = (whole_state(cx, 0, ClusterState::without_store), cx.report);
     let is_known = report.pg_role.is_some() && !report.restoring;
     let timeline = if is_known { report.timeline } else { 0 };
     Survivor {
@@ -59,10 +59,15 @@ pub(crate) fn has_quorum<E: Effects>(cx: &Context<E>) -> bool {
 }
 
 /// The state from which a recovered cluster begins. A node that was down when the other site was
-/// promoted knows of that only from its ramd.
-fn whole_state<E: Effects>(cx: &Context<E>, clone: fn(&ClusterState) -> ClusterState) -> StateCopy {
+/// promoted knows of that only from its ramd, or from the `other_generation` of the request.
+fn whole_state<E: Effects>(
+    cx: &Context<E>,
+    other_generation: u64,
+    clone: fn(&ClusterState) -> ClusterState,
+) -> StateCopy {
     let mut copy = after_all_entries(cx, clone);
-    let (site, generation) = (&mut copy.state.site, cx.report.other_generation);
+    let (site, generation) =
+        (&mut copy.state.site, cx.report.other_generation.max(other_generation));
     if !site.other.is_empty() && !site.follows() && generation > site.generation {
         *site = Site { generation, ..site.with_role(SiteRole::Demoting) };
     }
@@ -114,7 +119,8 @@ impl Pending {
         let refuse =
             |message: String, hint: &str| Err(failure(FailureKind::WrongState, message, "", hint));
         let (own, Recovery { give_up, primary, .. }) = (cx.identity.node, &self.recovery);
-        let ClusterState { members, site, .. } = whole_state(cx, ClusterState::without_store).state;
+        let ClusterState { members, site, .. } =
+            whole_state(cx, self.recovery.other_generation, ClusterState::without_store).state;
         if has_quorum(cx) {
             let hint = "Remove lost nodes with pgraft_remove_node().";
             return refuse("a majority of the nodes answers".to_owned(), hint);
@@ -165,7 +171,8 @@ impl Pending {
         primary: NodeId,
     ) -> Result<Done, StorageError> {
         let (own, give_up) = (cx.identity.node, &self.recovery.give_up);
-        let StateCopy { term, mut state } = whole_state(cx, ClusterState::clone);
+        let StateCopy { term, mut state } =
+            whole_state(cx, self.recovery.other_generation, ClusterState::clone);
         let term = Term(term.max(cx.raft.term()).0 + SKIPPED_TERMS);
         state.applied = LogIndex(state.applied.0 + SKIPPED_ENTRIES);
         let reports = state.members.keys().chain([&own]).filter_map(|node| cx.report_of(*node));

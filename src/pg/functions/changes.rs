@@ -36,7 +36,7 @@ fn pgraft_recover(give_up: Option<Vec<Option<i32>>>, primary_id: Option<i32>) ->
     let give_up = give_up.unwrap_or_else(|| report::raise_null("give_up"));
     let give_up = give_up.into_iter().map(checked_node).collect();
     let primary = primary_id.map(|node| checked_node(Some(node)));
-    command::run(NodeRequest::Recover(Recovery { give_up, primary, last_timeline: 0 }))
+    command::run(NodeRequest::Recover(Recovery { give_up, primary, ..Recovery::default() }))
 }
 
 #[pg_extern(sql = false)]

@@ -236,7 +236,10 @@ fn the_primary_site_is_recovered_only_if_the_other_one_says_that_it_follows() {
     with_sites("recover", Options { nodes: 2, ..Options::default() }, |east, west| {
         let recover = ["recover", "--give-up", "1", "--yes"];
         east.kill(1);
-        east.first().await_output(&["recover", "--give-up", "1", "--dry-run"], "more WAL.\n")?;
+        wait_for("the dry run passes", SOON, || {
+            let (code, _) = east.first().pgraftctl(&["recover", "--give-up", "1", "--dry-run"])?;
+            Ok((code == 0).then_some(()))
+        })?;
         // The remaining server of that site cannot know whether the lost one has promoted it.
         west.kill(1);
         east.first().await_output(&["recover"], "both sites accept writes")?;
@@ -245,6 +248,43 @@ fn the_primary_site_is_recovered_only_if_the_other_one_says_that_it_follows() {
         expect(error.to_string().contains("may have been promoted"), || error.to_string())?;
         east.first().change(&[&recover[..], &["--force"]].concat())?;
         east.write(1)
+    });
+}
+
+#[test]
+fn a_site_without_its_log_learns_of_a_promotion_when_it_is_recovered() {
+    with_sites("no-log", alone(), |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        wait_for("the copy of the state names the other site", SOON, || {
+            let copy = std::fs::read_to_string(east.first().data().join("pgraft.state"));
+            // "west" in hexadecimal digits
+            Ok(copy.is_ok_and(|text| text.contains("77657374")).then_some(()))
+        })?;
+        east.kill(1);
+        std::fs::remove_dir_all(east.cluster.node(1).raft()).expect("a directory");
+        west.first().change(FORCE)?;
+        west.write(2)?;
+        east.start(1)?;
+        east.cluster.node(1).await_output(&["status"], "\"pgraftctl recover\" shows")?;
+        east.cluster.node(1).await_output(&["recover", "--dry-run"], "This is a standby site")?;
+        east.cluster.node(1).change(&["recover", "--yes"])?;
+        east.has("1 2")
+    });
+}
+
+#[test]
+fn a_recovered_standby_site_does_not_claim_to_have_all_commits() {
+    with_sites("unaware", Options { nodes: 2, ..Options::default() }, |east, west| {
+        east.first().change(&["site", "demote", "--yes"])?;
+        // The survivor cannot know whether the lost node has promoted the site.
+        west.kill(1);
+        west.first().await_output(&["recover"], "add --give-up node1")?;
+        west.first().change(&["recover", "--give-up", "1", "--yes"])?;
+        west.refuses(PROMOTE, "any commits that no running server has are lost")?;
+        west.first().change(FORCE)?;
+        west.write(1)?;
+        east.has("1")
     });
 }
 

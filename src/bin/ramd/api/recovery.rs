@@ -10,19 +10,21 @@ use pgraft::cluster::{
 use pgraft::lsn::Lsn;
 use pgraft::node::host::directory::state_in;
 use pgraft::node::host::local;
+use pgraft::repair::site::SiteView;
 use pgraft::storage::Identity;
 
 use super::Api;
 use super::changes::{SQL_TIMEOUT, api_error, send_command};
 use super::operations::{Outcome, Running};
-use crate::act::site;
 use crate::base::threads;
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
 use crate::model::change::Command;
 use crate::model::named_standbys::NamedStandbys;
+use crate::model::state::KnownSite;
 use crate::observe::probe::OWN_NAMES;
 use crate::observe::recovery::{Startup, local_value, waits_for_wal};
 use crate::observe::server::Server;
+use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::observe::wal::history_of;
 use crate::observe::{archive, waldump};
@@ -48,7 +50,13 @@ fn ask_pgraft(api: &Api) -> Option<Survivor> {
 /// Changes nothing, so a node without its log may have to do without pgraft.
 pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     let mut survivor = ask_pgraft(api).map_or_else(|| without_pgraft(api), Ok)?;
-    survivor.other_site_follows = !survivor.other_site.is_empty() && other_site_follows(api);
+    if let Some(other) = other_site(api, &survivor) {
+        // Any server of that site except its leader may have missed its promotion.
+        survivor.other_site_follows = other.leads && other.site.role == SiteRole::Standby;
+        let own = &api.daemon.pgraft.cluster_id;
+        let later = other.supersedes(own, survivor.follows_site, survivor.generation);
+        survivor.other_generation = later.unwrap_or(0);
+    }
     let (daemon, server) = (&api.daemon, Server::new(&api.daemon));
     let timeline = survivor.position.timeline;
     if timeline == 0 {
@@ -81,12 +89,13 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     Ok(survivor)
 }
 
-/// Only a leader counts: any other server of that site may have missed its promotion.
-fn other_site_follows(api: &Api) -> bool {
-    let daemon = api.daemon.clone();
-    let answer = threads::ask("ramd query", move || site::watch::check(&daemon).ok());
-    let view = answer.ok().and_then(|answer| answer.recv_timeout(SURVEY_TIMEOUT).ok()?);
-    view.is_some_and(|view| view.leads && view.site.role == SiteRole::Standby)
+/// The state file of ramd may be lost with the log, so the `survivor` tells where the site is.
+fn other_site(api: &Api, survivor: &Survivor) -> Option<SiteView> {
+    let (other, servers) = (survivor.other_site.clone(), survivor.other_servers.clone());
+    let (daemon, known) =
+        (api.daemon.clone(), KnownSite { other, servers, ..KnownSite::default() });
+    let answer = threads::ask("ramd query", move || ask_other(&daemon, &known).ok());
+    answer.ok()?.recv_timeout(SURVEY_TIMEOUT).ok()?
 }
 
 /// Restarts the server so that it follows the latest timeline of the archive, up to its end.

@@ -156,7 +156,7 @@ pub enum Error {
     // Sites
     #[error("no server of another site is known")]
     NoOtherSite,
-    #[error("cluster \"{0}\" is not paired with this one")]
+    #[error("cluster \"{0}\" is not paired with this one, and may accept writes of its own")]
     NotPaired(String),
     #[error("that site has no leader")]
     SiteWithoutLeader,

@@ -56,9 +56,8 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Refused, message)
             .hint("Follow the warning of the plan, or leave out --from-archive."));
     }
-    if let Some(site) = plan.rival.as_ref().filter(|_| !options.force) {
-        let message = format!("site {} does not confirm that it is the standby site", text(site));
-        return Err(Failure::new(Exit::Refused, message).hint(
+    if let Some(doubt) = plan.doubt.as_ref().filter(|_| !options.force) {
+        return Err(Failure::new(Exit::Refused, text(doubt)).hint(
             "Run `pgraftctl site status` there. If that site accepts no writes, or is lost, add \
              --force.",
         ));
@@ -70,7 +69,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         if !how.mode.yes {
             confirm("recover the cluster")?;
             let (now, _) = options.plan(&client)?;
-            if (&now.founder, &now.rival) != (&plan.founder, &plan.rival) {
+            if (&now.founder, &now.doubt) != (&plan.founder, &plan.doubt) {
                 return Err(Failure::new(Exit::Refused, "the situation has changed"));
             }
         }
@@ -79,6 +78,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
             founder: Whole((*founder).into()),
             primary: Whole(recovery.primary.map_or(0, |node| node.get().into())),
             last_timeline: Whole(recovery.last_timeline.into()),
+            other_generation: Some(Whole(recovery.other_generation)),
             from_archive: options.from_archive && plan.can_replay.is_some(),
         };
         for node in plan.survivors.iter().filter(|node| *node != founder).chain([founder]) {

@@ -64,6 +64,7 @@ pub enum Change {
         founder: Whole,
         primary: Whole,
         last_timeline: Whole,
+        other_generation: Option<Whole>,
         #[serde(default)]
         from_archive: bool,
     },

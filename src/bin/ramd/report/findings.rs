@@ -180,6 +180,11 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         add(&problem, &format!("pgraftctl join {} HOST:PORT", own.node_id));
     } else if !cluster.has_quorum && !cluster.members.is_empty() {
         add("if the majority is lost for good, \"pgraftctl recover\" shows how to go on", "");
+    } else if !cluster.has_quorum {
+        add(
+            "after a restore or a loss of raft_data_dir, \"pgraftctl recover\" shows how to go on",
+            "",
+        );
     }
     found
 }

@@ -161,8 +161,17 @@ impl Change {
                 let remove = format!("SELECT pgraft_remove_node({}, {force})", member.id);
                 Ok(Plan { removes: Some(member.id), ..Plan::new(text, sql(&remove)) })
             }
-            Change::Recover { give_up, founder, primary, last_timeline, from_archive } => {
-                recover(status, give_up, [*founder, *primary, *last_timeline], *from_archive)
+            Change::Recover {
+                give_up,
+                founder,
+                primary,
+                last_timeline,
+                other_generation,
+                from_archive,
+            } => {
+                let generation = other_generation.unwrap_or(Whole(0));
+                let numbers = [*founder, *primary, *last_timeline, generation];
+                recover(status, give_up, numbers, *from_archive)
             }
             Change::SetRoles { node: NodeName(node), roles } => {
                 let page = usable_page(status)?;
@@ -214,10 +223,14 @@ fn given(node: &Option<NodeName>) -> Option<&str> {
 fn recover(
     status: &Status,
     give_up: &[Whole],
-    numbers: [Whole; 3],
+    numbers: [Whole; 4],
     from_archive: bool,
 ) -> Result<Plan, ApiError> {
-    let [founder, primary, Whole(timeline)] = numbers;
+    let [founder, primary, Whole(timeline), Whole(other_generation)] = numbers;
+    // A generation is at most a time in milliseconds, and must be able to grow.
+    if other_generation >= 1 << 53 {
+        return Err(ApiError::malformed("invalid generation"));
+    }
     let id = |Whole(id)| {
         NodeId::new(id.cast_signed()).ok_or_else(|| ApiError::malformed("invalid node id"))
     };
@@ -227,6 +240,7 @@ fn recover(
         give_up: give_up.iter().copied().map(id).collect::<Result<_, _>>()?,
         primary: Some(id(primary)?),
         last_timeline: last_timeline.ok_or_else(|| ApiError::malformed("invalid timeline"))?,
+        other_generation,
     };
     if status.page.as_ref().is_ok_and(|page| page.is_member() && page.has_quorum) {
         return Err(ApiError::new(409, "refused", "a majority of the nodes answers"));

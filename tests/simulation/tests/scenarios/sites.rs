@@ -68,7 +68,7 @@ fn a_survivor_that_has_missed_the_promotion_of_the_other_site_is_not_promoted() 
     world.note_generation(survivor, 2);
     world.run_ms(5000);
     let (give_up, primary) = (lost.map(id).into(), Some(id(survivor)));
-    let recovery = NodeRequest::Recover(Recovery { give_up, primary, last_timeline: 0 });
+    let recovery = NodeRequest::Recover(Recovery { give_up, primary, ..Recovery::default() });
     world.ask(survivor, recovery, 10_000).unwrap();
     world.run_ms(5000);
     assert_eq!(site(&world).role, SiteRole::Standby);
