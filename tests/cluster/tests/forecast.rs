@@ -1,9 +1,10 @@
 //! The doctor, switchovers and restarts know beforehand what a new primary would mean.
 
 use std::process::{Child, Stdio};
+use std::time::Instant;
 
 use pgraft_cluster::check::{await_value, equal, expect, pause_sender};
-use pgraft_cluster::{Cluster, Failure, Node, Options, Result, with};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, with};
 
 fn run(node: &Node, sql: &str) -> Result<()> {
     Ok(node.session()?.run(sql)?)
@@ -60,6 +61,7 @@ fn settings_in_which_a_standby_differs_are_reported_unless_that_is_intended() {
         let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
         let mut session = cluster.node(2).session()?;
         for setting in [
+            "app.region = eu",
             "session_replication_role = replica",
             "transaction_timeout = '1h'",
             "default_transaction_isolation = serializable",
@@ -69,8 +71,9 @@ fn settings_in_which_a_standby_differs_are_reported_unless_that_is_intended() {
         }
         session.run("SELECT pg_reload_conf()")?;
         node.change(&["config", "set", "work_mem=9MB", "--node", "node2"])?;
-        let problem = "node2 differs from the primary in default_transaction_isolation, \
-                       session_replication_role, transaction_timeout\n";
+        let problem = "node2 differs from the primary in app.region, \
+                       default_transaction_isolation, session_replication_role, \
+                       transaction_timeout\n";
         node.await_output(&["doctor"], problem)?;
         node.await_output(&["switchover", "--to", "node2", "--dry-run"], problem.trim_end())?;
         let text = node.change(&["switchover", "--to", "node3", "--dry-run"])?;
@@ -87,11 +90,37 @@ fn what_would_end_a_promotion_or_a_start_is_reported() {
         node.await_output(&["doctor"], "No problems found")?;
         run(node, "ALTER SYSTEM SET recovery_end_command = '/nonexistent/clean %r'")?;
         node.await_output(&["doctor"], "node2: recovery_end_command cannot be executed")?;
+        run(node, "ALTER SYSTEM SET shared_preload_libraries = pgraft, mistyped")?;
+        node.await_output(&["restart", "2", "--dry-run"], "\"mistyped\", which is missing")?;
         run(node, "ALTER SYSTEM SET wal_level = minimal")?;
         node.await_output(&["restart", "2", "--dry-run"], "would not start because of wal_level")?;
         run(node, "ALTER SYSTEM SET pgraft.fence = off")?;
         run(node, "SELECT pg_reload_conf()")?;
         node.await_output(&["doctor"], "node2: pgraft.fence is off for all sessions")
+    });
+}
+
+#[test]
+fn included_files_that_were_linked_or_removed_without_a_reload_are_reported() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("forecast-includes", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        let (data, link) = (node.data(), node.data().join("linked.conf"));
+        std::fs::write(data.join("old.conf"), "log_checkpoints = off\n").expect("a file");
+        let main = std::fs::read_to_string(data.join("postgresql.conf")).expect("a file");
+        std::fs::write(data.join("postgresql.conf"), main + "include_if_exists 'linked.conf'\n")
+            .expect("a file");
+        let reload = || {
+            run(node, "SELECT pg_reload_conf()")?;
+            node.await_output(&["doctor"], "No problems found")
+        };
+        reload()?;
+        std::os::unix::fs::symlink("old.conf", &link).expect("a link");
+        node.await_output(&["doctor"], "linked.conf\" has changed")?;
+        reload()?;
+        std::fs::remove_file(link).expect("a link");
+        node.await_output(&["doctor"], "linked.conf\" has changed")?;
+        reload()
     });
 }
 
@@ -194,7 +223,25 @@ fn a_restart_names_what_a_switchover_loses_and_keeps_it_in_place() {
             let parts =
                 ["logical slot debezium", "unlogged tables in database postgres", "--in-place"];
             expect(parts.iter().all(|part| text.contains(part)), || text.clone())?;
-            node.change(&["restart", "--pending", "--in-place", "--yes"])?;
+            // A fast shutdown waits for a subscriber that confirms nothing.
+            let (host, port) = (&node.place.host, node.place.pg_port);
+            let mut subscriber = node.command("pg_recvlogical");
+            subscriber.arg(format!("-dhost={host} port={port} user=postgres dbname=postgres"));
+            subscriber.args(["-Sdebezium", "--start", "-f/dev/null", "-oproto_version=1"]);
+            let mut subscriber =
+                subscriber.arg("-opublication_names=none").spawn().expect("a client");
+            await_value(
+                node,
+                "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'",
+                "3",
+            )?;
+            Process { pid: subscriber.id() as _ }.pause();
+            run(node, "CREATE TABLE unconfirmed ()")?;
+            let began = Instant::now();
+            let restarted = node.change(&["restart", "--pending", "--in-place", "--yes"]);
+            subscriber.kill().and_then(|()| subscriber.wait()).expect("its end");
+            restarted?;
+            expect(began.elapsed().as_secs() < 50, || format!("it took {:?}", began.elapsed()))?;
             equal(cluster.last_named()?.node, 1, "the primary")?;
             let kept = "SELECT concat_ws(' ', current_setting('max_files_per_process'), id, \
                 slot_name) FROM sessions, pg_replication_slots WHERE slot_type = 'logical'";

@@ -19,10 +19,10 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files;
 use crate::base::program::Program;
-use crate::observe::configuration::{check_next_start, loads_pgraft};
+use crate::observe::configuration::loads_pgraft;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
 use crate::observe::sql::{Target, first_value, query};
-use crate::observe::{control_data, server_log};
+use crate::observe::{control_data, next_start, server_log};
 
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The processes of a killed postmaster end by themselves, unless they are stopped.
@@ -122,7 +122,7 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     {
         return Err(Error::WithoutPgraft);
     }
-    check_next_start(settings, server)?;
+    next_start::check(settings, server)?;
     // A server that does not answer may need the restart all the more.
     let rows =
         Target::local(daemon).ok().and_then(|own| query(&own, SQL, settings.probe_timeout).ok());
@@ -163,29 +163,34 @@ pub fn drain(pgraft: &Config) {
 
 /// Stops the server and waits until all its processes have ended. Returns what was done.
 pub fn stop(daemon: &Daemon, server: &Server, shutdown: Shutdown) -> Result<String> {
-    stop_while(daemon, server, shutdown, || {})
+    stop_with_patience(daemon, server, shutdown, daemon.settings.stop_timeout / 2)
 }
 
-/// A fast shutdown that waits only briefly for standbys, which get the rest after the start.
-/// PostgreSQL would wait for one that hangs until `wal_sender_timeout`.
+/// A fast shutdown that waits only briefly for standbys and subscribers, which get the rest after
+/// the start.
 pub fn stop_for_restart(daemon: &Daemon, server: &Server) -> Result<String> {
-    let due = Cell::new(Instant::now() + SENDERS_TIMEOUT);
-    stop_while(daemon, server, Shutdown::Fast, || {
-        if Instant::now() >= due.get() {
-            due.set(Instant::now() + SENDERS_TIMEOUT);
-            if control_data::read(server).is_ok_and(|control| control.is_shut_down()) {
-                end_senders(server);
-            }
-        }
-    })
+    stop_with_patience(daemon, server, Shutdown::Fast, SENDERS_TIMEOUT)
 }
 
-fn stop_while(
+/// PostgreSQL would wait for a replication client that hangs until `wal_sender_timeout`, and the
+/// immediate shutdown that follows would empty unlogged tables. So WAL senders end after
+/// `patience`.
+fn stop_with_patience(
     daemon: &Daemon,
     server: &Server,
     shutdown: Shutdown,
-    meanwhile: impl Fn(),
+    patience: Duration,
 ) -> Result<String> {
+    let due = Cell::new(Instant::now() + patience);
+    let meanwhile = || {
+        if Instant::now() >= due.get() {
+            due.set(Instant::now() + SENDERS_TIMEOUT);
+            // Standbys should get the last checkpoint. Subscribers keep it from beginning.
+            if control_data::read(server).is_ok_and(|control| control.state != "shutting down") {
+                end_senders(server);
+            }
+        }
+    };
     let mut done = "it was down";
     if let Some(postmaster) = server.postmaster() {
         let fast = (Signal::SIGINT, daemon.settings.stop_timeout, "stopped");

@@ -32,10 +32,10 @@ use crate::observe::page::Page;
 use crate::observe::primary::PrimarySearch;
 use crate::observe::recovery::Startup;
 use crate::observe::server::Server;
-use crate::observe::server_log;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
 use crate::observe::wal::history_of;
+use crate::observe::{control_data, server_log};
 
 /// The time limit for asking one member whether automatic failover is paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -139,8 +139,14 @@ impl Reconciler {
     fn restart_in_order(&self) -> Result<String> {
         control::check_restart(&self.daemon, &self.server)?;
         control::drain(&self.daemon.pgraft);
-        control::stop_for_restart(&self.daemon, &self.server)?;
-        self.start_for_user()
+        let was_running = self.server.postmaster().is_some();
+        let stopped = control::stop_for_restart(&self.daemon, &self.server)?;
+        let has_crashed = control_data::read(&self.server).is_ok_and(|it| !it.is_shut_down());
+        let started = self.start_for_user()?;
+        Ok(match was_running && has_crashed {
+            true => format!("{started}; WARNING: it was {stopped}, which empties unlogged tables"),
+            false => started,
+        })
     }
 
     /// Fails if the server has not worked with its new settings, and runs with the former ones.

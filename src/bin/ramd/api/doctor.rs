@@ -29,7 +29,7 @@ use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::{abandoned, archive, configuration, unarchived, unloaded};
+use crate::observe::{abandoned, archive, configuration, next_start, unarchived, unloaded};
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::findings::misleads_restore;
 use crate::report::forecast::{
@@ -148,7 +148,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     if let Err(error) = check_pgraft_files(daemon) {
         found.push(Finding::new(error.to_string(), error.hint()));
     }
-    if let Err(error) = configuration::check_next_start(&daemon.settings, &server) {
+    if let Err(error) = next_start::check(&daemon.settings, &server) {
         found.push(Finding::new(error.to_string(), "Correct that before the next restart."));
     }
     match configuration::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
@@ -368,6 +368,7 @@ fn certificate(of: &str, (cert, key): (&Path, &Path), reload: &str) -> Option<Fi
 fn expiry(of: &str, expires: u64, reload: &str) -> Option<Finding> {
     let problem = match expires.checked_sub(unix_ms() / 1000).map(|left| left / DAY_SECONDS) {
         Some(EXPIRY_DAYS..) => return None,
+        Some(0 | 1) => format!("the certificate of {of} expires within 2 days"),
         Some(days) => format!("the certificate of {of} expires in {days} days"),
         None => format!("the certificate of {of} has expired"),
     };

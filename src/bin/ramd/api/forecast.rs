@@ -1,6 +1,6 @@
 //! Asks the servers for the facts of [`crate::report::forecast`], and applies it to plans.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -226,12 +226,8 @@ pub fn site_promotion(api: &Api, other: Option<Outlook>) -> Vec<(Severity, Findi
 fn long_transactions(api: &Api, cluster: &Cluster) -> Option<String> {
     const NAMED_MAX: usize = 5;
     let primary = cluster.member(cluster.primary_id?)?;
-    let target = match primary.id == api.daemon.pgraft.node_id.get() {
-        true => Target::local(&api.daemon).ok()?,
-        false => {
-            Target::member(&api.daemon, &Address::new(primary.host.as_ref()?, primary.port?).ok()?)
-        }
-    };
+    let address = Address::new(primary.host.as_ref()?, primary.port?).ok()?;
+    let target = target(&api.daemon, primary.id, &address)?;
     let sql = format!(
         "SELECT format('%s (user %s, application %s, for %s s)', pid, to_json(usename), \
              to_json(application_name), floor(extract(epoch FROM now() - xact_start))) \
@@ -250,37 +246,60 @@ fn long_transactions(api: &Api, cluster: &Cluster) -> Option<String> {
 
 /// Asks all servers at once.
 pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
-    let ask = |member: &Member| {
-        let (daemon, id) = (api.daemon.clone(), member.id);
-        let address = Address::new(member.host.as_ref()?, member.port?).ok()?;
-        Some((id, threads::ask("ramd query", move || outlook(&daemon, id, &address)).ok()?))
-    };
-    let asked = Vec::from_iter(cluster.members.iter().filter(|it| it.is_up()).filter_map(ask));
+    let outlooks = ask_servers(api, cluster, outlook);
     let unlogged = unlogged(&api.daemon);
     let logins: Vec<(String, Logins)> = api.ask_all(cluster, logins::PATH);
-    let answers = asked.into_iter().filter_map(|(id, answer)| {
+    let custom = BTreeSet::from_iter(logins.iter().flat_map(|(_, it)| it.custom_settings.clone()));
+    let custom = Vec::from_iter(custom);
+    let mut settings = ask_servers(api, cluster, move |daemon, id, address| {
+        let mut settings = InForce::of(target(daemon, id, address)?, &custom, TIMEOUT / 2);
+        // An exception for a node is intended.
+        let exceptions = in_log(daemon).map(|(all, _)| all.exceptions).unwrap_or_default();
+        let own = exceptions.iter().filter(|(node, _)| node.get() == id);
+        own.flat_map(|(_, values)| values.keys()).for_each(|name| settings.ignore(name));
+        Some(settings)
+    })
+    .collect::<BTreeMap<_, _>>();
+    let answers = outlooks.map(|(id, outlook)| {
         let refused = logins.iter().filter(|(_, it)| it.refused_by.contains(&id));
         let refuses = refused.map(|(_, it)| it.node_id).collect();
         let has_unloaded_files =
             logins.iter().any(|(_, it)| it.node_id == id && it.has_unloaded_files);
-        Some((id, Outlook { refuses, has_unloaded_files, ..answer.recv().ok()?? }))
+        let settings = settings.remove(&id).unwrap_or_default();
+        (id, Outlook { refuses, has_unloaded_files, settings, ..outlook })
     });
     let spans_zones = api.daemon.pgraft_in_force().spans_zones;
     Facts { servers: answers.collect(), unlogged, spans_zones }
 }
 
+/// Puts the question to each running server in a thread. The iterator waits for the answers.
+fn ask_servers<T: Send + 'static>(
+    api: &Api,
+    cluster: &Cluster,
+    question: impl Fn(&Daemon, u32, &Address) -> Option<T> + Clone + Send + 'static,
+) -> impl Iterator<Item = (u32, T)> {
+    let ask = |member: &Member| {
+        let (daemon, id, question) = (api.daemon.clone(), member.id, question.clone());
+        let address = Address::new(member.host.as_ref()?, member.port?).ok()?;
+        Some((id, threads::ask("ramd query", move || question(&daemon, id, &address)).ok()?))
+    };
+    let asked = Vec::from_iter(cluster.members.iter().filter(|it| it.is_up()).filter_map(ask));
+    asked.into_iter().filter_map(|(id, answer)| Some((id, answer.recv().ok()??)))
+}
+
+fn target(daemon: &Daemon, node: u32, address: &Address) -> Option<Target> {
+    match node == daemon.pgraft.node_id.get() {
+        true => Target::local(daemon).ok(),
+        false => Some(Target::member(daemon, address)),
+    }
+}
+
 fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
-    let is_own = node == daemon.pgraft.node_id.get();
-    let target = if is_own { Target::local(daemon).ok()? } else { Target::member(daemon, address) };
-    let outlook = ask_server(&target)?;
-    let mut settings = InForce::of(target, TIMEOUT / 2);
-    // An exception for a node is intended.
-    let exceptions = in_log(daemon).map(|(all, _)| all.exceptions).unwrap_or_default();
-    let own = exceptions.iter().filter(|(id, _)| id.get() == node);
-    own.flat_map(|(_, values)| values.keys()).for_each(|name| settings.ignore(name));
-    let error = (!is_own).then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
+    let outlook = ask_server(&target(daemon, node, address)?)?;
+    let is_other = node != daemon.pgraft.node_id.get();
+    let error = is_other.then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
     let login_error = error.filter(|it| *it != SqlError::Timeout).map(|it| it.to_string());
-    Some(Outlook { login_error, settings, ..outlook })
+    Some(Outlook { login_error, ..outlook })
 }
 
 fn ask_server(target: &Target) -> Option<Outlook> {

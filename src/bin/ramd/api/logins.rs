@@ -1,6 +1,7 @@
 //! Which servers would refuse this node as their standby. Only a node itself can try its login and
 //! see its files, so the ramd that plans a switchover asks the others.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Mutex;
@@ -32,6 +33,9 @@ pub struct Logins {
     /// Whether its server would read other rules or settings at a promotion.
     #[serde(default)]
     pub has_unloaded_files: bool,
+    /// The names of the settings of applications and extensions in its files.
+    #[serde(default)]
+    pub custom_settings: BTreeSet<String>,
 }
 
 pub fn own(api: &Api) -> Logins {
@@ -57,7 +61,9 @@ fn try_all(api: &Api) -> Logins {
     let attempts = Vec::from_iter(members.iter().filter(|it| it.id != node_id).filter_map(begin));
     let has_unloaded_files = !unloaded::files(&api.daemon, TIMEOUT).is_empty();
     let refused = attempts.iter().filter(|(_, outcome)| outcome.recv() == Ok(true));
-    Logins { node_id, refused_by: refused.map(|(id, _)| *id).collect(), has_unloaded_files }
+    let (refused_by, custom_settings) =
+        (refused.map(|(id, _)| *id).collect(), unloaded::custom_settings(&api.daemon));
+    Logins { node_id, refused_by, has_unloaded_files, custom_settings }
 }
 
 /// The Raft address of a member to which pgraft on this node is not connected. Without that

@@ -1,4 +1,4 @@
-//! The part of the doctor that finds what would make the next start, rewind or copy fail.
+//! The part of the doctor that finds what would make the next rewind or copy fail.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -13,7 +13,6 @@ use crate::base::daemon::Daemon;
 use crate::base::files::is_mount_point;
 use crate::model::finding::Finding;
 use crate::model::reporter::Disk;
-use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
 
@@ -45,7 +44,7 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
         let problem = format!("pg_basebackup cannot copy this server: {location:?} is too long");
         Finding::new(problem, "Move the tablespace to a path of at most 70 bytes.")
     });
-    let (data, library) = (server.data(), missing_library(daemon, server));
+    let data = server.data();
     [
         privileges,
         copy,
@@ -54,7 +53,6 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
         linked_data(data),
         special_file(data),
         unreadable_file(data),
-        library,
     ]
     .into_iter()
     .flatten()
@@ -130,24 +128,6 @@ fn no_copy(data: &Path, bytes: u64) -> Option<Finding> {
         (why, "Enlarge the file system. The old data stays until the copy is complete.")
     };
     Some(Finding::new(format!("no new copy could replace the data directory: {why}"), advice))
-}
-
-/// Libraries are where the running server has found pgraft, unless a setting names other places.
-fn missing_library(daemon: &Daemon, server: &Server) -> Option<Finding> {
-    let names = ["shared_preload_libraries", "dynamic_library_path"];
-    let [libraries, path] = configuration::values(&daemon.settings, server, names).map(Result::ok);
-    path.filter(|path| path == "$libdir")?;
-    let maps = fs::read_to_string(format!("/proc/{}/maps", server.postmaster()?.pid)).ok()?;
-    let line = maps.lines().find(|line| line.contains("/pgraft.so"))?;
-    let (dir, libraries) = (Path::new(&line[line.find('/')?..]).parent()?, libraries?);
-    let names = libraries.split(',').map(|name| name.trim_matches([' ', '"']));
-    let mut files =
-        names.filter(|name| !name.is_empty()).map(|name| name.trim_start_matches("$libdir/"));
-    let name =
-        files.find(|name| !dir.join(name).exists() && !dir.join(format!("{name}.so")).exists())?;
-    let problem =
-        format!("the server would not start again, because library \"{name}\" is missing");
-    Some(Finding::new(problem, "Install it, or remove it from shared_preload_libraries."))
 }
 
 #[cfg(test)]

@@ -1,10 +1,5 @@
 //! The settings in the server's configuration files, whether it runs or not.
 
-use std::fmt::Display;
-use std::fs::File;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-
 use pgraft::config::Config;
 use pgraft::server::settings::{self, STANDBY_LIMITS, ServerSettings};
 
@@ -47,34 +42,6 @@ pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result
 /// Whether the server will have pgraft when it starts the next time.
 pub fn loads_pgraft(settings: &Settings, server: &Server) -> Result<bool> {
     Ok(value(settings, server, "shared_preload_libraries")?.contains("pgraft"))
-}
-
-/// Fails if the next start would fail because of `wal_level`, or of the permissions of the key for
-/// TLS or of the log. A server that runs does not notice that.
-pub fn check_next_start(settings: &Settings, server: &Server) -> Result<()> {
-    let obstacle = |file: &Path, why: &dyn Display| Error::BrokenFile(format!("{file:?}: {why}"));
-    let log = &settings.server_log;
-    if log.is_file() {
-        File::options().append(true).open(log).map_err(|error| obstacle(log, &error))?;
-    }
-    // Other checks report an error in the configuration.
-    let names = ["wal_level", "max_wal_senders", "ssl", "ssl_key_file"];
-    let [Ok(level), Ok(senders), Ok(ssl), Ok(key)] = values(settings, server, names) else {
-        return Ok(());
-    };
-    if level == "minimal" && senders != "0" {
-        return Err(Error::BrokenFile("wal_level = minimal".to_owned()));
-    }
-    if ssl != "on" {
-        return Ok(());
-    }
-    let key = settings.data.join(key);
-    let file = File::open(&key).and_then(|it| it.metadata()).map_err(|it| obstacle(&key, &it))?;
-    // The rule of check_ssl_key_file_permissions().
-    match file.mode() & if file.uid() == 0 { 0o037 } else { 0o077 } {
-        0 => Ok(()),
-        _ => Err(obstacle(&key, &"the key has group or world access")),
-    }
 }
 
 pub fn limits(settings: &Settings, server: &Server) -> Result<Limits> {

@@ -6,11 +6,7 @@ use std::time::Duration;
 
 use pgraft::server::settings::{STANDBY_LIMITS, is_reserved};
 
-use super::sql::{Row, Target, query};
-
-/// A standby refuses serializable transactions, and `search_path` may have any value.
-const SQL: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
-    SELECT name, setting, source, context, pending_restart FROM pg_catalog.pg_settings";
+use super::sql::{Row, Target, literal, query};
 
 #[derive(Clone, Debug, Default)]
 pub struct InForce(BTreeMap<String, Value>);
@@ -23,9 +19,18 @@ struct Value {
 }
 
 impl InForce {
-    /// Empty if the server does not answer.
-    pub fn of(target: Target, timeout: Duration) -> InForce {
-        InForce::from_rows(query(&target.plain(), SQL, timeout).unwrap_or_default())
+    /// Empty if the server does not answer. `custom` are names that `pg_settings` may omit.
+    pub fn of(target: Target, custom: &[String], timeout: Duration) -> InForce {
+        let custom = Vec::from_iter(custom.iter().map(|name| literal(Some(name)))).join(", ");
+        // A standby refuses serializable transactions.
+        let sql = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED; \
+             SELECT name, setting, source, context, pending_restart FROM pg_settings; \
+             SELECT name, current_setting(name, true), '', '', false \
+             FROM unnest(ARRAY[{custom}]::text[]) name \
+             WHERE name NOT IN (SELECT lower(name) FROM pg_settings)"
+        );
+        InForce::from_rows(query(&target.plain(), &sql, timeout).unwrap_or_default())
     }
 
     fn from_rows(rows: Vec<Row>) -> InForce {

@@ -8,6 +8,7 @@ pub mod configuration;
 pub mod control_data;
 pub mod in_force;
 pub mod monitor;
+pub mod next_start;
 pub mod page;
 pub mod primary;
 pub mod probe;

@@ -1,5 +1,5 @@
-//! Configuration files that have changed since the running server has read them. pgraft reloads a
-//! server whenever its role changes, so such an edit would take effect in the middle of a failover.
+//! The configuration files of the server, and which have changed since it has read them. pgraft
+//! reloads a server whenever its role changes, so such an edit would take effect in a failover.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,20 +7,24 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pgraft::cluster::settings::{SETTINGS_MAX, is_setting};
 use pgraft::postgresql_conf;
 use pgraft::server::auto_conf;
 
 use super::sql::{Target, query};
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
+use crate::base::settings::Settings;
 
-/// The time of the last reload, the three configuration files, and the files for TLS.
+/// The time of the last reload, the three configuration files, the files for TLS, and those from
+/// which the settings come.
 const SQL: &str = "\
     SELECT (extract(epoch FROM pg_conf_load_time()) * 1000)::bigint, \
         current_setting('config_file'), current_setting('hba_file'), \
         current_setting('ident_file'); \
     SELECT setting FROM pg_settings \
-    WHERE name ~ '^ssl_.*_file$' AND setting <> '' AND current_setting('ssl')::bool";
+    WHERE name ~ '^ssl_.*_file$' AND setting <> '' AND current_setting('ssl')::bool; \
+    SELECT DISTINCT sourcefile FROM pg_settings WHERE NOT pending_restart";
 /// pgraft reloads the server within this time after it has changed a file itself.
 const RELOAD_TIME: Duration = Duration::from_millis(200);
 /// Larger files are not searched for `include`.
@@ -45,15 +49,34 @@ fn changed(daemon: &Daemon, timeout: Duration) -> Option<Vec<PathBuf>> {
     let settings = &daemon.settings;
     let mut files = with_included(values.next()?.into(), in_settings);
     files.extend(values.by_ref().take(2).flat_map(|file| with_included(file.into(), in_rules)));
-    files.extend(values.map(|file| settings.data.join(file)));
+    let in_use = Vec::from_iter(values.map(|file| settings.data.join(file)));
+    files.extend(in_use.clone());
     files.extend([settings.data.join(auto_conf::FILE), settings.pgraft_config.clone()]);
     // Unlike the modification time, this one is not preserved by programs that copy files. It is in
     // the future if the clock was set back.
     let is_changed = |file: &PathBuf| {
-        let ms = file.metadata().map_or(0, |it| it.ctime() * 1000 + it.ctime_nsec() / 1_000_000);
-        loaded_ms < ms && ms.unsigned_abs() <= unix_ms()
+        let both = [file.metadata(), file.symlink_metadata()].into_iter().flatten();
+        both.map(|it| it.ctime() * 1000 + it.ctime_nsec() / 1_000_000)
+            .any(|ms| loaded_ms < ms && ms.unsigned_abs() <= unix_ms())
     };
-    Some(files.into_iter().filter(is_changed).collect())
+    files.retain(is_changed);
+    files.extend(in_use.into_iter().filter(|file| !file.exists()));
+    Some(files.into_iter().collect())
+}
+
+/// The names with a dot in the configuration files. `pg_settings` omits those of applications.
+pub fn custom_settings(daemon: &Daemon) -> BTreeSet<String> {
+    let Settings { data, config_file, .. } = &*daemon.settings;
+    let main = config_file.clone().unwrap_or_else(|| data.join("postgresql.conf"));
+    let files = with_included(main, in_settings).into_iter().chain([data.join(auto_conf::FILE)]);
+    let names = files.filter_map(|file| read(&file)).flat_map(|text| in_settings(&text));
+    let names = names.map(|(name, _)| name).filter(|it| it.contains('.') && is_setting(it, ""));
+    names.filter(|name| !name.starts_with("pgraft.")).take(SETTINGS_MAX).collect()
+}
+
+fn read(file: &Path) -> Option<String> {
+    file.metadata().ok().filter(|it| it.is_file() && it.len() <= FILE_BYTES_MAX)?;
+    Some(String::from_utf8_lossy(&fs::read(file).ok()?).into_owned())
 }
 
 /// The directives in the text of a file, each with the file or directory that it names.
@@ -88,14 +111,13 @@ fn with_included(main: PathBuf, directives: Directives) -> BTreeSet<PathBuf> {
 }
 
 fn included(file: &Path, directives: Directives) -> Option<Vec<PathBuf>> {
-    file.metadata().ok().filter(|it| it.is_file() && it.len() <= FILE_BYTES_MAX)?;
-    let (text, directory) = (fs::read(file).ok()?, file.parent()?);
+    let (text, directory) = (read(file)?, file.parent()?);
     let is_read = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
         name.ends_with(b".conf") && !name.starts_with(b".")
     };
     let mut files = Vec::new();
-    for (name, value) in directives(&String::from_utf8_lossy(&text)) {
+    for (name, value) in directives(&text) {
         match name.as_str() {
             "include" | "include_if_exists" => files.push(directory.join(value)),
             "include_dir" => {

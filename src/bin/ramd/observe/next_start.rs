@@ -1,0 +1,77 @@
+//! What would make the next start of the server fail, although it does not disturb one that runs.
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use pgraft::tls::{Identity, Problem};
+
+use super::configuration::values;
+use super::server::Server;
+use crate::base::error::{Error, Result};
+use crate::base::settings::Settings;
+
+pub fn check(settings: &Settings, server: &Server) -> Result<()> {
+    let log = &settings.server_log;
+    if log.is_file() {
+        File::options().append(true).open(log).map_err(|error| obstacle(log, error))?;
+    }
+    let names =
+        ["wal_level", "max_wal_senders", "shared_preload_libraries", "dynamic_library_path", "ssl"];
+    // Other checks report an error in the configuration.
+    let [Ok(level), Ok(senders), Ok(libraries), Ok(path), Ok(ssl)] =
+        values(settings, server, names)
+    else {
+        return Ok(());
+    };
+    if level == "minimal" && senders != "0" {
+        return Err(Error::BrokenFile("wal_level = minimal".to_owned()));
+    }
+    if let Some(name) = missing_library(server, &libraries).filter(|_| path == "$libdir") {
+        return Err(Error::BrokenFile(format!("library \"{name}\", which is missing")));
+    }
+    if ssl == "on" { check_tls(settings, server) } else { Ok(()) }
+}
+
+fn obstacle(file: &Path, why: impl Display) -> Error {
+    Error::BrokenFile(format!("{file:?}: {why}"))
+}
+
+/// Libraries are where the running server has found pgraft.
+fn missing_library<'a>(server: &Server, libraries: &'a str) -> Option<&'a str> {
+    let maps = fs::read_to_string(format!("/proc/{}/maps", server.postmaster()?.pid)).ok()?;
+    let line = maps.lines().find(|line| line.contains("/pgraft.so"))?;
+    let dir = Path::new(&line[line.find('/')?..]).parent()?;
+    let names = libraries.split(',').map(|name| name.trim_matches([' ', '"']));
+    let mut files =
+        names.filter(|name| !name.is_empty()).map(|name| name.trim_start_matches("$libdir/"));
+    files.find(|name| !dir.join(name).exists() && !dir.join(format!("{name}.so")).exists())
+}
+
+fn check_tls(settings: &Settings, server: &Server) -> Result<()> {
+    let names = ["ssl_key_file", "ssl_cert_file", "ssl_ca_file", "ssl_crl_file"];
+    let [Ok(key), Ok(cert), Ok(ca), Ok(crl)] = values(settings, server, names) else {
+        return Ok(());
+    };
+    let open = |name: &str| {
+        let path = settings.data.join(name);
+        File::open(&path).and_then(|it| it.metadata()).map_err(|error| obstacle(&path, error))
+    };
+    [&cert, &ca, &crl]
+        .into_iter()
+        .filter(|it| !it.is_empty())
+        .try_for_each(|it| open(it).map(drop))?;
+    let (file, key) = (open(&key)?, settings.data.join(key));
+    // The rule of check_ssl_key_file_permissions().
+    if file.mode() & if file.uid() == 0 { 0o037 } else { 0o077 } != 0 {
+        return Err(obstacle(&key, "the key has group or world access"));
+    }
+    // PostgreSQL can use keys that ramd cannot, for example encrypted ones.
+    match Identity::load(&settings.data.join(cert), &key).map_err(|error| error.problem) {
+        Err(Problem::WrongKey { .. }) => {
+            Err(obstacle(&key, "the key does not match the certificate"))
+        }
+        _ => Ok(()),
+    }
+}
