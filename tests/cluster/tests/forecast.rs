@@ -228,8 +228,10 @@ fn a_restart_names_what_a_switchover_loses_and_keeps_it_in_place() {
             let mut subscriber = node.command("pg_recvlogical");
             subscriber.arg(format!("-dhost={host} port={port} user=postgres dbname=postgres"));
             subscriber.args(["-Sdebezium", "--start", "-f/dev/null", "-oproto_version=1"]);
-            let mut subscriber =
-                subscriber.arg("-opublication_names=none").spawn().expect("a client");
+            let mut subscriber = subscriber
+                .arg("-opublication_names=none")
+                .spawn()
+                .map_err(Failure::while_doing("run pg_recvlogical"))?;
             await_value(
                 node,
                 "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'",

@@ -61,8 +61,8 @@ pub fn is_fatal(daemon: &Daemon, server: &Server) -> bool {
     outcome.is_some_and(|(status, _)| status.code().is_none_or(|code| code > 125))
 }
 
-/// Whether the shell cannot find the program of `recovery_end_command`, which ends the server in its
-/// promotion. The command itself may change anything, so it is not run.
+/// Whether the shell cannot find the program of `recovery_end_command`, which ends the server in
+/// its promotion. The command itself may change anything, so it is not run.
 pub fn lacks_end_program(daemon: &Daemon, server: &Server) -> bool {
     let command = configuration::value(&daemon.settings, server, "recovery_end_command");
     let is_plain = |word: &&str| word.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));

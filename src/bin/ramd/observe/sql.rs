@@ -228,15 +228,19 @@ mod tests {
     fn target(listener: &TcpListener) -> Target {
         let port = listener.local_addr().unwrap().port();
         let parameters = Conninfo::parse("user=postgres sslmode=disable").unwrap();
-        Target { hosts: vec!["127.0.0.1".into()], port, parameters }
+        Target { hosts: vec!["127.0.0.1".into()], port, parameters, is_plain: false }
     }
 
     #[test]
     fn parameters_that_unix_sockets_do_not_support_are_left_out() {
         let parameters = Conninfo::parse("sslmode=verify-full channel_binding=require").unwrap();
         let conninfo = |host: &str| {
-            let target =
-                Target { hosts: vec![host.into()], port: 1, parameters: parameters.clone() };
+            let target = Target {
+                hosts: vec![host.into()],
+                port: 1,
+                parameters: parameters.clone(),
+                is_plain: false,
+            };
             target.conninfo(host, Duration::from_secs(1))
         };
         assert!(conninfo("db1").contains("channel_binding=require"));
