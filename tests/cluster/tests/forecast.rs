@@ -125,6 +125,28 @@ fn included_files_that_were_linked_or_removed_without_a_reload_are_reported() {
 }
 
 #[test]
+fn a_switchover_is_refused_if_commits_need_a_former_primary_that_would_not_start() {
+    let pgraft = "synchronous_mode = quorum\nsynchronous_mode_strict = true".to_owned();
+    let options = Options { nodes: 2, witness: true, failover: true, pgraft, ..Options::default() };
+    with(Cluster::form("forecast-former", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        run(node, "ALTER SYSTEM SET shared_preload_libraries = 'pgraft,plpgsql'")?;
+        let refusal = "no client could commit: node1 would not start again";
+        cluster.node(2).await_output(&["switchover", "--dry-run"], refusal)?;
+
+        // No check knows of this obstacle, but the command does not wait for long.
+        run(node, "ALTER SYSTEM RESET shared_preload_libraries")?;
+        run(node, "ALTER SYSTEM SET unix_socket_directories = '/nonexistent'")?;
+        run(node, "SELECT pg_reload_conf()")?;
+        node.await_output(&["switchover", "--dry-run"], "would move")?;
+        let began = Instant::now();
+        let (code, text) = node.pgraftctl(&["restart", "--pending", "--yes"])?;
+        let is_prompt = began.elapsed().as_secs() < 100;
+        expect(code == 3 && is_prompt && text.contains("node1 does not take part"), || text.clone())
+    });
+}
+
+#[test]
 fn links_that_drop_packets_are_reported_before_a_failover_needs_them() {
     let options = Options { failover: true, network: true, ..Options::default() };
     with(Cluster::form_with_table("forecast-links", options), |cluster| {

@@ -270,7 +270,8 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
     let mut facts = forecast::facts(api, &cluster);
     // Each node reports its own connections and files.
     for server in facts.servers.values_mut() {
-        (server.login_error, server.refuses, server.has_unloaded_files) = Default::default();
+        (server.login_error, server.refuses) = Default::default();
+        (server.has_unloaded_files, server.cannot_start) = (false, false);
     }
     let is_needed =
         |it: &&Member| it.is_standby() && cluster.cost_of_stopping(it.id) == Some(COMMITS_WAIT);

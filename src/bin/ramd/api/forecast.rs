@@ -263,10 +263,11 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
     let answers = outlooks.map(|(id, outlook)| {
         let refused = logins.iter().filter(|(_, it)| it.refused_by.contains(&id));
         let refuses = refused.map(|(_, it)| it.node_id).collect();
-        let has_unloaded_files =
-            logins.iter().any(|(_, it)| it.node_id == id && it.has_unloaded_files);
+        let own = logins.iter().find(|(_, it)| it.node_id == id);
+        let (has_unloaded_files, cannot_start) =
+            own.map(|(_, it)| (it.has_unloaded_files, it.cannot_start)).unwrap_or_default();
         let settings = settings.remove(&id).unwrap_or_default();
-        (id, Outlook { refuses, has_unloaded_files, settings, ..outlook })
+        (id, Outlook { refuses, has_unloaded_files, cannot_start, settings, ..outlook })
     });
     let spans_zones = api.daemon.pgraft_in_force().spans_zones;
     Facts { servers: answers.collect(), unlogged, spans_zones }

@@ -17,7 +17,8 @@ use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::state::KnownMember;
-use crate::observe::unloaded;
+use crate::observe::server::Server;
+use crate::observe::{next_start, unloaded};
 use crate::report::status::Status;
 
 pub const PATH: &str = "/api/v1/logins";
@@ -33,6 +34,9 @@ pub struct Logins {
     /// Whether its server would read other rules or settings at a promotion.
     #[serde(default)]
     pub has_unloaded_files: bool,
+    /// Whether its server would not start again.
+    #[serde(default)]
+    pub cannot_start: bool,
     /// The names of the settings of applications and extensions in its files.
     #[serde(default)]
     pub custom_settings: BTreeSet<String>,
@@ -59,11 +63,15 @@ fn try_all(api: &Api) -> Logins {
     };
     let members = api.daemon.state.get().members;
     let attempts = Vec::from_iter(members.iter().filter(|it| it.id != node_id).filter_map(begin));
+    let daemon = api.daemon.clone();
+    let check = move || next_start::check(&daemon.settings, &Server::new(&daemon)).is_err();
+    let start = threads::ask("ramd check", check);
     let has_unloaded_files = !unloaded::files(&api.daemon, TIMEOUT).is_empty();
     let refused = attempts.iter().filter(|(_, outcome)| outcome.recv() == Ok(true));
     let (refused_by, custom_settings) =
         (refused.map(|(id, _)| *id).collect(), unloaded::custom_settings(&api.daemon));
-    Logins { node_id, refused_by, has_unloaded_files, custom_settings }
+    let cannot_start = start.is_ok_and(|outcome| outcome.recv_timeout(TIMEOUT) == Ok(true));
+    Logins { node_id, refused_by, cannot_start, has_unloaded_files, custom_settings }
 }
 
 /// The Raft address of a member to which pgraft on this node is not connected. Without that

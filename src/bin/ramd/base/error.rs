@@ -15,6 +15,7 @@ use pgraft::tls::TlsError;
 
 /// The end of the error of a start without data.
 pub const NO_DATA: &str = "is not a data directory";
+pub const NOT_STARTED: &str = "the server did not start";
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -121,7 +122,7 @@ pub enum Error {
     WithoutPgraft,
     #[error("the server would not start because of {0}")]
     BrokenFile(String),
-    #[error("the server did not start: {reason}; see {log:?}")]
+    #[error("{NOT_STARTED}: {reason}; see {log:?}")]
     StartFailed { reason: String, log: PathBuf },
     #[error("its replay has failed: {0}")]
     ReplayFailed(String),

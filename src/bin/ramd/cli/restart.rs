@@ -9,6 +9,7 @@ use serde_json::json;
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
 use super::{Exit, Failure, How, change, pretty, print};
+use crate::base::error::NOT_STARTED;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, Command, NodeName, Whole};
 use crate::model::cluster::Cluster;
@@ -17,6 +18,8 @@ use crate::report::successor::{Obstacle, obstacle};
 
 /// How long a restarted server may need until it does its work again.
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// How long its starts may fail. ramd tries again, also with former settings.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
 const REPEAT: &str = "The primary has moved meanwhile. Repeat the command if it is still due.";
@@ -221,12 +224,15 @@ impl Restart<'_> {
         member: &Member,
         is_expected: impl Fn(&Cluster) -> bool,
     ) -> Result<Cluster, Failure> {
-        let deadline = Instant::now() + TIMEOUT;
+        let (deadline, mut failing_since) = (Instant::now() + TIMEOUT, None);
         loop {
             let cluster = self.client.cluster()?;
+            let failed = cluster.member(member.id).filter(|now| now.reason.contains(NOT_STARTED));
+            failing_since = failed.map(|_| failing_since.unwrap_or_else(Instant::now));
+            let keeps_failing = failing_since.is_some_and(|since| since.elapsed() >= START_TIMEOUT);
             if self.how.mode.dry_run || is_expected(&cluster) {
                 return Ok(cluster);
-            } else if Instant::now() >= deadline {
+            } else if keeps_failing || Instant::now() >= deadline {
                 let message = format!(
                     "{} does not take part in the cluster again; the other nodes were not changed",
                     member.name

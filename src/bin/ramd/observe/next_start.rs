@@ -38,15 +38,30 @@ fn obstacle(file: &Path, why: impl Display) -> Error {
     Error::BrokenFile(format!("{file:?}: {why}"))
 }
 
-/// Libraries are where the running server has found pgraft.
-fn missing_library<'a>(server: &Server, libraries: &'a str) -> Option<&'a str> {
+/// `$libdir` is where the running server has found pgraft, if PostgreSQL's libraries are there.
+fn missing_library(server: &Server, libraries: &str) -> Option<String> {
     let maps = fs::read_to_string(format!("/proc/{}/maps", server.postmaster()?.pid)).ok()?;
     let line = maps.lines().find(|line| line.contains("/pgraft.so"))?;
-    let dir = Path::new(&line[line.find('/')?..]).parent()?;
-    let names = libraries.split(',').map(|name| name.trim_matches([' ', '"']));
-    let mut files =
-        names.filter(|name| !name.is_empty()).map(|name| name.trim_start_matches("$libdir/"));
-    files.find(|name| !dir.join(name).exists() && !dir.join(format!("{name}.so")).exists())
+    let libdir =
+        Path::new(&line[line.find('/')?..]).parent().filter(|it| it.join("plpgsql.so").exists())?;
+    let exists = |name: &str| match name.strip_prefix("$libdir/") {
+        None if name.contains('/') => server.data().join(name).is_file(),
+        inside => libdir.join(inside.unwrap_or(name)).is_file(),
+    };
+    items(libraries).into_iter().find(|name| !exists(name) && !exists(&format!("{name}.so")))
+}
+
+/// The items of a list. `ALTER SYSTEM` makes one item of a string that has commas.
+fn items(list: &str) -> Vec<String> {
+    let mut is_quoted = false;
+    let items = list.split(|c| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    });
+    items
+        .map(|item| item.trim().trim_matches('"').to_owned())
+        .filter(|_| !list.is_empty())
+        .collect()
 }
 
 fn check_tls(settings: &Settings, server: &Server) -> Result<()> {
@@ -73,5 +88,18 @@ fn check_tls(settings: &Settings, server: &Server) -> Result<()> {
             Err(obstacle(&key, "the key does not match the certificate"))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_split_as_postgresql_does_it() {
+        assert!(items("").is_empty());
+        assert_eq!(items("pgraft, \"$libdir/a b\""), ["pgraft", "$libdir/a b"]);
+        assert_eq!(items("\"pgraft,pg_cron\""), ["pgraft,pg_cron"]);
+        assert_eq!(items("pgraft,"), ["pgraft", ""]);
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pgraft::cluster::keeps_wal;
 use pgraft::config::Config;
 
+use super::cluster::COMMITS_WAIT;
 use super::confirmers::{confirms, lacks_confirmers, lacks_named, needed};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
@@ -33,6 +34,8 @@ pub struct Outlook {
     pub lacks_workers: bool,
     /// Whether a configuration file has changed since it was read.
     pub has_unloaded_files: bool,
+    /// Whether its files would keep it from starting again.
+    pub cannot_start: bool,
     pub settings: InForce,
     /// The logical slots that no standby gets, each with its option `failover`.
     pub own_slots: Vec<(String, bool)>,
@@ -130,6 +133,14 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
     if own.is_some_and(|it| it.has_unloaded_files) {
         let problem = format!("{name} would load configuration files that have changed");
         add(Loss, problem, "See pgraftctl doctor.");
+    }
+    let former = cluster.primary_id.and_then(|id| cluster.member(id));
+    if let Some(former) = former.filter(|_| primary.is_some_and(|it| it.cannot_start)) {
+        add(
+            if cluster.cost_of_stopping(former.id) == Some(COMMITS_WAIT) { Outage } else { Loss },
+            format!("{} would not start again as a standby", former.name),
+            "See pgraftctl doctor.",
+        );
     }
     let settings = own.zip(primary).map(|(own, it)| own.settings.differences(&it.settings));
     if let Some(names) = settings.filter(|names| !names.is_empty()) {
