@@ -289,6 +289,31 @@ fn a_recovered_standby_site_does_not_claim_to_have_all_commits() {
 }
 
 #[test]
+fn lost_commits_are_saved_although_their_site_has_begun_another_timeline() {
+    with_sites("two-timelines", Options { nodes: 2, ..Options::default() }, |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        [2, 1].into_iter().for_each(|id| west.kill(id));
+        east.write(2)?;
+        east.first().session()?.run("SELECT pg_switch_wal()")?;
+        east.first().change(&["switchover", "--yes"])?;
+        east.has("1 2")?;
+        // The control files now have the new timeline.
+        [2, 1]
+            .into_iter()
+            .try_for_each(|id| await_value(east.cluster.node(id), "CHECKPOINT; SELECT 1", "1"))?;
+        [2, 1].into_iter().for_each(|id| east.kill(id));
+        (1..=2).try_for_each(|id| west.start(id))?;
+        west.leader()?;
+        west.first().change(FORCE)?;
+        west.write(3)?;
+        (1..=2).try_for_each(|id| east.start(id))?;
+        east.has("1 3")?;
+        await_did(east.cluster.node(2), "save_wal", "1 transactions in postgres: public.t")
+    });
+}
+
+#[test]
 fn a_site_that_was_frozen_stops_its_writes_when_it_continues() {
     with_sites("cut", alone(), |east, west| {
         let ramd = Process { pid: east.ramds[0].pid() };

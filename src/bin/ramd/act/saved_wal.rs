@@ -8,18 +8,18 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pgraft::cluster::{Switch, WalPosition};
 use pgraft::lsn::Lsn;
 use pgraft::repair::{Primary, has_diverged};
+use pgraft::timeline_history;
 use serde::Serialize;
 
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::base::files::{remove_tree, rename, replace};
+use crate::observe::lost_wal::LostWal;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::wal::{first_lsn, history_of, is_segment_name, segment_of, segment_start};
 use crate::observe::waldump::{Committed, Relation, committed, copies_database};
 use crate::observe::{control_data, primary};
 
@@ -33,6 +33,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Serialize)]
 struct Summary<'a> {
     node_id: u32,
+    /// That of the first segment.
     timeline: u32,
     /// Where the timeline of the cluster leaves that of this server.
     fork_lsn: String,
@@ -48,15 +49,6 @@ struct Summary<'a> {
     error: &'a str,
 }
 
-/// The WAL of this server after the fork.
-struct LostWal {
-    fork_lsn: u64,
-    /// The names of the segments that the server still has.
-    segments: Vec<String>,
-    /// The fork, or the beginning of these segments if that is later.
-    start_lsn: u64,
-}
-
 /// What has become of the lost transactions.
 pub enum Saved {
     NothingLost,
@@ -69,21 +61,15 @@ pub enum Saved {
 /// Saves the transactions that are lost when this server, which is stopped, follows `primary`.
 pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved> {
     let settings = &daemon.settings;
-    let control = control_data::read(server)?;
-    let timeline = control.position().timeline;
     let wal = settings.data.join("pg_wal");
-    let theirs = related_timeline(daemon, primary, &control.position())?;
-    let Some(lost) = LostWal::find(&wal, timeline, primary, &theirs.history) else {
-        return Ok(if has_diverged(&control.position(), &theirs) {
-            Saved::NothingNew
-        } else {
-            Saved::NothingLost
-        });
+    let lost = match find(daemon, server, primary)? {
+        Found::Segments(lost) => lost,
+        Found::None { has_diverged: true } => return Ok(Saved::NothingNew),
+        Found::None { has_diverged: false } => return Ok(Saved::NothingLost),
     };
     let (found, result) = committed(daemon, server, &wal, &lost.segments, lost.start_lsn);
     if result.is_ok() && found.transactions == 0 {
-        // The first segments after the fork may be removed.
-        if lost.start_lsn > lost.fork_lsn {
+        if !lost.is_whole {
             return Ok(Saved::NothingNew);
         }
         log::info!("node {} has all transactions of this server", primary.id);
@@ -107,7 +93,7 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
     }
     let summary = Summary {
         node_id: daemon.pgraft.node_id.get(),
-        timeline,
+        timeline: timeline_of(&lost.segments[0]),
         fork_lsn: Lsn(lost.fork_lsn).to_string(),
         last_commit_lsn: &found.last_lsn,
         transactions: found.transactions,
@@ -128,69 +114,51 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
 
 /// Answers [`pgraft::repair::Question::HasLaterCommits`]. Fails if that is unknown.
 pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<bool> {
-    let (own, wal) = (control_data::read(server)?.position(), server.data().join("pg_wal"));
-    let theirs = related_timeline(daemon, primary, &own)?;
-    let Some(lost) = LostWal::find(&wal, own.timeline, primary, &theirs.history) else {
-        return Ok(has_diverged(&own, &theirs));
+    let lost = match find(daemon, server, primary)? {
+        Found::Segments(lost) => lost,
+        Found::None { has_diverged } => return Ok(has_diverged),
     };
+    let wal = server.data().join("pg_wal");
     let (found, result) = committed(daemon, server, &wal, &lost.segments, lost.start_lsn);
     // The generation of a forced promotion is its time.
     let promoted_at = daemon.state.get().site.generation.cast_signed();
-    // The commits may also be in segments that are removed, or on an earlier timeline.
-    let is_whole = lost.start_lsn == lost.fork_lsn
-        && theirs.history.iter().any(|switch| switch.timeline == own.timeline);
     match found.last_time {
         Some(time) if time.as_millisecond() > promoted_at => Ok(true),
         Some(_) => result.map(|()| false),
-        None => result.map(|()| found.transactions > 0 || !is_whole),
+        None => result.map(|()| found.transactions > 0 || !lost.is_whole),
     }
 }
 
 /// Fails if the lost WAL has copied the files of a database. `pg_rewind` undoes only the changes of
 /// pages that WAL names, and these may now be in another place.
 pub fn check_rewind(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<()> {
+    let Found::Segments(lost) = find(daemon, server, primary)? else { return Ok(()) };
+    let wal = server.data().join("pg_wal");
+    match copies_database(daemon, server, &wal, &lost.segments, lost.start_lsn)? {
+        true => Err(Error::CopiedDatabase),
+        false => Ok(()),
+    }
+}
+
+enum Found {
+    Segments(LostWal),
+    /// If the server has diverged nevertheless, it has removed the segments.
+    None {
+        has_diverged: bool,
+    },
+}
+
+fn find(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Found> {
     let (own, wal) = (control_data::read(server)?.position(), server.data().join("pg_wal"));
-    let theirs = related_timeline(daemon, primary, &own)?;
-    match LostWal::find(&wal, own.timeline, primary, &theirs.history) {
-        Some(lost) if copies_database(daemon, server, &wal, &lost.segments, lost.start_lsn)? => {
-            Err(Error::CopiedDatabase)
-        }
-        _ => Ok(()),
-    }
+    let theirs = primary::timeline(daemon, primary)?;
+    Ok(match LostWal::find(&wal, &own, &theirs, primary.segment_bytes) {
+        Some(lost) => Found::Segments(lost),
+        None => Found::None { has_diverged: has_diverged(&own, &theirs) },
+    })
 }
 
-/// The timeline of the primary. It has no history if a timeline there only shares the number of
-/// this server's.
-fn related_timeline(daemon: &Daemon, primary: &Primary, own: &WalPosition) -> Result<WalPosition> {
-    let mut theirs = primary::timeline(daemon, primary)?;
-    if !theirs.passes_through(own) {
-        theirs.history.clear();
-    }
-    Ok(theirs)
-}
-
-impl LostWal {
-    fn find(wal: &Path, timeline: u32, primary: &Primary, history: &[Switch]) -> Option<LostWal> {
-        if timeline == primary.timeline {
-            return None;
-        }
-        // If the primary does not know the timeline, all of it is lost.
-        let begin = || Some(history_of(wal.parent()?, timeline).last()?.ends);
-        let fork_lsn = history.iter().find(|switch| switch.timeline == timeline);
-        let fork_lsn = fork_lsn.map(|switch| switch.ends).or_else(begin)?;
-        let bytes = primary.segment_bytes;
-        let start = |name: &str| segment_start(&name[8..], bytes);
-        let first = format!("{timeline:08X}{}", segment_of(fork_lsn, bytes));
-        let names = fs::read_dir(wal).ok()?.flatten().map(|entry| entry.file_name().into_string());
-        let mut segments: Vec<String> = names
-            .flatten()
-            .filter(|name| is_segment_name(name) && name[..8] == first[..8] && *name >= first)
-            .filter(|name| first_lsn(&wal.join(name)) == start(name))
-            .collect();
-        segments.sort();
-        let start_lsn = fork_lsn.max(start(segments.first()?)?);
-        Some(LostWal { fork_lsn, segments, start_lsn })
-    }
+fn timeline_of(segment: &str) -> u32 {
+    u32::from_str_radix(&segment[..8], 16).unwrap_or(0)
 }
 
 /// Copies the segments and returns their directory, or `None` if they were copied before.
@@ -212,7 +180,10 @@ fn copy(daemon: &Daemon, wal: &Path, summary: &Summary) -> Result<Option<PathBuf
     let new = directory.join(NEW);
     remove_tree(&new)?;
     fs::create_dir(&new).map_err(Error::file("create", &new))?;
-    let copied = summary.segments.iter().try_for_each(|name| {
+    // Recovery needs this file to follow the WAL to a later timeline.
+    let last = summary.segments.last().map(|name| timeline_of(name));
+    let history = last.filter(|last| *last != summary.timeline).map(timeline_history::file_name);
+    let copied = summary.segments.iter().chain(&history).try_for_each(|name| {
         if daemon.is_exiting() {
             return Err(Error::Exiting);
         }
@@ -315,49 +286,6 @@ fn names_in(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgraft::cluster::Address;
-
-    const MB: u64 = 1 << 20;
-
-    #[test]
-    fn segments_from_the_fork_on_are_lost() {
-        let dir = tempfile::tempdir().unwrap();
-        let wal = &dir.path().join("pg_wal");
-        fs::create_dir(wal).unwrap();
-        let write = |timeline: u32, number: u64, begins: u64| {
-            let mut page = [0_u8; 16];
-            page[8..].copy_from_slice(&(begins * 16 * MB).to_ne_bytes());
-            fs::write(wal.join(format!("{timeline:08X}00000000{number:08X}")), page).unwrap();
-        };
-        for number in 3..=6 {
-            write(1, number, number);
-        }
-        // PostgreSQL keeps this segment for reuse.
-        write(1, 7, 2);
-        write(3, 6, 6);
-        let primary = Primary {
-            site: None,
-            is_standby: false,
-            id: 2,
-            address: Address::parse("db2:5432").unwrap(),
-            timeline: 2,
-            checkpoint_timeline: 2,
-            segment_bytes: 16 * MB,
-            system_identifier: 1,
-        };
-        let find = |timeline, ends| {
-            let history = [Switch { timeline: 1, ends }];
-            let lost = LostWal::find(wal, timeline, &primary, &history)?;
-            Some((lost.segments.len(), lost.start_lsn))
-        };
-        assert_eq!(find(1, 80 * MB + 5), Some((2, 80 * MB + 5)));
-        // The server has removed the first of them.
-        assert_eq!(find(1, 32 * MB + 5), Some((4, 48 * MB)));
-        assert_eq!(find(1, 112 * MB), None);
-        assert_eq!((find(2, 5), find(3, 5)), (None, None));
-        fs::write(wal.join("00000003.history"), "1\t0/6000010\tno reason\n").unwrap();
-        assert_eq!(find(3, 5), Some((1, 96 * MB + 16)));
-    }
 
     #[test]
     fn the_oldest_directories_are_removed_first() {

@@ -7,6 +7,7 @@ pub mod checkpoint;
 pub mod configuration;
 pub mod control_data;
 pub mod in_force;
+pub mod lost_wal;
 pub mod monitor;
 pub mod next_start;
 pub mod page;

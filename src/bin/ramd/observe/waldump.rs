@@ -60,20 +60,22 @@ pub fn committed(
     segments: &[String],
     start: u64,
 ) -> (Committed, Result<()>) {
-    let program = waldump(server, wal, segments, start, &["Transaction", "Heap", "Heap2"]);
-    let mut ended = match program.run_with(daemon, TIMEOUT, Committed::read) {
-        Ok(ended) => ended,
-        Err(error) => return (Committed::default(), Err(error)),
-    };
-    let committed = std::mem::take(&mut ended.stdout);
-    let is_complete =
-        ended.status.success() || END_OF_WAL.iter().any(|text| ended.stderr.contains(text));
-    let result = match ended.timed_out {
-        true => Err(Error::ProgramTimeout { program: "pg_waldump", seconds: TIMEOUT.as_secs() }),
-        false if is_complete => Ok(()),
-        false => Err(ended.error()),
-    };
-    (committed, result)
+    let mut all = Committed::default();
+    let programs = waldumps(server, wal, segments, start, &["Transaction", "Heap", "Heap2"]);
+    let result = programs.into_iter().try_for_each(|program| {
+        let mut ended = program.run_with(daemon, TIMEOUT, Committed::read)?;
+        all.append(std::mem::take(&mut ended.stdout));
+        let is_complete =
+            ended.status.success() || END_OF_WAL.iter().any(|text| ended.stderr.contains(text));
+        match ended.timed_out {
+            true => {
+                Err(Error::ProgramTimeout { program: "pg_waldump", seconds: TIMEOUT.as_secs() })
+            }
+            false if is_complete => Ok(()),
+            false => Err(ended.error()),
+        }
+    });
+    (all, result)
 }
 
 /// Whether the WAL in these segments, from `start` on, moves or clones the files of a database.
@@ -88,22 +90,31 @@ pub fn copies_database(
         let lines = BufReader::new(output).lines().map_while(std::result::Result::ok);
         lines.filter(|line| line.contains("CREATE_FILE_COPY")).count() > 0
     };
-    let program = waldump(server, wal, segments, start, &["Database"]);
-    Ok(program.run_with(daemon, Duration::MAX, find)?.stdout)
+    for program in waldumps(server, wal, segments, start, &["Database"]) {
+        if program.run_with(daemon, Duration::MAX, find)?.stdout {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
-fn waldump(
+/// One program for each timeline of the segments.
+fn waldumps(
     server: &Server,
     wal: &Path,
     segments: &[String],
     start: u64,
     kinds: &[&str],
-) -> Program {
-    let program = Program::new(&server.program("pg_waldump")).untranslated().env("TZ", "UTC");
-    let program = program.arg("-p").arg(wal).arg(format!("--start={}", Lsn(start)));
-    let program = program.args(kinds.iter().flat_map(|kind| ["-r", kind]));
-    // Without names, it takes the segment size from any file, and fails if that is not used yet.
-    program.args(segments.first()).args(segments.last())
+) -> Vec<Program> {
+    let mut start = Some(format!("--start={}", Lsn(start)));
+    let of_timeline = |segments: &[String]| {
+        let program = Program::new(&server.program("pg_waldump")).untranslated().env("TZ", "UTC");
+        let program = program.arg("-p").arg(wal).args(start.take());
+        let program = program.args(kinds.iter().flat_map(|kind| ["-r", kind]));
+        // Without names, it takes the segment size from any file, and fails if that is unused yet.
+        program.args(segments.first()).args(segments.last())
+    };
+    segments.chunk_by(|one, next| one[..8] == next[..8]).map(of_timeline).collect()
 }
 
 /// A position in `pg_wal` after which no commit begins, if the last segment is on this timeline.
@@ -121,6 +132,15 @@ pub fn last_commit(daemon: &Daemon, server: &Server, timeline: u32) -> Option<u6
 }
 
 impl Committed {
+    fn append(&mut self, later: Committed) {
+        self.transactions += later.transactions;
+        let room = RELATIONS_MAX.saturating_sub(self.relations.len());
+        self.relations.extend(later.relations.into_iter().take(room));
+        if later.transactions > 0 {
+            (self.last_lsn, self.last_time) = (later.last_lsn, later.last_time);
+        }
+    }
+
     fn read(output: impl Read) -> Committed {
         let mut committed = Committed::default();
         for line in BufReader::new(output).split(b'\n').map_while(std::result::Result::ok) {

@@ -245,7 +245,7 @@ fn recover(
     if status.page.as_ref().is_ok_and(|page| page.is_member() && page.has_quorum) {
         return Err(ApiError::new(409, "refused", "a majority of the nodes answers"));
     }
-    let text = format!("recover the cluster with node {} as the primary", primary.0);
+    let text = format!("recover the cluster with the WAL of node {}", primary.0);
     let part = RecoveryPart { founder: id(founder)?.get(), recovery, from_archive };
     Ok(Plan::new(text, Executor::Recover(part)))
 }

@@ -1,0 +1,118 @@
+//! The WAL of this server that is not in the history of a primary. It spans several timelines if
+//! the server was restored or promoted after the two had parted.
+
+use std::fs;
+use std::path::Path;
+
+use pgraft::cluster::{Switch, WalPosition};
+
+use super::wal::{first_lsn, is_segment_name, segment_start};
+
+#[derive(Debug)]
+pub struct LostWal {
+    /// Where the two histories part.
+    pub fork_lsn: u64,
+    /// The names of the segments from there on that the server still has.
+    pub segments: Vec<String>,
+    /// The fork, or the beginning of these segments if that is later.
+    pub start_lsn: u64,
+    /// Whether no segment is missing.
+    pub is_whole: bool,
+}
+
+impl LostWal {
+    /// `None` if the histories are the same, or if no segment is left in `wal`.
+    pub fn find(
+        wal: &Path,
+        own: &WalPosition,
+        theirs: &WalPosition,
+        segment_bytes: u64,
+    ) -> Option<LostWal> {
+        let fork_lsn = fork(own, theirs)?;
+        // The first segment of a timeline has a copy of what precedes it in that segment.
+        let timeline_of = |start: u64| {
+            let earlier = own.history.iter().find(|switch| start + segment_bytes <= switch.ends);
+            earlier.map_or(own.timeline, |switch| switch.timeline)
+        };
+        let files = fs::read_dir(wal).ok()?.flatten().filter_map(|file| {
+            let name = file.file_name().into_string().ok().filter(|name| is_segment_name(name))?;
+            let start = segment_start(&name[8..], segment_bytes)?;
+            let is_lost = start + segment_bytes > fork_lsn
+                && name.starts_with(&format!("{:08X}", timeline_of(start)));
+            (is_lost && first_lsn(&file.path()) == Some(start)).then_some((start, name))
+        });
+        let mut files = Vec::from_iter(files);
+        files.sort();
+        let start_lsn = fork_lsn.max(files.first()?.0);
+        let has_gap = files.windows(2).any(|pair| pair[0].0 + segment_bytes != pair[1].0);
+        let segments = files.into_iter().map(|(_, name)| name).collect();
+        Some(LostWal { fork_lsn, segments, start_lsn, is_whole: start_lsn == fork_lsn && !has_gap })
+    }
+}
+
+/// The end of the WAL that is in both histories.
+fn fork(own: &WalPosition, theirs: &WalPosition) -> Option<u64> {
+    // The history file of a timeline may be missing.
+    if own.history.is_empty() {
+        return theirs.history.iter().find(|it| it.timeline == own.timeline).map(|it| it.ends);
+    }
+    let timelines = |of: &WalPosition| {
+        let last = Switch { timeline: of.timeline, ends: u64::MAX };
+        Vec::from_iter(of.history.iter().copied().chain([last]))
+    };
+    let mut begins = 0;
+    for (own, theirs) in timelines(own).into_iter().zip(timelines(theirs)) {
+        if own.timeline != theirs.timeline {
+            return Some(begins);
+        } else if own.ends != theirs.ends {
+            return Some(own.ends.min(theirs.ends));
+        }
+        begins = own.ends;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A timeline, and the ends of its ancestors.
+    type History = (u32, &'static [(u32, u64)]);
+
+    #[test]
+    fn the_segments_of_all_timelines_from_the_fork_on_are_lost() {
+        let wal = tempfile::tempdir().unwrap();
+        // Segments have 100 bytes. The seventh one of timeline 1 is kept for reuse.
+        let files = [(1, 3, 3), (1, 4, 4), (1, 5, 5), (1, 6, 6), (1, 7, 2), (3, 6, 6), (4, 8, 8)];
+        for (timeline, number, begins) in files {
+            let page = [[0; 8], (begins * 100_u64).to_ne_bytes()].concat();
+            fs::write(wal.path().join(format!("{timeline:08X}{number:016X}")), page).unwrap();
+        }
+        // The own history and that of the primary; the timeline of each segment, the first LSN, and
+        // whether that is all.
+        let cases: [(History, History, _); 9] = [
+            ((1, &[]), (2, &[(1, 505)]), Some(("11", 505, true))),
+            ((1, &[]), (2, &[(1, 205)]), Some(("1111", 300, false))),
+            ((1, &[]), (2, &[(1, 700)]), None),
+            ((3, &[]), (2, &[(1, 505)]), None),
+            ((3, &[(1, 610)]), (3, &[(1, 610)]), None),
+            ((3, &[(1, 610)]), (2, &[(1, 610)]), Some(("3", 610, true))),
+            ((3, &[(1, 610)]), (2, &[(1, 650)]), Some(("3", 610, true))),
+            ((3, &[(1, 610)]), (2, &[(1, 405)]), Some(("113", 405, true))),
+            ((4, &[(1, 800)]), (2, &[(1, 605)]), Some(("14", 605, false))),
+        ];
+        let position = |(timeline, history): History| {
+            let history = history.iter().map(|&(timeline, ends)| Switch { timeline, ends });
+            WalPosition { timeline, lsn: 0, history: history.collect() }
+        };
+        for (own, theirs, expected) in cases {
+            let lost = LostWal::find(wal.path(), &position(own), &position(theirs), 100);
+            let found = lost.map(|it| {
+                let timelines = String::from_iter(it.segments.iter().map(|name| &name[7..8]));
+                (timelines, it.start_lsn, it.is_whole)
+            });
+            let expected = expected.map(|(names, lsn, is_whole)| (names.to_owned(), lsn, is_whole));
+            assert_eq!(found, expected, "{own:?} and {theirs:?}");
+        }
+    }
+}
