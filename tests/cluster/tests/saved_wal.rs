@@ -57,7 +57,7 @@ fn saved(node: &Node) -> Result<Vec<(PathBuf, Value)>> {
 fn restore(cluster: &mut Cluster, id: u32, wal: &Path) -> Result<Option<String>> {
     let node = cluster.node(id);
     let settings = format!(
-        "restore_command = 'cp \"{}/%f\" \"%p\"'\nrecovery_target_timeline = 'current'\n\
+        "restore_command = 'cp \"{}/%f\" \"%p\"'\nrecovery_target_timeline = '0x00000001'\n\
          max_worker_processes = 16\n",
         wal.display()
     );

@@ -180,9 +180,9 @@ fn copy(daemon: &Daemon, wal: &Path, summary: &Summary) -> Result<Option<PathBuf
     let new = directory.join(NEW);
     remove_tree(&new)?;
     fs::create_dir(&new).map_err(Error::file("create", &new))?;
-    // Recovery needs this file to follow the WAL to a later timeline.
+    // Recovery needs this file to get from the timeline of a backup to that of the WAL.
     let last = summary.segments.last().map(|name| timeline_of(name));
-    let history = last.filter(|last| *last != summary.timeline).map(timeline_history::file_name);
+    let history = last.map(timeline_history::file_name).filter(|name| wal.join(name).exists());
     let copied = summary.segments.iter().chain(&history).try_for_each(|name| {
         if daemon.is_exiting() {
             return Err(Error::Exiting);

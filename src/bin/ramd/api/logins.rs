@@ -13,12 +13,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Api;
 use super::forecast::log_in_as_standby;
+use crate::act::control::check_restart;
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::state::KnownMember;
 use crate::observe::server::Server;
-use crate::observe::{next_start, unloaded};
+use crate::observe::unloaded;
 use crate::report::status::Status;
 
 pub const PATH: &str = "/api/v1/logins";
@@ -64,7 +65,7 @@ fn try_all(api: &Api) -> Logins {
     let members = api.daemon.state.get().members;
     let attempts = Vec::from_iter(members.iter().filter(|it| it.id != node_id).filter_map(begin));
     let daemon = api.daemon.clone();
-    let check = move || next_start::check(&daemon.settings, &Server::new(&daemon)).is_err();
+    let check = move || check_restart(&daemon, &Server::new(&daemon)).is_err();
     let start = threads::ask("ramd check", check);
     let has_unloaded_files = !unloaded::files(&api.daemon, TIMEOUT).is_empty();
     let refused = attempts.iter().filter(|(_, outcome)| outcome.recv() == Ok(true));
