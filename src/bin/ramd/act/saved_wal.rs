@@ -64,18 +64,19 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
     let wal = settings.data.join("pg_wal");
     let lost = match find(daemon, server, primary)? {
         Found::Segments(lost) => lost,
-        Found::None { has_diverged: true } => return Ok(Saved::NothingNew),
+        Found::None { has_diverged: true } => return Ok(removed()),
         Found::None { has_diverged: false } => return Ok(Saved::NothingLost),
     };
     let (found, result) = committed(daemon, server, &wal, &lost.segments, lost.start_lsn);
     if result.is_ok() && found.transactions == 0 {
         if !lost.is_whole {
-            return Ok(Saved::NothingNew);
+            return Ok(removed());
         }
         log::info!("node {} has all transactions of this server", primary.id);
         return Ok(Saved::NothingLost);
     }
-    let error = result.err().map_or(String::new(), |error| error.to_string());
+    let error = result.err().or((!lost.is_whole).then_some(Error::RemovedWal));
+    let error = error.map_or(String::new(), |error| error.to_string());
     let tables = table_names(daemon, primary, &found);
     let transactions = match error.is_empty() {
         true if tables.is_empty() => format!("{} transactions", found.transactions),
@@ -112,11 +113,17 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
     Ok(Saved::Now(format!("{transactions}; WAL saved in \"{}\"{omitted}", directory.display())))
 }
 
+fn removed() -> Saved {
+    log::warn!("lost transactions cannot be saved: {}", Error::RemovedWal);
+    Saved::NothingNew
+}
+
 /// Answers [`pgraft::repair::Question::HasLaterCommits`]. Fails if that is unknown.
 pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<bool> {
     let lost = match find(daemon, server, primary)? {
         Found::Segments(lost) => lost,
-        Found::None { has_diverged } => return Ok(has_diverged),
+        Found::None { has_diverged: true } => return Err(Error::RemovedWal),
+        Found::None { has_diverged: false } => return Ok(false),
     };
     let wal = server.data().join("pg_wal");
     let (found, result) = committed(daemon, server, &wal, &lost.segments, lost.start_lsn);
@@ -125,7 +132,8 @@ pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) ->
     match found.last_time {
         Some(time) if time.as_millisecond() > promoted_at => Ok(true),
         Some(_) => result.map(|()| false),
-        None => result.map(|()| found.transactions > 0 || !lost.is_whole),
+        None if !lost.is_whole => Err(Error::RemovedWal),
+        None => result.map(|()| found.transactions > 0),
     }
 }
 

@@ -161,6 +161,8 @@ pub enum Error {
     NotPaired(String),
     #[error("that site has no leader")]
     SiteWithoutLeader,
+    #[error("the server has removed WAL that the primary lacks, but the archive may have it")]
+    RemovedWal,
 
     // Repairs
     #[error("{}", .0.message)]
