@@ -185,7 +185,7 @@ fn stop_with_patience(
     let meanwhile = || {
         if Instant::now() >= due.get() {
             due.set(Instant::now() + SENDERS_TIMEOUT);
-            // Standbys should get the last checkpoint. Subscribers keep it from beginning.
+            // During the last checkpoint, the senders stay, so that standbys receive it.
             if control_data::read(server).is_ok_and(|control| control.state != "shutting down") {
                 end_senders(server);
             }
