@@ -116,6 +116,9 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
         run(second, "ALTER SYSTEM RESET wal_keep_size")?;
         second.change(&["reload", "--all"])?;
         second.change(&["restart", "node2", "--yes"])?;
+        let differs = ("node2 differs from the primary in max_files_per_process", "Give all");
+        doctor_says(cluster, 4, |text| has(text, differs))?;
+        second.change(&["config", "set", "max_files_per_process=900", "--node", "node2"])?;
         doctor_says(cluster, 0, is_clean)?;
 
         run(second, "ALTER SYSTEM SET archive_command = ''")?;

@@ -57,7 +57,8 @@ fn a_server_that_fails_after_its_restart_runs_with_the_last_values_that_have_wor
         let first = cluster.node(1);
         first.change(&["config", "set", "work_mem=5MB"])?;
         for (name, value, why) in [
-            ("shared_preload_libraries", "pgraft,missing", "could not access file \"missing\""),
+            // A missing library would be refused before the restart.
+            ("shared_preload_libraries", "pgraft,/bin/sh", "could not load library \"/bin/sh\""),
             ("listen_addresses", "127.0.0.2", "the login of a member has failed"),
             ("max_wal_senders", "0", "was taken back"),
         ] {
