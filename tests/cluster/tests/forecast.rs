@@ -147,6 +147,18 @@ fn a_switchover_is_refused_if_commits_need_a_former_primary_that_would_not_start
 }
 
 #[test]
+fn a_standby_keeps_a_restore_command_that_hangs_at_its_start() {
+    let command = "case %f in FFFFFFFF.history) sleep 5;; esac; false";
+    let postgresql = format!("restore_command = '{command}'");
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form("forecast-hangs", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        node.change(&["restart", "2", "--yes"])?;
+        await_value(node, "SHOW restore_command", command)
+    });
+}
+
+#[test]
 fn links_that_drop_packets_are_reported_before_a_failover_needs_them() {
     let options = Options { failover: true, network: true, ..Options::default() };
     with(Cluster::form_with_table("forecast-links", options), |cluster| {

@@ -83,8 +83,8 @@ fn restore(daemon: &Daemon, command: &str, timeline: u32) -> Option<(ExitStatus,
     let path = daemon.settings.state.join("restored.history");
     remove(&path).ok()?;
     let program = program(daemon, command, &path, &timeline_history::file_name(timeline));
-    let status = program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?.status;
-    Some((status, read_text(&path).ok().flatten()))
+    let ended = program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?;
+    (!ended.timed_out).then(|| (ended.status, read_text(&path).ok().flatten()))
 }
 
 /// Replaces `%p`, `%f` and `%%`.
