@@ -19,7 +19,7 @@ pub struct Plan {
     pub survivors: Vec<u32>,
     /// If the archive has a later timeline: whether the next primary could replay it.
     pub can_replay: Option<bool>,
-    /// Why another site may be accepting writes, as this one would after the recovery.
+    /// The reason, if two sites might accept writes after the recovery. It then needs `--force`.
     pub doubt: Option<String>,
     /// For the user, a sentence a line.
     pub text: String,

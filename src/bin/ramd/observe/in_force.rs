@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_setting_differs_unless_it_is_exempt_derived_or_about_to_change() {
+    fn differences_are_reported_except_for_exempt_derived_and_pending_settings() {
         // The name, then the source, the context and `pending_restart` on the second server.
         for (name, rest, differs) in [
             ("autovacuum", ["configuration file", "sighup", "f"], true),

@@ -10,11 +10,11 @@ use super::wal::{first_lsn, is_segment_name, segment_start};
 
 #[derive(Debug)]
 pub struct LostWal {
-    /// Where the two histories part.
+    /// The LSN at which the WAL of this server and that of the primary diverge.
     pub fork_lsn: u64,
-    /// The names of the segments from there on that the server still has.
+    /// The names of the segments from `fork_lsn` on that the server still has.
     pub segments: Vec<String>,
-    /// The fork, or the beginning of these segments if that is later.
+    /// The first LSN that can be read: `fork_lsn`, unless its segment was removed.
     pub start_lsn: u64,
     /// Whether no segment is missing.
     pub is_whole: bool,
@@ -50,7 +50,7 @@ impl LostWal {
     }
 }
 
-/// The end of the WAL that is in both histories.
+/// The LSN at which two timeline histories diverge; `None` if they do not, or if it is unknown.
 fn fork(own: &WalPosition, theirs: &WalPosition) -> Option<u64> {
     // The history file of a timeline may be missing.
     if own.history.is_empty() {

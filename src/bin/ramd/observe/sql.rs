@@ -62,7 +62,7 @@ pub struct Target {
     hosts: Vec<String>,
     port: u16,
     parameters: Conninfo,
-    /// Whether the session has the settings of the server, without [`OPTIONS`].
+    /// Whether the connection omits [`OPTIONS`], so that it shows the server's own settings.
     is_plain: bool,
 }
 

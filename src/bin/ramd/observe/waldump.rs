@@ -98,7 +98,7 @@ pub fn copies_database(
     Ok(false)
 }
 
-/// One program for each timeline of the segments.
+/// Returns one call of `pg_waldump` for each timeline, because it cannot read several.
 fn waldumps(
     server: &Server,
     wal: &Path,
