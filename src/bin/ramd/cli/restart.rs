@@ -224,12 +224,14 @@ impl Restart<'_> {
         member: &Member,
         is_expected: impl Fn(&Cluster) -> bool,
     ) -> Result<Cluster, Failure> {
-        let (deadline, mut failing_since) = (Instant::now() + TIMEOUT, None);
+        let (deadline, mut first_failure) = (Instant::now() + TIMEOUT, None);
         loop {
             let cluster = self.client.cluster()?;
-            let failed = cluster.member(member.id).filter(|now| now.reason.contains(NOT_STARTED));
-            failing_since = failed.map(|_| failing_since.unwrap_or_else(Instant::now));
-            let keeps_failing = failing_since.is_some_and(|since| since.elapsed() >= START_TIMEOUT);
+            // While ramd tries the next start, the member shows no failure.
+            let failed =
+                cluster.member(member.id).is_some_and(|it| it.reason.contains(NOT_STARTED));
+            let keeps_failing =
+                failed && first_failure.get_or_insert_with(Instant::now).elapsed() >= START_TIMEOUT;
             if self.how.mode.dry_run || is_expected(&cluster) {
                 return Ok(cluster);
             } else if keeps_failing || Instant::now() >= deadline {
