@@ -37,19 +37,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{
-    Answer, Failure, FailureKind, NodeRequest, ServerMessage, ServerReport, StateCopy, Version,
-    WalPositions, WalStatus, WalStatusRequest,
+    Answer, Failure, FailureKind, NodeRequest, PgRole, ServerMessage, ServerReport, StateCopy,
+    Version, WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::config::Config;
 use crate::net::{self, Gate, Net, NetCounters, NetEvent};
 use crate::queue::{self, Receiver, RecvTimeoutError, Sender, TrySendError};
 use crate::raft::{LogIndex, NodeId};
 use crate::security::Security;
+use crate::server::LOST_FILES;
 use crate::server::reconciler::Blocker;
 use crate::shmem::{Freshness, Pages, StopCheck, StopDetector};
 use crate::storage::{DirLock, FileDisk, Identity, Storage, StorageError};
 use crate::sys;
 use failures::failure;
+use host::disks::Disks;
 use host::local;
 use host::quota::Quota;
 use host::real::Real;
@@ -113,6 +115,7 @@ pub struct NodeHandle {
     /// The ticker and the threads that watch the server end when these are dropped.
     timers: Vec<Sender<()>>,
     freshness: Option<&'static Freshness>,
+    disks: Arc<Disks>,
     local: Option<Arc<local::Listener>>,
     lock: DirLock,
 }
@@ -177,9 +180,11 @@ impl NodeHandle {
         };
         let data_dir = config.data_dir.clone();
         let (local_answers, answers) = crossbeam_channel::bounded(2);
+        let data = setup.data_directory.filter(|_| config.integration_enabled);
+        let disks = Arc::new(Disks::of(data));
         let effects = Real {
             local_answers,
-            disks: Arc::default(),
+            disks: disks.clone(),
             waits_for_wal: setup.waits_for_wal,
             is_drained: setup.is_drained,
             replayed: setup.replayed,
@@ -203,13 +208,12 @@ impl NodeHandle {
             threads,
             timers: Vec::new(),
             freshness: setup.freshness,
+            disks: disks.clone(),
             local: None,
             lock,
         };
-        if let Some(data) = setup.data_directory.filter(|_| config.integration_enabled) {
-            let (disks, main) = (effects.disks.clone(), effects.main.clone());
-            handle.watch("pgraft disks", move |stop| disks.watch(&data, &main, stop));
-        }
+        let main = effects.main.clone();
+        handle.watch("pgraft disks", move |stop| disks.watch(&main, stop));
         if let Some(freshness) = setup.freshness {
             let events = handle.events.clone();
             handle.watch("pgraft reads", move |stop| relay_reads(freshness, &events, stop));
@@ -317,7 +321,10 @@ impl NodeHandle {
     }
 
     /// Answers `ToMain::WantWalStatus`.
-    pub fn wal_status(&self, request: WalStatusRequest, status: WalStatus) {
+    pub fn wal_status(&self, request: WalStatusRequest, mut status: WalStatus) {
+        if status.pg_role == Some(PgRole::Standby) && self.disks.have_lost_tables() {
+            status.blocker = LOST_FILES.to_owned();
+        }
         // If the queue is full, the leader asks again.
         let _ = self.events.try_send(Event::WalStatus { request, status: Box::new(status) });
     }

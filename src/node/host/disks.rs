@@ -4,15 +4,15 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::real::MainQueue;
 use super::tables;
 use crate::node::ToMain;
 use crate::queue::{Receiver, RecvTimeoutError};
+use crate::sys::now_boottime_ns;
 
 const INTERVAL: Duration = Duration::from_millis(300);
 /// Other errors, such as a full disk or too many open files, leave the server of some use.
@@ -21,6 +21,10 @@ const FAULTS: [i32; 4] = [libc::ENOENT, libc::EROFS, libc::EIO, libc::ESTALE];
 /// The results of the thread.
 #[derive(Debug, Default)]
 pub struct Disks {
+    /// The data directory; `None` if no thread checks it.
+    data: Option<PathBuf>,
+    /// When the last check ended, CLOCK_BOOTTIME.
+    checked_ns: AtomicU64,
     /// The last check has failed, or has not ended.
     is_in_doubt: AtomicBool,
     has_passed: AtomicBool,
@@ -31,18 +35,25 @@ pub struct Disks {
 struct Block([u8; 4096]);
 
 impl Disks {
+    pub(in crate::node) fn of(data: Option<PathBuf>) -> Disks {
+        Disks { data, ..Disks::default() }
+    }
+
+    /// Whether tables are lost now, which the thread may not have noticed yet. A disk on which the
+    /// thread hangs is not read, because the caller would hang, too.
+    pub(in crate::node) fn have_lost_tables(&self) -> bool {
+        let due_ns = self.checked_ns.load(Relaxed) + 2 * INTERVAL.as_nanos() as u64;
+        now_boottime_ns() < due_ns && self.data.as_deref().is_some_and(tables::has_lost_directory)
+    }
+
     /// Whether the disks have failed or hung since the last call.
     pub fn have_failed(&self) -> bool {
         !self.has_passed.swap(false, Relaxed) && self.is_in_doubt.load(Relaxed)
     }
 
     /// Checks the disks until `stop` is closed.
-    pub(in crate::node) fn watch(
-        self: Arc<Disks>,
-        data: &Path,
-        main: &MainQueue,
-        stop: &Receiver<()>,
-    ) {
+    pub(in crate::node) fn watch(&self, main: &MainQueue, stop: &Receiver<()>) {
+        let Some(data) = &self.data else { return };
         let mut was_lost = false;
         while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
             self.is_in_doubt.store(true, Relaxed);
@@ -56,6 +67,7 @@ impl Disks {
                 self.has_passed.store(true, Relaxed);
                 self.is_in_doubt.store(false, Relaxed);
             }
+            self.checked_ns.store(now_boottime_ns(), Relaxed);
         }
     }
 }

@@ -280,6 +280,58 @@ fn a_server_that_has_lost_its_tables_gets_them_back() {
     });
 }
 
+/// Two servers and a witness, with the table `spaced` in a tablespace.
+fn formed_with_tablespace(name: &str) -> Result<Cluster> {
+    let pgraft = "stall_timeout_ms = 2000\nsynchronous_mode = quorum".into();
+    let postgresql = "allow_in_place_tablespaces = on".into();
+    let options = Options { nodes: 2, witness: true, failover: true, ..Options::default() };
+    let cluster = Cluster::form(name, Options { pgraft, postgresql, ..options })?;
+    let mut admin = cluster.node(1).session()?;
+    admin.run("CREATE TABLESPACE space LOCATION ''")?;
+    admin.run("CREATE TABLE spaced TABLESPACE space AS SELECT 1 a; CHECKPOINT")?;
+    let is_listed = |id| cluster.node(id).data().join("pgraft.tablespaces").exists();
+    wait_for("the tablespace is listed", SOON, || Ok((1..=2).all(is_listed).then_some(())))?;
+    Ok(cluster)
+}
+
+fn empty_tablespaces(node: &Node) -> Result<()> {
+    let command = format!("rm -r '{}'/pg_tblspc/*/PG_*", node.data().display());
+    node.account.run("/bin/sh", &["-c", &command]).map(drop)
+}
+
+#[test]
+fn a_standby_that_has_just_lost_its_tables_is_not_promoted() {
+    with(formed_with_tablespace("just-lost"), |cluster| {
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        let mut admin = primary.session()?;
+        empty_tablespaces(cluster.node(2))?;
+        admin.error("SELECT pgraft_transfer_leadership(2)")?;
+        await_value(cluster.node(2), "SELECT a FROM spaced", "1")?;
+        equal(cluster.await_primary(SOON)?, 1, "the primary")
+    });
+}
+
+#[test]
+fn a_former_primary_that_alone_has_all_tables_takes_over_on_request() {
+    with(formed_with_tablespace("way-back"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[0]);
+        cluster.primary_after_within(1, SOON)?;
+        let (whole, broken) = (cluster.node(1), cluster.node(2));
+        broken.session()?.run("CHECKPOINT")?;
+        empty_tablespaces(broken)?;
+        ramds[0] = whole.start_ramd()?;
+        whole.await_output(&["status"], "not a standby yet: node 2 has lost the contents")?;
+        whole.change(&["stop", "2", "--yes"])?;
+        whole.await_output(&["failover", "--to", "1", "--dry-run"], "its successors are lost")?;
+        whole.change(&["failover", "--to", "1", "--yes"])?;
+        whole.session()?.run("INSERT INTO spaced VALUES (2)")?;
+        // The start fails, and ramd makes a new copy.
+        whole.pgraftctl(&["start", "2", "--yes"])?;
+        await_value(broken, "SELECT sum(a) FROM spaced", "3")
+    });
+}
+
 #[test]
 fn a_primary_without_tables_is_replaced_once_the_former_one_has_returned() {
     let settings = "synchronous_mode = quorum\nstall_timeout_ms = 2000";

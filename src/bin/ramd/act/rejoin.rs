@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use pgraft::repair::{
-    self, CopyMethod, Facts, Goal, Known, Next, Outcome, Primary, Question, Request, Shutdown,
-    Stage, Step,
+    self, CopyMethod, Facts, Goal, Known, Method, Next, Outcome, Primary, Question, Request,
+    Shutdown, Stage, Step,
 };
 
 use super::copy::{Copier, sync};
@@ -158,6 +158,10 @@ impl<'a> Rejoin<'a> {
             Step::Ask(_) | Step::SaveWal => unreachable!("{step:?} has another answer"),
             Step::Record(progress) => daemon.state.update(|state| state.progress = progress)?,
             Step::Begin(method) => {
+                // A repair that would be refused later does not stop the server.
+                if method != Method::Demote && daemon.state.get().progress.stage == Stage::None {
+                    check_source(daemon, self.primary()?)?;
+                }
                 self.began = Instant::now();
                 daemon.set_activity(method.name(), reason);
             }

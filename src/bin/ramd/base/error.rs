@@ -179,7 +179,10 @@ pub enum Error {
     Exists(PathBuf),
     #[error("cannot copy the tablespace in {0:?}, because it is in the data directory")]
     TablespaceInDataDirectory(PathBuf),
-    #[error("node {node} has lost the contents of tablespace {name:?}, so it cannot be copied")]
+    #[error(
+        "node {node} has lost the contents of tablespace {name:?}, so it cannot be copied; see \
+         docs/failover.md#lost-tables"
+    )]
     SourceLacksTablespace { node: u32, name: String },
     #[error("{}", pgraft::server::COPIED_DATABASE)]
     CopiedDatabase,

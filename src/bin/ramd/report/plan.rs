@@ -349,12 +349,20 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
     let primary = find_primary(page)?;
     let is_lost = is_lost(page, primary);
     if let Some(candidate) = candidate {
-        let candidate = find_candidate(status, page, candidate)?;
+        // A former primary that is not rewound yet may be the only server that is left.
+        let member = find_member(page, candidate)?;
+        let returns = is_lost
+            && best_candidate(status, page, Occasion::Failover).is_none()
+            && obstacle(&Member::new(status, page, member)) == Some(Obstacle::FormerPrimary);
+        let candidate = if returns { member } else { find_candidate(status, page, candidate)? };
         let plan = transfer(page, primary, candidate);
         if !is_lost {
             return Ok(plan);
         }
-        let loss = expected_loss(status, page, primary, candidate);
+        let loss = match returns {
+            true => "it is a former primary, so all commits of its successors are lost".to_owned(),
+            false => expected_loss(status, page, primary, candidate),
+        };
         let text = format!("replace {} by {}; {loss}", name(primary), name(candidate));
         return Ok(Plan { text, ..plan });
     }
