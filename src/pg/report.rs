@@ -79,7 +79,7 @@ pub(super) fn raise_consumer_ahead(slot: &str, start_lsn: u64, switch: Switch) -
          received"
     );
     let detail = format!(
-        "The consumer asks for the changes after {start}, but timeline {} ended at {end}.",
+        "The consumer asks for the changes after {start}, but timeline {} was left at {end}.",
         switch.timeline
     );
     let hint = format!(

@@ -4,7 +4,8 @@
 //!   it, whoever has advanced them. pgraft also waits until the members themselves have it.
 //! - An asynchronous failover may undo changes that a consumer has received. The consumer then asks
 //!   for a position on a timeline that was left, and PostgreSQL would skip all commits of the new
-//!   timeline before the same position. pgraft refuses such a start.
+//!   timeline before the same position. pgraft refuses such a start. The same applies to a former
+//!   primary that is named again, and continues its timeline.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use pgrx::pg_sys;
 
-use crate::cluster::SlotPosition;
+use crate::cluster::{SlotPosition, Switch};
 use crate::lsn::Lsn;
 use crate::pg::{facts, guc, latch, report, shared, slots, synchronous, timelines};
 use crate::shmem::FenceMode;
@@ -32,6 +33,11 @@ static READS_SLOT: AtomicBool = AtomicBool::new(false);
 /// Files with a number in the directory of a slot, with which PostgreSQL removes them.
 const STARTED_ON: &str = "pgraft.timeline";
 const REFUSED_LSN: &str = "pgraft.refused";
+
+/// The file with the end of the WAL that this server had when it was deposed on the timeline.
+fn deposed_on(timeline: u32) -> String {
+    format!("pgraft.deposed.{timeline}")
+}
 
 fn path(slot: &str, file: &str) -> PathBuf {
     guc::data_directory().join("pg_replslot").join(slot).join(file)
@@ -55,29 +61,37 @@ pub(in crate::pg) fn note_consumer(slot: &str, timeline: u32) -> Result<(), Stor
     write(slot, STARTED_ON, timeline.into())
 }
 
+/// Records that the consumers of the failover slots may go on with another primary.
+pub(in crate::pg) fn note_deposition() -> Result<(), StorageError> {
+    let (lsn, timeline) = facts::flushed();
+    let (file, slots) = (deposed_on(timeline), slots::logical().slots);
+    // An earlier record stays unless the consumer has passed it on this server.
+    let mut due = slots.iter().filter(|slot| read(&slot.name, &file) < slot.confirmed_lsn);
+    due.try_for_each(|slot| write(&slot.name, &file, lsn))
+}
+
 /// This process begins to stream from a logical slot. Raises an error if its consumer is ahead.
 #[pgrx::pg_guard]
 pub(super) extern "C-unwind" fn start() {
     // SAFETY: the slot that this process holds, and the command that it executes.
     let (data, command) =
         unsafe { ((*pg_sys::MyReplicationSlot).data, facts::setting(pg_sys::debug_query_string)) };
+    let Some(start_lsn) = first_lsn(&command) else { return };
+    let (name, timeline, is_copy) = (slots::name(&data), facts::flushed().1, slots::is_copy(&data));
     // Only a slot that was copied from another server is older than a promotion.
-    if !slots::is_copy(&data) {
-        return;
-    }
-    let (name, timeline) = (slots::name(&data), facts::flushed().1);
-    let (Some(history), Some(start_lsn)) = (timelines::history(timeline), first_lsn(&command))
-    else {
-        return;
-    };
+    let mut history = timelines::history(timeline).filter(|_| is_copy).unwrap_or_default();
+    let deposed = deposed_on(timeline);
+    let ends = read(&name, &deposed);
+    history.extend((ends != 0).then_some(Switch { timeline, ends }));
     // Another client may have looked at the slot since this consumer was refused.
-    let was_refused = start_lsn != 0 && read(&name, REFUSED_LSN) == start_lsn;
+    let refused_lsn = read(&name, REFUSED_LSN);
+    let was_refused = start_lsn != 0 && refused_lsn == start_lsn;
     let started_on = if was_refused { 0 } else { started_on(&name) };
     let slot = SlotPosition { confirmed_lsn: data.confirmed_flush, started_on, name };
     let switch = timeline_history::switch_behind(&history, &slot, start_lsn);
     let written = match switch {
         Some(_) if !was_refused => write(&slot.name, REFUSED_LSN, start_lsn),
-        None if started_on != timeline => {
+        None if is_copy && started_on != timeline => {
             note_consumer(&slot.name, timeline).map(|()| shared::worker_area().senders.announce())
         }
         _ => Ok(()),
@@ -87,6 +101,9 @@ pub(super) extern "C-unwind" fn start() {
     }
     if let Some(switch) = switch {
         report::raise_consumer_ahead(&slot.name, start_lsn, switch);
+    } else if start_lsn != 0 || refused_lsn == 0 {
+        // The file exists only on a former primary.
+        let _ = fs::remove_file(path(&slot.name, &deposed));
     }
 }
 

@@ -191,7 +191,11 @@ impl Reconciliation {
             }
             Action::WakeSlotSync => slots::wake_synchronization(),
             Action::EndSlotSync => slots::end_waiting_synchronization(),
-            Action::EndConsumers => slots::end_consumers(),
+            Action::EndConsumers => {
+                slots::end_consumers();
+                // PostgreSQL may have dropped a slot. Otherwise, the next plan repeats this.
+                let _ = sender::note_deposition();
+            }
             // SAFETY: the work of pg_log_standby_snapshot(), on a primary, as in the background
             // writer.
             Action::LogRunningTransactions => _ = unsafe { pg_sys::LogStandbySnapshot() },

@@ -271,6 +271,49 @@ fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
 }
 
 #[test]
+fn a_former_primary_that_takes_over_again_refuses_a_subscriber_of_its_successor() {
+    let postgresql = SETTINGS.to_owned();
+    let options = Options { nodes: 2, witness: true, failover: true, ..Options::default() };
+    with(Cluster::form_with_table("others-back", Options { postgresql, ..options }), |cluster| {
+        let (conninfo, (other, _)) = (cluster.conninfo(), other_server("others-back")?);
+        let (mut source, mut target) = (cluster.node(1).session()?, other.node(1).session()?);
+        source.run("CREATE PUBLICATION p FOR TABLE t")?;
+        target.run("CREATE TABLE t (a int)")?;
+        target.run(&format!(
+            "CREATE SUBSCRIPTION s CONNECTION '{conninfo} dbname=postgres' PUBLICATION p \
+             WITH (failover, copy_data = false)"
+        ))?;
+        wait_for("the slot is copied", 3 * SOON, || {
+            sleep(Duration::from_millis(200));
+            source.run("INSERT INTO t VALUES (0)")?;
+            Ok((cluster.node(2).session()?.value(READY)? == Some("1".into())).then_some(()))
+        })?;
+        source.run("SELECT pgraft_transfer_leadership(2)")?;
+        let next = cluster.node(cluster.primary_after(1)?);
+        next.session()?.run("INSERT INTO t SELECT generate_series(1, 10000)")?;
+        await_value(other.node(1), "SELECT count(*) FROM t WHERE a > 0", "10000")?;
+        cluster.node_mut(2).kill_all();
+        wait_for("node 1 takes over", SOON, || {
+            let mut session = cluster.node(1).session()?;
+            // It has taken over by itself if node 2 has not reported its WAL.
+            let _ = session.run("SELECT pgraft_transfer_leadership(1)");
+            Ok(Some(session.run("INSERT INTO t VALUES (-1)")?))
+        })?;
+        await_log(other.node(1), "a failover has undone changes that the consumer")?;
+        let log = other.node(1).log();
+        let hint = log.split("let it start at ").nth(1).and_then(|rest| rest.split('.').next());
+        target.run("ALTER SUBSCRIPTION s DISABLE")?;
+        let advance = format!(
+            "SELECT pg_replication_origin_advance('pg_' || oid, '{}') FROM pg_subscription",
+            hint.expect("a position")
+        );
+        wait_for("the origin is free", SOON, || Ok(Some(target.run(&advance)?)))?;
+        target.run("ALTER SUBSCRIPTION s ENABLE")?;
+        await_value(other.node(1), "SELECT count(*) > 0 FROM t WHERE a < 0", "t")
+    });
+}
+
+#[test]
 fn copies_of_slots_go_on_moving_if_the_new_primary_had_the_oldest_ones() {
     with(formed("others-copies", ""), |cluster| {
         let position = |slot: &str| {
