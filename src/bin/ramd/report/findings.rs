@@ -92,9 +92,10 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             let name = &member.name;
             let problem =
                 format!("{name} does not vote yet: it is behind, or its vote would stop commits");
-            match member.lacks_zone {
-                true => add(&problem, &format!("pgraftctl node {name} --zone ZONE")),
-                false => add(&problem, WATCH),
+            let primary = cluster.members.iter().filter(|it| it.is_primary());
+            match [member].into_iter().chain(primary).find(|it| it.lacks_zone) {
+                Some(it) => add(&problem, &format!("pgraftctl node {} --zone ZONE", it.name)),
+                None => add(&problem, WATCH),
             }
         } else if member.failover_slots < slots && obstacle(member).is_none() {
             let Member { name, failover_slots, .. } = member;
@@ -267,5 +268,22 @@ pub fn resume_replay(Member { name, roles, held_back, .. }: &Member) -> String {
         )
     } else {
         format!("psql -c 'SELECT pg_wal_replay_resume()'  # on {name}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::samples::primary;
+
+    #[test]
+    fn a_zone_is_advised_for_the_server_that_keeps_a_standby_from_voting() {
+        for (without_zone, name) in [(0, "node1"), (1, "node2")] {
+            let mut cluster = Cluster::seen_by(&primary());
+            cluster.members[1].voter = Some(false);
+            cluster.members[without_zone].lacks_zone = true;
+            let command = format!("pgraftctl node {name} --zone ZONE");
+            assert!(of(&cluster, &[]).iter().any(|it| it.command == command), "{name}");
+        }
     }
 }

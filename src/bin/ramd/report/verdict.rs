@@ -23,12 +23,8 @@ impl Verdict {
                 let text = format!("NO WRITES: {why}");
                 return Verdict { writes: Writes::None, node_id, text, command };
             }
-            if member.accepts_writes.is_none() && has_lost_confirmers(cluster) {
-                let text = format!(
-                    "WRITES UNKNOWN: the ramd of {} does not answer, and commits may wait for a \
-                     standby that is cut off",
-                    member.name
-                );
+            if let Some(why) = why_unknown(cluster, member) {
+                let text = format!("WRITES UNKNOWN: {why}");
                 let command = findings::DOCTOR.to_owned();
                 return Verdict { writes: Writes::Unknown, node_id, text, command };
             }
@@ -190,6 +186,22 @@ fn lack_awaited_wal(cluster: &Cluster, primary: &Member) -> bool {
         }
         (None, Some(named)) => have.filter(|it| named.includes(it.id)).count() < named.count,
         (None, None) => false,
+    }
+}
+
+/// Why it cannot be told whether commits end on a `primary` whose fence is open.
+fn why_unknown(cluster: &Cluster, primary: &Member) -> Option<String> {
+    let name = &primary.name;
+    if primary.state == State::Hung {
+        Some(format!(
+            "{name}, the primary, does not answer; sessions that are open may still write"
+        ))
+    } else if primary.accepts_writes.is_none() && has_lost_confirmers(cluster) {
+        Some(format!(
+            "the ramd of {name} does not answer, and commits may wait for a standby that is cut off"
+        ))
+    } else {
+        None
     }
 }
 
@@ -372,6 +384,13 @@ mod tests {
         cluster.members[0].is_read_only = true;
         let (writes, text, _) = verdict(&cluster, "");
         assert!(writes == Writes::Ok && text.contains("default_transaction_read_only"), "{text}");
+    }
+
+    #[test]
+    fn a_primary_that_answers_no_query_is_not_said_to_write() {
+        let mut cluster = cluster([State::Hung, State::Running, State::Running]);
+        cluster.members[0].accepts_writes = Some(true);
+        assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
     }
 
     #[test]
