@@ -34,6 +34,7 @@ fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
         replayed_unix_ms: None,
         kept_lsn: None,
         has_logical_slots: false,
+        has_failed_disk: false,
         roles: Roles::default(),
     }
 }
@@ -75,6 +76,7 @@ fn world(case: &mut Case) -> Vec<SiteView> {
         let mut east = leader("east", role, &paired_with);
         east.system_identifier += i64::from(case.has("foreign"));
         east.last_timeline = east_assigned;
+        east.has_failed_disk = case.has("failed_disk");
         east.is_named = !case.has("no_primary");
         east.timeline += u32::from(case.has("other_timeline"));
         if case.has("same_number") {

@@ -76,6 +76,8 @@ pub struct SiteView {
     pub kept_lsn: Option<Lsn>,
     /// Whether it has logical replication slots.
     pub has_logical_slots: bool,
+    /// Whether its data directory or a tablespace has failed, so that it would not start again.
+    pub has_failed_disk: bool,
     /// The roles of its node that concern a promotion.
     pub roles: Roles,
 }

@@ -116,6 +116,13 @@ impl Sites {
                     "If that was interrupted, run `pgraftctl site demote` there.",
                 );
             }
+            Ok(other) if other.has_failed_disk && !other.is_standby && !force => {
+                return refuse(
+                    format!("a disk of the primary of site {} has failed", other.name),
+                    "It would not restart as a standby. Run `pgraftctl switchover` there. If no \
+                     standby can take over, run `pgraftctl stop` there, and then add --force here.",
+                );
+            }
             _ => {}
         }
         let why = match (self.obstacle(), &self.other) {

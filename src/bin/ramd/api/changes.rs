@@ -399,7 +399,8 @@ impl Progress<'_> {
                 && primary != old
                 && candidate.is_none_or(|candidate| candidate == primary)
             {
-                return Ok(format!("node {primary} is the primary"));
+                let role = if site_leader.is_some() { "leader of this site" } else { "primary" };
+                return Ok(format!("node {primary} is the {role}"));
             }
             let named = self.page.as_ref().map(|page| page.primary_id);
             if let Some(failed) = self.replaced.filter(|it| old != 0 && *it != old)

@@ -4,7 +4,7 @@
 use std::sync::mpsc::channel;
 
 use pgraft::cluster::site::SERVERS_MAX;
-use pgraft::cluster::{Address, Roles, Site, SiteRole, Source, Switch};
+use pgraft::cluster::{Address, Impairment, Roles, Site, SiteRole, Source, Switch};
 use pgraft::lsn::Lsn;
 use pgraft::numbered::Numbered;
 use pgraft::repair::site::SiteView;
@@ -30,7 +30,8 @@ const SQL: &str = "\
         (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::bigint, \
         (SELECT restart_lsn - '0/0' FROM pg_replication_slots WHERE slot_name = 'pgraft_site'), \
         EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical'), \
-        failover_priority, (extract(epoch FROM apply_delay) * 1000)::bigint, replicate_from \
+        failover_priority, (extract(epoch FROM apply_delay) * 1000)::bigint, replicate_from, \
+        s.last_error \
     FROM pgraft_get_site() t, pgraft_status() s LEFT JOIN \
         (SELECT node_id, failover_priority, apply_delay, replicate_from FROM pgraft_get_roles()) r \
         USING (node_id)";
@@ -129,9 +130,9 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
     let ([leads, role, serial, generation, other, others, streams], rest) =
         row.split_first_chunk()?;
     let ([end_timeline, end, timeline, lsn], rest) = rest.split_first_chunk()?;
-    let ([name, node, system, servers, is_named, is_standby, replayed, kept, logical], roles) =
+    let ([name, node, system, servers, is_named, is_standby, replayed, kept, logical], rest) =
         rest.split_first_chunk()?;
-    let [priority, delay_ms, source] = *roles else { return None };
+    let [priority, delay_ms, source, error] = *rest else { return None };
     let end = end_timeline
         .parse()
         .ok()
@@ -162,6 +163,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         replayed_unix_ms: replayed.parse().ok(),
         kept_lsn: kept.parse().ok().map(Lsn),
         has_logical_slots: *logical == "t",
+        has_failed_disk: error.contains(Impairment::DiskFailed.name()),
         roles: Roles {
             priority: priority.parse().unwrap_or(0),
             delay_ms: delay_ms.parse().unwrap_or(0),

@@ -482,7 +482,11 @@ fn find_candidate<'a>(
     let tolerated =
         if page.role == Some(RaftRole::Leader) { ON_REQUEST } else { Some(Obstacle::Silent) };
     let found = obstacle(&Member::new(status, page, member));
-    let Some(found) = found.filter(|_| found > tolerated) else { return Ok(member) };
+    // As the leader of a standby site, such a server would pass the role on at once.
+    let passes_on = found == Some(Obstacle::HeldBack)
+        && page.site.follows()
+        && best_candidate(status, page, Occasion::Switchover).is_some();
+    let Some(found) = found.filter(|_| found > tolerated || passes_on) else { return Ok(member) };
     let reason = match found {
         Obstacle::IsPrimary => "already_primary",
         Obstacle::NoPriority => "refused",
@@ -556,6 +560,7 @@ mod tests {
     use crate::report::samples::*;
     use pgraft::cluster::PgRole;
     use pgraft::shmem::NodeState;
+    use pgraft::shmem::Standing;
 
     type Situation = fn(&mut Page);
     const TO_3: &str = "SELECT pgraft_transfer_leadership(3)";
@@ -580,6 +585,16 @@ mod tests {
             page_of(&mut status).view.members[2].reachable = Some(false);
             assert_eq!(switchover(None, None).plan(&status).unwrap().candidate, Some(2));
         }
+    }
+
+    #[test]
+    fn a_delayed_standby_does_not_become_the_leader_of_a_standby_site() {
+        let mut status = site_leader();
+        let view = &mut page_of(&mut status).view;
+        view.members[0].pg_role = Some(PgRole::Standby);
+        view.standings = vec![Standing { id: 2, is_delayed: true, ..Standing::default() }];
+        assert_eq!(refused(&switchover(None, Some("2")), &status), (412, "not_a_standby"));
+        assert!(switchover(None, Some("3")).plan(&status).is_ok());
     }
 
     #[test]
