@@ -380,6 +380,12 @@ impl ClusterState {
         self.timelines.last_key_value().map_or(0, |(number, _)| *number)
     }
 
+    /// The last timeline whose promotion was completed, if the primary continues an earlier one.
+    pub fn abandoned_timeline(&self) -> Option<u32> {
+        let (last, _) = self.timelines.iter().rfind(|(_, it)| it.fork.is_some())?;
+        (*last > self.primary?.timeline).then_some(*last)
+    }
+
     /// Whether the promotion onto the primary's timeline is complete. No other promotion may begin
     /// this timeline, so a standby that is named with it cannot become the primary.
     pub fn is_promotion_complete(&self) -> bool {

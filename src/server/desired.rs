@@ -13,6 +13,8 @@ pub struct DesiredState {
     pub epoch: u64,
     /// The server's role.
     pub role: DesiredRole,
+    /// A later timeline than that of the primary, on which another server has been the primary.
+    pub abandoned_timeline: Option<u32>,
     /// Whether the other members follow this server although it is a standby.
     pub leads_site: bool,
     /// The other members. Each has a physical replication slot on this server, so that it can

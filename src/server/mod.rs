@@ -26,6 +26,9 @@ use crate::raft::NodeId;
 pub const DIVERGED: &str = "this server has WAL that is not in the primary's history: rewind it \
                             with pg_rewind, see docs/failover.md";
 
+/// The beginning of the warning of a primary whose archive may have a later timeline.
+pub const RESTORE_MAY_LOSE: &str = "a restore may lose commits";
+
 /// Why a standby refuses to start. ramd copies such a server.
 pub const OWN_WAL: &str = "this standby has written WAL of its own";
 

@@ -123,6 +123,7 @@ impl OwnServer {
             names: trial.changes.keys().cloned().collect(),
             is_awaited: trial.awaited.contains(&now.node),
         });
+        desired.abandoned_timeline = now.cluster.abandoned_timeline();
         desired.permanent_slots = settings_at.map(|_| now.cluster.permanent_slots());
         desired.failover_slots = failover_slots;
         desired.removed = now.cluster.removed.iter().copied().filter(|_| knows_log).collect();

@@ -437,6 +437,15 @@ impl Reconciler {
                 if is_standby && (to_do.commands.is_empty() || !self.error.is_empty()) {
                     self.promote(*timeline, server, to_do);
                 }
+                // With a `restore_command`, ramd looks into the archive.
+                let is_unseen = server.archives_wal && server.settings.restore_command.is_empty();
+                if let Some(later) = desired.abandoned_timeline.filter(|_| is_unseen) {
+                    to_do.warnings.push(format!(
+                        "{}: it would follow timeline {later} if the archive has it, until a \
+                         switchover begins a later one",
+                        super::RESTORE_MAY_LOSE
+                    ));
+                }
                 Some(Retention::KeepWal)
             }
             DesiredRole::Standby { .. }

@@ -246,3 +246,33 @@ fn permanent_slots_keep_wal_on_all_servers_and_end_with_their_member() {
         new.await_output(&["status"], problem).map(drop)
     });
 }
+
+#[test]
+fn a_former_primary_that_takes_over_again_misleads_neither_slots_nor_a_restore() {
+    const POSITION: &str = "FROM pg_replication_slots WHERE slot_name = 'backup'";
+    let postgresql = "archive_mode = on\narchive_command = 'true'".to_owned();
+    let options = Options { nodes: 2, witness: true, failover: true, ..Options::default() };
+    with(Cluster::form_with_table("slots-back", Options { postgresql, ..options }), |cluster| {
+        let (_ramds, old, new) = (cluster.start_healthy("")?, cluster.node(1), cluster.node(2));
+        old.change(&["config", "set", "permanent_slots=backup"])?;
+        await_value(new, &format!("SELECT count(restart_lsn) {POSITION}"), "1")?;
+        old.change(&["pause", "--yes"])?;
+        old.change(&["switchover", "--yes"])?;
+        let mut session = new.session()?;
+        for _ in 0..5 {
+            session.run("INSERT INTO t VALUES (1); SELECT pg_switch_wal()")?;
+        }
+        session.run("SELECT pg_replication_slot_advance('backup', pg_current_wal_flush_lsn())")?;
+        old.change(&["stop", "2", "--yes"])?;
+        old.await_output(&["failover", "--to", "1", "--dry-run"], "its successors are lost")?;
+        old.change(&["failover", "--to", "1", "--yes"])?;
+        old.change(&["resume", "--yes"])?;
+        old.change(&["start", "2", "--yes"])?;
+        cluster.await_streaming(1, REPAIRED)?;
+        let is_behind = format!("SELECT restart_lsn <= pg_last_wal_replay_lsn() {POSITION}");
+        await_value(new, &is_behind, "t")?;
+        old.await_output(&["status"], "begins a later one: pgraftctl switchover")?;
+        old.change(&["switchover", "--yes"])?;
+        old.await_healthy_cluster()
+    });
+}

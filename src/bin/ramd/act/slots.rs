@@ -8,6 +8,7 @@ use pgraft::cluster::settings::slot_names;
 
 use crate::base::error::{Error, Result};
 use crate::base::files::{read, read_text, remove_tree, rename, replace};
+use crate::observe::checkpoint::read_label;
 
 /// pgraft lists the permanent slots of the server here.
 const LIST: &str = "pgraft.slots";
@@ -15,12 +16,16 @@ const LIST: &str = "pgraft.slots";
 const CHECKSUM: std::ops::Range<usize> = 4..8;
 const DATABASE: std::ops::Range<usize> = 80..84;
 const XMINS: std::ops::Range<usize> = 88..96;
+const RESTART_LSN: std::ops::Range<usize> = 96..104;
 
-/// Copies the permanent slots between two directories, on which no server runs.
+/// Copies the permanent slots between two directories, on which no server runs. If `to` is
+/// rewound, a slot goes back to where the replay begins, because later WAL may have been undone.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
+    let lsn_max = read_label(to)?.map_or(u64::MAX, |(_, [_, redo])| redo.0);
     for name in slot_names(&read_text(&from.join(LIST))?.unwrap_or_default()) {
         let slot = Path::new("pg_replslot").join(name);
-        if let Some(state) = read(&from.join(&slot).join("state"))?.and_then(without_xmins) {
+        let state = read(&from.join(&slot).join("state"))?;
+        if let Some(state) = state.and_then(|state| adapted(state, lsn_max)) {
             // PostgreSQL removes an incomplete directory with this suffix, and no other.
             let (slot, new) = (to.join(&slot), to.join(&slot).with_added_extension("tmp"));
             fs::create_dir_all(&new).map_err(Error::file("create", &new))?;
@@ -32,13 +37,14 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A standby would report the old transaction ids of the slot's client to the primary for ever.
-/// `None`: this is not an intact physical slot.
-fn without_xmins(mut state: Vec<u8>) -> Option<Vec<u8>> {
+/// Limits the position, and removes the old transaction ids of the slot's client, which a standby
+/// would report to the primary for ever. `None`: this is not an intact physical slot.
+fn adapted(mut state: Vec<u8>, lsn_max: u64) -> Option<Vec<u8>> {
     let checksum = |state: &[u8]| crc32c::crc32c(&state[CHECKSUM.end..]).to_ne_bytes();
-    state.get(XMINS)?;
+    let lsn = u64::from_ne_bytes(state.get(RESTART_LSN)?.try_into().ok()?);
     (state[CHECKSUM] == checksum(&state) && state[DATABASE] == [0; 4]).then_some(())?;
     state[XMINS].fill(0);
+    state[RESTART_LSN].copy_from_slice(&lsn.min(lsn_max).to_ne_bytes());
     let new = checksum(&state);
     state[CHECKSUM].copy_from_slice(&new);
     Some(state)

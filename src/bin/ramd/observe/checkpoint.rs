@@ -49,8 +49,7 @@ fn says_missing(output: &str) -> bool {
 /// The control file with the checkpoint at which recovery begins. That of a backup is in its label:
 /// pgBackRest writes an invalid one to the control file.
 pub fn with_label(control: Control, data: &Path) -> Result<Control> {
-    let label = read(&data.join("backup_label"))?.unwrap_or_default();
-    Ok(match parse_label(&String::from_utf8_lossy(&label)) {
+    Ok(match read_label(data)? {
         Some((timeline, [checkpoint_lsn, redo_lsn])) => {
             Control { timeline, checkpoint_lsn, redo_lsn, ..control }
         }
@@ -58,7 +57,12 @@ pub fn with_label(control: Control, data: &Path) -> Result<Control> {
     })
 }
 
-/// The timeline and the records in the `backup_label` of a copy or a rewind.
+/// The timeline, the checkpoint and its redo location in the `backup_label` of a copy or a rewind.
+pub fn read_label(data: &Path) -> Result<Option<(u32, [Lsn; 2])>> {
+    let label = read(&data.join("backup_label"))?.unwrap_or_default();
+    Ok(parse_label(&String::from_utf8_lossy(&label)))
+}
+
 fn parse_label(text: &str) -> Option<(u32, [Lsn; 2])> {
     let word = |name| text.lines().find_map(|line| line.strip_prefix(name)?.split(' ').next());
     let file = text.split_once("(file ")?.1;

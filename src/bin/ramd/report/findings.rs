@@ -5,6 +5,7 @@ use pgraft::cluster::SiteRole;
 use pgraft::cluster::recovery::RECOVERED_WITHOUT;
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::repair::AFTER_PROMOTION;
+use pgraft::server::RESTORE_MAY_LOSE;
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::NodeState;
 
@@ -20,6 +21,8 @@ use crate::model::watch::Follower;
 pub const WATCH: &str = "pgraftctl status --watch";
 /// The command that shows the details of a problem.
 pub const DOCTOR: &str = "pgraftctl doctor";
+/// The command that begins a later timeline.
+const MOVE: &str = "pgraftctl switchover";
 
 /// `reporters` are the ramds that answer.
 pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
@@ -126,7 +129,8 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                         || (problem.contains(TAKEN_BACK) && !member.reason.contains(*problem))
                 };
                 for problem in own.pgraft.server_problems.iter().filter(is_new) {
-                    add(&format!("{name}: {problem}"), DOCTOR);
+                    let command = if problem.starts_with(RESTORE_MAY_LOSE) { MOVE } else { DOCTOR };
+                    add(&format!("{name}: {problem}"), command);
                 }
                 // Its WAL receiver may stream, although the server cannot replay that WAL.
                 if own.activity.last_error.contains(AFTER_PROMOTION)
@@ -138,7 +142,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 if let Some(later) =
                     own.abandoned_timeline.filter(|_| is_well && member.is_promoted)
                 {
-                    add(&format!("{name}: {}", misleads_restore(later)), "pgraftctl switchover");
+                    add(&format!("{name}: {}", misleads_restore(later)), MOVE);
                 }
                 for mistake in &own.mistakes {
                     add(

@@ -8,7 +8,7 @@ use pgraft::shmem::NodeState;
 
 use super::confirmers::awaited_replay;
 use super::findings;
-use super::successor::{ON_REQUEST, best};
+use super::successor::{ON_REQUEST, Obstacle, best, obstacle};
 use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
@@ -299,7 +299,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         };
         return (true, why, String::new());
     }
-    let failover = best(cluster, Occasion::Failover, ON_REQUEST).map(|standby| &standby.name);
+    let is_former = |it: &&Member| it.is_up() && obstacle(it) == Some(Obstacle::FormerPrimary);
+    let next = best(cluster, Occasion::Failover, ON_REQUEST);
+    let failover = next.or_else(|| cluster.members.iter().find(is_former)).map(|it| &it.name);
     let failover = failover.map_or(String::new(), |to| format!("pgraftctl failover --to {to}"));
     let is_all_down = cluster.members.iter().all(|member| !member.is_up());
     let why = match reason {
@@ -411,6 +413,15 @@ mod tests {
         assert_eq!(verdict(&dead, "").2, "pgraftctl failover --to db2");
         dead.members[0].state = State::Rejecting;
         assert_eq!(verdict(&dead, "").2, "", "it may restore a backup");
+    }
+
+    #[test]
+    fn a_former_primary_is_advised_if_no_standby_is_left() {
+        let mut cluster = cluster([State::Unreachable, State::Running, State::Streaming]);
+        cluster.members[1].role = Role::Deposed;
+        assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db3");
+        cluster.members[2].state = State::Unreachable;
+        assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db2");
     }
 
     #[test]
