@@ -10,6 +10,8 @@ const IN_FAILOVER_NS: u64 = 2_000_000_000;
 const OTHERWISE_NS: u64 = 15_000_000_000;
 /// That limit doubles after so many commands, because the archive may only be slow.
 const ENDINGS_PER_LIMIT: u32 = 4;
+/// For so long after a command was ended, the next one is expected.
+const NEXT_NS: u64 = 300_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct RestoreLimit {
@@ -17,6 +19,8 @@ pub(super) struct RestoreLimit {
     waiting: Option<(u64, u64)>,
     /// The commands that were ended since the server last streamed.
     endings: u32,
+    /// When a command was last ended for a failover.
+    ended_ns: Option<u64>,
 }
 
 impl RestoreLimit {
@@ -42,7 +46,15 @@ impl RestoreLimit {
         let is_over = applies && recovery.is_restoring_file && server.now_ns - since_ns >= limit_ns;
         if is_over && !is_awaited {
             (self.waiting, self.endings) = (None, self.endings + 1);
+        } else if is_over {
+            self.ended_ns = Some(server.now_ns);
         }
         is_over
+    }
+
+    /// Whether another command may have to be ended in a moment. A promotion runs one for each
+    /// timeline that it skips, of which there may be dozens.
+    pub(super) fn expects_next(&self, server: &Server) -> bool {
+        self.ended_ns.is_some_and(|ns| server.now_ns < ns + NEXT_NS)
     }
 }

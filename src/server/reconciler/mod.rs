@@ -522,6 +522,7 @@ impl Reconciler {
         if self.restore_limit.is_over(role, server) {
             to_do.actions.push(Action::EndRestoreCommand);
         }
+        to_do.check_again |= self.restore_limit.expects_next(server);
         if let Some(ms) = desired.delay_ms {
             replication::delay(ms, server, to_do);
         }

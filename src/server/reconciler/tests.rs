@@ -257,6 +257,21 @@ fn a_standby_is_promoted_once_it_can_be() {
 }
 
 #[test]
+fn a_promotion_does_not_wait_for_one_slow_restore_command_after_another() {
+    let mut server = standby();
+    let mut reconciler = reconciler(desired(DesiredRole::Primary { timeline: 60 }));
+    let (began_ns, mut ended) = (server.now_ns, 0);
+    while ended < 57 {
+        // The next command has not begun at every other check.
+        server.recovery.is_restoring_file ^= true;
+        let plan = reconciler.plan(&server);
+        ended += u32::from(plan.actions.contains(&Action::EndRestoreCommand));
+        server.now_ns = plan.check_at_ns + 20 * MS;
+    }
+    assert!(server.now_ns - began_ns < 5000 * MS, "{} ms", (server.now_ns - began_ns) / MS);
+}
+
+#[test]
 fn a_standby_cannot_begin_a_timeline_below_its_own() {
     let mut reconciler = reconciler(desired(DesiredRole::Primary { timeline: 3 }));
     let plan = reconciler.plan(&standby());
