@@ -159,7 +159,14 @@ pub fn processes() -> impl Iterator<Item = i32> {
 
 /// The running children of a process.
 pub fn children(pid: i32) -> Vec<i32> {
-    processes().filter(|child| parent(*child) == Some(pid)).collect()
+    let of_thread = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children")).ok();
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    // Not every kernel has these lists, but a search among all processes takes much longer.
+    let found: Vec<i32> = match threads.map(of_thread).collect::<Option<String>>() {
+        Some(list) => list.split_whitespace().filter_map(|it| it.parse().ok()).collect(),
+        None => processes().collect(),
+    };
+    found.into_iter().filter(|child| parent(*child) == Some(pid)).collect()
 }
 
 /// Whether the process with this pid and start time is running.
