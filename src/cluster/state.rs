@@ -422,15 +422,18 @@ impl ClusterState {
         (passes && !finished).then_some(named.epoch)
     }
 
-    /// Where the primary's history left `timeline`, if known. A server with more WAL on that
-    /// timeline cannot follow the primary.
+    /// Where the histories of `timeline` and of the primary part, if known. A server with more WAL
+    /// on that timeline cannot follow the primary. The timeline may be an ancestor of the
+    /// primary's, or a branch that was given up.
     pub fn end_of(&self, timeline: u32) -> Option<u64> {
-        let fork_of = |timeline| self.timelines.get(&timeline).and_then(|known| known.fork);
-        let mut fork = fork_of(self.primary?.timeline)?;
-        while fork.timeline > timeline {
-            fork = fork_of(fork.timeline)?;
+        let [mut one, mut other] =
+            [self.primary?.timeline, timeline].map(|timeline| Switch { timeline, ends: u64::MAX });
+        while one.timeline != other.timeline {
+            let later = if one.timeline > other.timeline { &mut one } else { &mut other };
+            let fork = self.timelines.get(&later.timeline)?.fork;
+            *later = fork.filter(|fork| fork.timeline < later.timeline)?;
         }
-        (fork.timeline == timeline).then_some(fork.ends)
+        Some(one.ends.min(other.ends)).filter(|end| *end != u64::MAX)
     }
 
     /// The physical slots that all servers keep for others than members.

@@ -98,3 +98,18 @@ fn the_end_of_a_timeline_is_where_the_history_of_the_primary_left_it() {
     assert_eq!((state.end_of(1), state.end_of(2)), (Some(100), Some(200)));
     assert_eq!((state.end_of(3), state.end_of(4)), (None, None));
 }
+
+#[test]
+fn a_timeline_that_was_given_up_ends_where_it_branches_from_the_history_of_the_primary() {
+    let mut state = after_two_failovers();
+    apply(&mut state, fork(3, 2, 200));
+    assert_eq!(state.abandoned_timeline(), None);
+    apply(&mut state, name(primary(1, 4, 1)));
+    assert_eq!([1, 2, 3].map(|timeline| state.end_of(timeline)), [None, Some(100), Some(100)]);
+    assert_eq!(state.abandoned_timeline(), Some(3));
+    apply(&mut state, name(primary(2, 5, 4)));
+    apply(&mut state, fork(4, 1, 150));
+    let ends = [1, 2, 3, 4].map(|timeline| state.end_of(timeline));
+    assert_eq!(ends, [Some(150), Some(100), Some(100), None]);
+    assert_eq!(state.abandoned_timeline(), None);
+}
