@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::{Address, Ping};
@@ -55,6 +56,8 @@ pub fn own(api: &Api) -> Logins {
 }
 
 fn try_all(api: &Api) -> Logins {
+    /// The result of the last check that has ended. On a busy machine, each may end too late.
+    static CANNOT_START: AtomicBool = AtomicBool::new(false);
     let (node_id, status) = (api.daemon.pgraft.node_id.get(), Status::now(api));
     let begin = |member: &KnownMember| {
         let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
@@ -65,13 +68,15 @@ fn try_all(api: &Api) -> Logins {
     let members = api.daemon.state.get().members;
     let attempts = Vec::from_iter(members.iter().filter(|it| it.id != node_id).filter_map(begin));
     let daemon = api.daemon.clone();
-    let check = move || check_restart(&daemon, &Server::new(&daemon)).is_err();
+    let check =
+        move || CANNOT_START.store(check_restart(&daemon, &Server::new(&daemon)).is_err(), Relaxed);
     let start = threads::ask("ramd check", check);
     let has_unloaded_files = !unloaded::files(&api.daemon, TIMEOUT).is_empty();
     let refused = attempts.iter().filter(|(_, outcome)| outcome.recv() == Ok(true));
     let (refused_by, custom_settings) =
         (refused.map(|(id, _)| *id).collect(), unloaded::custom_settings(&api.daemon));
-    let cannot_start = start.is_ok_and(|outcome| outcome.recv_timeout(TIMEOUT) == Ok(true));
+    let _ = start.map(|end| end.recv_timeout(TIMEOUT));
+    let cannot_start = CANNOT_START.load(Relaxed);
     Logins { node_id, refused_by, cannot_start, has_unloaded_files, custom_settings }
 }
 
