@@ -13,7 +13,7 @@ pub struct DesiredState {
     pub epoch: u64,
     /// The server's role.
     pub role: DesiredRole,
-    /// A later timeline than that of the primary, on which another server has been the primary.
+    /// If a former primary has taken over again, the timeline of its successor.
     pub abandoned_timeline: Option<u32>,
     /// Whether the other members follow this server although it is a standby.
     pub leads_site: bool,

@@ -26,7 +26,7 @@ use crate::raft::NodeId;
 pub const DIVERGED: &str = "this server has WAL that is not in the primary's history: rewind it \
                             with pg_rewind, see docs/failover.md";
 
-/// The beginning of the warning of a primary whose archive may have a later timeline.
+/// A primary's warning begins with this if the WAL archive may have a later timeline than its own.
 pub const RESTORE_MAY_LOSE: &str = "a restore may lose commits";
 
 /// Why a standby refuses to start. ramd copies such a server.

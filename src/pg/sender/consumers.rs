@@ -61,7 +61,7 @@ pub(in crate::pg) fn note_consumer(slot: &str, timeline: u32) -> Result<(), Stor
     write(slot, STARTED_ON, timeline.into())
 }
 
-/// Records that the consumers of the failover slots may go on with another primary.
+/// Records the end of the WAL of this deposed primary in each failover slot.
 pub(in crate::pg) fn note_deposition() -> Result<(), StorageError> {
     let (lsn, timeline) = facts::flushed();
     let (file, slots) = (deposed_on(timeline), slots::logical().slots);

@@ -10,7 +10,7 @@ const IN_FAILOVER_NS: u64 = 2_000_000_000;
 const OTHERWISE_NS: u64 = 15_000_000_000;
 /// That limit doubles after so many commands, because the archive may only be slow.
 const ENDINGS_PER_LIMIT: u32 = 4;
-/// For so long after a command was ended, the next one is expected.
+/// The time within which PostgreSQL starts the next `restore_command` after one was ended.
 const NEXT_NS: u64 = 300_000_000;
 
 #[derive(Debug, Default)]

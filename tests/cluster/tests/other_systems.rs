@@ -8,7 +8,9 @@ use pgraft_cluster::check::{
     REPAIRED, SOON, await_fenced, await_log, await_process, await_value, await_worker, equal,
     is_error,
 };
-use pgraft_cluster::{Cluster, Options, Process, Result, Stop, holds_for, wait_for, with};
+use pgraft_cluster::{
+    Cluster, Node, Options, Process, Result, Session, Stop, holds_for, wait_for, with,
+};
 use rustix::process::Signal;
 
 const FENCED: &str = "25006";
@@ -205,6 +207,37 @@ fn a_former_primary_changes_nothing_on_other_servers_and_decides_no_prepared_tra
     });
 }
 
+/// Subscribes to the table `t`, and waits until these standbys have the failover slot.
+fn subscribe(cluster: &Cluster, subscriber: &mut Session, standbys: &[u32]) -> Result<()> {
+    let (mut source, conninfo) = (cluster.node(1).session()?, cluster.conninfo());
+    source.run("CREATE PUBLICATION p FOR TABLE t")?;
+    subscriber.run("CREATE TABLE t (a int)")?;
+    subscriber.run(&format!(
+        "CREATE SUBSCRIPTION s CONNECTION '{conninfo} dbname=postgres' PUBLICATION p \
+         WITH (failover, copy_data = false)"
+    ))?;
+    wait_for("the slot is copied", 3 * SOON, || {
+        sleep(Duration::from_millis(200));
+        source.run("INSERT INTO t VALUES (0)")?;
+        let ready = standbys.iter().map(|id| Ok(cluster.node(*id).session()?.value(READY)?));
+        let ready: Vec<Option<String>> = ready.collect::<Result<_>>()?;
+        Ok(ready.iter().all(|count| count.as_deref() == Some("1")).then_some(()))
+    })
+}
+
+/// Lets a refused subscription start at the position that the error in its log advises.
+fn set_back(subscriber: &Node) -> Result<()> {
+    let (log, mut session) = (subscriber.log(), subscriber.session()?);
+    let hint = log.split("let it start at ").nth(1).and_then(|rest| rest.split('.').next());
+    session.run("ALTER SUBSCRIPTION s DISABLE")?;
+    let advance = format!(
+        "SELECT pg_replication_origin_advance('pg_' || oid, '{}') FROM pg_subscription",
+        hint.expect("a position")
+    );
+    wait_for("the origin is free", SOON, || Ok(Some(session.run(&advance)?)))?;
+    Ok(session.run("ALTER SUBSCRIPTION s ENABLE")?)
+}
+
 #[test]
 fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
     const ROWS: &str = "SELECT count(*) FROM t WHERE a > 1000";
@@ -212,19 +245,7 @@ fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
         let conninfo = format!("{} dbname=postgres", cluster.conninfo());
         let (other, _) = other_server("others-ahead")?;
         let (mut source, mut target) = (cluster.node(1).session()?, other.node(1).session()?);
-        source.run("CREATE PUBLICATION p FOR TABLE t")?;
-        target.run("CREATE TABLE t (a int)")?;
-        target.run(&format!(
-            "CREATE SUBSCRIPTION s CONNECTION '{conninfo}' PUBLICATION p \
-             WITH (failover, copy_data = false)"
-        ))?;
-        wait_for("the slot is copied", 3 * SOON, || {
-            sleep(Duration::from_millis(200));
-            source.run("INSERT INTO t VALUES (0)")?;
-            let is_ready =
-                |id| Result::Ok(cluster.node(id).session()?.value(READY)? == Some("1".into()));
-            Ok((is_ready(2)? && is_ready(3)?).then_some(()))
-        })?;
+        subscribe(cluster, &mut target, &[2, 3])?;
         cluster.await_streaming(1, REPAIRED)?;
         // The standbys go on voting.
         cluster.node(1).reject_replication()?;
@@ -243,8 +264,6 @@ fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
         holds_for("it gets nothing", Duration::from_secs(1), || {
             Ok(target.value(ROWS)?.as_deref() == Some("0"))
         })?;
-        let log = other.node(1).log();
-        let hint = log.split("let it start at ").nth(1).and_then(|rest| rest.split('.').next());
         // Somebody looks at the slot, which must not make it acceptable.
         target.run("ALTER SUBSCRIPTION s DISABLE")?;
         let database = format!("--dbname={conninfo}");
@@ -256,13 +275,7 @@ fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
         target.run("ALTER SUBSCRIPTION s ENABLE")?;
         wait_for("it is refused again", SOON, || Ok((refusals() > before).then_some(())))?;
 
-        target.run("ALTER SUBSCRIPTION s DISABLE")?;
-        let advance = format!(
-            "SELECT pg_replication_origin_advance('pg_' || oid, '{}') FROM pg_subscription",
-            hint.expect("a position")
-        );
-        wait_for("the origin is free", SOON, || Ok(Some(target.run(&advance)?)))?;
-        target.run("ALTER SUBSCRIPTION s ENABLE")?;
+        set_back(other.node(1))?;
         await_value(other.node(1), ROWS, "2000")?;
         // Each server that may be promoted knows that the consumer has passed this failover.
         let file = cluster.node(5 - next.id()).data().join("pg_replslot/s/pgraft.timeline");
@@ -275,19 +288,9 @@ fn a_former_primary_that_takes_over_again_refuses_a_subscriber_of_its_successor(
     let postgresql = SETTINGS.to_owned();
     let options = Options { nodes: 2, witness: true, failover: true, ..Options::default() };
     with(Cluster::form_with_table("others-back", Options { postgresql, ..options }), |cluster| {
-        let (conninfo, (other, _)) = (cluster.conninfo(), other_server("others-back")?);
+        let (other, _) = other_server("others-back")?;
         let (mut source, mut target) = (cluster.node(1).session()?, other.node(1).session()?);
-        source.run("CREATE PUBLICATION p FOR TABLE t")?;
-        target.run("CREATE TABLE t (a int)")?;
-        target.run(&format!(
-            "CREATE SUBSCRIPTION s CONNECTION '{conninfo} dbname=postgres' PUBLICATION p \
-             WITH (failover, copy_data = false)"
-        ))?;
-        wait_for("the slot is copied", 3 * SOON, || {
-            sleep(Duration::from_millis(200));
-            source.run("INSERT INTO t VALUES (0)")?;
-            Ok((cluster.node(2).session()?.value(READY)? == Some("1".into())).then_some(()))
-        })?;
+        subscribe(cluster, &mut target, &[2])?;
         source.run("SELECT pgraft_transfer_leadership(2)")?;
         let next = cluster.node(cluster.primary_after(1)?);
         next.session()?.run("INSERT INTO t SELECT generate_series(1, 10000)")?;
@@ -300,15 +303,7 @@ fn a_former_primary_that_takes_over_again_refuses_a_subscriber_of_its_successor(
             Ok(Some(session.run("INSERT INTO t VALUES (-1)")?))
         })?;
         await_log(other.node(1), "a failover has undone changes that the consumer")?;
-        let log = other.node(1).log();
-        let hint = log.split("let it start at ").nth(1).and_then(|rest| rest.split('.').next());
-        target.run("ALTER SUBSCRIPTION s DISABLE")?;
-        let advance = format!(
-            "SELECT pg_replication_origin_advance('pg_' || oid, '{}') FROM pg_subscription",
-            hint.expect("a position")
-        );
-        wait_for("the origin is free", SOON, || Ok(Some(target.run(&advance)?)))?;
-        target.run("ALTER SUBSCRIPTION s ENABLE")?;
+        set_back(other.node(1))?;
         await_value(other.node(1), "SELECT count(*) > 0 FROM t WHERE a < 0", "t")
     });
 }

@@ -248,7 +248,7 @@ fn permanent_slots_keep_wal_on_all_servers_and_end_with_their_member() {
 }
 
 #[test]
-fn a_former_primary_that_takes_over_again_misleads_neither_slots_nor_a_restore() {
+fn when_a_former_primary_takes_over_again_slots_are_set_back_and_status_warns_of_restores() {
     const POSITION: &str = "FROM pg_replication_slots WHERE slot_name = 'backup'";
     let postgresql = "archive_mode = on\narchive_command = 'true'".to_owned();
     let options = Options { nodes: 2, witness: true, failover: true, ..Options::default() };

@@ -37,8 +37,9 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Limits the position, and removes the old transaction ids of the slot's client, which a standby
-/// would report to the primary for ever. `None`: this is not an intact physical slot.
+/// Returns the state of a slot with a `restart_lsn` of at most `lsn_max`, and without the old
+/// transaction ids of its client, which a standby would report to the primary for ever.
+/// `None`: this is not an intact physical slot.
 fn adapted(mut state: Vec<u8>, lsn_max: u64) -> Option<Vec<u8>> {
     let checksum = |state: &[u8]| crc32c::crc32c(&state[CHECKSUM.end..]).to_ne_bytes();
     let lsn = u64::from_ne_bytes(state.get(RESTART_LSN)?.try_into().ok()?);

@@ -56,7 +56,7 @@ pub fn own(api: &Api) -> Logins {
 }
 
 fn try_all(api: &Api) -> Logins {
-    /// The result of the last check that has ended. On a busy machine, each may end too late.
+    /// The latest result of [`check_restart`], which on a busy machine outlasts each request.
     static CANNOT_START: AtomicBool = AtomicBool::new(false);
     let (node_id, status) = (api.daemon.pgraft.node_id.get(), Status::now(api));
     let begin = |member: &KnownMember| {

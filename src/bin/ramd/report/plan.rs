@@ -482,7 +482,7 @@ fn find_candidate<'a>(
     let tolerated =
         if page.role == Some(RaftRole::Leader) { ON_REQUEST } else { Some(Obstacle::Silent) };
     let found = obstacle(&Member::new(status, page, member));
-    // As the leader of a standby site, such a server would pass the role on at once.
+    // As the leader of a standby site, a delayed server would pass the role on at once.
     let passes_on = found == Some(Obstacle::HeldBack)
         && page.site.follows()
         && best_candidate(status, page, Occasion::Switchover).is_some();
