@@ -89,6 +89,15 @@ pub(super) fn raise_consumer_ahead(slot: &str, start_lsn: u64, switch: Switch) -
     finish(ErrorReport::new(code, message, "pgraft"), &detail, &hint)
 }
 
+/// ERROR: the position of a consumer may be from another primary.
+pub(super) fn raise_consumer_without_lease() -> ! {
+    let message = "cannot start after the position of the replication slot because this node \
+                   does not hold the primary's lease";
+    let detail = "The position of the consumer may be one in the WAL of another primary.";
+    let code = PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW;
+    finish(ErrorReport::new(code, message, "pgraft"), detail, "Connect to the primary.")
+}
+
 /// ERROR: logical decoding has waited too long for members.
 pub(super) fn raise_not_on_members() -> ! {
     let message = "cannot send changes that the standbys in \"synchronized_standby_slots\" have \

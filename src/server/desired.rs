@@ -15,6 +15,9 @@ pub struct DesiredState {
     pub role: DesiredRole,
     /// If a former primary has taken over again, the timeline of its successor.
     pub abandoned_timeline: Option<u32>,
+    /// If this server may be a former primary, where the history of the present one leaves each
+    /// other timeline.
+    pub branch_lsns: BTreeMap<u32, u64>,
     /// Whether the other members follow this server although it is a standby.
     pub leads_site: bool,
     /// The other members. Each has a physical replication slot on this server, so that it can
@@ -113,6 +116,14 @@ pub enum DesiredRole {
     PausedStandby,
     /// The node was removed. Its server receives no WAL, and keeps none for others.
     Removed,
+}
+
+impl DesiredRole {
+    /// Whether the server is to be a standby that gets WAL from somewhere.
+    pub fn receives_wal(&self) -> bool {
+        use DesiredRole::*;
+        matches!(self, Standby { .. } | SiteLeader { .. } | ArchiveStandby { .. })
+    }
 }
 
 /// The content of `synchronous_standby_names`.

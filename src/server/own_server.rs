@@ -36,6 +36,8 @@ pub struct OwnServer {
     settings_at: Option<LogIndex>,
     /// The same for the site.
     site_serial: u64,
+    /// Whether `desired` has the beginning of the successor's timeline; `None` without a successor.
+    successor_is_promoted: Option<bool>,
     /// What keeps the server from that state.
     pub blocker: Blocker,
 }
@@ -56,6 +58,7 @@ impl Default for OwnServer {
             blocker: Blocker::default(),
             settings_at: None,
             site_serial: 0,
+            successor_is_promoted: None,
             decoding: Decoding::default(),
         }
     }
@@ -100,11 +103,16 @@ impl OwnServer {
         let (epoch, role) = (now.cluster.epoch(), self.role(now));
         let synchronous_standbys = self.next_synchronous_standbys(now, knows_log);
         let failover_slots = self.failover_slots(now);
+        let may_be_deposed = knows_log
+            && now.own_report().pg_role != Some(PgRole::Standby)
+            && now.primary().is_some_and(|primary| primary.node != now.node);
+        let successor_is_promoted = may_be_deposed.then(|| now.cluster.is_promotion_complete());
         let desired = &mut self.desired;
         let is_unchanged = synchronous_standbys.is_none()
             // A server that had resigned pauses without a change of its role.
             && !ended.is_some_and(|pause| pause.stops_receiver)
             && (desired.epoch, &desired.role) == (epoch, &role)
+            && self.successor_is_promoted == successor_is_promoted
             && (&desired.indirect, desired.delay_ms) == (&indirect, delay_ms)
             && (self.settings_at, self.site_serial) == (settings_at, now.cluster.site.serial)
             && desired.failover_slots == failover_slots
@@ -123,6 +131,10 @@ impl OwnServer {
             names: trial.changes.keys().cloned().collect(),
             is_awaited: trial.awaited.contains(&now.node),
         });
+        self.successor_is_promoted = successor_is_promoted;
+        let timelines = now.cluster.timelines.keys().filter(|_| may_be_deposed);
+        desired.branch_lsns =
+            timelines.filter_map(|it| Some((*it, now.cluster.end_of(*it)?))).collect();
         desired.abandoned_timeline = now.cluster.abandoned_timeline();
         desired.permanent_slots = settings_at.map(|_| now.cluster.permanent_slots());
         desired.failover_slots = failover_slots;

@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use pgrx::pg_sys;
 
-use crate::cluster::{SlotPosition, Switch};
+use crate::cluster::{PgRole, SlotPosition, Switch};
 use crate::lsn::Lsn;
 use crate::pg::{facts, guc, latch, report, shared, slots, synchronous, timelines};
-use crate::shmem::FenceMode;
+use crate::shmem::{FenceMode, Verdict};
 use crate::storage::{StorageError, replace_file};
 use crate::{sys, timeline_history};
 
@@ -34,7 +34,8 @@ static READS_SLOT: AtomicBool = AtomicBool::new(false);
 const STARTED_ON: &str = "pgraft.timeline";
 const REFUSED_LSN: &str = "pgraft.refused";
 
-/// The file with the end of the WAL that this server had when it was deposed on the timeline.
+/// The file with the last position that the consumer can have got from this server before it was
+/// deposed on the timeline.
 fn deposed_on(timeline: u32) -> String {
     format!("pgraft.deposed.{timeline}")
 }
@@ -61,13 +62,19 @@ pub(in crate::pg) fn note_consumer(slot: &str, timeline: u32) -> Result<(), Stor
     write(slot, STARTED_ON, timeline.into())
 }
 
-/// Records the end of the WAL of this deposed primary in each failover slot.
-pub(in crate::pg) fn note_deposition() -> Result<(), StorageError> {
-    let (lsn, timeline) = facts::flushed();
-    let (file, slots) = (deposed_on(timeline), slots::logical().slots);
-    // An earlier record stays unless the consumer has passed it on this server.
-    let mut due = slots.iter().filter(|slot| read(&slot.name, &file) < slot.confirmed_lsn);
-    due.try_for_each(|slot| write(&slot.name, &file, lsn))
+/// Records that position in each failover slot of this deposed primary. After `branch_lsn`, a
+/// position that the consumer has not confirmed here may be one in the WAL of the successor.
+pub(in crate::pg) fn note_deposition(branch_lsn: Option<u64>) -> Result<(), StorageError> {
+    let (end_lsn, timeline) = facts::flushed();
+    let file = deposed_on(timeline);
+    for slot in slots::logical().slots {
+        let lsn = branch_lsn.map_or(end_lsn, |lsn| lsn.max(slot.confirmed_lsn).min(end_lsn));
+        // An earlier position stays unless the consumer has passed it on this server.
+        if !(slot.confirmed_lsn..=lsn).contains(&read(&slot.name, &file)) {
+            write(&slot.name, &file, lsn)?;
+        }
+    }
+    Ok(())
 }
 
 /// This process begins to stream from a logical slot. Raises an error if its consumer is ahead.
@@ -77,6 +84,9 @@ pub(super) extern "C-unwind" fn start() {
     let (data, command) =
         unsafe { ((*pg_sys::MyReplicationSlot).data, facts::setting(pg_sys::debug_query_string)) };
     let Some(start_lsn) = first_lsn(&command) else { return };
+    if data.failover && start_lsn > data.confirmed_flush {
+        await_lease();
+    }
     let (name, timeline, is_copy) = (slots::name(&data), facts::flushed().1, slots::is_copy(&data));
     // Only a slot that was copied from another server is older than a promotion.
     let mut history = timelines::history(timeline).filter(|_| is_copy).unwrap_or_default();
@@ -104,6 +114,21 @@ pub(super) extern "C-unwind" fn start() {
     } else if start_lsn != 0 || refused_lsn == 0 {
         // The file exists only on a former primary.
         let _ = fs::remove_file(path(&slot.name, &deposed));
+    }
+}
+
+/// Raises an error unless this server is the primary or a standby. After its start, a former
+/// primary does not know yet that a consumer may come with a position of another timeline.
+fn await_lease() {
+    let until_ns = sys::now_boottime_ns() + guc::fence_wait().as_nanos() as u64;
+    while guc::fence() && facts::role() == Some(PgRole::Primary) {
+        match shared::get_or_raise().page().may_commit(shared::lease_time_ns()) {
+            Verdict::Pass { .. } => return,
+            Verdict::Wait { .. } if sys::now_boottime_ns() < until_ns => {
+                latch::wait(PAUSE_NS, pg_sys::PG_WAIT_EXTENSION);
+            }
+            _ => report::raise_consumer_without_lease(),
+        }
     }
 }
 

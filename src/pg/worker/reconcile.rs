@@ -191,10 +191,10 @@ impl Reconciliation {
             }
             Action::WakeSlotSync => slots::wake_synchronization(),
             Action::EndSlotSync => slots::end_waiting_synchronization(),
-            Action::EndConsumers => {
+            Action::EndConsumers { branch_lsn } => {
                 slots::end_consumers();
                 // PostgreSQL may have dropped a slot. Otherwise, the next plan repeats this.
-                let _ = sender::note_deposition();
+                let _ = sender::note_deposition(branch_lsn);
             }
             // SAFETY: the work of pg_log_standby_snapshot(), on a primary, as in the background
             // writer.

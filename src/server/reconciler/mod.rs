@@ -142,7 +142,10 @@ pub enum Action {
     /// Log the running transactions, so that logical slots advance. PostgreSQL does so every 15 s.
     LogRunningTransactions,
     /// End the WAL senders that serve no member, so that their clients look for the new primary.
-    EndConsumers,
+    EndConsumers {
+        /// Where the history of that primary leaves the timeline of this server, if known.
+        branch_lsn: Option<u64>,
+    },
     /// Start the admin worker, which runs the commands in this order.
     RunCommands(Vec<AdminCommand>),
 }
@@ -381,11 +384,14 @@ impl Reconciler {
         if to_do.blocker.is_empty() {
             to_do.blocker.clone_from(&self.failure);
         }
-        // The backends learn which standbys count before a report opens the fence.
+        // The backends learn which standbys and consumers count before a report opens the fence.
         let is_for_backends = |action: &mut Action| {
             matches!(
                 action,
-                Action::RequireStandbys(_) | Action::AllowLoss(_) | Action::CountSenders(_)
+                Action::RequireStandbys(_)
+                    | Action::AllowLoss(_)
+                    | Action::CountSenders(_)
+                    | Action::EndConsumers { .. }
             )
         };
         let mut actions: Vec<Action> = to_do.actions.extract_if(.., is_for_backends).collect();
@@ -427,6 +433,11 @@ impl Reconciler {
             role => role,
         };
         let is_standby = server.is_standby();
+        // After its start, a former primary may be named again before it gets another role.
+        let branch_lsn = desired.branch_lsns.get(&server.timeline).copied();
+        if !is_standby && (branch_lsn.is_some() || role.receives_wal()) {
+            to_do.actions.push(Action::EndConsumers { branch_lsn });
+        }
         let retention = match role {
             DesiredRole::Primary { timeline } => {
                 // During its promotion a server looks for history files in the archive.
@@ -453,7 +464,6 @@ impl Reconciler {
             | DesiredRole::ArchiveStandby { .. }
                 if !is_standby =>
             {
-                to_do.actions.push(Action::EndConsumers);
                 to_do.blocker = "this server is a deposed primary: rewind it with pg_rewind, see \
                                  docs/failover.md"
                     .to_owned();

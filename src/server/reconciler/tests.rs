@@ -290,6 +290,16 @@ fn a_deposed_primary_is_left_unchanged() {
     assert!(blocker(&plan).is_some_and(|blocker| blocker.text.contains("pg_rewind")));
 }
 
+#[test]
+fn a_former_primary_ends_its_consumers_even_before_it_has_another_role() {
+    for (branch_lsn, expected) in [(Some(7), true), (None, false)] {
+        let branch_lsns = branch_lsn.iter().map(|lsn| (primary().timeline, *lsn)).collect();
+        let desired = DesiredState { branch_lsns, ..desired(DesiredRole::Unchanged) };
+        let plan = reconciler(desired).plan(&primary());
+        assert_eq!(plan.actions.contains(&Action::EndConsumers { branch_lsn }), expected);
+    }
+}
+
 /// A primary whose commits wait for one of two standbys.
 fn waiting_for_one() -> DesiredState {
     let standbys = BTreeSet::from([node(1), node(3)]);

@@ -291,20 +291,26 @@ fn a_former_primary_that_takes_over_again_refuses_a_subscriber_of_its_successor(
         let (other, _) = other_server("others-back")?;
         let (mut source, mut target) = (cluster.node(1).session()?, other.node(1).session()?);
         subscribe(cluster, &mut target, &[2])?;
-        source.run("SELECT pgraft_transfer_leadership(2)")?;
+        // Only node 1 has these rows. They take more WAL than node 2 will write.
+        target.run("ALTER SUBSCRIPTION s DISABLE")?;
+        cluster.node(1).reject_replication()?;
+        source.run("INSERT INTO t SELECT -generate_series(1, 5000)")?;
+        cluster.node_mut(1).kill_all();
         let next = cluster.node(cluster.primary_after(1)?);
-        next.session()?.run("INSERT INTO t SELECT generate_series(1, 10000)")?;
-        await_value(other.node(1), "SELECT count(*) FROM t WHERE a > 0", "10000")?;
+        next.session()?.run("INSERT INTO t VALUES (1)")?;
+        target.run("ALTER SUBSCRIPTION s ENABLE")?;
+        await_value(other.node(1), "SELECT count(*) FROM t WHERE a > 0", "1")?;
         cluster.node_mut(2).kill_all();
+        cluster.node_mut(1).start()?;
         wait_for("node 1 takes over", SOON, || {
             let mut session = cluster.node(1).session()?;
-            // It has taken over by itself if node 2 has not reported its WAL.
+            // It may have taken over by itself.
             let _ = session.run("SELECT pgraft_transfer_leadership(1)");
             Ok(Some(session.run("INSERT INTO t VALUES (-1)")?))
         })?;
         await_log(other.node(1), "a failover has undone changes that the consumer")?;
         set_back(other.node(1))?;
-        await_value(other.node(1), "SELECT count(*) > 0 FROM t WHERE a < 0", "t")
+        await_value(other.node(1), "SELECT count(*) > 5000 FROM t WHERE a < 0", "t")
     });
 }
 

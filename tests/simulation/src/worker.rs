@@ -212,7 +212,7 @@ impl World {
             | Action::WakeSlotSync
             | Action::EndSlotSync
             | Action::LogRunningTransactions
-            | Action::EndConsumers
+            | Action::EndConsumers { .. }
             | Action::PromptStandbys
             | Action::RequireStandbys(_) => {}
         }
@@ -330,7 +330,7 @@ fn is_change(action: &Action) -> bool {
             | Action::PromptStandbys
             | Action::EndWalReceiver(_)
             | Action::WakeStartupProcess
-            | Action::EndConsumers
+            | Action::EndConsumers { .. }
             | Action::CancelConflictingQueries
     )
 }
