@@ -49,11 +49,16 @@ impl LostPrimary<'_> {
         node: NodeId,
     ) -> Option<NoPrimary> {
         let has = &answers[&node].position;
+        let stop_lsn = self.remembered(|known| known.primary_stop_lsn);
+        // A primary that has run again since its shutdown may have much more.
+        if (1..self.reported_lsn(answers)).contains(&stop_lsn)
+            && let Some(objection) = self.is_too_far_behind(answers, node)
+        {
+            return Some(objection);
+        }
         let lacks = |stopped: NodeId| {
             let own = self.memories.get(&stopped).map(|known| known.own_stop).unwrap_or_default();
-            let of_primary = self.remembered(|known| known.primary_stop_lsn);
-            let of_primary =
-                if stopped == self.node { self.bytes_after(has, of_primary) } else { 0 };
+            let of_primary = if stopped == self.node { self.bytes_after(has, stop_lsn) } else { 0 };
             (self.lacks(has, own).max(of_primary), stopped)
         };
         let (bytes, stopped) = self.absent(answers).map(lacks).max()?;

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::absent::Returning;
-use super::candidates::{Choice, blocker};
+use super::candidates::{Choice, blocker, shows_all_commits};
 use super::controller::{Action, name};
 use super::successor::{Fetch, LostPrimary};
 use crate::bugs::{self, Bug};
@@ -207,8 +207,11 @@ impl Search {
 
     /// For each server that answered, why it cannot be promoted.
     fn reasons(&self, state: &ClusterState) -> BTreeMap<NodeId, String> {
-        let reason =
-            |status| blocker(state, status).unwrap_or_else(|| "can be promoted".to_owned());
+        let reason = |status| match blocker(state, status) {
+            Some(why) => why,
+            None if shows_all_commits(state, status) => "can be promoted".to_owned(),
+            None => "it has WAL that is not in the primary's history".to_owned(),
+        };
         let answers = self.answers.iter().map(|(node, status)| (*node, reason(status)));
         let not_paused = self.not_paused.iter().filter(|(_, why)| !why.is_empty());
         answers.chain(not_paused.map(|(node, why)| (*node, why.clone()))).collect()

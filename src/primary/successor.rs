@@ -117,7 +117,7 @@ impl LostPrimary<'_> {
     }
 
     /// Why `node` must not be promoted because of `failover_max_lag`.
-    fn is_too_far_behind(
+    pub(super) fn is_too_far_behind(
         &self,
         answers: &BTreeMap<NodeId, WalStatus>,
         node: NodeId,
@@ -252,9 +252,12 @@ impl LostPrimary<'_> {
     ) -> Result<Choice, NoPrimary> {
         let cluster = self.now.cluster;
         let (has, best_has) = (&answers[&candidate].position, &answers[&best].position);
-        let lacks = best_has.lsn.saturating_sub(has.lsn);
         let limit = if cluster.synchronous { Some(0) } else { self.lag_limit() };
         let one_history = cluster.epoch_of(has) == cluster.epoch_of(best_has);
+        let lacks = match one_history {
+            true => best_has.lsn.saturating_sub(has.lsn),
+            false => self.bytes_after(has, best_has.lsn),
+        };
         if !one_history || limit.is_some_and(|limit| lacks > limit) {
             return Err(NoPrimary::RequestedIsBehind { node: candidate, best, bytes: lacks });
         }

@@ -49,6 +49,14 @@ fn no_server_is_promoted_by_itself_while_a_stopped_one_has_more_wal() {
 }
 
 #[test]
+fn the_loss_is_not_measured_at_a_shutdown_after_which_the_primary_has_written_more() {
+    let (primary_stop_lsn, primary_lsn) = (101, 3_000_100);
+    let positions = WalPositions { primary_stop_lsn, primary_lsn, ..WalPositions::default() };
+    let reason = choice(&mut remembering(3, positions, false)).unwrap_err();
+    assert!(reason.contains("lacks 3000000 bytes"), "{reason}");
+}
+
+#[test]
 fn a_manual_failover_accepts_that_loss() {
     let mut cluster =
         remembering(3, WalPositions { own_stop: (1, 101), ..Default::default() }, true);
