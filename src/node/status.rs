@@ -146,6 +146,9 @@ fn view<E: Effects>(
         ready_slots: cx.report_of(member.id).map_or(0, |report| report.slots.ready),
         is_receiving: cx.report_of(member.id).is_some_and(|report| report.receiving),
     };
+    let branch_lsn = |node: &NodeId| {
+        cx.report_of(*node).and_then(|report| cx.cluster.end_of(report.timeline)).unwrap_or(0)
+    };
     View {
         consensus,
         presences: cx.cluster.members.values().map(presence).collect(),
@@ -163,6 +166,7 @@ fn view<E: Effects>(
         admission: Admission::Open,
         pace: Pace::default(),
         primary_lsn: 0,
+        branch_lsns: cx.cluster.members.keys().map(branch_lsn).collect(),
         max_loss_ms: cx.cluster.loss_ms(),
         replay_ms: cx
             .cluster

@@ -133,6 +133,7 @@ pub struct StatusPage {
     max_loss_ms: AtomicU32,
     replay_ms: [AtomicU32; MEMBERS_MAX],
     primary_lsn: AtomicU64,
+    branch_lsns: [AtomicU64; MEMBERS_MAX],
 }
 
 /// The offset of each field.
@@ -256,6 +257,7 @@ impl StatusPage {
             self.max_loss_ms.set(&view.max_loss_ms);
             self.replay_ms.iter().zip(&view.replay_ms).for_each(|(cell, value)| cell.set(value));
             self.primary_lsn.set(&view.primary_lsn);
+            self.branch_lsns.iter().zip(&view.branch_lsns).for_each(|(cell, lsn)| cell.set(lsn));
             self.leaving.set(&view.leaving);
             self.was_announced.set(&view.was_announced);
             self.pgraft_settings.set(&view.pgraft_settings);
@@ -341,6 +343,12 @@ impl StatusPage {
                 site: self.site.get(),
                 epoch: self.epoch.get(),
                 primary_lsn: self.primary_lsn.get(),
+                branch_lsns: self
+                    .branch_lsns
+                    .iter()
+                    .take(standings as usize)
+                    .map(Cell::get)
+                    .collect(),
                 leaving: self.leaving.get(),
                 was_announced: self.was_announced.get(),
                 admission: self.admission(),

@@ -162,6 +162,8 @@ pub struct View {
     pub replay_ms: Vec<u32>,
     /// The last known end of the primary's WAL, also if only another node has heard it; 0 unknown.
     pub primary_lsn: u64,
+    /// For each of `standings`, where the history of the primary leaves its timeline; 0 nowhere.
+    pub branch_lsns: Vec<u64>,
 }
 
 impl View {
@@ -179,6 +181,12 @@ impl View {
     pub fn replay_ms_of(&self, id: u32) -> u32 {
         let mut all = self.standings.iter().zip(&self.replay_ms);
         all.find(|(standing, _)| standing.id == id).map_or(0, |(_, ms)| *ms)
+    }
+
+    /// The position after which the WAL of the member is not that of the primary.
+    pub fn branch_lsn_of(&self, id: u32) -> Option<u64> {
+        let mut all = self.standings.iter().zip(&self.branch_lsns);
+        all.find(|(standing, lsn)| standing.id == id && **lsn != 0).map(|(_, lsn)| *lsn)
     }
 
     /// Whether the member is a witness.

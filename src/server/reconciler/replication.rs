@@ -173,7 +173,11 @@ impl Replication {
             to_do.actions.push(Action::WakeStartupProcess);
         }
         if self.lacks_wal(now_ns) {
-            to_do.blocker = format!("does not receive WAL from {}, see its log", primary.name);
+            let why = match server.recovery.is_paused {
+                true => "because its replay is paused",
+                false => "see its log",
+            };
+            to_do.blocker = format!("does not receive WAL from {}, {why}", primary.name);
         }
     }
 

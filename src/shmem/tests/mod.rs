@@ -70,6 +70,7 @@ fn view_of(n: u64) -> View {
         max_loss_ms: 0,
         replay_ms: Vec::new(),
         primary_lsn: 0,
+        branch_lsns: Vec::new(),
         admission: Default::default(),
         record_lsn: 9,
         standbys_needed: Some(n),

@@ -90,6 +90,8 @@ fn what_would_end_a_promotion_or_a_start_is_reported() {
         node.await_output(&["doctor"], "No problems found")?;
         run(node, "ALTER SYSTEM SET recovery_end_command = '/nonexistent/clean %r'")?;
         node.await_output(&["doctor"], "node2: recovery_end_command cannot be executed")?;
+        run(node, "ALTER SYSTEM SET unix_socket_directories = '@abstract', '/nonexistent'")?;
+        node.await_output(&["restart", "2", "--dry-run"], "because of \"/nonexistent\"")?;
         run(node, "ALTER SYSTEM SET shared_preload_libraries = pgraft, mistyped")?;
         node.await_output(&["restart", "2", "--dry-run"], "\"mistyped\", which is missing")?;
         run(node, "ALTER SYSTEM SET wal_level = minimal")?;
@@ -365,6 +367,22 @@ fn the_last_standby_is_neither_removed_without_a_warning_nor_stopped_alone() {
         let (code, text) = standby.pgraftctl(&["stop", "--all", "--yes"])?;
         expect(code != 0 && text.contains("the ramd of node1 does not answer"), || text)?;
         await_value(standby, "SELECT pg_is_in_recovery()", "t")
+    });
+}
+
+#[test]
+fn status_advises_to_resume_a_paused_standby_that_has_lost_its_connection() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let options = Options { nodes: 2, failover: true, pgraft, ..Options::default() };
+    with(Cluster::form("forecast-paused", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        run(cluster.node(2), "SELECT pg_wal_replay_pause()")?;
+        await_value(cluster.node(2), "SELECT pg_get_wal_replay_pause_state()", "paused")?;
+        run(node, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
+        node.await_output(&["doctor"], "), because its replay is paused")?;
+        node.await_output(&["status"], "-> psql -c 'SELECT pg_wal_replay_resume()'  # on node2")?;
+        run(cluster.node(2), "SELECT pg_wal_replay_resume()")?;
+        node.await_healthy_cluster()
     });
 }
 

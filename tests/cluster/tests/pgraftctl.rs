@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{SOON, await_log, equal, expect, members, ready};
+use pgraft_cluster::check::{SOON, await_log, await_value, equal, expect, members, ready};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Ramd, Result, wait_for, with};
 
 /// Runs `pgraftctl` on a terminal, where a user types `answer`. Returns its exit status and what
@@ -252,7 +252,37 @@ fn a_failover_names_the_loss_of_commits_from_the_time_when_the_standby_was_stopp
         std::thread::sleep(std::time::Duration::from_secs(3));
         cluster.kill_node(&mut ramds[0]);
         cluster.node(2).change(&["start", "2"])?;
-        cluster.node(2).await_output(&["status"], "a failover to it loses at least 6")
+        cluster.node(2).await_output(&["status"], "a failover to it loses at least 6")?;
+        let start = cluster.node(2).pgraftctl(&["start", "--all"])?;
+        outcome(start, 3, &["the ramd of node1 does not answer", "node3:"])
+    });
+}
+
+#[test]
+fn the_wal_of_a_timeline_that_was_given_up_does_not_count_for_the_loss() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("given-up-loss", options), |cluster| {
+        let (mut ramds, old) = (cluster.start_healthy("")?, cluster.node(1));
+        let write = |node: &Node, rows: u32| {
+            let sql = format!("INSERT INTO t SELECT generate_series(1, {rows})");
+            Result::Ok(node.session()?.run(&sql)?)
+        };
+        old.change(&["pause", "--yes"])?;
+        old.change(&["switchover", "--to", "2", "--yes"])?;
+        write(cluster.node(2), 100_000)?;
+        await_value(cluster.node(3), "SELECT count(*) >= 100000 FROM t", "t")?;
+        old.change(&["stop", "3", "--yes"])?;
+        old.change(&["stop", "2", "--yes"])?;
+        old.await_output(&["failover", "--to", "1", "--dry-run"], "its successors are lost")?;
+        old.change(&["failover", "--to", "1", "--yes"])?;
+        write(old, 50_000)?;
+        old.change(&["start", "3"])?;
+        let switchover = ["switchover", "--to", "3", "--dry-run"];
+        old.await_output(&switchover, "has WAL that is not in the primary's history")?;
+        // The primary reports its position once a second.
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        cluster.kill_node(&mut ramds[0]);
+        cluster.node(3).await_output(&["status"], "a failover to it loses at least 3")
     });
 }
 

@@ -111,6 +111,9 @@ fn a_rolling_restart_checks_all_files_first_and_can_lower_and_raise_limits() {
             shell(last, &format!("echo 'a_mistake = 1' >>{file}"))?;
             let (code, text) = first.pgraftctl(&["restart", "--all", "--yes"])?;
             expect(code == 1 && text.contains("node3") && text.contains("a_mistake"), || text)?;
+            if file != "pg_hba.conf" {
+                last.await_output(&["reload", "3", "--dry-run"], "a_mistake")?;
+            }
             shell(last, &format!("sed -i /a_mistake/d {file}"))?;
         }
         equal(postmasters(), before, "the postmasters")?;

@@ -22,6 +22,7 @@ use crate::base::threads;
 use crate::model::answer::{ApiError, DryRun, OUTCOME_UNKNOWN, OneOperation};
 use crate::model::change::{Change, Command, NodeName};
 use crate::model::state::Scheduled;
+use crate::observe::configuration;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
@@ -62,10 +63,15 @@ pub fn answer(
     let wait = flag(request, "wait", waits)?;
     wait_for_start(api);
     let mut plan = forecast::plan(api, &change)?;
-    if plan.executor == Executor::Reconciler(Command::Reload)
-        && let Err(error) = check_pgraft_files(&api.daemon)
-    {
-        plan.remark += &format!("; WARNING: pgraft keeps its former settings: {error}");
+    if plan.executor == Executor::Reconciler(Command::Reload) {
+        if let Err(error) = check_pgraft_files(&api.daemon) {
+            plan.remark += &format!("; WARNING: pgraft keeps its former settings: {error}");
+        }
+        // To show any setting, PostgreSQL reads all its files.
+        let server = Server::new(&api.daemon);
+        if let Err(error) = configuration::value(&api.daemon.settings, &server, "port") {
+            plan.remark += &format!("; WARNING: the files of PostgreSQL have an error: {error}");
+        }
     }
     let stopped = match plan.executor {
         Executor::Reconciler(Command::Stop | Command::Restart | Command::Reinit) => {

@@ -27,7 +27,7 @@ use crate::observe::settings::in_log;
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::report::cluster::COMMITS_WAIT;
-use crate::report::confirmers::{lacks_confirmers, stops_commits};
+use crate::report::confirmers::{TOO_FEW_STANDBYS, effect_on_commits, lacks_confirmers};
 use crate::report::forecast::{self, Facts, Outlook, Severity};
 use crate::report::plan::{Executor, Plan};
 use crate::report::status::Status;
@@ -35,9 +35,6 @@ use crate::report::successor::{best, obstacle};
 
 /// For a question to a server. pgraftctl waits 5 s for a plan.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-
-const TOO_FEW_STANDBYS: &str =
-    "; WARNING: commits will wait, because too few standbys can confirm them";
 
 const SQL: &str = "\
     SELECT current_setting('max_wal_senders')::int - count(*), \
@@ -96,8 +93,8 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             Change::SetRoles { .. } | Change::RemoveNode { .. } | Change::DetachSite {}
         ),
     };
-    if may_stop && stops_commits(change, &api.cluster(), &file, &shared) {
-        plan.remark += TOO_FEW_STANDBYS;
+    if may_stop {
+        plan.remark += effect_on_commits(change, &api.cluster(), &file, &shared).unwrap_or("");
     }
     plan.remark += loses_last_copy(api, &plan, &file.with_shared(&shared)).unwrap_or_default();
     if let Change::SetSettings { node: None, .. } = change {

@@ -90,7 +90,9 @@ fn all(how: &How, command: Command) -> Result<Exit, Failure> {
     order.sort_by_key(|member| is_primary(member) != (command == Command::Start));
     for member in order {
         let is_stopped = member.state == State::Stopped;
-        if matches!((command, is_stopped), (Command::Start, false) | (Command::Stop, true)) {
+        // Without its ramd, a server that is not known to run may be stopped, too.
+        let runs = !is_stopped && (member.is_up() || member.api_url.is_some());
+        if (command == Command::Start && runs) || (command == Command::Stop && is_stopped) {
             continue;
         }
         eprintln!("{}:", member.name);

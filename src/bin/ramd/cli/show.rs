@@ -69,9 +69,9 @@ fn choices(cluster: &Cluster) -> String {
         && cluster.verdict.node_id.is_none()
         && cluster.members.iter().any(|member| member.is_primary() && !member.is_up());
     let standbys = || cluster.members.iter().filter(|member| is_lost && member.is_standby());
-    let most = standbys().filter_map(|member| member.wal_end).max();
+    let most = standbys().filter_map(Member::shared_wal_end).max();
     let line = |member: &Member| {
-        let end = member.wal_end?;
+        let end = member.shared_wal_end()?;
         // Without a majority here, the primary may still be committing.
         let known = cluster.primary_location.filter(|_| cluster.has_quorum);
         let loss = match known.map(|known| known.max(most.unwrap_or(0)) - end) {

@@ -120,6 +120,8 @@ pub struct Member {
     pub is_promoted: bool,
     /// The end of the WAL that it has, replayed or not.
     pub wal_end: Option<u64>,
+    /// Where the history of the primary leaves its timeline. Its WAL after that was given up.
+    pub branch_lsn: Option<u64>,
     /// The time that it needs to replay that WAL.
     pub replay_ms: u32,
     /// The number of its logical failover slots; on a standby, of those that are ready.
@@ -133,6 +135,16 @@ pub struct Member {
 }
 
 impl Member {
+    /// Whether it has WAL that was given up, so that it cannot follow the primary.
+    pub fn has_diverged(&self) -> bool {
+        self.shared_wal_end() < self.wal_end
+    }
+
+    /// How far it has the WAL of the primary.
+    pub fn shared_wal_end(&self) -> Option<u64> {
+        Some(self.wal_end?.min(self.branch_lsn.unwrap_or(u64::MAX)))
+    }
+
     /// Whether the server accepts connections, as far as that is known.
     pub fn is_up(&self) -> bool {
         matches!(self.state, State::Running | State::Streaming)

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use nix::unistd::{AccessFlags, access};
 use pgraft::tls::{Identity, Problem};
 
 use super::configuration::values;
@@ -17,10 +18,16 @@ pub fn check(settings: &Settings, server: &Server) -> Result<()> {
     if log.is_file() {
         File::options().append(true).open(log).map_err(|error| obstacle(log, error))?;
     }
-    let names =
-        ["wal_level", "max_wal_senders", "shared_preload_libraries", "dynamic_library_path", "ssl"];
+    let names = [
+        "wal_level",
+        "max_wal_senders",
+        "shared_preload_libraries",
+        "dynamic_library_path",
+        "unix_socket_directories",
+        "ssl",
+    ];
     // Other checks report an error in the configuration.
-    let [Ok(level), Ok(senders), Ok(libraries), Ok(path), Ok(ssl)] =
+    let [Ok(level), Ok(senders), Ok(libraries), Ok(path), Ok(sockets), Ok(ssl)] =
         values(settings, server, names)
     else {
         return Ok(());
@@ -30,6 +37,12 @@ pub fn check(settings: &Settings, server: &Server) -> Result<()> {
     }
     if let Some(name) = missing_library(server, &libraries).filter(|_| path == "$libdir") {
         return Err(Error::BrokenFile(format!("library \"{name}\", which is missing")));
+    }
+    // A name that begins with @ is in the abstract namespace.
+    for name in items(&sockets).iter().filter(|name| !name.starts_with('@')) {
+        let directory = settings.data.join(name);
+        access(&directory, AccessFlags::W_OK)
+            .map_err(|errno| obstacle(&directory, errno.desc()))?;
     }
     if ssl == "on" { check_tls(settings, server) } else { Ok(()) }
 }

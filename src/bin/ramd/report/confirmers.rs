@@ -11,6 +11,11 @@ use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, RoleValues, State};
 
+/// Warnings at the end of a plan.
+pub const TOO_FEW_STANDBYS: &str =
+    "; WARNING: commits will wait, because too few standbys can confirm them";
+const ONE_ZONE: &str = "; WARNING: commits will wait for no standby in another zone";
+
 /// Whether the roles let commits on `primary` wait for `member`. `spans_zones`: only standbys in
 /// other zones count.
 pub fn confirms(member: &Member, primary: &Member, spans_zones: bool) -> bool {
@@ -46,14 +51,14 @@ fn follows(cluster: &Cluster, member: &Member, primary: &Member) -> bool {
     }
 }
 
-/// Whether commits go on now, but would wait after the change. `file` is `pgraft.conf`, and
-/// `shared` has the values of the log that override it.
-pub fn stops_commits(
+/// A warning if commits would wait after the change, or would no longer be in two zones. `file` is
+/// `pgraft.conf`, and `shared` has the values of the log that override it.
+pub fn effect_on_commits(
     change: &Change,
     cluster: &Cluster,
     file: &Config,
     shared: &SettingValues,
-) -> bool {
+) -> Option<&'static str> {
     let (mut after, mut values) = (cluster.clone(), shared.clone());
     match change {
         Change::RemoveNode { node: NodeName(node), .. } => {
@@ -80,15 +85,19 @@ pub fn stops_commits(
             let named = after.members.iter_mut().filter_map(|it| it.named_standbys.as_mut());
             named.for_each(|named| named.count += usize::from(named.needs_site));
         }
-        _ => return false,
+        _ => return None,
     }
-    !commits_wait(cluster, &file.with_shared(shared))
-        && commits_wait(&after, &file.with_shared(&values))
+    let before = trouble(cluster, &file.with_shared(shared));
+    trouble(&after, &file.with_shared(&values)).filter(|it| before != Some(it))
 }
 
-fn commits_wait(cluster: &Cluster, config: &Config) -> bool {
-    let primary = cluster.primary_id.and_then(|id| cluster.member(id));
-    !cluster.is_standby_site() && primary.is_some_and(|it| lacks_confirmers(cluster, config, it))
+fn trouble(cluster: &Cluster, config: &Config) -> Option<&'static str> {
+    let primary = cluster.member(cluster.primary_id?).filter(|_| !cluster.is_standby_site())?;
+    if lacks_confirmers(cluster, config, primary) {
+        return Some(TOO_FEW_STANDBYS);
+    }
+    let has_other_zone = voters(cluster).any(|it| confirms(it, primary, true));
+    (config.needs_standbys() && config.spans_zones && !has_other_zone).then_some(ONE_ZONE)
 }
 
 fn voters(cluster: &Cluster) -> impl Iterator<Item = &Member> {
@@ -157,7 +166,7 @@ mod tests {
     use serde_json::{Value, json};
 
     /// db1 is the primary, db1 and db2 are in one zone, and db4 is stopped.
-    fn stops(settings: &str, change: Value) -> bool {
+    fn effect(settings: &str, change: Value) -> Option<&'static str> {
         let member = |(id, zone): (u32, &str)| Member {
             id,
             name: format!("db{id}"),
@@ -180,7 +189,7 @@ mod tests {
         };
         let text = "raft_node_id = 1\nraft_cluster_id = c\nraft_data_dir = /raft";
         let file = Config::parse("pgraft.conf".as_ref(), text).unwrap();
-        stops_commits(&change, &cluster, &file, &shared)
+        effect_on_commits(&change, &cluster, &file, &shared)
     }
 
     #[test]
@@ -253,7 +262,15 @@ mod tests {
             ("max_loss=1s synchronous_zones=2 synchronous_mode_strict=false", json!("3"), false),
             ("synchronous_node_count=3", json!({ "max_loss": "1s" }), true),
         ] {
-            assert_eq!(stops(settings, change.clone()), expected, "{change} with {settings}");
+            let expected = expected.then_some(TOO_FEW_STANDBYS);
+            assert_eq!(effect(settings, change.clone()), expected, "{change} with {settings}");
         }
+    }
+
+    #[test]
+    fn without_strict_mode_a_change_may_leave_commits_in_one_zone() {
+        let settings = "synchronous_mode=quorum synchronous_zones=2 synchronous_mode_strict=false";
+        assert_eq!(effect(settings, json!([1, { "zone": "" }])), Some(ONE_ZONE));
+        assert_eq!(effect(settings, json!([1, { "zone": "b" }])), None);
     }
 }

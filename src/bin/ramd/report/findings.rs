@@ -21,6 +21,8 @@ use crate::model::watch::Follower;
 pub const WATCH: &str = "pgraftctl status --watch";
 /// The command that shows the details of a problem.
 pub const DOCTOR: &str = "pgraftctl doctor";
+/// The command for a member whose problem only its log explains.
+pub const LOGS: &str = "pgraftctl logs";
 /// The command that begins a later timeline.
 const MOVE: &str = "pgraftctl switchover";
 
@@ -257,7 +259,7 @@ pub fn command(member: &Member) -> String {
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
         _ if member.holds_replay() && !member.held_back => resume_replay(member),
-        _ => format!("pgraftctl logs {name}"),
+        _ => format!("{LOGS} {name}"),
     }
 }
 

@@ -1,6 +1,6 @@
 //! A member in the state of the cluster: what pgraft reports about it, and what its ramd adds.
 
-use pgraft::cluster::{Address, PgRole};
+use pgraft::cluster::{Address, Impairment, PgRole};
 use pgraft::lsn::Lsn;
 use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{MemberView, NodeState};
@@ -45,6 +45,7 @@ impl Member {
                 .map(|presence| presence.timeline)
                 .filter(|timeline| *timeline != 0),
             wal_end: (member.wal_lsn != 0).then_some(member.wal_lsn),
+            branch_lsn: page.branch_lsn_of(member.id),
             host,
             port,
             lag: lag_bytes(status, member.id),
@@ -128,6 +129,8 @@ impl Member {
         };
         let pgraft = &own.pgraft;
         self.is_impaired |= pgraft.impairment.is_some();
+        // Such a standby does not connect again after it has lost its connection.
+        let is_paused = pgraft.impairment.as_deref() == Some(Impairment::ReplayPaused.name());
         if !pgraft.known && ["stop", "restart", "demote", "rewind"].contains(&doing.as_str()) {
             // The last probe is older than the end of the worker.
             self.reason = "is being stopped by its ramd".to_owned();
@@ -137,7 +140,7 @@ impl Member {
             let state = pgraft.state.map_or("unknown", NodeState::name);
             let why = if pgraft.last_error.is_empty() { state } else { &pgraft.last_error };
             self.reason = format!("does not take part: {why}");
-        } else if self.is_standby() && !postgres.streaming && !self.held_back {
+        } else if self.is_standby() && !postgres.streaming && !self.held_back && !is_paused {
             self.reason = NO_WAL.to_owned();
         } else if let Some(impairment) = &pgraft.impairment {
             self.reason = format!("is impaired: {impairment}");
@@ -147,7 +150,7 @@ impl Member {
         self.wal_end = self.wal_end.max(postgres.received_lsn).max(postgres.lsn);
         self.version = postgres.version;
         self.pending_restart = postgres.pending_restart;
-        self.lag = postgres.lag.filter(|_| !is_primary);
+        self.lag = postgres.lag.filter(|_| !is_primary && !self.has_diverged());
         self.age_ms = postgres.age_ms;
         self.location = postgres.lsn;
         self.lsn = postgres.lsn.map(|lsn| Lsn(lsn).to_string());

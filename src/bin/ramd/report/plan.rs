@@ -324,7 +324,17 @@ fn switchover(
         None => best_candidate(status, page, Occasion::Switchover)
             .ok_or_else(|| no_candidate(status))?,
     };
+    check_follows(status, page, candidate)?;
     Ok(transfer(page, primary, candidate))
+}
+
+/// Refuses a standby that cannot receive the last WAL of the primary.
+fn check_follows(status: &Status, page: &Page, standby: &MemberView) -> Result<(), ApiError> {
+    if !Member::new(status, page, standby).has_diverged() {
+        return Ok(());
+    }
+    let message = format!("{} has WAL that is not in the primary's history", name(standby));
+    Err(ApiError::new(412, "not_a_standby", message).hint("It has to be rewound first."))
 }
 
 /// Whether the primary does not respond, or is not promoted yet.
@@ -357,7 +367,7 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
         let candidate = if returns { member } else { find_candidate(status, page, candidate)? };
         let plan = transfer(page, primary, candidate);
         if !is_lost {
-            return Ok(plan);
+            return check_follows(status, page, candidate).map(|()| plan);
         }
         let loss = match returns {
             true => "it is a former primary, so all commits of its successors are lost".to_owned(),
@@ -368,7 +378,7 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
     }
     let how = match best_candidate(status, page, Occasion::Failover).filter(|_| is_lost) {
         Some(best) => format!("; {}", expected_loss(status, page, primary, best)),
-        None if is_lost => String::new(),
+        None if is_lost => "; the loss is unknown".to_owned(),
         None => " without data loss".to_owned(),
     };
     let text = format!("replace {} by the best standby{how}", name(primary));
@@ -387,15 +397,16 @@ fn expected_loss(
     let (silent, running): (Vec<&MemberView>, _) = others.partition(|other| other.wal_lsn == 0);
     let (last_primary, lsn) = status.snapshot.primary_wal;
     let is_known = last_primary == primary.id && lsn != 0 && standby.wal_lsn != 0;
-    let most = running.iter().map(|other| other.wal_lsn).fold(lsn, u64::max);
+    let shared = |it: &MemberView| Member::new(status, page, it).shared_wal_end().unwrap_or(0);
+    let most = running.into_iter().map(shared).fold(lsn, u64::max);
     let bytes = match page.problems.no_primary {
         Some(
             NoPrimary::BehindStopped { node, bytes, .. }
             | NoPrimary::TooFarBehind { node, bytes, .. },
         ) if node.get() == standby.id => Some(bytes),
-        _ => is_known.then(|| most.saturating_sub(standby.wal_lsn)),
+        _ => is_known.then(|| most.saturating_sub(shared(standby))),
     };
-    let loss = match bytes {
+    let mut loss = match bytes {
         Some(0) if silent.is_empty() => {
             "it has all WAL that is known, but commits after the primary's last report are lost"
                 .to_owned()
@@ -403,6 +414,9 @@ fn expected_loss(
         None | Some(0) => "the loss is unknown".to_owned(),
         Some(bytes) => format!("at least {bytes} bytes of WAL are lost"),
     };
+    if Member::new(status, page, standby).has_diverged() {
+        loss += "; commits that an earlier failover has given up may return";
+    }
     let warning = |other: &&MemberView| {
         format!("; WARNING: {} may have more, so start it first if you can", name(other))
     };
@@ -695,6 +709,15 @@ mod tests {
         assert!(text(&status).ends_with("the loss is unknown"));
         change_snapshot(&mut status, |snapshot| snapshot.primary_wal = (1, 0x500_0064));
         assert!(text(&status).contains("100 bytes of WAL"), "{}", text(&status));
+        // Node 3 has more WAL than the primary, but on a timeline that was given up.
+        let view = &mut page_of(&mut status).view;
+        view.standings = (1..=3).map(|id| Standing { id, ..Standing::default() }).collect();
+        (view.members[2].wal_lsn, view.branch_lsns) = (0x600_0000, vec![0, 0, 0x500_0060]);
+        let loss = "at least 4 bytes of WAL are lost; commits that an earlier failover";
+        assert!(text(&status).contains(loss), "{}", text(&status));
+        page_of(&mut status).view.members[0].reachable = Some(true);
+        let refusal = switchover(None, Some("3")).plan(&status).unwrap_err().message;
+        assert!(refusal.ends_with("not in the primary's history"), "{refusal}");
     }
 
     #[test]

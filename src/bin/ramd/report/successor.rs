@@ -55,13 +55,13 @@ pub fn obstacle(member: &Member) -> Option<Obstacle> {
 pub fn best(cluster: &Cluster, occasion: Occasion, tolerated: Option<Obstacle>) -> Option<&Member> {
     let least = cluster.members.iter().map(obstacle).min().filter(|least| *least <= tolerated)?;
     let able = cluster.members.iter().filter(|member| obstacle(member) == least);
-    // A member of an earlier version may not tell its timeline.
-    let knows_timelines = able.clone().all(|member| member.timeline.is_some());
+    // A member of an earlier version may not tell its timeline, and a later one may be given up.
+    let by_timeline = able.clone().all(|it| it.timeline.is_some() && it.branch_lsn.is_none());
     let contenders = able.map(|member| Contender {
         node: member.id,
         priority: member.roles.failover_priority.unwrap_or(Roles::DEFAULT.priority),
-        epoch: member.timeline.filter(|_| knows_timelines).map_or(0, u64::from),
-        lsn: member.wal_end.unwrap_or(0),
+        epoch: member.timeline.filter(|_| by_timeline).map_or(0, u64::from),
+        lsn: member.shared_wal_end().unwrap_or(0),
         ready_slots: member.failover_slots,
         replay_ms: member.replay_ms,
         ..Contender::default()
@@ -78,11 +78,15 @@ mod tests {
     fn the_most_wal_counts_only_among_healthy_standbys_on_the_latest_timeline() {
         // A change of nodes 2 and 3, of which 2 has more WAL; the choices of a plan and of advice.
         type Situation = fn(&mut [Member]);
-        let table: [(Situation, _); 8] = [
+        let table: [(Situation, _); 9] = [
             (|_| {}, [Some(2), Some(2)]),
             (|m| m[0].is_impaired = true, [Some(3), Some(3)]),
             (|m| (m[0].timeline, m[1].timeline) = (Some(2), Some(3)), [Some(3), Some(3)]),
             (|m| (m[0].timeline, m[1].timeline) = (None, Some(3)), [Some(2), Some(2)]),
+            (
+                |m| (m[0].timeline, m[0].branch_lsn, m[1].timeline) = (Some(2), Some(1), Some(1)),
+                [Some(3), Some(3)],
+            ),
             (|m| m[0].lacks_zone = true, [Some(3), Some(3)]),
             (|m| m[0].voter = Some(false), [Some(3), Some(3)]),
             (|m| (m[0].held_back, m[1].is_impaired) = (true, true), [None, Some(3)]),

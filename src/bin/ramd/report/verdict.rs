@@ -178,7 +178,8 @@ fn writer(cluster: &Cluster) -> Option<&Member> {
 fn lack_awaited_wal(cluster: &Cluster, primary: &Member) -> bool {
     let Some(lsn) = primary.awaited_lsn else { return false };
     // The link may have broken between the commit and its confirmation.
-    let has = |it: &&Member| it.id != primary.id && it.wal_end >= Some(lsn) && !it.is_cut_off;
+    let has =
+        |it: &&Member| it.id != primary.id && it.shared_wal_end() >= Some(lsn) && !it.is_cut_off;
     let have = cluster.members.iter().filter(has);
     match (cluster.standbys_needed.filter(|needed| *needed > 0), &primary.named_standbys) {
         (Some(needed), _) => {
@@ -277,7 +278,8 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         return (is_known, format!("{why}{separator}{down}"), start());
     }
     let Some(primary) = cluster.primary_id.and_then(|id| cluster.member(id)) else {
-        return (true, "no server has been named the primary yet".to_owned(), String::new());
+        let (why, command) = without_primary(cluster, reason, help);
+        return (true, why, command);
     };
     let name = &primary.name;
     if let Some(site) = cluster.site.as_ref().filter(|site| site.follows()) {
@@ -326,9 +328,30 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         (false, _, Help::Start) if stopped.is_some() => start(),
         // It recovers, perhaps from a backup that an administrator restores.
         (true, State::Rejecting, _) | (false, _, Help::None) => String::new(),
-        _ => failover,
+        _ => failover.clone(),
     };
+    // The server that is awaited may never start again.
+    if help == Help::Start && command.starts_with(findings::LOGS) && !failover.is_empty() {
+        return (true, why, format!("{command}  # or accept the loss: {failover}"));
+    }
     (true, why, command)
+}
+
+/// Why no member is the primary, and the command that helps.
+fn without_primary(cluster: &Cluster, reason: &str, help: Help) -> (String, String) {
+    const REMOVED: &str = "the primary was removed from the cluster";
+    let next = best(cluster, Occasion::Failover, ON_REQUEST).filter(|_| help != Help::None);
+    match (cluster.primary_id, next) {
+        (None, _) => ("no server has been named the primary yet".to_owned(), String::new()),
+        _ if cluster.pause => {
+            (format!("{REMOVED}, and automatic failover is paused"), "pgraftctl resume".to_owned())
+        }
+        (_, Some(Member { id, name, .. })) => (
+            format!("{REMOVED}; {reason}"),
+            format!("psql -c 'SELECT pgraft_transfer_leadership({id})'  # on {name}"),
+        ),
+        (_, None) => (REMOVED.to_owned(), String::new()),
+    }
 }
 
 #[cfg(test)]
@@ -422,6 +445,27 @@ mod tests {
         assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db3");
         cluster.members[2].state = State::Unreachable;
         assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db2");
+    }
+
+    #[test]
+    fn a_failover_is_offered_if_the_server_with_more_wal_does_not_start() {
+        let mut cluster = cluster([State::Unreachable, State::Stopped, State::Streaming]);
+        (cluster.members[1].start_is_retried, cluster.members[2].held_back) = (true, true);
+        let no_primary = Some(("why".to_owned(), Help::Start));
+        assert_eq!(
+            Verdict::of(&cluster, &Pgraft { no_primary, ..Pgraft::default() }).command,
+            "pgraftctl logs db2  # or accept the loss: pgraftctl failover --to db3"
+        );
+    }
+
+    #[test]
+    fn a_way_out_is_advised_after_the_removal_of_the_primary() {
+        let mut cluster = cluster([State::Running; 3]);
+        cluster.members.remove(0);
+        assert_eq!(verdict(&cluster, "").2, "", "a standby takes over");
+        assert!(verdict(&cluster, "why").2.contains("pgraft_transfer_leadership"));
+        cluster.pause = true;
+        assert_eq!(verdict(&cluster, "why").2, "pgraftctl resume");
     }
 
     #[test]
