@@ -138,7 +138,7 @@ fn a_switchover_is_refused_if_commits_need_a_former_primary_that_would_not_start
 
         // No check knows of this obstacle, but the command does not wait for long.
         run(node, "ALTER SYSTEM RESET shared_preload_libraries")?;
-        run(node, "ALTER SYSTEM SET unix_socket_directories = '/nonexistent'")?;
+        run(node, "ALTER SYSTEM SET unix_socket_group = 'nonexistent'")?;
         run(node, "SELECT pg_reload_conf()")?;
         node.await_output(&["switchover", "--dry-run"], "would move")?;
         let began = Instant::now();
