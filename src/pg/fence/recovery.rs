@@ -3,9 +3,8 @@
 //! started as a standby, it would confirm commits that it cannot replay.
 //!
 //! A copy of a stopped primary has the same state in `pg_control` as such a server. So the file
-//! `pgraft.standby` marks a data directory from its time as a standby until its promotion.
-
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+//! `pgraft.standby` marks a data directory from its time as a standby until its promotion is
+//! complete: PostgreSQL removes `standby.signal` before it records the new timeline.
 
 use pgrx::pg_sys::{self, DBState};
 
@@ -17,9 +16,6 @@ use crate::storage::{StorageError, remove_file, replace_file};
 const SIGNAL: &str = "standby.signal";
 const MARK: &str = "pgraft.standby";
 
-/// Whether this worker has begun a promotion. The server may still be in recovery.
-static IS_PROMOTED: AtomicBool = AtomicBool::new(false);
-
 /// Runs before each recovery. Ends the postmaster if this standby has written WAL.
 pub(in crate::pg) fn keep_standby() {
     // SAFETY: set when the process starts. It is false in single-user mode.
@@ -28,11 +24,11 @@ pub(in crate::pg) fn keep_standby() {
     }
     if has("backup_label") || has("recovery.signal") {
         // The mark is that of another data directory.
-        remove_mark();
+        forget_standby();
     } else if is_member_by_directory() {
         match control_state() {
             Some(DBState::DB_SHUTDOWNED_IN_RECOVERY) => restore_signal(),
-            // Without the mark, the server may have crashed at the end of its promotion.
+            // Without the mark, the server may have crashed at the end of a restore.
             Some(DBState::DB_IN_ARCHIVE_RECOVERY) if has(MARK) => restore_signal(),
             None | Some(DBState::DB_IN_ARCHIVE_RECOVERY) => {}
             Some(_) if has(SIGNAL) && has(MARK) => report::fail_with_own_wal(),
@@ -52,20 +48,14 @@ fn restore_signal() {
 /// Creates `pgraft.standby`. The server must be a member in standby mode.
 pub(in crate::pg) fn mark_standby() {
     if !has(MARK)
-        && !IS_PROMOTED.load(Relaxed)
         && let Err(error) = create(MARK)
     {
         log::debug!("{error}");
     }
 }
 
-/// Removes `pgraft.standby` for good, because a promotion has begun.
+/// Removes `pgraft.standby`.
 pub(in crate::pg) fn forget_standby() {
-    IS_PROMOTED.store(true, Relaxed);
-    remove_mark();
-}
-
-fn remove_mark() {
     if let Err(error) = remove_file(&guc::data_directory().join(MARK)) {
         pgrx::log!("pgraft: {error}");
     }

@@ -63,6 +63,10 @@ impl Worker {
     pub(super) fn label_server(&self) {
         let Some(core) = self.shared.page().consensus() else { return };
         let role = facts::role();
+        // A crash just after the promotion leaves the file.
+        if role == Some(PgRole::Primary) && self.reconciliation.wants_primary() {
+            fence::forget_standby();
+        }
         let needed = match core.state {
             NodeState::Member if role == Some(PgRole::Standby) && facts::has_standby_signal() => {
                 return fence::mark_standby();

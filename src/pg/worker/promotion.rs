@@ -28,7 +28,6 @@ pub(super) fn request(timeline: u32) -> Result<(), String> {
         .map_err(|error| format!("could not create file \"{}\": {error}", path.display()))?;
     // SAFETY: the postmaster runs, or this process would have ended.
     unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGUSR1) };
-    fence::forget_standby();
     if let Err(error) = wal_segment::create_second(timeline, lsn) {
         log::debug!("could not allocate a WAL segment, so PostgreSQL creates it: {error}");
     }

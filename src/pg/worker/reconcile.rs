@@ -13,9 +13,9 @@ use crate::pg::{
     configuration, facts, receiver, sender, shared, slots, startup, synchronous, wal_on_disk,
 };
 use crate::raft::NodeId;
-use crate::server::DesiredState;
 use crate::server::reconciler::{Action, AdminWorker, Reconciler, Server};
 use crate::server::settings::warnings;
+use crate::server::{DesiredRole, DesiredState};
 use crate::storage::replace_file;
 use crate::sys;
 
@@ -83,6 +83,12 @@ impl Reconciliation {
     /// Has the server observed at once: its configuration or its state may have changed.
     pub(super) fn check_now(&mut self) {
         (self.files_due_ns, self.due_ns) = (0, 0);
+    }
+
+    /// Whether the cluster wants this server to be its primary.
+    pub(super) fn wants_primary(&self) -> bool {
+        let role = self.reconciler.desired_state().map(|desired| &desired.role);
+        matches!(role, Some(DesiredRole::Primary { .. }))
     }
 
     /// When to call `run` next.

@@ -116,6 +116,41 @@ fn a_synchronous_failover_pauses_replication_before_the_promotion() {
     });
 }
 
+/// PostgreSQL removes `standby.signal` before it records the new timeline. After a crash in
+/// between, it would start as a primary on the timeline of the former one.
+#[test]
+fn a_server_that_crashes_in_its_promotion_does_not_continue_the_old_timeline() {
+    // PostgreSQL asks the archive for the history of timeline 1 at that point.
+    let postgresql = "restore_command = 'test %f = 00000001.history && test ! -e standby.signal \
+                      && mkdir ../crashed && kill -KILL $(head -1 postmaster.pid) $PPID; exit 1'"
+        .to_owned();
+    let options = Options { nodes: 2, witness: true, failover: true, ..Options::default() };
+    with(Cluster::form("duty-crash", Options { postgresql, ..options }), |cluster| {
+        await_streaming(cluster, 1, &[2])?;
+        let mut session = cluster.node(1).session()?;
+        wait_for("a commit on node 1", SOON, || {
+            Ok(session.run("CREATE TABLE IF NOT EXISTS written (n int)").is_ok().then_some(()))
+        })?;
+        await_value(cluster.node(2), "SELECT count(*) FROM written", "0")?;
+        let data = cluster.node(2).data();
+        let mark = data.join("pgraft.standby");
+        wait_for("the mark", SOON, || Ok(mark.exists().then_some(())))?;
+        kill_all(cluster, 1);
+        wait_for("node 2 crashes", SOON, || Ok(data.join("../crashed").exists().then_some(())))?;
+        kill_all(cluster, 2);
+        expect(!data.join("standby.signal").exists(), || "the crash was too early".into())?;
+        cluster.node_mut(2).start()?;
+        write_somewhere(cluster, &[2])?;
+        let timeline = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)::int > 1";
+        equal(value(cluster.node(2), timeline)?, "t".into(), "it has a new timeline")?;
+        wait_for("no mark", SOON, || Ok((!mark.exists()).then_some(())))?;
+
+        // As after a crash at the very end of the promotion.
+        std::fs::write(&mark, "").expect("a file");
+        wait_for("no mark again", SOON, || Ok((!mark.exists()).then_some(())))
+    });
+}
+
 /// Nobody can log in to the standbys until a promotion has released the lock.
 #[test]
 fn a_lock_of_the_lost_primary_on_pg_authid_prevents_no_failover() {
