@@ -254,7 +254,11 @@ fn a_failover_names_the_loss_of_commits_from_the_time_when_the_standby_was_stopp
         cluster.node(2).change(&["start", "2"])?;
         cluster.node(2).await_output(&["status"], "a failover to it loses at least 6")?;
         let start = cluster.node(2).pgraftctl(&["start", "--all"])?;
-        outcome(start, 3, &["the ramd of node1 does not answer", "node3:"])
+        outcome(start, 3, &["the ramd of node1 does not answer", "node3:"])?;
+        // ramd would start this server again.
+        cluster.node_mut(3).kill_all();
+        let stop = cluster.node(2).pgraftctl(&["stop", "--all", "--yes"])?;
+        outcome(stop, 3, &["stop the server of node 3", "not all servers were changed"])
     });
 }
 

@@ -92,12 +92,16 @@ fn all(how: &How, command: Command) -> Result<Exit, Failure> {
         let is_stopped = member.state == State::Stopped;
         // Without its ramd, a server that is not known to run may be stopped, too.
         let runs = !is_stopped && (member.is_up() || member.api_url.is_some());
-        if (command == Command::Start && runs) || (command == Command::Stop && is_stopped) {
+        if command == Command::Start && runs {
             continue;
         }
         eprintln!("{}:", member.name);
         if let Err(error) = control(how, &client, member, command).and_then(expect) {
             eprintln!("{error}");
+            // ramd refuses to stop a server that a user has stopped before.
+            if command == Command::Stop && is_stopped && error.exit == Exit::Refused {
+                continue;
+            }
             failure = Some(Failure::new(error.exit, "not all servers were changed"));
         }
     }

@@ -438,6 +438,8 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
         Command::Start if status.snapshot.server.state != ServerState::Stopped => {
             return Err(ApiError::new(409, "already_running", "PostgreSQL is already running"));
         }
+        // After a crash, ramd would start the server again.
+        Command::Stop if !status.snapshot.orders.stopped => {}
         Command::Stop | Command::Reload => check_running(status)?,
         Command::Reinit => {
             if let Some(page) = status.page.as_ref().ok().filter(|page| page.primary_id == own) {
@@ -695,6 +697,8 @@ mod tests {
         assert_eq!(refused(&server(Command::Start, "1"), &primary()), (409, "already_running"));
         let mut status = primary();
         change_snapshot(&mut status, |snapshot| snapshot.server.state = ServerState::Stopped);
+        assert!(server(Command::Stop, "1").plan(&status).is_ok(), "ramd would start it again");
+        change_snapshot(&mut status, |snapshot| snapshot.orders.stopped = true);
         assert_eq!(refused(&server(Command::Stop, "1"), &status), (409, "no_server"));
         assert!(server(Command::Start, "1").plan(&status).is_ok());
     }
