@@ -10,7 +10,7 @@ use pgraft::repair::site::SiteChange;
 use pgraft::shmem::{MemberView, RaftRole};
 
 use super::status::Status;
-use super::successor::{ON_REQUEST, Obstacle, best, obstacle};
+use super::successor::{ON_REQUEST, Obstacle, RETURN_LOSS, best, is_former_primary, obstacle};
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName, Whole};
@@ -358,30 +358,33 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
     let page = usable_page(status)?;
     let primary = find_primary(page)?;
     let is_lost = is_lost(page, primary);
-    if let Some(candidate) = candidate {
-        // A former primary that is not rewound yet may be the only server that is left.
-        let member = find_member(page, candidate)?;
-        let returns = is_lost
-            && best_candidate(status, page, Occasion::Failover).is_none()
-            && obstacle(&Member::new(status, page, member)) == Some(Obstacle::FormerPrimary);
-        let candidate = if returns { member } else { find_candidate(status, page, candidate)? };
-        let plan = transfer(page, primary, candidate);
-        if !is_lost {
-            return check_follows(status, page, candidate).map(|()| plan);
-        }
-        let loss = match returns {
-            true => "it is a former primary, so all commits of its successors are lost".to_owned(),
-            false => expected_loss(status, page, primary, candidate),
-        };
-        let text = format!("replace {} by {}; {loss}", name(primary), name(candidate));
-        return Ok(Plan { text, ..plan });
-    }
-    let how = match best_candidate(status, page, Occasion::Failover).filter(|_| is_lost) {
-        Some(best) => format!("; {}", expected_loss(status, page, primary, best)),
-        None if is_lost => "; the loss is unknown".to_owned(),
-        None => " without data loss".to_owned(),
+    let best = best_candidate(status, page, Occasion::Failover);
+    // A former primary that is not rewound yet may be the only server that is left.
+    let returns = |member: &&MemberView| {
+        is_lost && best.is_none() && is_former_primary(&Member::new(status, page, member))
     };
-    let text = format!("replace {} by the best standby{how}", name(primary));
+    let replace = |next: &MemberView| {
+        let loss = expected_loss(status, page, primary, next);
+        format!("replace {} by {}; {loss}", name(primary), name(next))
+    };
+    if let Some(candidate) = candidate {
+        let candidate = match find_member(page, candidate)? {
+            member if returns(&member) => member,
+            _ => find_candidate(status, page, candidate)?,
+        };
+        let plan = transfer(page, primary, candidate);
+        return match is_lost {
+            true => Ok(Plan { text: replace(candidate), ..plan }),
+            false => check_follows(status, page, candidate).map(|()| plan),
+        };
+    }
+    let by_best = format!("replace {} by the best standby", name(primary));
+    let text = match (best, page.members.iter().find(returns)) {
+        _ if !is_lost => format!("{by_best} without data loss"),
+        (Some(best), _) => format!("{by_best}; {}", expected_loss(status, page, primary, best)),
+        (None, Some(former)) => replace(former),
+        (None, None) => format!("{by_best}; the loss is unknown"),
+    };
     let executor = Executor::LeaderServer("SELECT pgraft_force_election()".to_owned());
     Ok(Plan { replaces: Some(primary.id), ..Plan::new(text, executor) })
 }
@@ -414,7 +417,10 @@ fn expected_loss(
         None | Some(0) => "the loss is unknown".to_owned(),
         Some(bytes) => format!("at least {bytes} bytes of WAL are lost"),
     };
-    if Member::new(status, page, standby).has_diverged() {
+    let member = Member::new(status, page, standby);
+    if is_former_primary(&member) {
+        loss = RETURN_LOSS.to_owned();
+    } else if member.has_diverged() {
         loss += "; commits that an earlier failover has given up may return";
     }
     let warning = |other: &&MemberView| {
@@ -722,6 +728,21 @@ mod tests {
         page_of(&mut status).view.members[0].reachable = Some(true);
         let refusal = switchover(None, Some("3")).plan(&status).unwrap_err().message;
         assert!(refusal.ends_with("not in the primary's history"), "{refusal}");
+    }
+
+    #[test]
+    fn a_failover_to_a_former_primary_names_its_loss_and_the_stopped_standby() {
+        let mut status = standby();
+        let members = &mut page_of(&mut status).view.members;
+        members[0].reachable = Some(false);
+        (members[1].pg_role, members[1].wal_lsn) = (None, 0);
+        members[2].pg_role = Some(PgRole::Primary);
+        change_snapshot(&mut status, |snapshot| snapshot.server.state = ServerState::Stopped);
+        for candidate in [None, Some(NodeName("3".into()))] {
+            let text = Change::Failover { candidate }.plan(&status).unwrap().text;
+            let end = format!("by node 3 (node3); {RETURN_LOSS}; WARNING: node 2 (node2) may have");
+            assert!(text.contains(&end), "{text}");
+        }
     }
 
     #[test]

@@ -34,6 +34,14 @@ pub enum Obstacle {
 /// A user may name a member with an obstacle up to this one.
 pub const ON_REQUEST: Option<Obstacle> = Some(Obstacle::HeldBack);
 
+/// What a failover to a former primary loses.
+pub const RETURN_LOSS: &str = "it is a former primary, so all commits of its successors are lost";
+
+/// Whether the member runs, is not rewound yet, and could take over if no standby is left.
+pub fn is_former_primary(member: &Member) -> bool {
+    member.is_up() && obstacle(member) == Some(Obstacle::FormerPrimary)
+}
+
 /// The most serious obstacle.
 pub fn obstacle(member: &Member) -> Option<Obstacle> {
     Some(match member.role {

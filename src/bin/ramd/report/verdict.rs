@@ -8,7 +8,7 @@ use pgraft::shmem::NodeState;
 
 use super::confirmers::awaited_replay;
 use super::findings;
-use super::successor::{ON_REQUEST, Obstacle, best, obstacle};
+use super::successor::{ON_REQUEST, RETURN_LOSS, best, is_former_primary};
 use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
@@ -164,7 +164,7 @@ fn writer(cluster: &Cluster) -> Option<&Member> {
     let leads = |member: &&Member| {
         member.accepts_writes.is_none()
             && member.is_primary()
-            && (member.is_up() || member.is_promoted)
+            && member.is_promoted
             && member.raft_leader
             && cluster.has_quorum
     };
@@ -301,10 +301,14 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         };
         return (true, why, String::new());
     }
-    let is_former = |it: &&Member| it.is_up() && obstacle(it) == Some(Obstacle::FormerPrimary);
     let next = best(cluster, Occasion::Failover, ON_REQUEST);
-    let failover = next.or_else(|| cluster.members.iter().find(is_former)).map(|it| &it.name);
-    let failover = failover.map_or(String::new(), |to| format!("pgraftctl failover --to {to}"));
+    let failover = match (next, cluster.members.iter().find(|it| is_former_primary(it))) {
+        (Some(Member { name, .. }), _) => format!("pgraftctl failover --to {name}"),
+        (_, Some(Member { name, .. })) => {
+            format!("pgraftctl failover --to {name}  # {RETURN_LOSS}")
+        }
+        (None, None) => String::new(),
+    };
     let is_all_down = cluster.members.iter().all(|member| !member.is_up());
     let why = match reason {
         _ if cluster.pause => {
@@ -328,6 +332,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         (false, _, Help::Start) if stopped.is_some() => start(),
         // It recovers, perhaps from a backup that an administrator restores.
         (true, State::Rejecting, _) | (false, _, Help::None) => String::new(),
+        _ if next.is_none() && stopped.is_some_and(|it| !it.start_is_retried) => start(),
         _ => failover.clone(),
     };
     // The server that is awaited may never start again.
@@ -367,6 +372,7 @@ mod tests {
             role: if at == 0 { Role::Leader } else { Role::Replica },
             state,
             raft_leader: at == 0,
+            is_promoted: at == 0 && state == State::Running,
             location: Some(100),
             ..Member::default()
         };
@@ -412,6 +418,13 @@ mod tests {
     }
 
     #[test]
+    fn a_server_that_is_named_but_not_promoted_is_not_said_to_write() {
+        let mut cluster = cluster([State::Running; 3]);
+        cluster.members[0].is_promoted = false;
+        assert_eq!(verdict(&cluster, "").0, Writes::None);
+    }
+
+    #[test]
     fn a_primary_that_answers_no_query_is_not_said_to_write() {
         let mut cluster = cluster([State::Hung, State::Running, State::Running]);
         cluster.members[0].accepts_writes = Some(true);
@@ -443,8 +456,14 @@ mod tests {
         let mut cluster = cluster([State::Unreachable, State::Running, State::Streaming]);
         cluster.members[1].role = Role::Deposed;
         assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db3");
+        cluster.members[2].state = State::Stopped;
+        for pause in [true, false] {
+            cluster.pause = pause;
+            assert_eq!(verdict(&cluster, "why").2, "pgraftctl start db3");
+        }
         cluster.members[2].state = State::Unreachable;
-        assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db2");
+        let advice = format!("pgraftctl failover --to db2  # {RETURN_LOSS}");
+        assert_eq!(verdict(&cluster, "why").2, advice);
     }
 
     #[test]
