@@ -9,8 +9,10 @@ use crate::bugs::{self, Bug};
 use crate::cluster::{ClusterState, PgRole, ServerReport, WalPositions};
 
 /// Why a standby with an older copy of its data does not count.
-pub const LACKS_CONFIRMED_WAL: &str =
+const LACKS_CONFIRMED_WAL: &str =
     "its data directory was rewound or is an older copy, and lacks WAL that it has confirmed";
+/// Why a standby does not count before its WAL has been compared with what it has confirmed.
+const NOT_COMPARED: &str = "its node does not know the latest timelines yet";
 
 /// The positions, and whether the own server has everything that it ever had.
 #[derive(Debug, Default)]
@@ -50,6 +52,21 @@ impl KnownWal {
     /// Whether it is known to have all of that.
     pub fn has_confirmed(&self) -> bool {
         self.own == OwnWal::Complete || bugs::on(Bug::OlderCopyCounts)
+    }
+
+    /// Whether `cluster` may lack a timeline that the first comparison needs, for a standby on
+    /// `timeline`. After a crash, the last entries of the log are not known to be committed.
+    pub fn needs_later_entries(&self, cluster: &ClusterState, timeline: u32) -> bool {
+        self.own == OwnWal::Unknown
+            && timeline.max(self.known.own_timeline) > cluster.last_timeline()
+    }
+
+    /// Why a failover with synchronous commits cannot count on the own server.
+    pub fn objection(&self, cluster: &ClusterState, timeline: u32) -> Option<&'static str> {
+        match self.lacks_confirmed() {
+            true => Some(LACKS_CONFIRMED_WAL),
+            false => self.needs_later_entries(cluster, timeline).then_some(NOT_COMPARED),
+        }
     }
 
     /// Records the position of this node's server. A standby must have found the end of the WAL

@@ -28,7 +28,7 @@ use crate::server::reconciler::Blocker;
 use crate::server::{DIVERGED, OwnServer};
 use crate::shmem::{Fence, FenceMode, Verdict};
 use crate::wire::Packet;
-use known_wal::{KnownWal, LACKS_CONFIRMED_WAL};
+use known_wal::KnownWal;
 
 /// ramd tells of its followers every second.
 const FOLLOWERS_NS_MAX: u64 = 3_000_000_000;
@@ -464,9 +464,11 @@ impl Failover {
     }
 
     fn observe_own_wal<E: Effects>(&mut self, cx: &Context<E>, report: &ServerReport) {
-        // Before that, the log may not show the present timelines yet.
-        let knows_timelines =
-            cx.is_member() && cx.cluster.applied == cx.raft.commit() && !cx.cluster.site.follows();
+        let is_applied = match self.known_wal.needs_later_entries(&cx.cluster, report.timeline) {
+            true => cx.raft.leader().is_some() && cx.cluster.applied == cx.raft.last().index,
+            false => cx.cluster.applied == cx.raft.commit(),
+        };
+        let knows_timelines = cx.is_member() && is_applied && !cx.cluster.site.follows();
         // Who restores a backup of the primary wants the earlier state.
         if knows_timelines && report.timeline != 0 && !report.restoring {
             let is_other = |primary: &Primary| primary.node != cx.identity.node;
@@ -504,8 +506,11 @@ impl Failover {
         let report =
             ServerReport { pg_role: status.pg_role, timeline, record_lsn: lsn, ..cx.report };
         self.observe_own_wal(cx, &report);
-        if cx.cluster.synchronous && self.known_wal.lacks_confirmed() && status.blocker.is_empty() {
-            status.blocker = LACKS_CONFIRMED_WAL.to_owned();
+        if cx.cluster.synchronous
+            && status.blocker.is_empty()
+            && let Some(objection) = self.known_wal.objection(&cx.cluster, timeline)
+        {
+            status.blocker = objection.to_owned();
         }
         match cx.raft.leader() {
             Some(leader) if leader == cx.identity.node => {

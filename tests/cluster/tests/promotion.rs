@@ -151,6 +151,36 @@ fn a_server_that_crashes_in_its_promotion_does_not_continue_the_old_timeline() {
     });
 }
 
+/// The server is on a timeline that its node knows only after the next election.
+#[test]
+fn a_power_cut_at_the_end_of_a_synchronous_promotion_needs_no_third_server() {
+    let postgresql = "recovery_end_command = \
+                      'test -e ../released || { touch ../promoted; sleep 60; }'"
+        .to_owned();
+    let pgraft = "synchronous_mode = quorum\n".to_owned();
+    let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
+    with(Cluster::form("duty-power", options), |cluster| {
+        await_log(cluster.node(1), "commits wait for a majority")?;
+        cluster.node(1).session()?.run("CREATE TABLE written AS SELECT 1 AS n")?;
+        // Each node stores its position once a second.
+        let store_positions = || std::thread::sleep(Duration::from_millis(2500));
+        store_positions();
+        kill_all(cluster, 1);
+        let first = wait_for("a promotion", SOON, || {
+            Ok([2, 3].into_iter().find(|id| cluster.node(*id).data().join("../promoted").exists()))
+        })?;
+        for id in [first, 5 - first] {
+            kill_all(cluster, id);
+            std::fs::write(cluster.node(id).data().join("../released"), "").expect("a file");
+        }
+        cluster.node_mut(first).start()?;
+        store_positions();
+        cluster.node_mut(5 - first).start()?;
+        let (primary, _) = write_somewhere(cluster, &[2, 3])?;
+        await_value(cluster.node(primary), "SELECT min(n) FROM written", "1")
+    });
+}
+
 /// Nobody can log in to the standbys until a promotion has released the lock.
 #[test]
 fn a_lock_of_the_lost_primary_on_pg_authid_prevents_no_failover() {
