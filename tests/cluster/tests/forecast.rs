@@ -371,6 +371,19 @@ fn the_last_standby_is_neither_removed_without_a_warning_nor_stopped_alone() {
 }
 
 #[test]
+fn no_server_is_stopped_if_a_standby_without_its_ramd_would_take_over() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("forecast-stop", options), |cluster| {
+        let (mut ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        ramds[2].kill();
+        primary.await_output(&["status"], "the ramd of node3 does not answer")?;
+        let (code, text) = primary.pgraftctl(&["stop", "--all", "--yes"])?;
+        expect(code == 3 && text.contains("the ramd of node3 does not answer"), || text)?;
+        await_value(primary, "SELECT count(*) FROM pg_stat_replication", "2")
+    });
+}
+
+#[test]
 fn status_advises_to_resume_a_paused_standby_that_has_lost_its_connection() {
     let pgraft = "synchronous_mode = quorum".to_owned();
     let options = Options { nodes: 2, failover: true, pgraft, ..Options::default() };

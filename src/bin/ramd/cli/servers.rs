@@ -80,10 +80,9 @@ fn all(how: &How, command: Command) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
     let cluster = client.cluster()?;
     let is_primary = |member: &Member| Some(member.id) == cluster.primary_id;
-    // Otherwise, the primary would go on without its standbys.
-    let primary = cluster.members.iter().find(|it| is_primary(it) && it.is_up());
-    if let Some(primary) = primary.filter(|_| command == Command::Stop) {
-        client_of(&client, primary)?;
+    // Otherwise, the primary would go on without its standbys, or a standby would take over.
+    for member in cluster.members.iter().filter(|it| command == Command::Stop && it.is_up()) {
+        client_of(&client, member)?;
     }
     let mut failure = None;
     let mut order: Vec<&Member> = cluster.members.iter().collect();
