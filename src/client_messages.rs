@@ -24,8 +24,8 @@ const WITHOUT_DATA: [&str; 17] = [
 ];
 
 /// Whether `input` consists of whole messages of which none takes a new snapshot. `prepared`
-/// returns the text of a statement that was prepared earlier under a name, unless it has
-/// parameters. PostgreSQL takes a snapshot to bind those.
+/// returns the text of a statement that was prepared earlier under a name. PostgreSQL takes a
+/// snapshot to bind parameters, whatever the statement is.
 pub fn need_no_data<'a>(mut input: &[u8], prepared: impl Fn(&[u8]) -> Option<&'a [u8]>) -> bool {
     let mut parsed = None;
     while let Some((kind, body)) = take_message(&mut input) {
@@ -41,8 +41,10 @@ pub fn need_no_data<'a>(mut input: &[u8], prepared: impl Fn(&[u8]) -> Option<&'a
                 reads_nothing(next()) && strings.eq([b""; 3])
             }
             b'B' => {
-                let (_portal, statement) = (next(), next());
-                parsed == Some(statement) || prepared(statement).is_some_and(reads_nothing)
+                let (portal, statement) = (next(), next());
+                let rest = body.get(portal.len() + statement.len() + 2..).unwrap_or_default();
+                parameter_count(rest) == Some(0)
+                    && (parsed == Some(statement) || prepared(statement).is_some_and(reads_nothing))
             }
             // Describe needs no data for a portal, or for the statement that was just parsed.
             b'D' => body.starts_with(b"P") || (parsed.is_some() && parsed == next().get(1..)),
@@ -61,6 +63,13 @@ fn take_message<'a>(input: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let (body, rest) = rest.split_at_checked(u32::from_be_bytes(*length).checked_sub(4)? as _)?;
     *input = rest;
     Some((*kind, body))
+}
+
+/// `fields` are those of a `Bind` message after its two names.
+fn parameter_count(fields: &[u8]) -> Option<u16> {
+    let (formats, rest) = fields.split_first_chunk()?;
+    let count = rest.get(2 * usize::from(u16::from_be_bytes(*formats))..)?.first_chunk()?;
+    Some(u16::from_be_bytes(*count))
 }
 
 /// Each statement begins after a semicolon. One in quotes or in a comment only adds a part.
@@ -100,15 +109,18 @@ mod tests {
             ("QEND; UNLISTEN *; RESET ALL\0", true),
             ("Q\0|Q-- ping\0|X", true),
             ("E\0\0\0\0\x05|S", true),
-            ("P\0BEGIN\0\0\0|DS\0|B\0\0|DP\0|E\0|S", true),
-            ("B\0end\0|E\0|S", true),
+            ("P\0BEGIN\0\0\0|DS\0|B\0\0\0\0\0\0|DP\0|E\0|S", true),
+            ("B\0end\0\0\0\0\0|E\0|S", true),
             ("QCOMMIT; TABLE t\0", false),
             ("Q-- ; COMMIT\nTABLE t\0", false),
             ("QBEGIN; /* ; END */ TABLE t\0", false),
             ("QSET ROLE young\0", false),
-            ("P\0BEGIN\0\0\0|B\0\0|E\0|B\0query\0", false),
-            ("Pend\0TABLE t\0\0\0|B\0end\0", false),
-            ("B\0\0|E\0|S", false),
+            ("P\0BEGIN\0\0\0|B\0\0\0\0\0\0|E\0|B\0query\0\0\0\0\0", false),
+            ("Pend\0TABLE t\0\0\0|B\0end\0\0\0\0\0", false),
+            ("B\0\0\0\0\0\0|E\0|S", false),
+            ("B\0end\0\0\x01\0\x01\0\0", true),
+            ("B\0end\0\0\x01\0\0\0\x01", false),
+            ("B\0end\0\0\x09\0\0", false),
             ("DSquery\0", false),
             ("F", false),
             ("QCLOSE ALL\0", false),

@@ -15,6 +15,9 @@ use crate::wire::Packet;
 
 /// Further requests wait for so long for the answer to a question, and then share the next one.
 const ANSWER_NS_MAX: u64 = 20_000_000;
+/// They also wait for the replay of the answer, until so long after its question. Each question
+/// takes processor time from the writers on the primary.
+const REPLAY_NS_MAX: u64 = 3_000_000;
 /// For so long after a question, backends are taken to wait for the replay.
 const POLL_NS: u64 = 100_000_000;
 /// For this time after a question, the replay is checked four times as often.
@@ -40,7 +43,9 @@ impl FreshReads {
         if !self.answers.is_empty() {
             self.follow_replay(cx);
         }
-        if self.questions.back().is_some_and(|(_, ns)| cx.fx.now_ns() < ns + ANSWER_NS_MAX) {
+        if self.questions.back().is_some_and(|(_, ns)| cx.fx.now_ns() < ns + ANSWER_NS_MAX)
+            || self.answers.last().is_some_and(|(ns, ..)| cx.fx.now_ns() < ns + REPLAY_NS_MAX)
+        {
             return;
         }
         let can_answer = |node: &NodeId| {

@@ -119,8 +119,7 @@ fn prepared_text(name: &[u8]) -> Option<&'static [u8]> {
     // SAFETY: a lookup that raises no error. The text lasts until PostgreSQL handles a message.
     unsafe {
         let statement = pg_sys::FetchPreparedStatement(name.as_ptr(), false).as_ref()?;
-        let source = statement.plansource.as_ref().filter(|it| it.num_params == 0)?;
-        Some(CStr::from_ptr(source.query_string).to_bytes())
+        Some(CStr::from_ptr(statement.plansource.as_ref()?.query_string).to_bytes())
     }
 }
 

@@ -32,6 +32,11 @@ thread_local! {
     static FAILURE: Cell<Option<Failure>> = const { Cell::new(None) };
 }
 
+// It raises no error, and the binding of pgrx sets a jump buffer at each call.
+unsafe extern "C-unwind" {
+    fn IsAbortedTransactionBlockState() -> bool;
+}
+
 /// Waits unless that was done, or the transaction keeps the snapshot that it has.
 #[pgrx::pg_guard]
 extern "C-unwind" fn check() {
@@ -42,7 +47,7 @@ extern "C-unwind" fn check() {
             || pg_sys::Mode != pg_sys::ProcessingMode::NormalProcessing
             || (pg_sys::FirstSnapshotSet
                 && pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32)
-            || pg_sys::IsAbortedTransactionBlockState()
+            || IsAbortedTransactionBlockState()
             // pgraft's own sessions look at this server as it is.
             || [c"ramd", c"pgraft"].contains(&CStr::from_ptr(pg_sys::application_name))
     };

@@ -99,12 +99,11 @@ fn is_standby() -> bool {
 
 /// Whether this server has all commits from before `needed_ns`.
 fn is_recent(page: &StatusPage, fresh_ns: u64, needed_ns: u64) -> Result<bool, Failure> {
-    let lease_time_ns = shared::lease_time_ns();
     if is_standby() {
         // The clock has not counted the time for which the machine was stopped.
-        return Ok(fresh_ns > needed_ns && lease_time_ns <= now_boottime_ns());
+        return Ok(fresh_ns > needed_ns && shared::lease_time_ns() <= now_boottime_ns());
     }
-    match page.may_commit(lease_time_ns) {
+    match page.may_commit(shared::lease_time_ns()) {
         Verdict::Refuse => Err(Failure::FormerPrimary),
         verdict => Ok(matches!(verdict, Verdict::Pass { .. })),
     }
@@ -135,8 +134,8 @@ fn is_asked_to_yield() -> bool {
         let is_asked = (&raw const (*pg_sys::MyProc).recoveryConflictPending).read_volatile();
         let awaits_slot =
             |(_, event)| event == pg_sys::WaitEventIPC::WAIT_EVENT_REPLICATION_SLOT_DROP;
-        (is_asked || wait_events::of_auxiliary_processes().any(awaits_slot))
-            && (&raw const pg_sys::InterruptPending).read_volatile() != 0
+        (&raw const pg_sys::InterruptPending).read_volatile() != 0
+            && (is_asked || wait_events::of_auxiliary_processes().any(awaits_slot))
     }
 }
 
