@@ -19,8 +19,7 @@ pub fn measure() -> Result<Vec<Row>> {
         cluster.node(1).session()?.run("CHECKPOINT")?;
         cluster.stop_all(Stop::Fast)?;
         cluster.start_all()?;
-        let (cold, warm) =
-            (pgbench.select("prepared", None, 16, 60)?, pgbench.select("prepared", None, 16, 30)?);
+        let (cold, warm) = (pgbench.select(16, 60)?, pgbench.select(16, 30)?);
         let figure = "queries in the first minute with an empty cache, and afterwards";
         Ok(vec![Row::plain(figure, format!("{cold:.0}/s, {warm:.0}/s"))])
     })

@@ -1,8 +1,11 @@
 //! pgbench, run against one server for some seconds.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
 
-use pgraft_cluster::{Account, Cluster, Failure, Node, Result};
+use pgraft_cluster::{Account, Cluster, Failure, Node, Process, Result};
+use rustix::process::Signal;
 
 /// pgbench is ended this long after its run time, in case the server hangs.
 const GRACE_SECONDS: u32 = 30;
@@ -44,21 +47,21 @@ impl Pgbench {
         self.tps(clients, seconds, &[])
     }
 
-    /// Runs queries for single accounts, with this protocol and this value of `pgraft.read`.
-    /// Returns their number per second.
-    pub fn select(
-        &self,
-        protocol: &str,
-        read: Option<&str>,
-        clients: u32,
-        seconds: u32,
-    ) -> Result<f64> {
-        let option = read.map_or(String::new(), |read| format!("-cpgraft.read={read}"));
-        self.tps(
-            clients,
-            seconds,
-            &["-nS", "-M", protocol, "-j", "1", &format!("dbname=postgres options='{option}'")],
-        )
+    /// Runs prepared queries for single accounts. Returns their number per second.
+    pub fn select(&self, clients: u32, seconds: u32) -> Result<f64> {
+        self.tps(clients, seconds, &["-nS", "-j", "1"])
+    }
+
+    /// Starts pgbench with these arguments, and with `options` for its sessions. It creates
+    /// `folder` for its log.
+    pub fn start(&self, arguments: &str, options: &str, folder: PathBuf) -> Result<Running> {
+        self.account.make_folder(&folder)?;
+        let mut command = self.account.command(&self.program);
+        command.args(["-h", "127.0.0.1", "-p", &self.port, "-U", "postgres", "--log"]);
+        command.args(["-T", &TRANSACTIONS_AT_MOST.to_string()]).args(arguments.split(' '));
+        command.arg("postgres").env("PGOPTIONS", options);
+        let child = command.current_dir(&folder).stdout(Stdio::null()).spawn();
+        Ok(Running { child: child.map_err(Failure::while_doing("start pgbench"))?, folder })
     }
 
     /// Runs the statement in this file with one client. Returns the transactions per second.
@@ -95,4 +98,53 @@ impl Pgbench {
         tps.and_then(|rest| rest.split_whitespace().next()?.parse().ok())
             .ok_or_else(|| Failure::new(format!("pgbench printed no tps: {output}")))
     }
+}
+
+/// A pgbench in the background. It is killed when this is dropped.
+pub struct Running {
+    child: Child,
+    folder: PathBuf,
+}
+
+impl Running {
+    pub fn process(&self) -> Process {
+        Process { pid: self.child.id() }
+    }
+
+    /// Ends the run. Returns the Unix time at which each transaction has ended, in ascending order.
+    pub fn finish(mut self) -> Result<Vec<f64>> {
+        self.process().resume();
+        // pgbench takes this signal for the end of its time.
+        self.process().signal(Signal::ALARM);
+        if !self.child.wait().is_ok_and(|status| status.success()) {
+            return Err(Failure::new("pgbench has failed"));
+        }
+        let mut ends =
+            take_log(&self.folder, |fields| Some(fields.get(4)? + fields.get(5)? / 1e6))?;
+        ends.sort_by(f64::total_cmp);
+        Ok(ends)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = (self.child.kill(), self.child.wait());
+    }
+}
+
+/// Returns a value for each transaction in pgbench's logs, and removes the logs. The fields are the
+/// client, the transaction, its microseconds, the script, and its end in seconds and microseconds.
+pub fn take_log(folder: &Path, value: impl Fn(&[f64]) -> Option<f64>) -> Result<Vec<f64>> {
+    let doing = || Failure::while_doing(format!("read what pgbench wrote to {}", folder.display()));
+    let fields = |line: &str| Vec::from_iter(line.split(' ').map_while(|it| it.parse().ok()));
+    let mut values = Vec::new();
+    for file in fs::read_dir(folder).map_err(doing())?.flatten() {
+        let text = fs::read_to_string(file.path()).map_err(doing())?;
+        values.extend(text.lines().filter_map(|line| value(&fields(line))));
+        fs::remove_file(file.path()).map_err(doing())?;
+    }
+    if values.is_empty() {
+        return Err(Failure::new("pgbench wrote no times"));
+    }
+    Ok(values)
 }

@@ -7,14 +7,14 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Instant;
 
 use pgraft_cluster::{Account, Cluster, Failure, Node, Result, Session};
 
 use crate::etcd::Etcd;
 use crate::idle::threads_ns;
-use crate::pgbench::Pgbench;
+use crate::pgbench::{Pgbench, take_log};
 use crate::report::{Met, Row};
 use crate::samples::Samples;
 use crate::setup;
@@ -220,20 +220,8 @@ fn time_syncs(file: &mut File, syncs: &mut Vec<f64>) -> Result<()> {
 }
 
 /// Returns the latencies in pgbench's logs in milliseconds, and removes the logs.
-fn take_times(folder: &PathBuf) -> Result<Vec<f64>> {
-    let doing = || Failure::while_doing(format!("read what pgbench wrote to {}", folder.display()));
-    let mut times = Vec::new();
-    for file in fs::read_dir(folder).map_err(doing())?.flatten() {
-        let text = fs::read_to_string(file.path()).map_err(doing())?;
-        // client, transaction, microseconds, ...
-        let micros = text.lines().filter_map(|line| line.split(' ').nth(2)?.parse::<f64>().ok());
-        times.extend(micros.map(|micros| micros / 1e3));
-        fs::remove_file(file.path()).map_err(doing())?;
-    }
-    if times.is_empty() {
-        return Err(Failure::new("pgbench wrote no times"));
-    }
-    Ok(times)
+fn take_times(folder: &Path) -> Result<Vec<f64>> {
+    take_log(folder, |fields| Some(fields.get(2)? / 1e3))
 }
 
 /// The resources that the cluster has used since its start, or between two points in time.
