@@ -18,6 +18,7 @@
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `wal_segment` — the files of WAL segments
 //! - `wal_on_disk` — the end of the WAL that a delayed standby has after its start
+//! - `first_segment` — completes the first segment of a timeline that was received in part
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `snapshots` — releases those of a session that waits for the replay
 //! - `lost_files` — keeps a member from running without its tables
@@ -31,6 +32,7 @@ mod configuration;
 mod database_copy;
 mod facts;
 mod fence;
+mod first_segment;
 mod function_calls;
 mod functions;
 mod guc;

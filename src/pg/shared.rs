@@ -15,7 +15,7 @@ use super::admin::AdminArea;
 use super::sender::MemberSenders;
 use super::startup::PromotionGuard;
 use super::synchronous::{self, Reached};
-use super::{database_copy, fence, guc, lost_files, report, timelines};
+use super::{database_copy, fence, first_segment, guc, lost_files, report, timelines};
 
 /// Room for one or two sentences.
 const NOTE_BYTES_MAX: usize = 512;
@@ -181,6 +181,7 @@ unsafe extern "C-unwind" fn create_areas() {
     if let Err(text) = timelines::remove_stray() {
         pgrx::log!("pgraft: {text}");
     }
+    first_segment::complete(0);
 }
 
 /// The memory with this name, and whether it is new.

@@ -6,7 +6,7 @@ use std::fs::File;
 
 use pgrx::pg_sys;
 
-use crate::pg::{facts, fence, guc, timelines, wal_segment};
+use crate::pg::{facts, fence, first_segment, guc, timelines, wal_segment};
 use crate::timeline_history;
 
 unsafe extern "C-unwind" {
@@ -20,6 +20,7 @@ unsafe extern "C-unwind" {
 pub(super) fn request(timeline: u32) -> Result<(), String> {
     let (lsn, current) = facts::end_of_wal(facts::role());
     timelines::prepare_promotion(current, timeline)?;
+    first_segment::complete(facts::replayed().1);
     if let Err(error) = wal_segment::hand_over(timeline) {
         log::debug!("could not rename a WAL segment, so PostgreSQL removes it: {error}");
     }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::check::{SOON, await_log, await_process, equal, expect};
-use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, wait_for, with};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, Stop, wait_for, with};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
@@ -178,6 +178,56 @@ fn a_power_cut_at_the_end_of_a_synchronous_promotion_needs_no_third_server() {
         cluster.node_mut(5 - first).start()?;
         let (primary, _) = write_somewhere(cluster, &[2, 3])?;
         await_value(cluster.node(primary), "SELECT min(n) FROM written", "1")
+    });
+}
+
+/// Node 2 becomes the primary, and is lost when node 3 has one page of its first segment.
+fn interrupt_first_segment(name: &str, then: impl Fn(&mut Cluster) -> Result<()>) {
+    with(Cluster::form(name, Options { failover: true, ..Options::default() }), |cluster| {
+        await_streaming(cluster, 1, &[2, 3])?;
+        cluster.node(2).reject_replication()?;
+        await_value(cluster.node(1), "SELECT NOT fenced FROM pgraft_status()", "t")?;
+        // The branch must be in the same segment as the rows.
+        value(cluster.node(1), "SELECT pg_switch_wal()")?;
+        cluster.node(1).session()?.run("CREATE TABLE written AS SELECT generate_series(1, 999)")?;
+        await_value(cluster.node(3), "SELECT count(*) FROM written", "999")?;
+        value(cluster.node(1), "SELECT pgraft_pause()")?;
+        cluster.node_mut(1).stop(Stop::Fast)?;
+        take_over(cluster, 2)?;
+        let segment = value(cluster.node(2), "SELECT pg_walfile_name(pg_current_wal_lsn())")?;
+        kill_all(cluster, 2);
+        let wal = |id, name: &str| cluster.node(id).data().join("pg_wal").join(name);
+        let mut bytes = std::fs::read(wal(2, &segment)).expect("a segment");
+        bytes[8192..].fill(0);
+        std::fs::write(wal(2, &segment), bytes).expect("a file");
+        for name in [&segment, "00000002.history"] {
+            std::fs::rename(wal(2, name), wal(3, name)).expect("a file");
+        }
+        then(cluster)?;
+        await_value(cluster.node(3), "SELECT count(*) >= 999 FROM written", "t")
+    });
+}
+
+fn take_over(cluster: &Cluster, id: u32) -> Result<()> {
+    let sql = format!("SELECT pgraft_transfer_leadership({id})");
+    wait_for("a manual failover", SOON, || Ok(value(cluster.node(id), &sql).ok()))?;
+    write_somewhere(cluster, &[id]).map(drop)
+}
+
+#[test]
+fn a_standby_with_a_part_of_the_first_segment_of_a_timeline_starts_with_all_its_wal() {
+    interrupt_first_segment("duty-part-start", |cluster| {
+        kill_all(cluster, 3);
+        cluster.node_mut(3).start()
+    });
+}
+
+#[test]
+fn a_standby_with_a_part_of_the_first_segment_of_a_timeline_is_promoted() {
+    interrupt_first_segment("duty-part-promote", |cluster| {
+        cluster.node_mut(1).start()?;
+        await_log(cluster.node(3), "new target timeline is 2")?;
+        take_over(cluster, 3)
     });
 }
 
