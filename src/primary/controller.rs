@@ -454,6 +454,11 @@ impl Controller {
             self.phase = Phase::Serving;
             return actions.push(Action::TransferLeadership(node));
         }
+        // The server may have crashed at the end of its promotion.
+        let is_begun = now.cluster.is_promotion_complete() || report.timeline >= named.timeline;
+        // While a search pauses the server, it does not try its promotion and reports no obstacle.
+        let is_blocked = now.role_is_blocked
+            || matches!(&self.phase, Phase::PrimaryMissing(it) if it.replaces_blocked_server());
         match report.pg_role {
             Some(PgRole::Primary) => {
                 self.serves();
@@ -466,15 +471,15 @@ impl Controller {
             Some(PgRole::Standby) if report.restoring => {
                 self.on_missing(now, named, Cause::Restoring, actions);
             }
-            Some(PgRole::Standby) if now.cluster.is_promotion_complete() => {
+            Some(PgRole::Standby) if is_begun => {
                 self.on_missing(now, named, Cause::IsStandby, actions);
             }
             // A search began while this server restarted. It is paused, too.
-            Some(PgRole::Standby) if !now.role_is_blocked && self.standbys_paused => {
+            Some(PgRole::Standby) if !is_blocked && self.standbys_paused => {
                 actions.push(name(now, now.node, named.timeline));
             }
             // A promotion may take long if there is much WAL to replay.
-            Some(PgRole::Standby) if !now.role_is_blocked => {
+            Some(PgRole::Standby) if !is_blocked => {
                 let manual = self.manual_failover();
                 self.phase = Phase::Promoting { manual };
             }
@@ -575,6 +580,7 @@ impl Controller {
         if let Some(last_lsn) = self.shutting_down.get(&named.node) {
             outage.watch_standbys(now, *last_lsn);
         }
+        outage.is_promotion_blocked = matches!(cause, Cause::PromotionBlocked);
         match outage.next(now, named.node, cause, actions) {
             Next::Wait(None) => {}
             Next::Wait(Some(reason)) => self.no_primary = Some(reason),

@@ -36,6 +36,8 @@ pub(super) struct Outage {
     pub(super) search: Option<Search>,
     /// The search has found no server that can be promoted.
     pub(super) is_blocked: bool,
+    /// Whether the last cause was [`Cause::PromotionBlocked`].
+    pub(super) is_promotion_blocked: bool,
     pub(super) manual: Option<ManualFailover>,
     /// During a shutdown: the position of the standby that has the last commits, and since when.
     received: Option<(u64, u64)>,
@@ -96,7 +98,20 @@ pub(super) enum Next {
 impl Outage {
     /// `probe`: the probes that this node has made before it led.
     pub(super) fn start(now_ns: u64, manual: Option<ManualFailover>, probe: ServerProbe) -> Outage {
-        Outage { since_ns: now_ns, probe, search: None, is_blocked: false, manual, received: None }
+        Outage {
+            since_ns: now_ns,
+            probe,
+            search: None,
+            is_blocked: false,
+            is_promotion_blocked: false,
+            manual,
+            received: None,
+        }
+    }
+
+    /// Whether a search that began because of a blocked promotion may still succeed.
+    pub(super) fn replaces_blocked_server(&self) -> bool {
+        self.is_promotion_blocked && self.search.is_some() && !self.is_blocked
     }
 
     /// Follows the standbys of a primary that had WAL up to `last_lsn` when its shutdown began.

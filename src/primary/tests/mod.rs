@@ -565,6 +565,28 @@ fn a_paused_server_is_named_again_to_be_promoted() {
 }
 
 #[test]
+fn a_promotion_that_cannot_succeed_is_not_repeated_with_the_same_timeline() {
+    for (timeline, is_blocked) in [(2, false), (1, true)] {
+        let mut cluster = Cluster::with_primary(2);
+        cluster.apply(Command::SetSynchronous { synchronous: true });
+        let primary = Primary { node: id(1), epoch: 2, timeline: 2 };
+        cluster.apply(Command::SetPrimary { primary });
+        cluster.lose(2);
+        cluster.nodes.get_mut(&id(1)).unwrap().report.as_mut().unwrap().timeline = timeline;
+        let observe = |now: &mut Observed<'_>| now.role_is_blocked = is_blocked;
+        cluster.step_with(Event::Observed, observe);
+        cluster.now_ns += 60_000 * MS;
+        let requests = cluster.step_with(Event::Observed, observe);
+        assert_eq!(asked(&requests), [(1, true), (3, true)]);
+        // The paused server reports no obstacle.
+        assert!(!cluster.after(0).contains(&names(1, 3, 2)[0]));
+        cluster.answer(&requests, 1, 100);
+        cluster.answer(&requests, 3, 200);
+        assert_eq!(cluster.after(0)[0], names(3, 3, 3)[0]);
+    }
+}
+
+#[test]
 fn a_manual_failover_chooses_another_server_if_the_promotion_is_blocked() {
     let mut cluster = Cluster::with_primary(2);
     cluster.settings.auto_failover = false;
