@@ -318,12 +318,18 @@ fn call_pgraft(api: &Api, plan: &Plan, sql: &str, target: Target, operation: &Ru
     let receiver = threads::ask("ramd query", move || query(&target, &sql, SQL_TIMEOUT))?;
     let mut progress =
         Progress { api, operation, page: api.monitor.read_page().ok(), replaced: None };
+    // A primary that runs as a standby, as after a crash in its promotion, may be chosen again.
+    let may_stay = progress.page.as_ref().is_some_and(|page| {
+        let role = plan.replaces.and_then(|old| page.member(old)?.pg_role);
+        (role, page.named_role()) == (Some(PgRole::Standby), PgRole::Primary)
+    });
     let rows = progress.wait_for_result(&receiver).map_err(|error| api_error(&error))?;
     if first_value(rows).as_deref() != Some("t") {
         return Err(ApiError::new(409, "refused", "pgraft refused the change")
             .hint("pgraft_get_logs() on the Raft leader shows the reason."));
     }
     match plan.replaces {
+        Some(_) if may_stay && plan.candidate.is_none() => progress.wait_for_primary(0, None),
         Some(old) => progress.wait_for_primary(old, plan.candidate),
         None => Ok("done".to_owned()),
     }

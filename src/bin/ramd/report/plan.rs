@@ -382,8 +382,9 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
     let text = match (best, page.members.iter().find(returns)) {
         _ if !is_lost => format!("{by_best} without data loss"),
         (Some(best), _) => format!("{by_best}; {}", expected_loss(status, page, primary, best)),
-        (None, Some(former)) => replace(former),
-        (None, None) => format!("{by_best}; the loss is unknown"),
+        // A primary that runs as a standby may be chosen itself.
+        (None, Some(former)) if !Member::new(status, page, primary).is_up() => replace(former),
+        (None, _) => format!("{by_best}; the loss is unknown"),
     };
     let executor = Executor::LeaderServer("SELECT pgraft_force_election()".to_owned());
     Ok(Plan { replaces: Some(primary.id), ..Plan::new(text, executor) })

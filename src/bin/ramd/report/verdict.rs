@@ -247,6 +247,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     let stopped = cluster.members.iter().filter(is_stopped);
     let stopped = stopped.min_by_key(|member| (member.repair.is_some(), member.start_is_retried));
     let start = || stopped.map_or(String::new(), findings::command);
+    let may_start = stopped.is_some_and(|member| !member.start_is_retried);
     let down: Vec<String> = cluster
         .members
         .iter()
@@ -299,7 +300,14 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
             "" => format!("{name} is becoming the primary, or hands the role over"),
             reason => reason.to_owned(),
         };
-        return (true, why, String::new());
+        // After a crash in its promotion, it runs as a standby, and may be chosen again.
+        let command = match help {
+            _ if primary.is_promoted => String::new(),
+            Help::None => String::new(),
+            _ if may_start => start(),
+            _ => "pgraftctl failover".to_owned(),
+        };
+        return (true, why, command);
     }
     let next = best(cluster, Occasion::Failover, ON_REQUEST);
     let failover = match (next, cluster.members.iter().find(|it| is_former_primary(it))) {
@@ -332,7 +340,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         (false, _, Help::Start) if stopped.is_some() => start(),
         // It recovers, perhaps from a backup that an administrator restores.
         (true, State::Rejecting, _) | (false, _, Help::None) => String::new(),
-        _ if next.is_none() && stopped.is_some_and(|it| !it.start_is_retried) => start(),
+        _ if next.is_none() && may_start => start(),
         _ => failover.clone(),
     };
     // The server that is awaited may never start again.
@@ -422,6 +430,16 @@ mod tests {
         let mut cluster = cluster([State::Running; 3]);
         cluster.members[0].is_promoted = false;
         assert_eq!(verdict(&cluster, "").0, Writes::None);
+    }
+
+    #[test]
+    fn a_promotion_that_was_interrupted_during_a_pause_has_a_way_out() {
+        let mut cluster = cluster([State::Running, State::Stopped, State::Running]);
+        (cluster.members[0].is_promoted, cluster.pause) = (false, true);
+        assert_eq!(verdict(&cluster, "").2, "", "the promotion may still run");
+        assert_eq!(verdict(&cluster, "paused").2, "pgraftctl start db2");
+        cluster.members[1].state = State::Running;
+        assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover");
     }
 
     #[test]
