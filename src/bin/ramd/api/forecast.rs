@@ -245,7 +245,7 @@ fn long_transactions(api: &Api, cluster: &Cluster) -> Option<String> {
 pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
     let outlooks = ask_servers(api, cluster, outlook);
     let unlogged = unlogged(&api.daemon);
-    let logins: Vec<(String, Logins)> = api.ask_all(cluster, logins::PATH);
+    let logins: Vec<(String, Logins)> = api.ask_all(cluster, logins::PATH, TIMEOUT);
     let custom = BTreeSet::from_iter(logins.iter().flat_map(|(_, it)| it.custom_settings.clone()));
     let custom = Vec::from_iter(custom);
     let mut settings = ask_servers(api, cluster, move |daemon, id, address| {

@@ -58,6 +58,8 @@ pub fn own(api: &Api) -> Logins {
 fn try_all(api: &Api) -> Logins {
     /// The latest result of [`check_restart`], which on a busy machine outlasts each request.
     static CANNOT_START: AtomicBool = AtomicBool::new(false);
+    static CHECKING: Mutex<()> = Mutex::new(());
+    let began = Instant::now();
     let (node_id, status) = (api.daemon.pgraft.node_id.get(), Status::now(api));
     let begin = |member: &KnownMember| {
         let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
@@ -68,14 +70,18 @@ fn try_all(api: &Api) -> Logins {
     let members = api.daemon.state.get().members;
     let attempts = Vec::from_iter(members.iter().filter(|it| it.id != node_id).filter_map(begin));
     let daemon = api.daemon.clone();
-    let check =
-        move || CANNOT_START.store(check_restart(&daemon, &Server::new(&daemon)).is_err(), Relaxed);
+    let check = move || {
+        // Each check starts several processes, which would slow a check that still runs.
+        if let Ok(_alone) = CHECKING.try_lock() {
+            CANNOT_START.store(check_restart(&daemon, &Server::new(&daemon)).is_err(), Relaxed);
+        }
+    };
     let start = threads::ask("ramd check", check);
     let has_unloaded_files = !unloaded::files(&api.daemon, TIMEOUT).is_empty();
     let refused = attempts.iter().filter(|(_, outcome)| outcome.recv() == Ok(true));
     let (refused_by, custom_settings) =
         (refused.map(|(id, _)| *id).collect(), unloaded::custom_settings(&api.daemon));
-    let _ = start.map(|end| end.recv_timeout(TIMEOUT));
+    let _ = start.map(|end| end.recv_timeout(TIMEOUT.saturating_sub(began.elapsed())));
     let cannot_start = CANNOT_START.load(Relaxed);
     Logins { node_id, refused_by, cannot_start, has_unloaded_files, custom_settings }
 }

@@ -109,15 +109,20 @@ impl Api {
     fn views(&self) -> (Cluster, Vec<(String, Cluster)>) {
         const PATH: &str = "/api/v1/view";
         let mut own = self.own_view();
-        let others = self.ask_all(&own, PATH);
+        let others = self.ask_all(&own, PATH, peers::WAIT_MAX);
         own.reported_by.tls_refusals = self.peers.refusals(PATH);
         (own, others)
     }
 
-    fn ask_all<T: DeserializeOwned>(&self, own: &Cluster, path: &str) -> Vec<(String, T)> {
+    fn ask_all<T: DeserializeOwned>(
+        &self,
+        own: &Cluster,
+        path: &str,
+        wait_max: Duration,
+    ) -> Vec<(String, T)> {
         let hosts = own.members.iter().filter_map(|member| member.host.as_deref());
         let typed = |(url, json)| Some((url, serde_json::from_value(json).ok()?));
-        self.peers.ask(hosts, path).into_iter().filter_map(typed).collect()
+        self.peers.ask(hosts, path, wait_max).into_iter().filter_map(typed).collect()
     }
 
     /// The state of the cluster, merged from the reports of all nodes.
@@ -133,7 +138,7 @@ impl Api {
         let own_id = own.reported_by.node_id;
         let own_events = self.daemon.history.latest(COUNT_DEFAULT).into_iter();
         let mut events: Vec<NodeEvent> = own_events.map(|event| (own_id, event)).collect();
-        for (url, answer) in self.ask_all::<Envelope<Events>>(&own, &path) {
+        for (url, answer) in self.ask_all::<Envelope<Events>>(&own, &path, peers::WAIT_MAX) {
             let node = others.iter().find(|(other, _)| *other == url);
             let node = node.map(|(_, view)| view.reported_by.node_id).filter(|id| *id != own_id);
             let theirs = answer.data.events.into_iter().map(|timed| timed.event.with_value());

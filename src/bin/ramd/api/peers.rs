@@ -19,8 +19,8 @@ use crate::base::threads;
 const FRESH: Duration = Duration::from_millis(50);
 /// Older answers say nothing about the present.
 const VALID: Duration = Duration::from_secs(2);
-/// How long this node waits for the others before it answers its client.
-const WAIT_MAX: Duration = Duration::from_millis(700);
+/// How long this node usually waits for the others before it answers its client.
+pub const WAIT_MAX: Duration = Duration::from_millis(700);
 const TIMEOUT: Duration = Duration::from_secs(2);
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 const BODY_BYTES_MAX: u64 = 4 << 20;
@@ -77,6 +77,7 @@ impl Peers {
         &self,
         hosts: impl Iterator<Item = &'a str>,
         path: &str,
+        wait_max: Duration,
     ) -> Vec<(String, Value)> {
         let urls = self.0.settings.cluster_urls(hosts);
         let full = |url: &str| format!("{url}{path}");
@@ -98,7 +99,7 @@ impl Peers {
             })
         };
         while must_wait(&requests)
-            && let Some(rest) = WAIT_MAX.checked_sub(started.elapsed())
+            && let Some(rest) = wait_max.checked_sub(started.elapsed())
         {
             let waited = self.0.answered.wait_timeout(requests, rest);
             requests = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -216,7 +217,7 @@ mod tests {
             }
         });
         let peers = peers(&[url.clone(), silent_url.clone()]);
-        let ask = || peers.ask(std::iter::empty(), "/x");
+        let ask = || peers.ask(std::iter::empty(), "/x", WAIT_MAX);
         assert_eq!(ask(), [(url.clone(), Value::from(42))]);
         let deadline = Instant::now() + Duration::from_secs(30);
         while !peers.requests().get(&format!("{silent_url}/x")).is_some_and(Request::has_failed) {

@@ -22,6 +22,8 @@ use crate::model::cluster::Cluster;
 const BODY_BYTES_MAX: u64 = 16 << 20;
 /// A machine without power does not answer at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// ramd checks files and other servers before it answers a change, which is slow on a busy machine.
+const CHANGE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 /// How long the others may take after a node with a majority has answered.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(300);
 const TOKEN_HINT: &str = "Give the file in http_token_file (ramd.conf) with --token-file, or as \
@@ -162,8 +164,10 @@ impl Client {
     /// Requests a change. Nodes that cannot execute it are skipped.
     pub fn post(&self, path: &str, body: &Value) -> Result<Answer, Failure> {
         let body = body.to_string();
+        let timeout = self.agent.config().timeouts().global.max(Some(CHANGE_TIMEOUT_MIN));
         self.first(path, true, |url| {
-            let mut request = self.agent.post(url).header("Content-Type", "application/json");
+            let request = self.agent.post(url).config().timeout_global(timeout).build();
+            let mut request = request.header("Content-Type", "application/json");
             if let Some(token) = &self.token {
                 request = request.header("Authorization", format!("Bearer {token}"));
             }

@@ -341,7 +341,7 @@ pub struct Connection {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// The time limit for each answer in seconds.
+    /// The time limit for each answer in seconds; at least 20 for a change.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     timeout: u64,
 }
