@@ -216,8 +216,8 @@ mutants:
 # Their files are in /dev/shm if that is large enough. IN_MEMORY= keeps them on disk.
 IN_MEMORY = 1
 ifdef NEXTEST
-cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) cargo nextest run --locked -p pgraft-cluster $(1) \
-	--config-file tests/cluster/nextest.toml $(2) -- $(3)
+cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) .ci/weighted cargo nextest run --locked -p pgraft-cluster \
+	$(1) --config-file tests/cluster/nextest.toml $(2) -- $(3)
 else
 cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) cargo test --locked -p pgraft-cluster $(1) \
 	--no-fail-fast -- --test-threads=3 $(3)
