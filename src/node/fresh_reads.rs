@@ -15,8 +15,8 @@ use crate::wire::Packet;
 
 /// Further requests wait for so long for the answer to a question, and then share the next one.
 const ANSWER_NS_MAX: u64 = 20_000_000;
-/// They also wait for the replay of the answer, until so long after its question. Each question
-/// takes processor time from the writers on the primary.
+/// The longest time between two questions if the answer to the first is not replayed yet. Each
+/// question takes processor time from the writers on the primary.
 const REPLAY_NS_MAX: u64 = 3_000_000;
 /// For so long after a question, backends are taken to wait for the replay.
 const POLL_NS: u64 = 100_000_000;

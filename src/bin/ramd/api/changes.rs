@@ -318,7 +318,7 @@ fn call_pgraft(api: &Api, plan: &Plan, sql: &str, target: Target, operation: &Ru
     let receiver = threads::ask("ramd query", move || query(&target, &sql, SQL_TIMEOUT))?;
     let mut progress =
         Progress { api, operation, page: api.monitor.read_page().ok(), replaced: None };
-    // A primary that runs as a standby, as after a crash in its promotion, may be chosen again.
+    // A server that has crashed in its promotion is a standby, which a failover may choose again.
     let may_stay = progress.page.as_ref().is_some_and(|page| {
         let role = plan.replaces.and_then(|old| page.member(old)?.pg_role);
         (role, page.named_role()) == (Some(PgRole::Standby), PgRole::Primary)

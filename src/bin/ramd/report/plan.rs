@@ -382,7 +382,7 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
     let text = match (best, page.members.iter().find(returns)) {
         _ if !is_lost => format!("{by_best} without data loss"),
         (Some(best), _) => format!("{by_best}; {}", expected_loss(status, page, primary, best)),
-        // A primary that runs as a standby may be chosen itself.
+        // If the server that the log names still runs, the leader may promote that one again.
         (None, Some(former)) if !Member::new(status, page, primary).is_up() => replace(former),
         (None, _) => format!("{by_best}; the loss is unknown"),
     };

@@ -48,7 +48,7 @@ fn alternate<T>(count: usize, measure: impl Fn(bool) -> Result<T>) -> Result<Vec
     (0..count).map(pair).collect()
 }
 
-/// Lets two groups of readers take turns, and returns when each has run. The speed of a virtual
+/// Lets two groups of readers take turns, and returns the time of each turn. The speed of a virtual
 /// machine changes within seconds, so only short turns show a difference of a few percent.
 fn take_turns(readers: &[Running; 2], count: usize) -> Result<Vec<[Range<f64>; 2]>> {
     let now = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
