@@ -1,7 +1,8 @@
 //! The steps besides commands of `pgraftctl`: faults, other programs, and procedures of the manual.
 
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::layout::shell;
 use super::story::{Action, Step, Who};
@@ -13,6 +14,7 @@ use crate::{Install, Result, Stop, wait_for};
 
 /// How long an interruption waits for a repair.
 const REPAIR_AT_MOST: Duration = Duration::from_secs(3);
+const PROMOTION_WITHIN: Duration = Duration::from_secs(5);
 const FAILOVER_AT_MOST: Duration = Duration::from_secs(20);
 
 /// Commands in the data directory, and whether they may lose commits in asynchronous mode.
@@ -76,10 +78,27 @@ pub(super) const FAULTS: [(Fault, &str); 32] = [
     (Fault::Transfer, "psql -c \"SELECT pgraft_transfer_leadership($ID)\""),
 ];
 
+/// The first of these standbys whose promotion begins. A promotion takes only milliseconds.
+fn await_promotion(standbys: &[(u32, PathBuf)]) -> Option<u32> {
+    let has_begun =
+        |data: &Path| data.join("promote").exists() || !data.join("standby.signal").exists();
+    let began = Instant::now();
+    while began.elapsed() < PROMOTION_WITHIN {
+        if let Some((id, _)) = standbys.iter().find(|(_, data)| has_begun(data)) {
+            return Some(*id);
+        }
+        sleep(Duration::from_micros(500));
+    }
+    None
+}
+
 impl Soak<'_> {
     pub(super) fn take(&mut self, step: &Step) -> Result<()> {
-        let (id, random) = (self.resolve(step.on), &mut Random::new(step.details));
-        match step.action {
+        self.take_on(self.resolve(step.on), step.action, &mut Random::new(step.details))
+    }
+
+    fn take_on(&mut self, id: u32, action: Action, random: &mut Random) -> Result<()> {
+        match action {
             Action::Command(command, manner, at) => {
                 return self.type_command(command, manner, [self.resolve(at), id], random);
             }
@@ -123,6 +142,7 @@ impl Soak<'_> {
             Action::PowerCut => self.kill_machines(&self.servers()),
             Action::KillRamd => self.kill_ramd(id),
             Action::InterruptRepair => self.interrupt_repair(id, random)?,
+            Action::InterruptPromotion => self.interrupt_promotion(id, random)?,
             Action::LoseLink => self.lose_link()?,
             Action::ArchiveRefuses => {
                 self.say(id, "chmod a-w $ARCHIVE; psql -c 'SELECT pg_switch_wal()'");
@@ -216,6 +236,29 @@ impl Soak<'_> {
             wait_for("", REPAIR_AT_MOST, || Ok(self.servers().into_iter().find(is_repaired)));
         sleep(Duration::from_millis(random.scaled(0, 500)));
         self.kill_ramd(found.unwrap_or(any));
+        Ok(())
+    }
+
+    fn interrupt_promotion(&mut self, next: u32, random: &mut Random) -> Result<()> {
+        let primary = self.primary();
+        let mut standbys =
+            Vec::from_iter(self.site(primary).into_iter().map(|id| (id, self.node(id).data())));
+        standbys.retain(|(_, data)| data.join("standby.signal").exists());
+        if next == primary {
+            self.kill_machines(&[primary]);
+        } else {
+            let sql = format!("SELECT pgraft_transfer_leadership({next})");
+            self.say(primary, &format!("psql -c '{sql}' &"));
+            strike::begin(self.node(primary), &[&sql]);
+        }
+        let Some(id) = await_promotion(&standbys) else { return Ok(()) };
+        sleep(Duration::from_millis(random.scaled(0, 400)));
+        let (fault, command) = random.pick(&FAULTS);
+        let action =
+            random.pick(&[Action::KillMachine, Action::PowerCut, Action::Fault(fault, command)]);
+        self.take_on(id, action, random)?;
+        // Two faults may need a copy, or lose a slot.
+        self.round.steps += 1;
         Ok(())
     }
 

@@ -57,6 +57,8 @@ pub enum Action {
     KillRamd,
     /// The faults end, and a ramd is killed in its repair.
     InterruptRepair,
+    /// A failover or a switchover begins, and a fault hits its promotion.
+    InterruptPromotion,
     /// A standby gets an earlier snapshot of its data directory.
     RestoreSnapshot,
     /// A shell command damages the data directory of a standby.
@@ -187,6 +189,7 @@ fn actions(random: &mut Random, layout: &Layout) -> Vec<Action> {
         3 | 4 if layout.sites.len() > 1 && !layout.shares_archive => Some(Action::Drill),
         5 => Some(Action::RestoreSnapshot),
         6 => Some(Action::Damage(random.pick(&DAMAGES))),
+        7 => Some(Action::InterruptPromotion),
         _ => None,
     };
     let count = random.between(1, 4) - u64::from(first.is_some());
@@ -230,6 +233,7 @@ fn action(random: &mut Random, layout: &Layout) -> Action {
             Action::KillRamd,
             Action::InterruptRepair,
             Action::InterruptRepair,
+            Action::InterruptPromotion,
             Action::LoseLink,
             Action::ArchiveRefuses,
         ]),
