@@ -72,7 +72,10 @@ impl Controller {
     /// serves, otherwise by a manual failover.
     pub fn start_transfer(&mut self, now: &Observed<'_>, to: NodeId) -> Started {
         let Some(primary) = now.primary() else { return Started::Later };
-        if self.is_switching_over() || now.transferring || primary.node == to {
+        let report = now.report_of(to);
+        // The server that the log names runs as a standby after a crash in its promotion.
+        let is_standby = report.pg_role == Some(PgRole::Standby) && !report.restoring;
+        if self.is_switching_over() || now.transferring || (primary.node == to && !is_standby) {
             return Started::Later;
         }
         if self.is_primary_missing(now) {

@@ -371,7 +371,9 @@ impl<E: Effects> Operator<'_, E> {
         let cx = &*self.cx;
         // A leader whose server is not the primary can be the candidate of a manual failover.
         let primary = cx.cluster.primary.filter(|_| cx.config.integration_enabled);
-        if node == cx.identity.node && primary.is_none_or(|primary| primary.node == node) {
+        let serves =
+            primary.is_none_or(|it| it.node == node && !self.failover.is_primary_missing(cx));
+        if node == cx.identity.node && serves {
             return with_notice(true, format!("node {node} is already the leader"));
         }
         match cx.cluster.members.get(&node) {

@@ -252,6 +252,29 @@ fn an_abandoned_promotion_ends_the_switchover_and_is_found_in_the_archive() {
 }
 
 #[test]
+fn a_promotion_that_has_crashed_during_a_pause_can_be_repeated() {
+    let postgresql = "recovery_end_command = 'if mkdir ../once; then sleep 60; fi'".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("repeated", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["pause"])?;
+        let mut admin = cluster.node(1).session()?;
+        std::thread::spawn(move || admin.run("SELECT pgraft_transfer_leadership(2)"));
+        let once = cluster.node(2).data().join("../once");
+        wait_for("the promotion", SOON, || Ok(once.exists().then_some(())))?;
+        cluster.node_mut(2).kill_all();
+        cluster.node_mut(2).start()?;
+        let next = cluster.node(2);
+        next.await_output(
+            &["failover", "--to", "2", "--dry-run"],
+            "again, which runs as a standby",
+        )?;
+        next.change(&["failover", "--to", "2", "--yes"])?;
+        Ok(next.session()?.run("CREATE TABLE again ()")?)
+    });
+}
+
+#[test]
 fn a_server_that_has_lost_its_tables_gets_them_back() {
     let (pgraft, postgresql) =
         ("stall_timeout_ms = 2000".into(), "allow_in_place_tablespaces = on".into());

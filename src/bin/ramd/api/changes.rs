@@ -26,7 +26,7 @@ use crate::observe::configuration;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::report::plan::{Executor, Plan};
+use crate::report::plan::{Executor, Plan, runs_as_standby};
 
 /// Longer than `pgraft.command_timeout` (10 s), because pgraft's own error says more.
 pub const SQL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -318,10 +318,9 @@ fn call_pgraft(api: &Api, plan: &Plan, sql: &str, target: Target, operation: &Ru
     let receiver = threads::ask("ramd query", move || query(&target, &sql, SQL_TIMEOUT))?;
     let mut progress =
         Progress { api, operation, page: api.monitor.read_page().ok(), replaced: None };
-    // A server that has crashed in its promotion is a standby, which a failover may choose again.
+    // A failover may promote the same server again.
     let may_stay = progress.page.as_ref().is_some_and(|page| {
-        let role = plan.replaces.and_then(|old| page.member(old)?.pg_role);
-        (role, page.named_role()) == (Some(PgRole::Standby), PgRole::Primary)
+        plan.replaces.and_then(|old| page.member(old)).is_some_and(|it| runs_as_standby(page, it))
     });
     let rows = progress.wait_for_result(&receiver).map_err(|error| api_error(&error))?;
     if first_value(rows).as_deref() != Some("t") {
@@ -329,7 +328,9 @@ fn call_pgraft(api: &Api, plan: &Plan, sql: &str, target: Target, operation: &Ru
             .hint("pgraft_get_logs() on the Raft leader shows the reason."));
     }
     match plan.replaces {
-        Some(_) if may_stay && plan.candidate.is_none() => progress.wait_for_primary(0, None),
+        Some(old) if may_stay && plan.candidate.is_none_or(|it| it == old) => {
+            progress.wait_for_primary(0, plan.candidate)
+        }
         Some(old) => progress.wait_for_primary(old, plan.candidate),
         None => Ok("done".to_owned()),
     }
@@ -462,10 +463,11 @@ fn describe(before: &Page, now: &Page, own: u32) -> Vec<String> {
         let state = if now.paused { "paused" } else { "resumed" };
         steps.push(format!("automatic failover is {state}"));
     }
-    for member in now.members.iter().filter(|member| member.pg_role == Some(PgRole::Primary)) {
-        if before.member(member.id).and_then(|before| before.pg_role) != member.pg_role {
-            steps.push(format!("the server of node {} is promoted", member.id));
-        }
+    let is_promoted = |page: &Page| {
+        page.member(now.primary_id).and_then(|it| it.pg_role) == Some(PgRole::Primary)
+    };
+    if is_promoted(now) && !is_promoted(before) {
+        steps.push(format!("the server of node {} is promoted", now.primary_id));
     }
     steps
 }

@@ -3,7 +3,7 @@
 
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_setting;
-use pgraft::cluster::{Address, NoPrimary, Recovery, SettingChanges};
+use pgraft::cluster::{Address, NoPrimary, PgRole, Recovery, SettingChanges};
 use pgraft::raft::NodeId;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteChange;
@@ -342,6 +342,11 @@ fn is_lost(page: &Page, primary: &MemberView) -> bool {
     primary.reachable == Some(false) || primary.pg_role != Some(page.named_role())
 }
 
+/// Whether the server of the primary is a standby, as it is after a crash in its promotion.
+pub fn runs_as_standby(page: &Page, primary: &MemberView) -> bool {
+    (primary.pg_role, page.named_role()) == (Some(PgRole::Standby), PgRole::Primary)
+}
+
 fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
     let (from, to) = (name(primary), name(candidate));
     let warning = match page.ready_slots(candidate.id) < page.ready_slots(primary.id) {
@@ -369,6 +374,12 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
     };
     if let Some(candidate) = candidate {
         let candidate = match find_member(page, candidate)? {
+            member if member.id == primary.id && runs_as_standby(page, primary) => {
+                let loss = expected_loss(status, page, primary, primary);
+                let text =
+                    format!("promote {} again, which runs as a standby; {loss}", name(primary));
+                return Ok(Plan { text, ..transfer(page, primary, primary) });
+            }
             member if returns(&member) => member,
             _ => find_candidate(status, page, candidate)?,
         };
