@@ -23,7 +23,9 @@ mod step;
 use std::collections::VecDeque;
 
 pub use facts::{Control, Facts, Primary, Progress, Stage, has_diverged, trusts_leader};
-pub use rejoin::{AFTER_PROMOTION, Goal, Outcome, Request, check_backup, demote, next};
+pub use rejoin::{
+    AFTER_PROMOTION, Goal, LACKS_CHECKSUMS, Outcome, Request, check_backup, demote, next,
+};
 pub use step::{CopyMethod, Method, Question, Shutdown, Step};
 
 /// Why a step has failed, a fact is unknown, or a change is refused.

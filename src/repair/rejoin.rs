@@ -15,6 +15,9 @@ const REWINDS_MAX: u32 = 5;
 /// Part of the refusal to undo commits that nobody has given up.
 pub const AFTER_PROMOTION: &str = "commits from after the promotion of the other site";
 
+/// Why the pages of a server must not get the control file of its source.
+pub const LACKS_CHECKSUMS: &str = "this server lacks the data checksums that its source has";
+
 /// What a repair is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Goal {
@@ -97,11 +100,12 @@ pub fn check_backup(
 }
 
 /// Whether a rewind has met files that it cannot handle: a socket, a link, a file of another user,
-/// or a moved database.
+/// a moved database, or pages without checksums.
 fn is_lasting(fault: &Fault) -> bool {
     let causes = ["No such device or address", "regular file", "Permission denied"];
     let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
-    causes.iter().any(|cause| error.contains(cause)) || fault.message == COPIED_DATABASE
+    causes.iter().any(|cause| error.contains(cause))
+        || [COPIED_DATABASE, LACKS_CHECKSUMS].contains(&fault.message.as_str())
 }
 
 struct Repair<'a> {

@@ -1,8 +1,8 @@
 //! Settings that would make a later failover fail: pgraft logs a warning when it starts, and
 //! `ramd --validate` prints the same.
 
-use pgraft_cluster::check::{SOON, equal, expect};
-use pgraft_cluster::{Cluster, Node, Options, Result, wait_for, with};
+use pgraft_cluster::check::{SOON, await_did, await_value, equal, expect};
+use pgraft_cluster::{Cluster, Node, Options, Result, Stop, wait_for, with};
 
 const NO_REWIND: &str = "neither wal_log_hints nor data checksums are on: if this server becomes \
                          a deposed primary, pg_rewind cannot bring it back";
@@ -56,5 +56,29 @@ fn the_log_warns_of_settings_that_prevent_pg_rewind() {
         cluster.node_mut(1).stop(pgraft_cluster::Stop::Fast)?;
         cluster.node_mut(1).start()?;
         wait_for("node 1 logs the warning again", SOON, || Ok((told(cluster) == 2).then_some(())))
+    });
+}
+
+#[test]
+fn a_server_without_the_checksums_of_the_primary_is_not_rewound() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("checksums", options), |cluster| {
+        cluster.node(1).session()?.run("SELECT pgraft_pause()")?;
+        for id in 1..=3 {
+            let node = cluster.node_mut(id);
+            node.stop(Stop::Fast)?;
+            set_checksums(node, id != 1)?;
+            node.start()?;
+        }
+        let mut ramds = cluster.start_ramds("")?;
+        cluster.node(1).await_output(&["status"], "Writes OK on node1")?;
+        cluster.node(1).change(&["resume"])?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1); CHECKPOINT")?;
+        cluster.node(1).await_healthy_cluster()?;
+        cluster.kill_node(&mut ramds[0]);
+        cluster.primary_after_within(1, SOON)?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        await_did(cluster.node(1), "clone", "")?;
+        await_value(cluster.node(1), "SELECT count(*) FROM t", "1")
     });
 }

@@ -110,6 +110,7 @@ impl Copier<'_> {
         if primary::value(self.daemon, source, "SHOW summarize_wal")? != "on" {
             return Err(Error::UnusableCopy("summarize_wal is off"));
         }
+        primary::check_checksums(self.daemon, self.server, source)?;
         let own = self.member(self.daemon.pgraft.node_id.get())?;
         let (base, changes) = (
             to.temporary(self.daemon, &own, "base")?,

@@ -266,6 +266,7 @@ impl<'a> Rejoin<'a> {
 
     fn pg_rewind(&self, more: &[&str]) -> Result<()> {
         let settings = &self.daemon.settings;
+        primary::check_checksums(self.daemon, self.server, self.primary()?)?;
         resolve_links(&settings.data)?;
         // The files in the data directory may already be the primary's.
         let saved = own_files_dir(settings);

@@ -186,6 +186,8 @@ pub enum Error {
     SourceLacksTablespace { node: u32, name: String },
     #[error("{}", pgraft::server::COPIED_DATABASE)]
     CopiedDatabase,
+    #[error("{}", pgraft::repair::LACKS_CHECKSUMS)]
+    LacksChecksums,
     #[error("not enough space to save the WAL of {transactions}")]
     NoSpaceForWal { transactions: String },
 }

@@ -227,6 +227,14 @@ pub fn value(daemon: &Daemon, primary: &Primary, sql: &str) -> Result<String> {
     Ok(first_value(rows(daemon, primary, sql)?).unwrap_or_default())
 }
 
+/// Fails if only the source has data checksums. `pg_rewind` and `pg_combinebackup` would keep pages
+/// of this server, which the control file of the source makes unreadable.
+pub fn check_checksums(daemon: &Daemon, server: &Server, source: &Primary) -> Result<()> {
+    let is_usable = control_data::read(server)?.has_checksums
+        || value(daemon, source, "SHOW data_checksums")? == "off";
+    if is_usable { Ok(()) } else { Err(Error::LacksChecksums) }
+}
+
 /// For [`crate::base::program::Program::needs`]: whether the server at this address answers.
 pub fn answers(daemon: &Daemon, address: &Address) -> impl Fn() -> bool + use<> {
     let (target, client) = (Target::member(daemon, address), Client::default());
