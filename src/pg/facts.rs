@@ -59,25 +59,31 @@ pub(super) fn has_recovery_target() -> bool {
     names.into_iter().any(|name| !setting_named(name).is_empty())
 }
 
-/// Whether a standby has replayed enough WAL to be promoted. Before that, a promotion would end the
-/// server.
-pub(super) fn is_consistent() -> bool {
-    // SAFETY: a flag that the postmaster set before it forked.
-    let hot_standby = unsafe { pg_sys::EnableHotStandby };
-    // Without hot standby, the postmaster's status is "standby" from the start.
-    !hot_standby || postmaster_status() == "ready"
+/// Whether a standby has completed its start.
+pub(super) fn has_started() -> bool {
+    // SAFETY: a flag that the postmaster set before it forked, and one in shared memory.
+    unsafe { !pg_sys::EnableHotStandby || (pg_sys::HotStandbyActive() && !is_stopping()) }
+}
+
+/// Whether a standby is consistent, but does not accept connections. It waits until the primary has
+/// no transaction with more than 64 subtransactions, which a lost primary never reports.
+pub(super) fn lacks_snapshot() -> bool {
+    // The startup process has updated the control file before it sets this position.
+    let (lsn, _) = replayed();
+    // The rule of CheckRecoveryConsistency().
+    let is_consistent = |control: pg_sys::ControlFileData| {
+        control.state == pg_sys::DBState::DB_IN_ARCHIVE_RECOVERY
+            && (control.backupStartPoint, control.backupEndRequired) == (0, false)
+            && (1..=lsn).contains(&control.minRecoveryPoint)
+    };
+    !has_started() && !is_stopping() && control_file().is_some_and(is_consistent)
 }
 
 /// Whether the postmaster is shutting down.
 pub(super) fn is_stopping() -> bool {
-    postmaster_status() == "stopping"
-}
-
-/// The postmaster's status; empty if it cannot be read.
-fn postmaster_status() -> String {
     let file = fs::read_to_string(guc::data_directory().join("postmaster.pid"));
     let line = file.as_deref().unwrap_or_default().lines().nth(STATUS_LINE);
-    line.unwrap_or_default().trim().to_owned()
+    line.unwrap_or_default().trim() == "stopping"
 }
 
 /// Whether the server archives WAL.

@@ -16,6 +16,7 @@
 //!   `timelines`, `configuration` and `wait_events` have one part each
 //! - `reload_errors` — the errors that the postmaster logs during a reload
 //! - `startup` — requests to the startup process; prevents a manual promotion
+//! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
 //! - `wal_segment` — the files of WAL segments
 //! - `wal_on_disk` — the end of the WAL that a delayed standby has after its start
 //! - `first_segment` — completes the first segment of a timeline that was received in part
@@ -41,6 +42,7 @@ mod lost_files;
 mod memory;
 mod read;
 mod receiver;
+mod recovery_commands;
 mod reload_errors;
 mod report;
 mod segment_end;
@@ -82,6 +84,7 @@ pub fn init() {
         fence::install();
         function_calls::install();
         lost_files::install();
+        recovery_commands::install();
         startup::install();
         worker::register();
     }

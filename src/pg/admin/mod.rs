@@ -14,13 +14,18 @@ pub(super) use area::AdminArea;
 pub(super) use run::keep_delay;
 
 use std::ptr;
+use std::time::{Duration, Instant};
 
 use pgrx::bgworkers::{BackgroundWorkerBuilder, BgWorkerStartTime};
 use pgrx::{IntoDatum, pg_sys};
 
-use crate::server::reconciler::{AdminCommand, encode};
+use crate::cluster::SettingChanges;
+use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, decode, encode};
 
-use super::shared;
+use super::{configuration, facts, shared};
+
+/// A consistent standby usually accepts connections within this time.
+const START_TIME: Duration = Duration::from_millis(300);
 
 /// Admin workers in different lanes may run at the same time.
 #[derive(Clone, Copy)]
@@ -35,6 +40,7 @@ pub(super) struct AdminProcess {
     area: &'static AdminArea,
     serial: u64,
     handle: *mut pg_sys::BackgroundWorkerHandle,
+    requested: Instant,
 }
 
 impl AdminProcess {
@@ -61,7 +67,7 @@ impl AdminProcess {
         // both point to locals, and what it copies from `worker` is in shared memory when it
         // returns.
         if unsafe { pg_sys::RegisterDynamicBackgroundWorker(&mut worker, &mut handle) } {
-            Ok(AdminProcess { area, serial, handle })
+            Ok(AdminProcess { area, serial, handle, requested: Instant::now() })
         } else {
             Err("there is no background worker free: raise max_worker_processes".to_owned())
         }
@@ -74,6 +80,13 @@ impl AdminProcess {
         match self.area.outcome(self.serial) {
             Some(errors) if errors.is_empty() => Some(Ok(())),
             Some(errors) => Some(Err(errors)),
+            None if self.requested.elapsed() >= START_TIME && facts::lacks_snapshot() => {
+                // PostgreSQL would start it only when the server accepts connections.
+                // SAFETY: the handle belongs to this value and is valid until it is dropped.
+                unsafe { pg_sys::TerminateBackgroundWorker(self.handle) };
+                let commands = self.area.commands(self.serial).as_deref().and_then(decode);
+                has_stopped.then(|| run_here(commands.unwrap_or_default()))
+            }
             None => has_stopped.then(|| {
                 Err("the pgraft admin worker ended early, see the server's log".to_owned())
             }),
@@ -86,6 +99,26 @@ impl AdminProcess {
         let status = unsafe { pg_sys::GetBackgroundWorkerPid(self.handle, &mut pid) };
         status == pg_sys::BgwHandleStatus::BGWH_STOPPED
     }
+}
+
+/// Runs the commands that a failover needs from a standby on which no admin worker can start.
+fn run_here(commands: Vec<AdminCommand>) -> Result<(), String> {
+    let (mut changes, mut outcome) = (SettingChanges::new(), Ok(()));
+    for command in commands {
+        match command {
+            AdminCommand::Set { name, value } if name != SYNCHRONOUS_STANDBY_NAMES => {
+                _ = changes.insert(name, Some(value))
+            }
+            AdminCommand::Reset { name } => _ = changes.insert(name, None),
+            AdminCommand::Reload => {}
+            _ => {
+                outcome = Err("this standby accepts no connections until the primary has no \
+                               transaction with more than 64 subtransactions"
+                    .to_owned());
+            }
+        }
+    }
+    if changes.is_empty() { outcome } else { configuration::write(&changes).and(outcome) }
 }
 
 impl Drop for AdminProcess {

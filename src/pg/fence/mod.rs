@@ -52,7 +52,7 @@ pub(super) use admission::{
 };
 pub(super) use label::{Label, allow_start, before_backup};
 pub(super) use marker::{Marker, has_left, mode_at_start};
-pub(super) use recovery::{forget_standby, keep_standby, mark_standby};
+pub(super) use recovery::{forget_standby, is_marked_standby, keep_standby, mark_standby};
 
 use std::ffi::c_void;
 use std::ptr;

@@ -54,6 +54,11 @@ pub(in crate::pg) fn mark_standby() {
     }
 }
 
+/// Whether `pgraft.standby` exists.
+pub(in crate::pg) fn is_marked_standby() -> bool {
+    has(MARK)
+}
+
 /// Removes `pgraft.standby`.
 pub(in crate::pg) fn forget_standby() {
     if let Err(error) = remove_file(&guc::data_directory().join(MARK)) {

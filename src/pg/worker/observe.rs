@@ -102,12 +102,13 @@ fn recovery(role: Option<PgRole>, has_reached_end_of_wal: bool) -> Recovery {
     if role != Some(PgRole::Standby) {
         return Recovery::default();
     }
-    let is_paused = facts::recovery_is_paused();
+    let (is_paused, lacks_snapshot) = (facts::recovery_is_paused(), facts::lacks_snapshot());
     let is_restoring_file = startup::restoring_pid().is_some();
     Recovery {
         is_standby: facts::has_standby_signal(),
         has_reached_end_of_wal,
-        is_consistent: facts::is_consistent(),
+        is_consistent: lacks_snapshot || facts::has_started(),
+        lacks_snapshot,
         is_paused,
         low_setting: is_paused.then(configuration::low_setting).flatten(),
         has_target: facts::has_recovery_target(),

@@ -92,8 +92,10 @@ pub struct Recovery {
     /// The end of the WAL that the server had on disk at its start is known: from the replay, or
     /// from the files if the replay is delayed. Until then, the position may be too low.
     pub has_reached_end_of_wal: bool,
-    /// The server accepts connections, so it can be promoted.
+    /// The server has replayed enough WAL. Before that, a promotion would end it.
     pub is_consistent: bool,
+    /// It is consistent, but accepts no connections until transactions of the primary have ended.
+    pub lacks_snapshot: bool,
     /// `pg_wal_replay_pause()` is in force.
     pub is_paused: bool,
     /// PostgreSQL has paused recovery, because this setting is lower than this value of the

@@ -151,8 +151,9 @@ impl Shared {
             self.has_written = true;
         }
         to_do.warnings.extend(ledger.problems());
-        let accepts_clients =
-            (server.is_primary() || server.recovery.is_consistent) && !server.refuses_clients;
+        let accepts_clients = (server.is_primary() || server.recovery.is_consistent)
+            && !server.recovery.lacks_snapshot
+            && !server.refuses_clients;
         if !changes.is_empty() {
             to_do.actions.push(write(changes, values, &ledger));
             (self.has_written, to_do.check_again) = (true, self.error.is_none());

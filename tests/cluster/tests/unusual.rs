@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, chown};
 use pgraft_cluster::check::{
     SOON, await_did, await_log, await_streams, await_value, equal, expect,
 };
-use pgraft_cluster::{Cluster, Failure, Options, Result, wait_for, with};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
 
 fn formed(name: &str) -> Result<Cluster> {
     Cluster::form_with_table(name, Options { failover: true, ..Options::default() })
@@ -81,6 +81,56 @@ fn a_restore_command_without_its_program_is_reported_and_prevents_no_failover() 
         cluster.kill_node(&mut ramds[0]);
         let new = cluster.primary_after_within(1, SOON)?;
         await_streams(cluster.node(5 - new), cluster.node(new))
+    });
+}
+
+#[test]
+fn a_faulty_archive_does_not_end_a_promotion() {
+    let postgresql =
+        "recovery_end_command = 'kill -KILL $$'\nrestore_command = 'test -e ../../faulty \
+         && case %f in *.history) exit 255;; *) echo part >%p;; esac'"
+            .to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("faulty-archive", options), |cluster| {
+        cluster.make_folder("faulty")?;
+        // The promotion then has to open the last segment again.
+        let end = cluster.node(1).session()?.value("SELECT pg_switch_wal()")?.unwrap_or_default();
+        let has_replayed = format!("SELECT pg_last_wal_replay_lsn() >= '{end}'");
+        [2, 3].into_iter().try_for_each(|id| await_value(cluster.node(id), &has_replayed, "t"))?;
+        cluster.node_mut(1).kill_all();
+        let new = cluster.primary_after_within(1, SOON)?;
+        for fault in ["exit status: 255", "a segment of 5 bytes", "SIGKILL"] {
+            await_log(cluster.node(new), fault)?;
+        }
+        await_streams(cluster.node(5 - new), cluster.node(new))
+    });
+}
+
+#[test]
+fn standbys_that_wait_for_subtransactions_can_take_over() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let options = Options { failover: true, pgraft, ..Options::default() };
+    with(Cluster::form_with_table("subtransactions", options), |cluster| {
+        await_log(cluster.node(1), "commits wait for a majority")?;
+        let (mut long, mut short) = (cluster.node(1).session()?, cluster.node(1).session()?);
+        long.run(&format!("BEGIN; {}", "SAVEPOINT s; INSERT INTO t VALUES (0);".repeat(70)))?;
+        short.run("CHECKPOINT; INSERT INTO t VALUES (1)")?;
+        for id in [2, 3] {
+            await_value(cluster.node(id), "SELECT count(*) FROM t", "1")?;
+            let starts = |node: &Node| node.log().matches("started streaming WAL").count();
+            let node = cluster.node_mut(id);
+            node.stop(Stop::Fast)?;
+            let before = starts(node);
+            node.spawn()?;
+            wait_for("it streams", SOON, || Ok((starts(node) > before).then_some(())))?;
+            expect(node.session().is_err(), || "the standby accepts connections".to_owned())?;
+        }
+        wait_for("a commit", SOON, || Ok(short.run("INSERT INTO t VALUES (2)").ok()))?;
+        cluster.node_mut(1).kill_all();
+        let rows = "SELECT count(DISTINCT t::text) FROM t";
+        [2, 3].into_iter().try_for_each(|id| await_value(cluster.node(id), rows, "2"))?;
+        let new = cluster.primary_after_within(1, SOON)?;
+        Ok(cluster.node(new).session()?.run("INSERT INTO t VALUES (3)")?)
     });
 }
 

@@ -52,9 +52,6 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
             "starting without restore_command, because the archive has another timeline {hidden}"
         );
         options.push("-c restore_command=".to_owned());
-    } else if archive::is_fatal(daemon, server) {
-        log::warn!("starting without restore_command, because it cannot be executed");
-        options.push("-c restore_command=".to_owned());
     }
     Ok(options)
 }

@@ -185,13 +185,13 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(certificates(api));
     found.extend(later_timeline(api, &status));
     found.extend(immutable_settings(&daemon.settings.data));
-    if archive::is_fatal(daemon, &server) {
-        let problem = "restore_command cannot be executed, which ends a standby in a failover";
+    if archive::is_broken(daemon, &server) {
+        let problem =
+            "restore_command cannot be executed, so this server gets no WAL from the archive";
         found.push(Finding::new(problem, "Install its program, or correct the setting."));
     }
     if archive::lacks_end_program(daemon, &server) {
-        let problem =
-            "recovery_end_command cannot be executed, which ends a server in its promotion";
+        let problem = "recovery_end_command cannot be executed";
         found.push(Finding::new(problem, "Install its program, or correct the setting."));
     }
     let kept = unarchived::directory(&daemon.settings);

@@ -54,15 +54,15 @@ fn restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
     command.ok().filter(|command| !command.is_empty())
 }
 
-/// Whether `restore_command` fails in a way that ends the server, as it does if its program is
-/// missing (`RestoreArchivedFile`). A standby that streams runs it only when its primary is lost.
-pub fn is_fatal(daemon: &Daemon, server: &Server) -> bool {
+/// Whether `restore_command` fails in a way that does not mean a missing file, as it does without
+/// its program. A standby that streams runs it only when its primary is lost.
+pub fn is_broken(daemon: &Daemon, server: &Server) -> bool {
     let outcome = restore_command(daemon, server).and_then(|it| restore(daemon, &it, u32::MAX));
     outcome.is_some_and(|(status, _)| status.code().is_none_or(|code| code > 125))
 }
 
-/// Whether the shell cannot find the program of `recovery_end_command`, which ends the server in
-/// its promotion. The command itself may change anything, so it is not run.
+/// Whether the shell cannot find the program of `recovery_end_command`. The command itself may
+/// change anything, so it is not run.
 pub fn lacks_end_program(daemon: &Daemon, server: &Server) -> bool {
     let command = configuration::value(&daemon.settings, server, "recovery_end_command");
     let is_plain = |word: &&str| word.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));

@@ -1,0 +1,75 @@
+//! Keeps a faulty WAL archive from ending a standby, just when a failover needs it.
+//!
+//! PostgreSQL ends a recovery if `restore_command` or `recovery_end_command` is killed or has a
+//! status above 125, as `ssh` has for a lost host. It ends a promotion if the archive has only a
+//! part of a segment (xlogarchive.c). That protects a restore, but a standby has other sources of
+//! WAL. So pgraft wraps `system()`, and turns these cases into ordinary failures.
+
+use std::ffi::{CStr, c_char, c_int};
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::ExitStatus;
+
+use pgrx::pg_sys;
+
+use super::{facts, fence, wal_segment};
+use crate::shmem::FenceMode;
+use crate::sys::imports;
+
+/// `%p` of `restore_command` for a segment.
+const RESTORED: &str = "pg_wal/RECOVERYXLOG";
+/// The result of `system("exit 1")`.
+const FAILED: c_int = 1 << 8;
+
+unsafe extern "C-unwind" {
+    /// postmaster/startup.h: from now on, the handler of SIGTERM does not end the process.
+    fn PostRestoreCommand();
+}
+
+/// Must run in the postmaster, whose children inherit the wrapper.
+pub(super) fn install() {
+    // SAFETY: the function has the signature of the original. PostgreSQL unloads no library.
+    if let Err(error) = unsafe { imports::replace(c"system", run as *const ()) } {
+        pgrx::log!("pgraft: a faulty WAL archive may end a standby: {error}");
+    }
+}
+
+unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
+    // SAFETY: the argument is unchanged, and is a string in the startup process. The rest concerns
+    // variables of this process.
+    let (status, command) = unsafe {
+        let status = libc::system(command);
+        if status == -1 || pg_sys::MyBackendType != pg_sys::BackendType::B_STARTUP {
+            return status;
+        }
+        PostRestoreCommand();
+        (status, CStr::from_ptr(command).to_string_lossy())
+    };
+    match fault(&command, ExitStatus::from_raw(status)) {
+        Some(fault) if is_standby_of_cluster() => {
+            pgrx::log!("pgraft: recovery goes on, although {fault}");
+            FAILED
+        }
+        _ => status,
+    }
+}
+
+/// Also during a promotion, which removes `standby.signal` before it runs its last commands.
+fn is_standby_of_cluster() -> bool {
+    (facts::has_standby_signal() || fence::is_marked_standby())
+        && fence::mode_at_start() != FenceMode::Off
+}
+
+fn fault(command: &str, status: ExitStatus) -> Option<String> {
+    match status.code() {
+        Some(0) if command.contains(RESTORED) => {
+            let bytes = Path::new(RESTORED).metadata().ok()?.len();
+            (bytes != wal_segment::bytes())
+                .then(|| format!("restore_command has returned a segment of {bytes} bytes"))
+        }
+        Some(0..=125) => None,
+        // The server is being shut down.
+        None if status.signal() == Some(libc::SIGTERM) => None,
+        _ => Some(format!("a command for the WAL archive has failed ({status})")),
+    }
+}
