@@ -16,8 +16,9 @@ use super::{facts, fence, wal_segment};
 use crate::shmem::FenceMode;
 use crate::sys::imports;
 
-/// `%p` of `restore_command` for a segment.
-const RESTORED: &str = "pg_wal/RECOVERYXLOG";
+/// `%p` of `restore_command` for a segment, and for a timeline history file.
+const SEGMENT: &str = "pg_wal/RECOVERYXLOG";
+const HISTORY: &str = "pg_wal/RECOVERYHISTORY";
 /// The result of `system("exit 1")`.
 const FAILED: c_int = 1 << 8;
 
@@ -62,10 +63,14 @@ fn is_standby_of_cluster() -> bool {
 
 fn fault(command: &str, status: ExitStatus) -> Option<String> {
     match status.code() {
-        Some(0) if command.contains(RESTORED) => {
-            let bytes = Path::new(RESTORED).metadata().ok()?.len();
+        Some(0) if command.contains(SEGMENT) => {
+            let bytes = Path::new(SEGMENT).metadata().ok()?.len();
             (bytes != wal_segment::bytes())
                 .then(|| format!("restore_command has returned a segment of {bytes} bytes"))
+        }
+        // A full disk leaves such a file. The next timeline would lose all its earlier ancestors.
+        Some(0) if command.contains(HISTORY) && Path::new(HISTORY).metadata().ok()?.len() == 0 => {
+            Some("restore_command has returned an empty history file".to_owned())
         }
         Some(0..=125) => None,
         // The server is being shut down.

@@ -222,6 +222,8 @@ pub struct Control {
     pub nonce: String,
     /// Whether data pages have checksums.
     pub has_checksums: bool,
+    /// The size of its WAL segments; 0 unknown.
+    pub segment_bytes: u64,
     /// The history of the later of the two timelines; empty if unknown.
     pub history: Vec<Switch>,
 }

@@ -2,7 +2,9 @@
 //! promoted, pauses replication, or commits need it. The startup process cannot replay WAL that
 //! removes what a query still needs, and waits up to `max_standby_streaming_delay`
 //! (src/backend/storage/ipc/standby.c). pgraft cancels these queries at once, with PostgreSQL's own
-//! functions and error.
+//! functions and error. A session that does not react, because it waits for its client, is ended.
+
+use std::time::{Duration, Instant};
 
 use pgrx::pg_sys;
 use pgrx::pg_sys::WaitEventIPC::{
@@ -10,8 +12,11 @@ use pgrx::pg_sys::WaitEventIPC::{
 };
 use pgrx::pg_sys::{Oid, PGPROC, TransactionId, VirtualTransactionId};
 
-use crate::pg::wait_events;
+use crate::pg::{facts, wait_events};
 use version::*;
+
+/// The time in which the queries that hold up one WAL record can react to their cancellation.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The names of PostgreSQL 19.
 #[cfg(feature = "pg19")]
@@ -45,6 +50,8 @@ mod version {
 pub(super) struct Conflicts {
     /// The xmin of the snapshots whose transactions were canceled last.
     canceled: Option<TransactionId>,
+    /// The position of the replay, and when queries were first canceled for it.
+    held_up: Option<(u64, Instant)>,
 }
 
 impl Conflicts {
@@ -58,16 +65,26 @@ impl Conflicts {
                 self.canceled = None;
                 return;
             };
+            let (lsn, _) = facts::replayed();
+            self.held_up.take_if(|(before, _)| *before != lsn);
+            let ends = self.held_up.get_or_insert((lsn, Instant::now())).1.elapsed() >= PATIENCE;
             match event {
-                WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT => self.cancel_oldest_snapshots(),
+                WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT => self.cancel_oldest_snapshots(ends),
                 WAIT_EVENT_RECOVERY_CONFLICT_TABLESPACE => {
                     let all =
                         pg_sys::GetConflictingVirtualXIDs(TransactionId::INVALID, Oid::INVALID);
-                    cancel(all, RECOVERY_CONFLICT_TABLESPACE);
+                    cancel(all, RECOVERY_CONFLICT_TABLESPACE, ends);
                 }
-                event if wait_events::is_lock(event) => cancel_lock_holders(startup),
-                // Each backend finds out by itself whether it holds the pin.
-                _ => cancel_in_database(Oid::INVALID, RECOVERY_CONFLICT_BUFFERPIN),
+                event if wait_events::is_lock(event) => cancel_lock_holders(startup, ends),
+                _ => {
+                    // Each backend finds out by itself whether it holds the pin, unless it is blocked.
+                    cancel_in_database(Oid::INVALID, RECOVERY_CONFLICT_BUFFERPIN);
+                    if ends {
+                        end_sessions(|_, event| {
+                            event == pg_sys::WaitEventClient::WAIT_EVENT_CLIENT_WRITE
+                        });
+                    }
+                }
             }
             // The startup process checks again after up to a second, or after any signal.
             libc::kill((*startup).pid, libc::SIGUSR1);
@@ -80,7 +97,7 @@ impl Conflicts {
     ///
     /// # Safety
     /// As in `cancel`.
-    unsafe fn cancel_oldest_snapshots(&mut self) {
+    unsafe fn cancel_oldest_snapshots(&mut self, ends: bool) {
         // SAFETY: as the caller's promise.
         unsafe {
             let oldest = oldest_snapshot();
@@ -93,7 +110,7 @@ impl Conflicts {
             self.canceled = oldest;
             if let Some(oldest) = oldest {
                 let holders = pg_sys::GetConflictingVirtualXIDs(oldest, Oid::INVALID);
-                cancel(holders, RECOVERY_CONFLICT_SNAPSHOT);
+                cancel(holders, RECOVERY_CONFLICT_SNAPSHOT, ends);
             }
         }
     }
@@ -122,7 +139,7 @@ unsafe fn oldest_snapshot() -> Option<TransactionId> {
 ///
 /// # Safety
 /// As in `Conflicts::cancel`; `startup` is a process of the array.
-unsafe fn cancel_lock_holders(startup: *mut PGPROC) {
+unsafe fn cancel_lock_holders(startup: *mut PGPROC, ends: bool) {
     // SAFETY: locks stay in shared memory. At worst, a lock that was released meanwhile has the tag
     // of its next use. This process allocated the list.
     unsafe {
@@ -132,21 +149,38 @@ unsafe fn cancel_lock_holders(startup: *mut PGPROC) {
         }
         let (tag, mode) = ((*lock).tag, pg_sys::AccessExclusiveLock as pg_sys::LOCKMODE);
         let holders = pg_sys::GetLockConflicts(&tag, mode, std::ptr::null_mut());
-        cancel(holders, RECOVERY_CONFLICT_LOCK);
+        cancel(holders, RECOVERY_CONFLICT_LOCK, ends);
         pg_sys::pfree(holders.cast());
     }
 }
 
-/// Cancels each transaction of a list that ends with an invalid one.
+/// Cancels each transaction of a list that ends with an invalid one. `ends`: also its session.
 ///
 /// # Safety
 /// As in `Conflicts::cancel`.
-unsafe fn cancel(mut list: *const VirtualTransactionId, reason: Reason) {
+unsafe fn cancel(mut list: *const VirtualTransactionId, reason: Reason, ends: bool) {
     // SAFETY: PostgreSQL ends its lists with an invalid entry.
     unsafe {
         while (*list).localTransactionId != 0 {
             cancel_transaction(*list, reason);
+            if ends {
+                end_sessions(|id, _| id == ((*list).procNumber, (*list).localTransactionId));
+            }
             list = list.add(1);
+        }
+    }
+}
+
+/// Ends the sessions that are in a transaction, and have such a virtual id and wait event.
+fn end_sessions(is_meant: impl Fn((i32, u32), u32) -> bool) {
+    for (process, event) in wait_events::of_backends() {
+        // SAFETY: the entry stays in shared memory. The signal is that of pg_terminate_backend().
+        unsafe {
+            let pid = (&raw const (*process).pid).read_volatile();
+            let id = (&raw const (*process).vxid).read_volatile();
+            if pid > 0 && id.lxid != 0 && is_meant((id.procNumber, id.lxid), event) {
+                libc::kill(pid, libc::SIGTERM);
+            }
         }
     }
 }

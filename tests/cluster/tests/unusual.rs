@@ -2,6 +2,7 @@
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::{DirBuilderExt, chown};
+use std::process::Stdio;
 
 use pgraft_cluster::check::{
     SOON, await_did, await_log, await_streams, await_value, equal, expect,
@@ -102,7 +103,39 @@ fn a_faulty_archive_does_not_end_a_promotion() {
         for fault in ["exit status: 255", "a segment of 5 bytes", "SIGKILL"] {
             await_log(cluster.node(new), fault)?;
         }
-        await_streams(cluster.node(5 - new), cluster.node(new))
+        let (primary, next) = (cluster.node(new), cluster.node(5 - new));
+        await_streams(next, primary)?;
+        next.session()?
+            .run("ALTER SYSTEM SET restore_command = 'test %f = 00000002.history && : >%p'")?;
+        next.reload();
+        primary.session()?.run(&format!("SELECT pgraft_transfer_leadership({})", next.id()))?;
+        await_value(next, "SELECT left(pg_read_file('pg_wal/00000003.history'), 1)", "1")
+    });
+}
+
+#[test]
+fn a_client_that_does_not_read_does_not_block_a_failover() {
+    let postgresql = "max_standby_streaming_delay = -1".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("not-reading", options), |cluster| {
+        // A row is larger than the buffers of a connection.
+        const QUERY: &str =
+            "COPY (SELECT repeat('x', 30000000) FROM t, generate_series(1, 9)) TO STDOUT";
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
+        let waits = |what| format!("SELECT bool_or(wait_event = '{what}') FROM pg_stat_activity");
+        let mut clients = Vec::new();
+        for node in &cluster.nodes()[1..] {
+            await_value(node, "SELECT count(*) FROM t", "1")?;
+            let (mut psql, url) =
+                (node.command("psql"), format!("postgres://postgres@{}", node.pg_address()));
+            clients.push(psql.args([&url, "-c", QUERY]).stdout(Stdio::piped()).spawn());
+            await_value(node, "SELECT max(tuples_processed) FROM pg_stat_progress_copy", "1")?;
+            await_value(node, &waits("ClientWrite"), "t")?;
+        }
+        cluster.node(1).session()?.run("DROP TABLE t")?;
+        cluster.nodes()[1..].iter().try_for_each(|it| await_value(it, &waits("relation"), "t"))?;
+        cluster.node_mut(1).kill_all();
+        cluster.primary_after_within(1, SOON).map(drop)
     });
 }
 
@@ -131,6 +164,20 @@ fn standbys_that_wait_for_subtransactions_can_take_over() {
         [2, 3].into_iter().try_for_each(|id| await_value(cluster.node(id), rows, "2"))?;
         let new = cluster.primary_after_within(1, SOON)?;
         Ok(cluster.node(new).session()?.run("INSERT INTO t VALUES (3)")?)
+    });
+}
+
+#[test]
+fn an_empty_lock_file_and_a_refused_login_do_not_matter() {
+    with(formed("empty-lock"), |cluster| {
+        cluster.node_mut(2).kill_all();
+        std::fs::write(cluster.node(2).data().join("postmaster.pid"), "").expect("a file");
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        node.account.write_file(&node.data().join("pg_hba.conf"), "host all all all reject")?;
+        node.reload();
+        wait_for("logins fail", SOON, || Ok(node.session().err()))?;
+        node.change(&["pause", "--url", &node.api_url(), "--url", &cluster.node(1).api_url()])
+            .map(drop)
     });
 }
 

@@ -34,6 +34,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
+const BLANK_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the server and waits until it accepts connections. Returns what was done.
@@ -301,6 +302,12 @@ fn end_orphans(daemon: &Daemon, server: &Server) -> Result<()> {
 /// the process works in the data directory, or may do so.
 fn remove_stale_lock_files(daemon: &Daemon) -> Result<()> {
     let pid_file = daemon.settings.data.join("postmaster.pid");
+    // A power cut leaves such a file. A server that is starting fills it at once.
+    let is_blank = || fs::read(&pid_file).is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0));
+    if !wait_until(daemon, BLANK_LOCK_TIMEOUT, || !is_blank()) && !daemon.is_exiting() {
+        log::warn!("removing empty lock file \"{}\"", pid_file.display());
+        return files::remove(&pid_file);
+    }
     let text = fs::read_to_string(&pid_file).unwrap_or_default();
     let Some(pid) = first_pid(&text).filter(|pid| pid_in_use(*pid)) else { return Ok(()) };
     if works_in(pid, &daemon.settings.data) {

@@ -532,7 +532,9 @@ impl Reconciler {
         reason: &str,
     ) -> Result<Diagnosis> {
         let (page, info) = (snapshot.page.as_ref().ok(), snapshot.server.info.as_ref());
-        let startup = Startup::read(&self.server, page, primary.segment_bytes);
+        // After `pg_resetwal`, the segments of the primary may have another size.
+        let segment_bytes = control_data::read(&self.server)?.segment_bytes;
+        let startup = Startup::read(&self.server, page, segment_bytes);
         let segment = startup.as_ref().map(|at| at.segment);
         if let (None, Some(lsn)) = (info, segment) {
             self.trends.observe_recovery(snapshot, lsn);

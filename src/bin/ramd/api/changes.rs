@@ -61,8 +61,11 @@ pub fn answer(
 ) -> Result<Response, ApiError> {
     let dry_run = flag(request, "dry_run", false)?;
     let wait = flag(request, "wait", waits)?;
-    wait_for_start(api);
+    let refusal = wait_for_start(api);
     let mut plan = forecast::plan(api, &change)?;
+    if let (Executor::LocalServer(_), Some(why)) = (&plan.executor, refusal) {
+        return Err(api_error(&SqlError::NoConnection(why)));
+    }
     if plan.executor == Executor::Reconciler(Command::Reload) {
         if let Err(error) = check_pgraft_files(&api.daemon) {
             plan.remark += &format!("; WARNING: pgraft keeps its former settings: {error}");
@@ -147,14 +150,17 @@ fn check_copy(api: &Api) -> Result<(), ApiError> {
 }
 
 /// Waits until the local server accepts connections and has found the leader, if it is starting:
-/// after a switchover, the former primary starts again as a standby.
-fn wait_for_start(api: &Api) {
+/// after a switchover, the former primary starts again as a standby. Returns why the server
+/// refuses the login, if it does.
+fn wait_for_start(api: &Api) -> Option<String> {
     let deadline = Instant::now() + START_TIMEOUT;
-    let Ok(target) = Target::local(&api.daemon) else { return };
-    while let Err(SqlError::Server { sqlstate, .. }) = query(&target, "SELECT 1", START_TIMEOUT)
-        && sqlstate == CANNOT_CONNECT_NOW
-        && Instant::now() < deadline
+    let target = Target::local(&api.daemon).ok()?;
+    while let Err(SqlError::Server { sqlstate, message, .. }) =
+        query(&target, "SELECT 1", START_TIMEOUT)
     {
+        if sqlstate != CANNOT_CONNECT_NOW || Instant::now() >= deadline {
+            return Some(message);
+        }
         std::thread::sleep(POLL_INTERVAL);
     }
     let settled_ms = api.monitor.latest().server.since_unix_ms + START_TIMEOUT.as_millis() as u64;
@@ -164,6 +170,7 @@ fn wait_for_start(api: &Api) {
     {
         std::thread::sleep(POLL_INTERVAL);
     }
+    None
 }
 
 /// A boolean parameter of the query.

@@ -261,7 +261,6 @@ impl Answer {
     fn is_unavailable(&self) -> bool {
         match (self.status, self.refusal().reason.as_str()) {
             (503, "unknown" | "no_server" | "busy") | (_, "no_quorum" | "not_a_member") => true,
-            (409, "unavailable") => self.message().starts_with("the database system is"),
             // A copy takes hours, and concerns only that node.
             (409, "busy") => self.message().contains("(reinit)"),
             _ => false,

@@ -73,7 +73,10 @@ pub fn lacks_end_program(daemon: &Daemon, server: &Server) -> bool {
 }
 
 fn history_file(daemon: &Daemon, command: &str, timeline: u32) -> Option<String> {
-    restore(daemon, command, timeline).filter(|(status, _)| status.success())?.1
+    restore(daemon, command, timeline)
+        .filter(|(status, _)| status.success())?
+        .1
+        .filter(|text| !text.is_empty())
 }
 
 /// Restores a history file. `None` if the command does not end in time.

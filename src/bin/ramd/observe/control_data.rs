@@ -56,6 +56,7 @@ fn parse(text: &str) -> Option<Control> {
     let lsn = |name| value(name).and_then(Lsn::parse).unwrap_or_default();
     Some(Control {
         nonce: value("Mock authentication nonce:").unwrap_or_default().to_owned(),
+        segment_bytes: value("Bytes per WAL segment:").and_then(|it| it.parse().ok()).unwrap_or(0),
         has_checksums: value("Data page checksum version:").is_some_and(|version| version != "0"),
         checkpoint_lsn: lsn("Latest checkpoint location:"),
         redo_lsn: lsn("Latest checkpoint's REDO location:"),
