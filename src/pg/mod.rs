@@ -17,6 +17,7 @@
 //! - `reload_errors` — the errors that the postmaster logs during a reload
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
+//! - `summarizer` — lets the WAL summarizer pass the end of a timeline
 //! - `wal_segment` — the files of WAL segments
 //! - `wal_on_disk` — the end of the WAL that a delayed standby has after its start
 //! - `first_segment` — completes the first segment of a timeline that was received in part
@@ -51,6 +52,7 @@ mod shared;
 mod slots;
 mod snapshots;
 mod startup;
+mod summarizer;
 mod synchronous;
 mod timelines;
 mod wait_events;
@@ -86,6 +88,7 @@ pub fn init() {
         lost_files::install();
         recovery_commands::install();
         startup::install();
+        summarizer::install();
         worker::register();
     }
 }

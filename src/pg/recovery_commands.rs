@@ -6,6 +6,8 @@
 //! WAL. So pgraft wraps `system()`, and turns these cases into ordinary failures.
 
 use std::ffi::{CStr, c_char, c_int};
+use std::fs::File;
+use std::io::{self, Read};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -65,8 +67,13 @@ fn fault(command: &str, status: ExitStatus) -> Option<String> {
     match status.code() {
         Some(0) if command.contains(SEGMENT) => {
             let bytes = Path::new(SEGMENT).metadata().ok()?.len();
-            (bytes != wal_segment::bytes())
-                .then(|| format!("restore_command has returned a segment of {bytes} bytes"))
+            if bytes != wal_segment::bytes() {
+                return Some(format!("restore_command has returned a segment of {bytes} bytes"));
+            }
+            let words = command.split(|c: char| !c.is_ascii_hexdigit());
+            let mut names = words.filter(|word| word.len() == 24);
+            let name = names.find(|name| has_more(name).unwrap_or(false))?;
+            Some(format!("restore_command has returned only the beginning of segment {name}"))
         }
         // A full disk leaves such a file. The next timeline would lose all its earlier ancestors.
         Some(0) if command.contains(HISTORY) && Path::new(HISTORY).metadata().ok()?.len() == 0 => {
@@ -77,4 +84,25 @@ fn fault(command: &str, status: ExitStatus) -> Option<String> {
         None if status.signal() == Some(libc::SIGTERM) => None,
         _ => Some(format!("a command for the WAL archive has failed ({status})")),
     }
+}
+
+/// Whether this file in `pg_wal` has all of the restored segment, and more. `pg_receivewal` fills
+/// an incomplete segment with zeros, and PostgreSQL would replace confirmed WAL by it.
+fn has_more(name: &str) -> io::Result<bool> {
+    const CHUNK_BYTES: usize = 1 << 16;
+    let (mut restored_file, mut own_file) =
+        (File::open(SEGMENT)?, File::open(Path::new("pg_wal").join(name))?);
+    let (mut restored, mut own, mut differs) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES], false);
+    for _ in 0..wal_segment::bytes() / CHUNK_BYTES as u64 {
+        restored_file.read_exact(&mut restored)?;
+        own_file.read_exact(&mut own)?;
+        if differs || restored != own {
+            let same = restored.iter().zip(&own).take_while(|(a, b)| !differs && a == b).count();
+            if restored[same..].iter().any(|byte| *byte != 0) {
+                return Ok(false);
+            }
+            differs = true;
+        }
+    }
+    Ok(differs)
 }

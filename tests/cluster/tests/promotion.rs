@@ -462,3 +462,25 @@ fn a_login_waits_for_a_promotion() {
         expect(has_waited, || "the client has found a standby".into())
     });
 }
+
+/// Node 3 gets the end of timeline 1 only in the first segment of timeline 2, from the archive.
+#[test]
+fn wal_is_summarized_across_a_promotion_that_a_standby_has_missed() {
+    let postgresql = format!("{}summarize_wal = on", pgraft_cluster::chaos::ARCHIVE);
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("summaries", options), |cluster| {
+        cluster.make_folder("archive")?;
+        cluster.node_mut(3).stop(Stop::Fast)?;
+        let mut old = cluster.node(1).session()?;
+        old.run("INSERT INTO t VALUES (1)")?;
+        old.run("SELECT pgraft_transfer_leadership(2)")?;
+        let is_archived = "SELECT last_archived_wal ~ '^00000002.{16}$' FROM pg_stat_archiver";
+        await_value(cluster.node(2), is_archived, "t")?;
+        cluster.node_mut(3).start()?;
+        await_value(
+            cluster.node(3),
+            "SELECT summarized_tli FROM pg_get_wal_summarizer_state()",
+            "2",
+        )
+    });
+}

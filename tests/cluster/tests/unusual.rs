@@ -114,6 +114,28 @@ fn a_faulty_archive_does_not_end_a_promotion() {
 }
 
 #[test]
+fn an_incomplete_segment_in_the_archive_does_not_replace_confirmed_wal() {
+    let postgresql = "restore_command = 'cp ../../archive/%f %p'".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("padded", options), |cluster| {
+        cluster.make_folder("archive")?;
+        let mut session = cluster.node(1).session()?;
+        let name =
+            session.value("SELECT pg_walfile_name(pg_current_wal_lsn())")?.unwrap_or_default();
+        session.run(&format!(
+            "COPY (SELECT WHERE false) TO PROGRAM 'cp pg_wal/{name} ../../archive'"
+        ))?;
+        session.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
+        let has_all = |node| await_value(node, "SELECT count(*) FROM t", "1000");
+        cluster.nodes().iter().try_for_each(has_all)?;
+        cluster.node_mut(1).kill_all();
+        let new = cluster.primary_after_within(1, SOON)?;
+        await_streams(cluster.node(5 - new), cluster.node(new))?;
+        await_value(cluster.node(new), "SELECT count(*) FROM t", "1000")
+    });
+}
+
+#[test]
 fn a_client_that_does_not_read_does_not_block_a_failover() {
     let postgresql = "max_standby_streaming_delay = -1".to_owned();
     let options = Options { failover: true, postgresql, ..Options::default() };

@@ -70,6 +70,10 @@ const SQL: &str = "\
     FROM pg_subscription s WHERE subenabled AND NOT pg_is_in_recovery() AND NOT EXISTS \
       (SELECT FROM pg_stat_subscription WHERE subid = s.oid AND received_lsn IS NOT NULL) \
     UNION ALL \
+    SELECT 'the WAL summarizer fails, so the server keeps all WAL and may fail in a promotion', \
+      'See the log of the server, or turn summarize_wal off.' \
+    FROM pg_stat_activity WHERE wait_event = 'WalSummarizerError' \
+    UNION ALL \
     SELECT format('the server cannot archive %s', last_failed_wal), 'See the log of the server.' \
     FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') \
     UNION ALL \
