@@ -80,8 +80,6 @@ fn fault(command: &str, status: ExitStatus) -> Option<String> {
             Some("restore_command has returned an empty history file".to_owned())
         }
         Some(0..=125) => None,
-        // The server is being shut down.
-        None if status.signal() == Some(libc::SIGTERM) => None,
         _ => Some(format!("a command for the WAL archive has failed ({status})")),
     }
 }

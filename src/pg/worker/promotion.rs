@@ -47,14 +47,28 @@ pub(super) fn complete_history(archive: bool) {
         Ok(placeholders) => placeholders,
         Err(error) => return log::warn!("could not complete the history files in pg_wal: {error}"),
     };
-    for timeline in placeholders.into_iter().filter(|_| archive) {
-        let name = timeline_history::file_name(timeline);
-        let name = CString::new(name).expect("digits and letters");
-        // SAFETY: the name is only read; the main thread of a process with a PGPROC.
-        unsafe {
-            if !XLogArchiveIsReadyOrDone(name.as_ptr()) {
-                XLogArchiveNotify(name.as_ptr());
-            }
+    if archive {
+        placeholders.into_iter().for_each(|it| archive_once(&timeline_history::file_name(it)));
+        archive_complete_segments();
+    }
+}
+
+/// If a server crashes as it completes a segment, PostgreSQL archives that only when it is about to
+/// be removed. Until then, which a slot may postpone for ever, the archive has a gap.
+fn archive_complete_segments() {
+    let ((lsn, timeline), bytes) = (facts::flushed(), wal_segment::bytes());
+    let earlier = (0..lsn / bytes).rev().map(|number| wal_segment::path(timeline, number * bytes));
+    for path in earlier.take_while(|path| path.exists()) {
+        archive_once(&path.file_name().unwrap_or_default().to_string_lossy());
+    }
+}
+
+fn archive_once(name: &str) {
+    let name = CString::new(name).expect("digits and letters");
+    // SAFETY: the name is only read; the main thread of a process with a PGPROC.
+    unsafe {
+        if !XLogArchiveIsReadyOrDone(name.as_ptr()) {
+            XLogArchiveNotify(name.as_ptr());
         }
     }
 }

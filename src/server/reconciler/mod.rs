@@ -361,8 +361,9 @@ impl Reconciler {
         self.shared.observe(server);
         if server.is_primary() && !self.is_promoted {
             self.is_promoted = true;
-            let archive = self.promotion.take().is_some() && server.archives_wal;
-            self.must_switch_wal = archive;
+            let archive = server.archives_wal;
+            self.must_switch_wal = self.promotion.take().is_some() && archive;
+            // Also after a start: the server may have crashed right after its promotion.
             to_do.actions.push(Action::CompleteHistory { archive });
         }
         self.backlog = Backlog::default();

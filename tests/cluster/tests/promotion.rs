@@ -484,3 +484,19 @@ fn wal_is_summarized_across_a_promotion_that_a_standby_has_missed() {
         )
     });
 }
+
+#[test]
+fn a_segment_is_archived_although_its_server_has_crashed_before_it_was_marked() {
+    // The archive does not exist yet. PostgreSQL itself marks only a segment that is not kept.
+    let postgresql = format!("{}wal_keep_size = 1GB", pgraft_cluster::chaos::ARCHIVE);
+    let options = Options { nodes: 1, failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("unmarked", options), |cluster| {
+        let name = value(cluster.node(1), "SELECT pg_walfile_name(pg_switch_wal())")?;
+        cluster.node_mut(1).kill_all();
+        let mark = cluster.node(1).data().join(format!("pg_wal/archive_status/{name}.ready"));
+        std::fs::remove_file(mark).expect("a file");
+        let archived = cluster.make_folder("archive")?.join(name);
+        cluster.node_mut(1).start()?;
+        wait_for("the segment is archived", SOON, || Ok(archived.exists().then_some(())))
+    });
+}

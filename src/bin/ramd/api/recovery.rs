@@ -113,7 +113,7 @@ fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(),
         if replayed.max(now.position.timeline) >= timeline
             && waits_for_wal(&api.daemon).is_ok_and(|it| it)
             // The server also waits if the archive has failed before its end.
-            && !archive::later_timelines(&api.daemon, &server, timeline.saturating_sub(1)).is_empty()
+            && archive::ends_at(&api.daemon, &server, timeline, now.position.lsn)
         {
             return Ok(());
         } else if now.position.lsn != last.0 {

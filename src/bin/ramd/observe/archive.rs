@@ -8,9 +8,9 @@ use std::time::Duration;
 use pgraft::cluster::{Switch, WalPosition};
 use pgraft::timeline_history;
 
-use super::configuration;
 use super::server::Server;
-use super::wal::history_of;
+use super::wal::{history_of, segment_of};
+use super::{configuration, control_data};
 use crate::base::daemon::Daemon;
 use crate::base::files::{read_text, remove};
 use crate::base::program::{Program, last_part};
@@ -57,8 +57,22 @@ fn restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
 /// Whether `restore_command` fails in a way that does not mean a missing file, as it does without
 /// its program. A standby that streams runs it only when its primary is lost.
 pub fn is_broken(daemon: &Daemon, server: &Server) -> bool {
-    let outcome = restore_command(daemon, server).and_then(|it| restore(daemon, &it, u32::MAX));
+    let outcome = restore_command(daemon, server)
+        .and_then(|it| restore(daemon, &it, &timeline_history::file_name(u32::MAX)));
     outcome.is_some_and(|(status, _)| status.code().is_none_or(|code| code > 125))
+}
+
+/// Whether the archive works, and has no WAL of the timeline after the segment with this position.
+pub fn ends_at(daemon: &Daemon, server: &Server, timeline: u32, lsn: u64) -> bool {
+    let statuses = || {
+        let command = restore_command(daemon, server)?;
+        let bytes = control_data::read(server).ok()?.segment_bytes;
+        let name = |lsn| format!("{timeline:08X}{}", segment_of(lsn, bytes));
+        let status = |lsn| restore(daemon, &command, &name(lsn)).and_then(|it| it.0.code());
+        Some([lsn, lsn.checked_next_multiple_of(bytes)?].map(status))
+    };
+    // A segment that exists may take longer than the time limit.
+    matches!(statuses(), Some([None | Some(0..=125), Some(1..=125)]))
 }
 
 /// Whether the shell cannot find the program of `recovery_end_command`. The command itself may
@@ -73,19 +87,19 @@ pub fn lacks_end_program(daemon: &Daemon, server: &Server) -> bool {
 }
 
 fn history_file(daemon: &Daemon, command: &str, timeline: u32) -> Option<String> {
-    restore(daemon, command, timeline)
+    restore(daemon, command, &timeline_history::file_name(timeline))
         .filter(|(status, _)| status.success())?
         .1
         .filter(|text| !text.is_empty())
 }
 
-/// Restores a history file. `None` if the command does not end in time.
-fn restore(daemon: &Daemon, command: &str, timeline: u32) -> Option<(ExitStatus, Option<String>)> {
+/// Restores a file, and returns its text if it has one. `None` if the command does not end in time.
+fn restore(daemon: &Daemon, command: &str, name: &str) -> Option<(ExitStatus, Option<String>)> {
     static PATH_IN_USE: Mutex<()> = Mutex::new(());
     let _held = PATH_IN_USE.lock();
     let path = daemon.settings.state.join("restored.history");
     remove(&path).ok()?;
-    let program = program(daemon, command, &path, &timeline_history::file_name(timeline));
+    let program = program(daemon, command, &path, name);
     let ended = program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?;
     (!ended.timed_out).then(|| (ended.status, read_text(&path).ok().flatten()))
 }
