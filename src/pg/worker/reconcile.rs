@@ -195,6 +195,11 @@ impl Reconciliation {
                 // SAFETY: changes a field of shared memory under its spinlock.
                 unsafe { pg_sys::SetRecoveryPause(false) };
             }
+            Action::StopFast => {
+                log::warn!("requesting a fast shutdown, because commits lack their standbys");
+                // SAFETY: the postmaster runs, or this process would have ended.
+                unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGINT) };
+            }
             Action::WakeSlotSync => slots::wake_synchronization(),
             Action::EndSlotSync => slots::end_waiting_synchronization(),
             Action::EndConsumers { branch_lsn } => {

@@ -128,9 +128,11 @@ pub enum Action {
     FollowLatestTimeline,
     /// Complete the timeline history files of a server that is a primary now.
     CompleteHistory {
-        /// Archive them, too.
+        /// Archive them, too, and segments that a crash has left without a mark.
         archive: bool,
     },
+    /// Turn the smart shutdown into a fast one.
+    StopFast,
     /// End the WAL receiver with this process id.
     EndWalReceiver(i32),
     /// Have the startup process check at once whether it can receive WAL, or was promoted.
@@ -247,6 +249,7 @@ pub struct Reconciler {
     unconfirmed: backlog::Unconfirmed,
     backlog: Backlog,
     names_change: LastChange,
+    shutdown: synchronous::StuckShutdown,
     shared: shared::Shared,
     primary_slots: SlotReport,
     synchronization: logical::Synchronization,
@@ -564,6 +567,7 @@ impl Reconciler {
                 let is_changing = server.admin_worker == AdminWorker::Running
                     && self.commands.iter().any(|c| c.sets(SYNCHRONOUS_STANDBY_NAMES));
                 self.confirmation.check(wanted, is_changing || are_names_new, server, to_do);
+                self.shutdown.check(wanted.needed, server, to_do);
                 if self.confirmation.in_force() != 0 {
                     self.backlog = self.unconfirmed.observe(wanted, server, to_do);
                 }

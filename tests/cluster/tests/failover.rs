@@ -317,6 +317,20 @@ fn a_smart_shutdown_causes_a_switchover_although_clients_stay() {
     });
 }
 
+#[test]
+fn a_smart_shutdown_ends_if_commits_have_no_standbys() {
+    with(formed("failover-smart-alone", "synchronous_mode = quorum\n"), |cluster| {
+        let (old, mut idle) = (cluster.node(1), cluster.node(1).session()?);
+        old.reject_replication()?;
+        wait_for("no standby is connected", SOON, || {
+            let sql = "SELECT count(pg_terminate_backend(pid)) = 0 FROM pg_stat_replication";
+            Ok(idle.is_true(sql)?.then_some(()))
+        })?;
+        old.postmaster().expect("a postmaster").signal(rustix::process::Signal::TERM);
+        cluster.node_mut(1).await_stop()
+    });
+}
+
 /// The WAL senders end after the shutdown checkpoint, which hangs in this test.
 #[test]
 fn a_shutdown_that_hangs_is_awaited_only_until_a_standby_has_all_commits() {
