@@ -7,7 +7,7 @@
 
 use std::ffi::{CStr, c_char, c_int};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -75,13 +75,20 @@ fn fault(command: &str, status: ExitStatus) -> Option<String> {
             let name = names.find(|name| has_more(name).unwrap_or(false))?;
             Some(format!("restore_command has returned only the beginning of segment {name}"))
         }
-        // A full disk leaves such a file. The next timeline would lose all its earlier ancestors.
-        Some(0) if command.contains(HISTORY) && Path::new(HISTORY).metadata().ok()?.len() == 0 => {
-            Some("restore_command has returned an empty history file".to_owned())
+        // A full disk leaves such a file. The next timeline would inherit the damage.
+        Some(0) if command.contains(HISTORY) && !ends_with_line(HISTORY) => {
+            Some("restore_command has returned an incomplete history file".to_owned())
         }
         Some(0..=125) => None,
         _ => Some(format!("a command for the WAL archive has failed ({status})")),
     }
+}
+
+fn ends_with_line(path: &str) -> bool {
+    let mut last = [0];
+    let read = File::open(path)
+        .and_then(|mut file| file.seek(SeekFrom::End(-1)).and_then(|_| file.read(&mut last)));
+    read.is_ok() && last == *b"\n"
 }
 
 /// Whether this file in `pg_wal` has all of the restored segment, and more. `pg_receivewal` fills

@@ -185,3 +185,12 @@ pub fn metric(node: &Node, name: &str) -> Result<f64> {
     let value = node.session()?.value(&sql)?.unwrap_or_default();
     value.parse().map_err(|_| Failure::new(format!("{name} is \"{value}\"")))
 }
+
+/// Makes all logins to the standbys hang, until the returned session of the primary ends.
+pub fn lock_catalog(primary: &Node, standbys: &[Node]) -> Result<crate::Session> {
+    let mut session = primary.session()?;
+    session.run("BEGIN; LOCK pg_class; SELECT pg_logical_emit_message(false, 'test', '', true)")?;
+    let is_hung =
+        |node: &Node| node.await_output(&["status"], &format!("node{} is hung", node.id()));
+    standbys.iter().try_for_each(is_hung).map(|()| session)
+}

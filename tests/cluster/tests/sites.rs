@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use pgraft_cluster::api::Api;
 use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{SOON, await_did, await_value, await_version, equal, expect};
-use pgraft_cluster::check::{await_trouble, others, pause_sender};
+use pgraft_cluster::check::{await_trouble, lock_catalog, others, pause_sender};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{
     Cluster, Failure, Node, Options, Pgbouncer, Process, Ramd, Result, repetitions, wait_for, with,
@@ -680,5 +680,18 @@ fn a_host_that_claims_to_be_the_other_site_gets_no_password_and_gives_no_data() 
             host.reload();
             wait_for("a refusal", SOON, || refuses("requested a cleartext password").map(Some))
         })
+    });
+}
+
+#[test]
+fn a_site_is_promoted_although_the_lost_primary_has_locked_a_catalog() {
+    with_sites("locked", alone(), |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        let _lock = lock_catalog(east.first(), west.cluster.nodes())?;
+        east.kill(1);
+        west.first().change(FORCE)?;
+        west.write(2)?;
+        west.has("1 2")
     });
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::{DirBuilderExt, chown};
 use std::process::Stdio;
 
 use pgraft_cluster::check::{
-    SOON, await_did, await_log, await_streams, await_value, equal, expect,
+    SOON, await_did, await_log, await_streams, await_value, equal, expect, lock_catalog,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
 
@@ -132,6 +132,20 @@ fn an_incomplete_segment_in_the_archive_does_not_replace_confirmed_wal() {
         let new = cluster.primary_after_within(1, SOON)?;
         await_streams(cluster.node(5 - new), cluster.node(new))?;
         await_value(cluster.node(new), "SELECT count(*) FROM t", "1000")
+    });
+}
+
+#[test]
+fn a_manual_failover_needs_no_login() {
+    with(formed("locked-catalog"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["pause"])?;
+        let _lock = lock_catalog(cluster.node(1), &cluster.nodes()[1..])?;
+        cluster.kill_node(&mut ramds[0]);
+        let node = cluster.node(2);
+        node.await_output(&["status"], "-> pgraftctl failover --to node")?;
+        node.change(&["failover", "--to", "node2", "--yes"])?;
+        Ok(node.session()?.run("INSERT INTO t VALUES (1)")?)
     });
 }
 

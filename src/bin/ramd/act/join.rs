@@ -23,6 +23,7 @@ use crate::observe::server::Server;
 use crate::observe::settings::common as common_settings;
 use crate::observe::site;
 use crate::observe::sql::{Client, Row, Target, first_value, query};
+use crate::report::plan::OwnServers;
 
 /// `pgraft_add_node()` waits for a majority.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,7 +87,7 @@ pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> 
             .map_err(|_| Error::UnknownOwnAddress)?;
         let follow =
             SiteChange::Demote { follow: Some(member.clone()), archive_only: false, force: false };
-        change(daemon, &[own], &follow, &drop)?;
+        change(daemon, &OwnServers { addresses: vec![own], lack_logins: false }, &follow, &drop)?;
         // The demotion copies the settings only at its first attempt, which may have been
         // interrupted.
         settings::inherit(daemon, common)?;

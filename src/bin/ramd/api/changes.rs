@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use pgraft::cluster::{Address, PgRole};
+use pgraft::cluster::{Address, AdminRequest, FailureKind, PgRole};
 use pgraft::http::{Request, Response};
+use pgraft::node::host::local;
 use pgraft::primary::{DOES_NOT_CATCH_UP, IS_CATCHING_UP};
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::FenceMode;
@@ -26,7 +27,7 @@ use crate::observe::configuration;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::report::plan::{Executor, Plan, runs_as_standby};
+use crate::report::plan::{Executor, OwnServers, Plan, runs_as_standby};
 
 /// Longer than `pgraft.command_timeout` (10 s), because pgraft's own error says more.
 pub const SQL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -195,6 +196,7 @@ fn execute(
     let outcome = match &plan.executor {
         Executor::LocalServer(sql) => call_local(api, plan, sql, operation),
         Executor::LeaderServer(sql) => call_leader(api, plan, sql, operation),
+        Executor::Node(request) => call_node(api, plan, request, operation),
         Executor::Removal(node, changes) => settings::remove(api, *node, changes),
         // The reconciler records its actions itself.
         Executor::Reconciler(command) => return send_command(api, *command, requester, operation),
@@ -218,7 +220,7 @@ fn execute(
 fn change_site(
     api: &Api,
     change: &SiteChange,
-    servers: &[Address],
+    servers: &OwnServers,
     operation: &Running,
 ) -> Outcome {
     let done = site::change(&api.daemon, servers, change, &|step| operation.add_step(step))?;
@@ -317,6 +319,21 @@ fn call_leader(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcom
             }
             outcome => return outcome,
         }
+    }
+}
+
+fn call_node(api: &Api, plan: &Plan, request: &AdminRequest, operation: &Running) -> Outcome {
+    let mut progress =
+        Progress { api, operation, page: api.monitor.read_page().ok(), replaced: None };
+    let unknown = |message| ApiError::new(504, OUTCOME_UNKNOWN, message).hint(UNKNOWN_HINT);
+    match local::ask(&api.daemon.pgraft.data_dir, &request.clone().into(), SQL_TIMEOUT) {
+        Ok(Ok(_)) if let Some(old) = plan.replaces => {
+            progress.wait_for_primary(old, plan.candidate)
+        }
+        Ok(Ok(_)) => Ok("done".to_owned()),
+        Ok(Err(why)) if why.kind == FailureKind::OutcomeUnknown => Err(unknown(why.message)),
+        Ok(Err(why)) => Err(ApiError::new(409, "refused", why.message).hint(&why.hint)),
+        Err(error) => Err(unknown(error.to_string())),
     }
 }
 

@@ -90,7 +90,7 @@ fn history_file(daemon: &Daemon, command: &str, timeline: u32) -> Option<String>
     restore(daemon, command, &timeline_history::file_name(timeline))
         .filter(|(status, _)| status.success())?
         .1
-        .filter(|text| !text.is_empty())
+        .filter(|text| text.ends_with('\n'))
 }
 
 /// Restores a file, and returns its text if it has one. `None` if the command does not end in time.

@@ -3,14 +3,16 @@
 
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_setting;
-use pgraft::cluster::{Address, NoPrimary, PgRole, Recovery, SettingChanges};
+use pgraft::cluster::{Address, AdminRequest, NoPrimary, PgRole, Recovery, SettingChanges};
 use pgraft::raft::NodeId;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::{MemberView, RaftRole};
 
 use super::status::Status;
-use super::successor::{ON_REQUEST, Obstacle, RETURN_LOSS, best, is_former_primary, obstacle};
+use super::successor::{
+    ON_REQUEST, Obstacle, RETURN_LOSS, best, is_former_primary, lacks_only_logins, obstacle,
+};
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName, Whole};
@@ -33,12 +35,22 @@ pub enum Executor {
     /// The removal of settings of one node or all, which also works without a server.
     Removal(Option<u32>, SettingChanges),
     Reconciler(Command),
-    /// The servers of this cluster. The text of the plan depends on their answers.
-    Site(SiteChange, Vec<Address>),
+    /// A request to this node, whose server accepts no logins.
+    Node(AdminRequest),
+    /// The text of the plan depends on the answers of the servers.
+    Site(SiteChange, OwnServers),
     Recover(RecoveryPart),
     /// This ramd executes the change later.
     Schedule(Scheduled),
     Cancel,
+}
+
+/// The servers of this site, that of the leader first.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnServers {
+    pub addresses: Vec<Address>,
+    /// This node leads, and has to answer for them.
+    pub lack_logins: bool,
 }
 
 /// What this node does in a recovery.
@@ -123,8 +135,11 @@ impl Change {
                 Ok(Plan::new(format!("{text} until {end}"), sql(&pause)))
             }
             Change::Resume {} => {
-                check_recovered(usable_page(status)?)?;
-                let resume = sql("SELECT pgraft_resume()");
+                let (page, resume) = match page_without_login(status) {
+                    Some(page) => (page, Executor::Node(AdminRequest::SetPaused { paused: false })),
+                    None => (usable_page(status)?, sql("SELECT pgraft_resume()")),
+                };
+                check_recovered(page)?;
                 Ok(Plan::new("resume automatic failover on all nodes", resume))
             }
             Change::Cancel {} => {
@@ -251,10 +266,29 @@ fn recover(
 }
 
 fn site(status: &Status, change: SiteChange) -> Result<Plan, ApiError> {
-    let page = usable_page(status)?;
+    let locked =
+        page_without_login(status).filter(|_| change == SiteChange::Promote { force: true });
+    let page = locked.map_or_else(|| usable_page(status), Ok)?;
+    let lack_logins = locked.is_some();
+    if lack_logins && page.leader != page.node_id {
+        return Err(ApiError::new(503, "no_server", "this server accepts no logins")
+            .hint("Send the request to the ramd of the leader of this site."));
+    }
     let leader_first = page.member(page.leader).into_iter().chain(&page.members);
     let servers = leader_first.filter_map(|member| Address::parse(&member.pg_address).ok());
-    Ok(Plan::new("", Executor::Site(change, servers.collect())))
+    Ok(Plan::new(
+        "",
+        Executor::Site(change, OwnServers { addresses: servers.collect(), lack_logins }),
+    ))
+}
+
+/// The status page of a standby on which pgraft works, but logins do not. A lost primary may have
+/// locked a catalog, or have left subtransactions open, until a standby is promoted.
+fn page_without_login(status: &Status) -> Option<&Page> {
+    let is_locked =
+        matches!(status.snapshot.server.state, ServerState::Hung | ServerState::Rejecting);
+    let page = status.page.as_ref().ok().filter(|page| is_locked && page.is_member());
+    page.filter(|page| page.pg_role == Some(PgRole::Standby))
 }
 
 /// The status page, if the local server can execute statements for the cluster.
@@ -360,7 +394,9 @@ fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
 }
 
 fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> {
-    let page = usable_page(status)?;
+    let is_urgent = |page: &&Page| find_primary(page).is_ok_and(|it| is_lost(page, it));
+    let locked = page_without_login(status).filter(is_urgent).filter(|_| candidate.is_some());
+    let page = locked.map_or_else(|| usable_page(status), Ok)?;
     let primary = find_primary(page)?;
     let is_lost = is_lost(page, primary);
     let best = best_candidate(status, page, Occasion::Failover);
@@ -381,9 +417,13 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
                 return Ok(Plan { text, ..transfer(page, primary, primary) });
             }
             member if returns(&member) => member,
+            member if is_lost && lacks_only_logins(&Member::new(status, page, member)) => member,
             _ => find_candidate(status, page, candidate)?,
         };
-        let plan = transfer(page, primary, candidate);
+        let mut plan = transfer(page, primary, candidate);
+        if let Some(node) = locked.and(NodeId::new(candidate.id.into())) {
+            plan.executor = Executor::Node(AdminRequest::TransferLeadership { node });
+        }
         return match is_lost {
             true => Ok(Plan { text: replace(candidate), ..plan }),
             false => check_follows(status, page, candidate).map(|()| plan),

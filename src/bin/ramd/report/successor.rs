@@ -4,7 +4,7 @@ use pgraft::cluster::Roles;
 use pgraft::cluster::ranking::{self, Contender, Occasion};
 
 use crate::model::cluster::Cluster;
-use crate::model::member::{Member, Role};
+use crate::model::member::{Member, Role, State};
 
 /// Why a member is not promoted automatically, from the least serious reason on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -40,6 +40,13 @@ pub const RETURN_LOSS: &str = "it is a former primary, so all commits of its suc
 /// Whether the member runs, is not rewound yet, and could take over if no standby is left.
 pub fn is_former_primary(member: &Member) -> bool {
     member.is_up() && obstacle(member) == Some(Obstacle::FormerPrimary)
+}
+
+/// Whether the member is a standby that accepts no logins, which its promotion may cure.
+pub fn lacks_only_logins(member: &Member) -> bool {
+    obstacle(member) == Some(Obstacle::NoServer)
+        && member.is_standby()
+        && matches!(member.state, State::Hung | State::Rejecting)
 }
 
 /// The most serious obstacle.

@@ -8,7 +8,7 @@ use pgraft::shmem::NodeState;
 
 use super::confirmers::awaited_replay;
 use super::findings;
-use super::successor::{ON_REQUEST, RETURN_LOSS, best, is_former_primary};
+use super::successor::{ON_REQUEST, RETURN_LOSS, best, is_former_primary, lacks_only_logins};
 use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
@@ -310,7 +310,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         return (true, why, command);
     }
     let next = best(cluster, Occasion::Failover, ON_REQUEST);
-    let failover = match (next, cluster.members.iter().find(|it| is_former_primary(it))) {
+    let locked = cluster.members.iter().filter(|it| lacks_only_logins(it));
+    let standby = next.or(locked.max_by_key(|it| it.shared_wal_end()));
+    let failover = match (standby, cluster.members.iter().find(|it| is_former_primary(it))) {
         (Some(Member { name, .. }), _) => format!("pgraftctl failover --to {name}"),
         (_, Some(Member { name, .. })) => {
             format!("pgraftctl failover --to {name}  # {RETURN_LOSS}")

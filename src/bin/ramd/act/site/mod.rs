@@ -1,6 +1,7 @@
 //! Executes the changes of the two sites. [`pgraft::repair::site`] chooses their steps.
 
 pub mod watch;
+mod without_login;
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ use crate::model::cluster::SiteLink;
 use crate::observe::settings::{common, differences, in_log};
 use crate::observe::site::{ask_with_history, proven_servers};
 use crate::observe::sql::{Target, literal, query};
+use crate::report::plan::OwnServers;
 
 /// A checkpoint may have much to write.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,15 +28,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OUTDATED: &str = "55000";
 const ATTEMPTS_MAX: u32 = 3;
 
-/// What a change would do, or why it is refused. `servers` are those of this cluster.
-pub fn plan(daemon: &Daemon, servers: &[Address], change: &SiteChange) -> Result<String> {
+/// What a change would do, or why it is refused.
+pub fn plan(daemon: &Daemon, servers: &OwnServers, change: &SiteChange) -> Result<String> {
     attempt(daemon, servers, |facts| site::plan(change, facts), &drop).0
 }
 
 /// Checks a change, and makes it. `report` gets what the user should see meanwhile.
 pub fn change(
     daemon: &Daemon,
-    servers: &[Address],
+    servers: &OwnServers,
     change: &SiteChange,
     report: &dyn Fn(String),
 ) -> Result<String> {
@@ -46,12 +48,12 @@ pub fn change(
 /// Also returns whether the attempt has failed because another change has overtaken it.
 fn attempt(
     daemon: &Daemon,
-    servers: &[Address],
+    own: &OwnServers,
     decide: impl Fn(&Facts) -> Next<String, Step>,
     report: &dyn Fn(String),
 ) -> (Result<String>, bool) {
     let SiteLink { lag_bytes, differences: last_differences, .. } = daemon.site_link().clone();
-    let (servers, trusted) = (servers.to_vec(), daemon.settings.follow.clone());
+    let (servers, trusted) = (own.addresses.clone(), daemon.settings.follow.clone());
     let facts = Facts {
         servers,
         unix_ms: unix_ms(),
@@ -60,16 +62,27 @@ fn attempt(
         last_differences,
         ..Facts::default()
     };
+    let ask = |servers: &[Address]| {
+        let view = own.lack_logins.then(|| without_login::view(daemon, servers)).flatten();
+        view.map_or_else(|| ask_with_history(daemon, servers), Ok)
+    };
     let mut outdated = None;
     let result = repair::run(facts, decide, |step, facts| {
         let outcome = match step {
-            Step::Ask(servers) => return facts.views.add(ask_with_history(daemon, &servers)),
-            Step::Await(servers, until) => return facts.views.add(wait(daemon, &servers, until)),
+            Step::Ask(servers) => return facts.views.add(ask(&servers)),
+            Step::Await(servers, until) => {
+                return facts.views.add(wait(daemon, || ask(&servers), until));
+            }
             Step::Prove(server) => return facts.proofs.add(proven_servers(daemon, &server)),
             Step::Compare(both) => {
                 return facts.differences.add(differences(daemon, both.each_ref()));
             }
             Step::Checkpoint(server) => execute(daemon, &server, "CHECKPOINT"),
+            Step::Set(server, site, primary)
+                if own.lack_logins && own.addresses.contains(&server) =>
+            {
+                without_login::set(daemon, *site, primary)
+            }
             Step::Set(server, site, primary) => set(daemon, &server, &site, primary),
             Step::Inherit(server)
                 if in_log(daemon).is_some_and(|(own, _)| own.all().count() == 0) =>
@@ -94,10 +107,10 @@ fn attempt(
 }
 
 /// Returns the last answer.
-fn wait(daemon: &Daemon, servers: &[Address], until: Until) -> Result<SiteView> {
+fn wait(daemon: &Daemon, ask: impl Fn() -> Result<SiteView>, until: Until) -> Result<SiteView> {
     let deadline = Instant::now() + until.timeout();
     loop {
-        let answer = ask_with_history(daemon, servers);
+        let answer = ask();
         let is_over = Instant::now() >= deadline || daemon.is_exiting();
         if is_over || answer.as_ref().is_ok_and(|view| until.holds(view)) {
             return answer;
