@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 
 use pgrx::pg_sys;
 
-use super::{facts, timelines, wal_segment};
+use super::{facts, timelines, wait_events, wal_segment};
 use crate::cluster::PgRole;
 use crate::sys::imports;
 
@@ -20,6 +20,15 @@ pub(super) fn install() {
     // library.
     if let Err(error) = unsafe { imports::replace(c"open", open as *const ()) } {
         pgrx::log!("pgraft: WAL summarization may stop at the end of a timeline: {error}");
+    }
+}
+
+/// With an archive, a promotion waits for the summarizer, which may sleep for 30 s.
+pub(super) fn wake() {
+    let sleeps = pg_sys::WaitEventActivity::WAIT_EVENT_WAL_SUMMARIZER_WAL;
+    for (process, _) in wait_events::of_auxiliary_processes().filter(|it| it.1 == sleeps) {
+        // SAFETY: the latch stays in shared memory.
+        unsafe { pg_sys::SetLatch(&raw mut (*process).procLatch) };
     }
 }
 

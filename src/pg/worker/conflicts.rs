@@ -77,7 +77,7 @@ impl Conflicts {
                 }
                 event if wait_events::is_lock(event) => cancel_lock_holders(startup, ends),
                 _ => {
-                    // Each backend finds out by itself whether it holds the pin, unless it is blocked.
+                    // Unless it is blocked, each backend finds out whether it holds the pin.
                     cancel_in_database(Oid::INVALID, RECOVERY_CONFLICT_BUFFERPIN);
                     if ends {
                         end_sessions(|_, event| {

@@ -10,7 +10,8 @@ use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::{
-    configuration, facts, receiver, sender, shared, slots, startup, synchronous, wal_on_disk,
+    configuration, facts, receiver, sender, shared, slots, startup, summarizer, synchronous,
+    wait_events, wal_on_disk,
 };
 use crate::raft::NodeId;
 use crate::server::reconciler::{Action, AdminWorker, Reconciler, Server};
@@ -195,11 +196,7 @@ impl Reconciliation {
                 // SAFETY: changes a field of shared memory under its spinlock.
                 unsafe { pg_sys::SetRecoveryPause(false) };
             }
-            Action::StopFast => {
-                log::warn!("requesting a fast shutdown, because commits lack their standbys");
-                // SAFETY: the postmaster runs, or this process would have ended.
-                unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGINT) };
-            }
+            Action::StopFast { ends_processes } => stop_fast(ends_processes),
             Action::WakeSlotSync => slots::wake_synchronization(),
             Action::EndSlotSync => slots::end_waiting_synchronization(),
             Action::EndConsumers { branch_lsn } => {
@@ -214,13 +211,32 @@ impl Reconciliation {
             Action::FollowLatestTimeline => startup::follow_latest_timeline(),
             Action::CompleteHistory { archive } => promotion::complete_history(archive),
             Action::EndWalReceiver(pid) => receiver::end(pid),
-            // SAFETY: sets a latch in shared memory.
-            Action::WakeStartupProcess => unsafe { pg_sys::WakeupRecovery() },
+            Action::WakeStartupProcess => {
+                summarizer::wake();
+                // SAFETY: sets a latch in shared memory.
+                unsafe { pg_sys::WakeupRecovery() };
+            }
             Action::RunCommands(commands) => match AdminProcess::start(Lane::Changes, &commands) {
                 Ok(process) => self.admin_worker = Some(process),
                 Err(why) => self.reconciler.commands_not_started(why, sys::now_boottime_ns()),
             },
         }
         Ok(())
+    }
+}
+
+fn stop_fast(ends_processes: bool) {
+    log::warn!("requesting a fast shutdown, because the cluster waits for this server");
+    let all = wait_events::of_backends().chain(wait_events::of_auxiliary_processes());
+    // SAFETY: signals to this server. The entries of its processes stay in shared memory.
+    unsafe {
+        libc::kill(pg_sys::PostmasterPid, libc::SIGINT);
+        for (process, _) in all.filter(|_| ends_processes) {
+            let pid = (&raw const (*process).pid).read_volatile();
+            // WAL senders still have to send the last WAL. The checkpointer ignores this signal.
+            if pid > 0 && slots::senders().all(|sender| sender.pid != pid) {
+                libc::kill(pid, libc::SIGTERM);
+            }
+        }
     }
 }

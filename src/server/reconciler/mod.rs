@@ -9,6 +9,7 @@
 //! - `server`: what is observed
 //! - `replication`: where a standby receives WAL from, and the pause of replication
 //! - `archive`: the limit for `restore_command`
+//! - `shutdown`: the limit for a smart shutdown
 //! - `synchronous`: the standbys for which commits wait
 //! - `backlog`: how far the replay or these standbys are behind
 //! - `senders`: which WAL senders serve members
@@ -25,6 +26,7 @@ mod replication;
 mod senders;
 mod server;
 mod shared;
+mod shutdown;
 mod slots;
 mod synchronous;
 #[cfg(test)]
@@ -132,7 +134,10 @@ pub enum Action {
         archive: bool,
     },
     /// Turn the smart shutdown into a fast one.
-    StopFast,
+    StopFast {
+        /// The postmaster may not tell its processes to end, so the worker does.
+        ends_processes: bool,
+    },
     /// End the WAL receiver with this process id.
     EndWalReceiver(i32),
     /// Have the startup process check at once whether it can receive WAL, or was promoted.
@@ -249,7 +254,7 @@ pub struct Reconciler {
     unconfirmed: backlog::Unconfirmed,
     backlog: Backlog,
     names_change: LastChange,
-    shutdown: synchronous::StuckShutdown,
+    shutdown_limit: shutdown::ShutdownLimit,
     shared: shared::Shared,
     primary_slots: SlotReport,
     synchronization: logical::Synchronization,
@@ -536,6 +541,7 @@ impl Reconciler {
         if self.restore_limit.is_over(role, server) {
             to_do.actions.push(Action::EndRestoreCommand);
         }
+        to_do.actions.extend(self.shutdown_limit.plan(role, &desired, server));
         to_do.check_again |= self.restore_limit.expects_next(server);
         if let Some(ms) = desired.delay_ms {
             replication::delay(ms, server, to_do);
@@ -567,7 +573,6 @@ impl Reconciler {
                 let is_changing = server.admin_worker == AdminWorker::Running
                     && self.commands.iter().any(|c| c.sets(SYNCHRONOUS_STANDBY_NAMES));
                 self.confirmation.check(wanted, is_changing || are_names_new, server, to_do);
-                self.shutdown.check(wanted.needed, server, to_do);
                 if self.confirmation.in_force() != 0 {
                     self.backlog = self.unconfirmed.observe(wanted, server, to_do);
                 }

@@ -84,26 +84,6 @@ impl LastChange {
     }
 }
 
-/// A smart shutdown of a primary that lacks standbys would never end: it waits for sessions, whose
-/// commits wait for standbys that it no longer lets in.
-#[derive(Debug, Default)]
-pub(super) struct StuckShutdown {
-    since_ns: Option<u64>,
-}
-
-impl StuckShutdown {
-    /// In this time, a connected standby may catch up, or the cluster may lower its demands.
-    const PATIENCE_NS: u64 = Duration::from_secs(5).as_nanos() as u64;
-
-    pub(super) fn check(&mut self, needed: u32, server: &Server, to_do: &mut Changes) {
-        let is_stuck = server.refuses_clients && server.synchronous.flushed.len() < needed as usize;
-        self.since_ns = is_stuck.then(|| self.since_ns.unwrap_or(server.now_ns));
-        if self.since_ns.take_if(|ns| server.now_ns >= *ns + Self::PATIENCE_NS).is_some() {
-            to_do.actions.push(Action::StopFast);
-        }
-    }
-}
-
 /// Follows the setting on a primary until all commits are confirmed.
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {

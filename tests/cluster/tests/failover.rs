@@ -331,6 +331,20 @@ fn a_smart_shutdown_ends_if_commits_have_no_standbys() {
     });
 }
 
+#[test]
+fn a_smart_shutdown_ends_if_a_failover_needs_the_standby() {
+    with(formed("failover-smart-standby", "synchronous_mode = quorum\n"), |cluster| {
+        pgraft_cluster::check::await_log(cluster.node(1), "commits wait for a majority")?;
+        let _idle = cluster.node(2).session()?;
+        cluster.node(2).postmaster().expect("a postmaster").signal(rustix::process::Signal::TERM);
+        wait_for("the shutdown", SOON, || Ok(cluster.node(2).is_stopping().then_some(())))?;
+        cluster.node_mut(1).kill_all();
+        cluster.node_mut(2).await_stop()?;
+        cluster.node_mut(2).start()?;
+        cluster.primary_after_within(1, SOON).map(drop)
+    });
+}
+
 /// The WAL senders end after the shutdown checkpoint, which hangs in this test.
 #[test]
 fn a_shutdown_that_hangs_is_awaited_only_until_a_standby_has_all_commits() {

@@ -500,3 +500,15 @@ fn a_segment_is_archived_although_its_server_has_crashed_before_it_was_marked() 
         wait_for("the segment is archived", SOON, || Ok(archived.exists().then_some(())))
     });
 }
+
+#[test]
+fn a_smart_shutdown_during_a_promotion_ends() {
+    let postgresql = "recovery_end_command = 'kill $(head -n 1 postmaster.pid); sleep 0.2'".into();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form("promoted-smart", options), |cluster| {
+        let (mut admin, _idle) = (cluster.node(1).session()?, cluster.node(2).session()?);
+        std::thread::spawn(move || admin.run("SELECT pgraft_transfer_leadership(2)"));
+        cluster.node_mut(2).await_stop()?;
+        await_log(cluster.node(2), "checkpoint starting: shutdown").map(drop)
+    });
+}

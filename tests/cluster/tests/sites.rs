@@ -690,6 +690,7 @@ fn a_site_is_promoted_although_the_lost_primary_has_locked_a_catalog() {
         west.has("1")?;
         let _lock = lock_catalog(east.first(), west.cluster.nodes())?;
         east.kill(1);
+        west.refuses(PROMOTE, "add --force")?;
         west.first().change(FORCE)?;
         west.write(2)?;
         west.has("1 2")

@@ -136,6 +136,25 @@ fn an_incomplete_segment_in_the_archive_does_not_replace_confirmed_wal() {
 }
 
 #[test]
+fn the_history_of_a_skipped_timeline_does_not_wait_for_the_archive() {
+    let postgresql = pgraft_cluster::chaos::ARCHIVE.to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("skipped-history", options), |cluster| {
+        // Nothing can be archived yet, and no standby learns of timeline 2.
+        cluster.node(2).reject_replication()?;
+        cluster.node(1).session()?.run("SELECT pgraft_transfer_leadership(2)")?;
+        cluster.primary_after_within(1, SOON)?;
+        cluster.node_mut(2).kill_all();
+        let placeholder = cluster.make_folder("archive")?.join("00000002.history");
+        // Node 1 may take over first, without a new timeline.
+        await_value(cluster.node(3), "SELECT pgraft_transfer_leadership(3)", "t")?;
+        wait_for("the placeholder is archived", SOON, || Ok(placeholder.exists().then_some(())))?;
+        let _ramds = cluster.start_ramds("")?;
+        await_did(cluster.node(2), "archive", "00000002.history")
+    });
+}
+
+#[test]
 fn a_manual_failover_needs_no_login() {
     with(formed("locked-catalog"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;

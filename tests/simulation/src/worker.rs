@@ -203,7 +203,7 @@ impl World {
             Action::EndRestoreCommand | Action::FollowLatestTimeline => {
                 unreachable!("the simulated archive never hangs, and no timeline is fixed")
             }
-            Action::StopFast => unreachable!("no simulated shutdown is smart"),
+            Action::StopFast { .. } => unreachable!("no simulated shutdown is smart"),
             // The simulated standby has no queries, and its WAL ends with a record. Its backends
             // wait for standbys once.
             Action::CancelConflictingQueries

@@ -156,8 +156,11 @@ fn archive(daemon: &Daemon) -> Result<()> {
         // If the archive takes other files again and refuses this one, it has one of this name.
         let is_taken = (is_dispensable(&kept, &name) || is_superseded(daemon, &kept, &name))
             && statistics(daemon, "last_archived_time > last_failed_time").as_deref() == Some("t");
+        // The primary has skipped the timeline of this server, and archives a placeholder for it.
+        let is_replaced =
+            !is_dispensable(&kept, &name) && is_dispensable(&settings.data.join("pg_wal"), &name);
         match program(daemon, &command, &path, &name).run(daemon) {
-            Err(error) if !is_taken && !is_archived(daemon, &path, &name) => {
+            Err(error) if !is_taken && !is_replaced && !is_archived(daemon, &path, &name) => {
                 result = result.and(Err(Error::NotArchived(format!("{name}: {error}"))));
             }
             _ => {

@@ -100,7 +100,8 @@ fn other_site(api: &Api, survivor: &Survivor) -> Option<SiteView> {
 
 /// Restarts the server so that it follows the latest timeline of the archive, up to its end.
 fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(), ApiError> {
-    let timeline = survey(api)?.archived.timeline;
+    let archived = survey(api)?.archived;
+    let (timeline, begins) = (archived.timeline, archived.fork().map_or(0, |fork| fork.ends));
     operation.add_step(format!("replaying timeline {timeline} from the WAL archive"));
     api.daemon.follows_archive.store(true, Relaxed);
     let restarted = send_command(api, Command::Demote, requester, operation);
@@ -113,7 +114,10 @@ fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(),
         if replayed.max(now.position.timeline) >= timeline
             && waits_for_wal(&api.daemon).is_ok_and(|it| it)
             // The server also waits if the archive has failed before its end.
-            && archive::ends_at(&api.daemon, &server, timeline, now.position.lsn)
+            && let Ok(end) = local_value(&api.daemon, "SELECT pg_last_wal_replay_lsn()")
+            && let Some(Lsn(end)) = Lsn::parse(&end)
+            && end >= begins
+            && archive::ends_at(&api.daemon, &server, timeline, end)
         {
             return Ok(());
         } else if now.position.lsn != last.0 {

@@ -267,7 +267,7 @@ fn recover(
 
 fn site(status: &Status, change: SiteChange) -> Result<Plan, ApiError> {
     let locked =
-        page_without_login(status).filter(|_| change == SiteChange::Promote { force: true });
+        page_without_login(status).filter(|_| matches!(change, SiteChange::Promote { .. }));
     let page = locked.map_or_else(|| usable_page(status), Ok)?;
     let lack_logins = locked.is_some();
     if lack_logins && page.leader != page.node_id {

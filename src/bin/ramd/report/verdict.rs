@@ -311,7 +311,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     }
     let next = best(cluster, Occasion::Failover, ON_REQUEST);
     let locked = cluster.members.iter().filter(|it| lacks_only_logins(it));
-    let standby = next.or(locked.max_by_key(|it| it.shared_wal_end()));
+    let standby = locked.chain(next).max_by_key(|it| it.shared_wal_end());
     let failover = match (standby, cluster.members.iter().find(|it| is_former_primary(it))) {
         (Some(Member { name, .. }), _) => format!("pgraftctl failover --to {name}"),
         (_, Some(Member { name, .. })) => {
@@ -442,6 +442,15 @@ mod tests {
         assert_eq!(verdict(&cluster, "paused").2, "pgraftctl start db2");
         cluster.members[1].state = State::Running;
         assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover");
+    }
+
+    #[test]
+    fn a_standby_without_logins_is_advised_if_it_has_more_wal() {
+        let mut cluster = cluster([State::Unreachable, State::Running, State::Hung]);
+        cluster.pause = true;
+        assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover --to db2");
+        cluster.members[2].wal_end = Some(u64::MAX);
+        assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover --to db3");
     }
 
     #[test]

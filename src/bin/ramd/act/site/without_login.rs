@@ -1,4 +1,4 @@
-//! The forced promotion of a site whose servers accept no logins. A lost primary leaves them so if
+//! The promotion of a site whose servers accept no logins. A lost primary leaves them so if
 //! it had locked a catalog, or had many subtransactions when they started. Only a promotion ends
 //! that, so the ramd of the site's leader uses the status page and pgraft's socket instead of SQL.
 
