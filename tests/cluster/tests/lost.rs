@@ -366,3 +366,16 @@ fn the_smaller_of_two_sites_goes_on_with_all_commits() {
         [4, 5].into_iter().try_for_each(|id| await_value(cluster.node(id), ROWS, "2"))
     });
 }
+
+#[test]
+fn a_survivor_with_a_locked_catalog_is_recovered() {
+    with(Cluster::form_with_table("lost-locked", options(2, "")), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let _lock = pgraft_cluster::check::lock_catalog(cluster.node(1), &cluster.nodes()[1..])?;
+        cluster.kill_node(&mut ramds[0]);
+        let node = cluster.node(2);
+        node.await_output(&["recover"], "add --give-up node1")?;
+        node.change(&["recover", "--give-up", "1", "--yes"])?;
+        run(node, INSERT)
+    });
+}

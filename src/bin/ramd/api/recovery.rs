@@ -10,6 +10,7 @@ use pgraft::cluster::{
 use pgraft::lsn::Lsn;
 use pgraft::node::host::directory::state_in;
 use pgraft::node::host::local;
+use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteView;
 use pgraft::storage::Identity;
 
@@ -63,14 +64,15 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
         return Ok(survivor);
     }
     survivor.position.history = history_of(server.data(), timeline);
+    // The lost primary may have locked a catalog. The client would not wait for all time limits.
+    let is_locked = survivor.is_standby && api.monitor.latest().server.state == ServerState::Hung;
+    let value = |sql| (!is_locked).then(|| local_value(daemon, sql).ok()).flatten();
     // The last report of a primary may be older than the positions of its standbys.
-    if let Ok(end) =
-        local_value(daemon, "SELECT pg_current_wal_flush_lsn() WHERE NOT pg_is_in_recovery()")
-    {
+    if let Some(end) = value("SELECT pg_current_wal_flush_lsn() WHERE NOT pg_is_in_recovery()") {
         survivor.position.lsn = Lsn::parse(&end).map_or(survivor.position.lsn, |Lsn(end)| end);
     }
-    let delay = local_value(daemon, "SHOW recovery_min_apply_delay");
-    survivor.is_delayed |= survivor.is_standby && delay.is_ok_and(|value| value != "0");
+    let delay = value("SHOW recovery_min_apply_delay");
+    survivor.is_delayed |= survivor.is_standby && delay.is_some_and(|value| value != "0");
     // After a restart, it would read the rest of its WAL only when the delay has passed.
     if survivor.is_delayed
         && survivor.is_replaying
@@ -78,9 +80,9 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     {
         (survivor.position.lsn, survivor.is_replaying) = (survivor.position.lsn.max(end), false);
     }
-    let read_only = local_value(daemon, "SHOW default_transaction_read_only");
-    survivor.is_read_only = read_only.is_ok_and(|value| value == "on");
-    let names = local_value(daemon, OWN_NAMES).ok().filter(|names| !names.is_empty());
+    let read_only = value("SHOW default_transaction_read_only");
+    survivor.is_read_only = read_only.is_some_and(|value| value == "on");
+    let names = value(OWN_NAMES).filter(|names| !names.is_empty());
     survivor.own_standbys =
         names.map_or(0, |names| NamedStandbys::parse(&names, &[]).count.try_into().unwrap_or(0));
     let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);

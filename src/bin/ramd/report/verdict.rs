@@ -29,6 +29,11 @@ impl Verdict {
                 return Verdict { writes: Writes::Unknown, node_id, text, command };
             }
             let mut text = format!("Writes OK on {}", member.name);
+            if member.state == State::Rejecting && member.reason.contains("is shutting down") {
+                text += ", but only in open sessions, because it is being shut down";
+                let command = format!("pgraftctl restart {}  # ends these sessions", member.name);
+                return Verdict { writes: Writes::Ok, node_id, text, command };
+            }
             if member.is_read_only {
                 text += ", but only in sessions that turn default_transaction_read_only off";
             }
