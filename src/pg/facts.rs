@@ -61,7 +61,7 @@ pub(super) fn has_recovery_target() -> bool {
 
 /// Whether a standby has completed its start.
 pub(super) fn has_started() -> bool {
-    // SAFETY: a flag that the postmaster set before it forked, and one in shared memory.
+    // SAFETY: `hot_standby` is fixed at server start; the function reads a flag in shared memory.
     unsafe { !pg_sys::EnableHotStandby || (pg_sys::HotStandbyActive() && !is_stopping()) }
 }
 

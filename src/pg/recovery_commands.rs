@@ -25,7 +25,7 @@ const HISTORY: &str = "pg_wal/RECOVERYHISTORY";
 const FAILED: c_int = 1 << 8;
 
 unsafe extern "C-unwind" {
-    /// postmaster/startup.h: from now on, the handler of SIGTERM does not end the process.
+    /// postmaster/startup.h: after this call, SIGTERM no longer ends the process at once.
     fn PostRestoreCommand();
 }
 

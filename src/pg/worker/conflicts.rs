@@ -15,7 +15,7 @@ use pgrx::pg_sys::{Oid, PGPROC, TransactionId, VirtualTransactionId};
 use crate::pg::{facts, wait_events};
 use version::*;
 
-/// The time in which the queries that hold up one WAL record can react to their cancellation.
+/// A session is ended if it still holds up the replay this long after its query was canceled.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The names of PostgreSQL 19.

@@ -223,7 +223,7 @@ fn standbys_that_wait_for_subtransactions_can_take_over() {
 }
 
 #[test]
-fn an_empty_lock_file_and_a_refused_login_do_not_matter() {
+fn ramd_removes_an_empty_lock_file_and_pgraftctl_skips_a_server_that_refuses_logins() {
     with(formed("empty-lock"), |cluster| {
         cluster.node_mut(2).kill_all();
         std::fs::write(cluster.node(2).data().join("postmaster.pid"), "").expect("a file");

@@ -64,7 +64,7 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
         return Ok(survivor);
     }
     survivor.position.history = history_of(server.data(), timeline);
-    // The lost primary may have locked a catalog. The client would not wait for all time limits.
+    // If the lost primary has locked a catalog, each query would time out, and so would pgraftctl.
     let is_locked = survivor.is_standby && api.monitor.latest().server.state == ServerState::Hung;
     let value = |sql| (!is_locked).then(|| local_value(daemon, sql).ok()).flatten();
     // The last report of a primary may be older than the positions of its standbys.
