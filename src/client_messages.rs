@@ -72,8 +72,9 @@ fn parameter_count(fields: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes(*count))
 }
 
-/// Each statement begins after a semicolon. One in quotes or in a comment only adds a part.
-fn reads_nothing(sql: &[u8]) -> bool {
+/// Whether no statement of this text takes a snapshot. Each begins after a semicolon; one in quotes
+/// or in a comment only adds a part.
+pub fn reads_nothing(sql: &[u8]) -> bool {
     let is_comment = sql.starts_with(b"--") && !sql.iter().any(|byte| b"\r\n".contains(byte));
     is_comment
         || sql.split(|byte| *byte == b';').map(<[u8]>::trim_ascii_start).all(|part| {

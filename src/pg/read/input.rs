@@ -123,7 +123,7 @@ fn prepared_text(name: &[u8]) -> Option<&'static [u8]> {
     }
 }
 
-fn running_text() -> Option<&'static [u8]> {
+pub(super) fn running_text() -> Option<&'static [u8]> {
     // SAFETY: null, or a string that lasts until the end of the message.
     unsafe { pg_sys::debug_query_string.as_ref().map(|text| CStr::from_ptr(text).to_bytes()) }
 }

@@ -23,6 +23,7 @@ use std::ffi::CStr;
 use pgrx::pg_sys;
 
 use super::snapshots;
+use crate::client_messages::reads_nothing;
 use failure::Failure;
 
 thread_local! {
@@ -32,9 +33,10 @@ thread_local! {
     static FAILURE: Cell<Option<Failure>> = const { Cell::new(None) };
 }
 
-// It raises no error, and the binding of pgrx sets a jump buffer at each call.
+// They raise no error, and the bindings of pgrx set a jump buffer at each call.
 unsafe extern "C-unwind" {
     fn IsAbortedTransactionBlockState() -> bool;
+    fn IsTransactionState() -> bool;
 }
 
 /// Waits unless that was done, or the transaction keeps the snapshot that it has.
@@ -56,6 +58,13 @@ extern "C-unwind" fn check() {
         // The next command may end the transaction, and with it the conflict.
         IS_CHECKED.set(!matches!(outcome, Err(Failure::Conflict)));
         FAILURE.set(outcome.err());
+        // An open transaction would keep its cached catalogs until it locks another table.
+        // SAFETY: PostgreSQL does the same between two commands (`ProcessCatchupInterrupt`).
+        unsafe {
+            if outcome.is_ok() && IsTransactionState() {
+                pg_sys::AcceptInvalidationMessages();
+            }
+        }
     }
 }
 
@@ -78,10 +87,13 @@ fn failure() -> Option<Failure> {
     setting::age_ns().and_then(|_| FAILURE.get())
 }
 
-/// Raises an error if the data may be too old.
+/// Raises an error if the data may be too old. The functions that `FETCH` calls belong to the
+/// `DECLARE` of its cursor, not to the statement that has failed.
 #[inline]
 pub(super) fn before_reading() {
-    if let Some(failure) = failure() {
+    if let Some(failure) = failure()
+        && !input::running_text().is_some_and(reads_nothing)
+    {
         failure::raise(failure);
     }
 }
@@ -101,7 +113,7 @@ pub(super) fn before_utility(statement: pg_sys::NodeTag) {
         T_ClosePortalStmt,
         T_AlterSystemStmt,
     ];
-    if !WITHOUT_DATA.contains(&statement) {
-        before_reading();
+    if let Some(failure) = failure().filter(|_| !WITHOUT_DATA.contains(&statement)) {
+        failure::raise(failure);
     }
 }

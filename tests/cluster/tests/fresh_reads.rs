@@ -111,6 +111,13 @@ fn each_kind_of_statement_sees_the_last_commit() {
             equal(session.value(COUNT)?, rows, first)?;
             session.run("COMMIT")?;
         }
+        // This query locks no table, and the session has cached the function.
+        for value in ["1", "2", "3"] {
+            write(&format!("CREATE OR REPLACE FUNCTION g() RETURNS int RETURN {value}"))?;
+            session.run("BEGIN")?;
+            equal(session.value("SELECT g()")?.as_deref(), Some(value), "a replaced function")?;
+            session.run("COMMIT")?;
+        }
         let client = session.client();
         let rows = write("CREATE SCHEMA s; CREATE VIEW s.v AS TABLE t")?;
         let count = client.prepare("SELECT count(*) FROM s.v").expect("a new schema");
@@ -146,12 +153,15 @@ fn a_server_that_may_be_behind_says_so() {
         patient.run(&format!("BEGIN; {COUNT}"))?;
         writer.run("TRUNCATE t")?;
         patient.run(&format!("COMMIT; BEGIN; DECLARE c CURSOR FOR {COUNT}"))?;
+        patient.run("DECLARE d CURSOR FOR SELECT query_to_xml('SELECT', true, true, '')")?;
+        patient.run("SAVEPOINT s")?;
         writer.run("TRUNCATE t")?;
         let waits = metric(standby, "pgraft_read_waits_total")?;
         patient.run("FETCH c; UNLISTEN *")?;
         patient.client().query("FETCH c", &[]).expect("no further row");
         equal(metric(standby, "pgraft_read_waits_total")?, waits, "waits after FETCH")?;
         is_stale(&mut patient, COUNT, "Replay waits")?;
+        patient.run("ROLLBACK TO s; FETCH d")?;
         patient.run(&format!("ROLLBACK; {COUNT}; SELECT pg_wal_replay_pause()"))?;
         await_value(standby, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
         writer.run(&format!("{INSERT}; CREATE TABLE young ()"))?;
