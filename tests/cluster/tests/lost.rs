@@ -177,12 +177,26 @@ fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
         let mut ramds = cluster.start_healthy("")?;
         cluster.kill_node(&mut ramds[2]);
         cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
-        run(cluster.node(2), INSERT)?;
+        run(cluster.node(2), &format!("SELECT pg_switch_wal(); {INSERT}"))?;
+        let last =
+            cluster.node(2).session()?.value("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
         await_archived(cluster, cluster.node(2))?;
         ramds[..2].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
         let (node, _ramd) = (cluster.node(3), cluster.node(3).start_ramd()?);
         refuses(node, &["recover"], "the WAL archive has timeline 2")?;
-        node.change(&["recover", "--give-up", "1,2", "--from-archive", "--yes"])?;
+        // The last segment cannot be restored until this file is removed.
+        let broken = cluster.folder().join(last.unwrap_or_default());
+        fs::write(&broken, "").unwrap();
+        let command = "test -e ../../%f && exit 255; cp ../../archive/%f %p";
+        run(node, &format!("ALTER SYSTEM SET restore_command = '{command}'"))?;
+        std::thread::scope(|scope| {
+            let arguments = ["recover", "--give-up", "1,2", "--from-archive", "--yes"];
+            let recovery = scope.spawn(move || node.change(&arguments));
+            pgraft_cluster::check::await_log(node, "a command for the WAL archive has failed")?;
+            std::thread::sleep(std::time::Duration::from_secs(3));
+            fs::remove_file(broken).unwrap();
+            recovery.join().expect("the command ends")
+        })?;
         run(node, INSERT)?;
         await_value(node, ROWS, "2")
     });

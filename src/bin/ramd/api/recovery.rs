@@ -119,7 +119,7 @@ fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(),
             && let Ok(end) = local_value(&api.daemon, "SELECT pg_last_wal_replay_lsn()")
             && let Some(Lsn(end)) = Lsn::parse(&end)
             && end >= begins
-            && archive::ends_at(&api.daemon, &server, timeline, end)
+            && archive::ends_with(&api.daemon, &server, timeline, begins..end)
         {
             return Ok(());
         } else if now.position.lsn != last.0 {

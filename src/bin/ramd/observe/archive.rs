@@ -1,5 +1,6 @@
 //! Runs the commands for the WAL archive as PostgreSQL does.
 
+use std::ops::Range;
 use std::path::Path;
 use std::process::ExitStatus;
 use std::sync::Mutex;
@@ -62,17 +63,18 @@ pub fn is_broken(daemon: &Daemon, server: &Server) -> bool {
     outcome.is_some_and(|(status, _)| status.code().is_none_or(|code| code > 125))
 }
 
-/// Whether the archive works, and has no WAL of the timeline after the segment with this position.
-pub fn ends_at(daemon: &Daemon, server: &Server, timeline: u32, lsn: u64) -> bool {
-    let statuses = || {
-        let command = restore_command(daemon, server)?;
-        let bytes = control_data::read(server).ok()?.segment_bytes;
-        let name = |lsn| format!("{timeline:08X}{}", segment_of(lsn, bytes));
-        let status = |lsn| restore(daemon, &command, &name(lsn)).and_then(|it| it.0.code());
-        Some([lsn, lsn.checked_next_multiple_of(bytes)?].map(status))
+/// Whether the archive works, and has no more segments of a timeline that is `replayed` from its
+/// beginning.
+pub fn ends_with(daemon: &Daemon, server: &Server, timeline: u32, replayed: Range<u64>) -> bool {
+    let Some(command) = restore_command(daemon, server) else { return false };
+    let Ok(bytes) = control_data::read(server).map(|it| it.segment_bytes) else { return false };
+    let is_missing = |lsn| {
+        let name = format!("{timeline:08X}{}", segment_of(lsn, bytes));
+        restore(daemon, &command, &name).is_some_and(|it| matches!(it.0.code(), Some(1..=125)))
     };
-    // A segment that exists may take longer than the time limit.
-    matches!(statuses(), Some([None | Some(0..=125), Some(1..=125)]))
+    // The server has the whole segment in which it has replayed a record of this timeline.
+    (!replayed.is_empty() || is_missing(replayed.end))
+        && replayed.end.checked_next_multiple_of(bytes).is_some_and(is_missing)
 }
 
 /// Whether the shell cannot find the program of `recovery_end_command`. The command itself may
