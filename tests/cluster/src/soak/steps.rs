@@ -139,6 +139,7 @@ impl Soak<'_> {
                 self.allow_loss(is_killed);
             }
             Action::KillMachine => self.kill_machines(&[id]),
+            Action::KillWithLock => self.kill_with_lock(random),
             Action::PowerCut => self.kill_machines(&self.servers()),
             Action::KillRamd => self.kill_ramd(id),
             Action::InterruptRepair => self.interrupt_repair(id, random)?,
@@ -210,6 +211,19 @@ impl Soak<'_> {
             self.round.running.retain(|typed| typed.at != *id);
         }
         self.cluster.kill_together(ids);
+    }
+
+    /// The standbys replay the lock, and then accept no logins until they follow a new primary.
+    fn kill_with_lock(&mut self, random: &mut Random) {
+        let (primary, catalog) = (self.primary(), random.pick(&["pg_class", "pg_authid"]));
+        let sql = format!(
+            "BEGIN; LOCK {catalog}; \
+             SELECT pg_logical_emit_message(false, 'a', '', true), pg_sleep(9)"
+        );
+        self.say(primary, &format!("psql -c \"{sql}\" &"));
+        strike::begin(self.node(primary), &[&sql]);
+        sleep(Duration::from_millis(random.scaled(200, 3000)));
+        self.kill_machines(&[primary]);
     }
 
     fn lose_link(&mut self) -> Result<()> {

@@ -51,6 +51,8 @@ pub enum Action {
     Fault(Fault, &'static str),
     /// The machine loses its power.
     KillMachine,
+    /// The machine of the primary fails while a transaction has locked a catalog.
+    KillWithLock,
     /// All machines do.
     PowerCut,
     /// SIGKILL of ramd, which also ends its programs.
@@ -190,6 +192,7 @@ fn actions(random: &mut Random, layout: &Layout) -> Vec<Action> {
         5 => Some(Action::RestoreSnapshot),
         6 => Some(Action::Damage(random.pick(&DAMAGES))),
         7 => Some(Action::InterruptPromotion),
+        8 => Some(Action::KillWithLock),
         _ => None,
     };
     let count = random.between(1, 4) - u64::from(first.is_some());
@@ -228,7 +231,7 @@ fn action(random: &mut Random, layout: &Layout) -> Action {
             Action::AlterSystem,
             Action::Shutdown,
             Action::KillMachine,
-            Action::KillMachine,
+            Action::KillWithLock,
             Action::PowerCut,
             Action::KillRamd,
             Action::InterruptRepair,
