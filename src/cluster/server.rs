@@ -38,6 +38,8 @@ numbered! {
         DiskFailed = 9 "its data directory or a tablespace is gone, read-only or hangs",
         /// A standby has WAL, but has replayed none for ten seconds, without a known reason.
         ReplayStalled = 10 "its replay makes no progress",
+        /// ramd makes a new copy for this standby, perhaps because its data is damaged.
+        BeingReplaced = 11 "its data is being replaced",
     }
 }
 

@@ -190,8 +190,8 @@ impl LostPrimary<'_> {
         })
     }
 
-    /// Has `node` fetch the WAL of `source`, if that has more and is slow or no candidate. Fails
-    /// while it makes progress.
+    /// Has `node` fetch the WAL of `source`, if that has more and is slow, being replaced, or no
+    /// candidate. Fails while it makes progress.
     fn fetch(
         &self,
         node: NodeId,
@@ -200,7 +200,8 @@ impl LostPrimary<'_> {
         fetch: &mut Option<Fetch>,
     ) -> Result<(), NoPrimary> {
         let (has, wanted) = (&answers[&node], &answers[&source]);
-        let can_fetch = (!self.may_choose(source) || self.is_slow(source, answers))
+        let is_replaced = self.now.report_of(source).impairment == Some(Impairment::BeingReplaced);
+        let can_fetch = (!self.may_choose(source) || is_replaced || self.is_slow(source, answers))
             && self.now.common_version >= Version::V1_1
             && [has, wanted].iter().all(|status| status.pg_role == Some(PgRole::Standby))
             && has.position.compare(&wanted.position) == Some(Ordering::Less);

@@ -17,6 +17,8 @@ pub struct Recovery {
     /// pgraft reports that it cannot follow. It knows this also of a standby that receives the
     /// timeline of the primary, but has replayed too much of an older one.
     pub cannot_follow: bool,
+    /// The postmaster takes clients, so the data is consistent, although logins may fail or hang.
+    pub is_ready: bool,
     /// A user has paused the replay.
     pub is_paused: bool,
     /// It has been at its position for long.
@@ -38,6 +40,8 @@ pub enum Diagnosis {
 pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
     let (mut facts, primary) = (facts.clone(), facts.primary.clone()?);
     let healthy = |reason| Ok(Diagnosis::Healthy(reason));
+    let has_other_wal =
+        |goal| Ok(Diagnosis::Needs(goal, format!("it has WAL that {primary} does not have")));
     facts.check_system()?;
     facts.run(Step::DropLostSlot)?;
     let needed = if let Some(own) = &recovery.replayed {
@@ -48,8 +52,7 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         let cannot_follow =
             recovery.cannot_follow || (recovery.is_stuck && own.history.iter().any(is_passed));
         if primary.has_left(own, &facts.primary_timeline()??) || cannot_follow {
-            let reason = format!("it has WAL that {primary} does not have");
-            return Ok(Diagnosis::Needs(Goal::Standby, reason));
+            return has_other_wal(Goal::Standby);
         } else if recovery.is_paused {
             return healthy("its replay is paused");
         } else if !recovery.is_stuck {
@@ -59,6 +62,8 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         }
         // An incomplete record begins before the end of the replayed WAL.
         Lsn(own.lsn).max(recovery.segment.unwrap_or_default())
+    } else if recovery.is_ready && recovery.cannot_follow {
+        return has_other_wal(Goal::Standby);
     } else {
         let Some(segment) = recovery.segment else {
             return healthy("the progress of its recovery is unknown");
@@ -71,7 +76,10 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         if primary.has_left(&facts.control()??.position(), &facts.primary_timeline()??) {
             let reason = format!("it needs WAL that {primary} does not have");
             return Ok(Diagnosis::Needs(Goal::Copy, reason));
-        } else if !facts.ask(Question::KnowsPrimary)?? {
+        } else if recovery.cannot_follow {
+            // Without a snapshot, it has replayed more than its control file says.
+            return has_other_wal(Goal::Copy);
+        } else if !recovery.is_ready && !facts.ask(Question::KnowsPrimary)?? {
             let reason = format!("it waits for another server than {primary}");
             return Ok(Diagnosis::Needs(Goal::Restart, reason));
         }

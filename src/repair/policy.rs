@@ -11,6 +11,8 @@ use crate::cluster::PgRole;
 const CHECK_STANDBY_AFTER: Duration = Duration::from_secs(5);
 /// A server that has rejected connections for this time is checked. Recovery may take hours.
 const CHECK_RECOVERY_AFTER: Duration = Duration::from_secs(20);
+/// A shutdown that takes longer may wait for the archive, or for a client of replication.
+const END_SHUTDOWN_AFTER: Duration = Duration::from_secs(5);
 /// Standbys that all need a restart begin so far apart, because the primary needs their votes.
 const RESTARTS_APART: Duration = Duration::from_secs(3);
 
@@ -86,6 +88,8 @@ pub struct Situation {
     pub has_lost_files: bool,
     /// The server refuses logins without pgraft, as after a crash, and cannot write to `pg_wal`.
     pub lacks_wal_disk: bool,
+    /// The server is in a shutdown that has ended its sessions, and sends no WAL that is needed.
+    pub may_end_shutdown: bool,
     /// How long the standby has received no WAL that it can replay.
     pub not_following: Duration,
     /// How long the server has written no WAL.
@@ -132,6 +136,8 @@ pub enum Action {
     Start(String),
     /// Stop the server immediately, because it hangs or has lost its disk, and start it.
     Restart(String),
+    /// Let a shutdown wait for nothing but its checkpoint.
+    EndShutdown,
     /// Stop the server.
     Stop(String),
     /// Restart the server with settings that work, such as those that the WAL of its primary needs.
@@ -168,7 +174,11 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
             Action::ChangeSettings("the server does not work with its new settings".to_owned())
         }
         ServerState::Hung if serves_sessions(now, orders) => {
-            watch("logins do not complete, but pgraft reports that the server works")
+            // Only further WAL releases a lock that a primary has taken on a catalog.
+            match now.not_following >= CHECK_STANDBY_AFTER && may_rejoin(orders) {
+                true => Action::CheckStandby("logins do not complete".to_owned()),
+                false => watch("logins do not complete, but pgraft reports that the server works"),
+            }
         }
         ServerState::Hung => {
             let is_due = !orders.hung_timeout.is_zero() && now.in_state >= orders.hung_timeout;
@@ -190,6 +200,12 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
         // Its recovery cannot end, but the leader would wait for it as long as the server answers.
         ServerState::Rejecting if now.lacks_wal_disk && may_restart => {
             Action::Restart("the server cannot write its WAL".to_owned())
+        }
+        // Commits may wait until this server is back.
+        ServerState::Rejecting
+            if now.may_end_shutdown && may_restart && now.in_state >= END_SHUTDOWN_AFTER =>
+        {
+            Action::EndShutdown
         }
         ServerState::Rejecting if now.in_state >= CHECK_RECOVERY_AFTER && may_rejoin(orders) => {
             Action::CheckStandby("the server does not accept connections".to_owned())

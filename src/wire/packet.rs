@@ -362,6 +362,7 @@ enums! {
         8 = CannotReload,
         9 = DiskFailed since V1_3,
         10 = ReplayStalled since V1_3,
+        11 = BeingReplaced since V1_3,
     };
 }
 

@@ -23,6 +23,7 @@ fn action(words: &str) -> String {
             "hung" => (now.server, now.in_state) = (ServerState::Hung, seconds),
             "rejecting" => (now.server, now.in_state) = (ServerState::Rejecting, seconds),
             "promoted" => (now.is_standby, node.role) = (false, Some(PgRole::Primary)),
+            "may_end" => now.may_end_shutdown = true,
             "ready" => now.is_ready = true,
             "without_pgraft" => now.lacks_pgraft = true,
             "failed_settings" => now.has_failed_settings = true,
@@ -71,6 +72,17 @@ fn a_server_that_is_down_is_started_unless_a_user_wants_it_down() {
         ("down unusable", "Rejoin"),
         ("down unusable stopped", "Watch"),
         ("down unusable no_rejoin", "Start"),
+    ]);
+}
+
+#[test]
+fn a_long_shutdown_is_ended_unless_it_is_needed_or_ramd_must_not_act() {
+    check(&[
+        ("rejecting=5 may_end no_page", "EndShutdown"),
+        ("rejecting=4 may_end no_page", "Watch"),
+        ("rejecting=5 no_page", "Watch"),
+        ("rejecting=5 may_end no_page paused", "Watch"),
+        ("rejecting=5 may_end no_page no_start", "Watch"),
     ]);
 }
 
@@ -125,6 +137,8 @@ fn a_server_that_hangs_is_restarted_unless_it_serves_its_sessions() {
         ("hung=9999 hung_timeout=0", "Watch"),
         ("hung=30 paused", "Watch"),
         ("hung=30 ready", "Watch"),
+        ("hung=5 ready not_following=5", "CheckStandby"),
+        ("hung=5 ready not_following=5 paused", "Watch"),
         ("hung=30 ready no_page", "Restart"),
         ("hung=30 ready promoted", "Restart"),
         ("hung=30 promoted primary=1 without_wal=29", "Watch"),

@@ -177,6 +177,7 @@ fn diagnoses_ask_the_questions_in_their_script() {
             record_timeline: case.value("record_timeline").map_or(0, |it| it.parse().unwrap()),
             segment: case.has("segment").then_some(Lsn(0x40)),
             cannot_follow: case.has("cannot_follow"),
+            is_ready: case.has("ready"),
             is_paused: case.has("paused"),
             is_stuck: case.has("stuck"),
             is_restoring: case.has("restoring"),

@@ -69,6 +69,8 @@ const CHECK_NOW_MAX: Duration = Duration::from_secs(3);
 const CHECK_AGAIN: Duration = Duration::from_secs(1);
 /// The admin worker takes some ten milliseconds. After this time something keeps it from starting.
 const ADMIN_WORKER_MAX: Duration = Duration::from_secs(10);
+/// A copy fails when its primary is lost. The failover must still pass over the old server.
+const REPLACED_FOR: Duration = Duration::from_secs(10);
 /// PostgreSQL accepts a request for promotion within a millisecond. It misses a request only while
 /// its startup process starts.
 const PROMOTION_REQUEST_MAX: Duration = Duration::from_millis(250);
@@ -255,6 +257,7 @@ pub struct Reconciler {
     backlog: Backlog,
     names_change: LastChange,
     shutdown_limit: shutdown::ShutdownLimit,
+    replaced_until_ns: u64,
     shared: shared::Shared,
     primary_slots: SlotReport,
     synchronization: logical::Synchronization,
@@ -331,8 +334,11 @@ impl Reconciler {
     /// The state of the server for the other nodes.
     pub fn report(&self, server: &Server) -> ServerReport {
         let (report, is_stalled) = (server.report(), server.is_standby() && self.replay.is_stalled);
+        let is_replaced = server.is_standby() && server.now_ns < self.replaced_until_ns;
         ServerReport {
-            impairment: report.impairment.or(is_stalled.then_some(Impairment::ReplayStalled)),
+            impairment: (report.impairment)
+                .or(is_replaced.then_some(Impairment::BeingReplaced))
+                .or(is_stalled.then_some(Impairment::ReplayStalled)),
             names_in_force: self.confirmation.in_force(),
             names_confirmed: self.confirmation.confirmed(),
             backlog: self.backlog,
@@ -373,6 +379,9 @@ impl Reconciler {
             self.must_switch_wal = self.promotion.take().is_some() && archive;
             // Also after a start: the server may have crashed right after its promotion.
             to_do.actions.push(Action::CompleteHistory { archive });
+        }
+        if server.is_being_replaced {
+            self.replaced_until_ns = server.now_ns + REPLACED_FOR.as_nanos() as u64;
         }
         self.backlog = Backlog::default();
         if server.is_standby() {
@@ -540,6 +549,9 @@ impl Reconciler {
         };
         if self.restore_limit.is_over(role, server) {
             to_do.actions.push(Action::EndRestoreCommand);
+        }
+        if self.request.is_some_and(|(_, is_answered)| !is_answered) {
+            self.shutdown_limit.asked_ns = Some(server.now_ns);
         }
         to_do.actions.extend(self.shutdown_limit.plan(role, &desired, server));
         to_do.check_again |= self.restore_limit.expects_next(server);

@@ -327,6 +327,8 @@ impl Server {
             "it has a recovery target: remove the setting, and restart it"
         } else if recovery.low_setting.is_some() {
             "it has lower settings than the primary: raise them, and restart it"
+        } else if self.refuses_clients {
+            Impairment::RefusesClients.name()
         } else if !recovery.is_consistent {
             "it has not reached a consistent state yet"
         } else if position.timeline == 0 {

@@ -1,6 +1,6 @@
 //! Ends a smart shutdown that keeps the cluster from accepting writes. Such a server waits for its
-//! sessions, and lets no standby connect. The commits of a primary may wait for these standbys, and
-//! a failover may need the WAL of a standby.
+//! sessions, and lets no standby connect. The commits of a primary may wait for these standbys, or
+//! for a former primary to become one, and a failover may need the WAL of a standby.
 //!
 //! If a promotion ends during a smart shutdown, the postmaster waits for its processes without ever
 //! telling them to end, and ignores a fast shutdown (postmaster.c: `process_pm_child_exit`).
@@ -14,10 +14,14 @@ use crate::server::{DesiredRole, DesiredState};
 const PATIENCE_NS: u64 = Duration::from_secs(5).as_nanos() as u64;
 /// The postmaster learns of the end of a promotion within this time after the worker.
 const PROMOTED_NS: u64 = Duration::from_secs(2).as_nanos() as u64;
+/// A leader that finds no server to promote repeats its request within this time.
+const ASKED_NS: u64 = Duration::from_secs(1).as_nanos() as u64;
 
 #[derive(Debug, Default)]
 pub(super) struct ShutdownLimit {
     awaited_since_ns: Option<u64>,
+    /// When the leader last asked how much WAL the server has.
+    pub(super) asked_ns: Option<u64>,
     was_standby: bool,
     promoted_ns: Option<u64>,
 }
@@ -39,6 +43,8 @@ impl ShutdownLimit {
         let needed = desired.synchronous_standbys.as_ref().map_or(0, |it| it.needed as usize);
         let is_awaited = match role {
             DesiredRole::Primary { .. } => server.synchronous.flushed.len() < needed,
+            _ if self.asked_ns.is_some_and(|ns| now_ns < ns + ASKED_NS) => true,
+            DesiredRole::Standby { .. } => server.is_primary(),
             role => *role == DesiredRole::PausedStandby && server.is_standby(),
         };
         let since_ns = &mut self.awaited_since_ns;

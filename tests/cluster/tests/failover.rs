@@ -313,7 +313,8 @@ fn a_smart_shutdown_causes_a_switchover_although_clients_stay() {
         cluster.node(old).postmaster().expect("a postmaster").signal(rustix::process::Signal::TERM);
         let new = cluster.primary_after_within(old, Duration::from_secs(10))?;
         idle.run("SELECT 1")?;
-        expect_all(cluster, &writers, new, "a smart shutdown")
+        expect_all(cluster, &writers, new, "a smart shutdown")?;
+        cluster.node_mut(old).await_stop()
     });
 }
 
@@ -342,6 +343,18 @@ fn a_smart_shutdown_ends_if_a_failover_needs_the_standby() {
         cluster.node_mut(2).await_stop()?;
         cluster.node_mut(2).start()?;
         cluster.primary_after_within(1, SOON).map(drop)
+    });
+}
+
+#[test]
+fn a_smart_shutdown_ends_if_an_asynchronous_failover_has_no_other_standby() {
+    with(formed("failover-smart-async", ""), |cluster| {
+        cluster.node(1).session()?.run("SELECT pgraft_alter_node(3, failover_priority => 0)")?;
+        let _idle = cluster.node(2).session()?;
+        cluster.node(2).postmaster().expect("a postmaster").signal(rustix::process::Signal::TERM);
+        wait_for("the shutdown", SOON, || Ok(cluster.node(2).is_stopping().then_some(())))?;
+        cluster.node_mut(1).kill_all();
+        cluster.node_mut(2).await_stop()
     });
 }
 

@@ -48,7 +48,7 @@ fn programs_run_when_the_role_changes_and_delay_nothing() {
         let more = format!(
             "on_promote = {}\non_demote = {}\nhook_timeout_seconds = 1\n",
             program("promote", "")?,
-            program("demote", "sleep 60")?,
+            program("demote", &format!("(sleep 3; echo late >>{}); true", calls.display()))?,
         );
         let ramds = cluster.start_ramds(&more)?;
         let lines = |line: &str| {
@@ -69,7 +69,9 @@ fn programs_run_when_the_role_changes_and_delay_nothing() {
         wait_for("the program is killed", SOON, || {
             let log = ramds[0].log();
             if log.contains("killed after 1 s") { Ok(Some(())) } else { Err(Failure::new(log)) }
-        })
+        })?;
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        equal(lines("late"), 0, "commands of killed programs")
     });
 }
 

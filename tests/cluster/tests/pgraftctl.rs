@@ -2,6 +2,7 @@
 //! other commands.
 
 use std::io::{Read, Write};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use pgraft_cluster::api::Api;
@@ -36,7 +37,7 @@ fn confirmed_late(
 }
 
 fn start_on_terminal(node: &Node, arguments: &str) -> Result<Child> {
-    let line = format!("{} {arguments}", node.install.program("pgraftctl").display());
+    let line = format!("exec {} {arguments}", node.install.program("pgraftctl").display());
     let mut script = Command::new("script");
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
     script.env("PGRAFT_URL", node.api_url()).env("PGRAFT_TOKEN_FILE", node.token_file());
@@ -202,15 +203,23 @@ fn rare_commands_do_what_they_say() {
     });
 }
 
-#[test]
-fn a_restart_in_place_keeps_a_pause_that_another_user_has_begun_meanwhile() {
+/// Runs a test on a cluster whose primary cannot end a shutdown until this folder is removed.
+fn with_slow_archive(name: &str, test: impl FnOnce(&Cluster, PathBuf) -> Result<()>) {
     let postgresql = "archive_mode = on\n\
                       archive_command = 'while test -e ../../slow; do sleep 0.1; done'";
     let options = Options { failover: true, postgresql: postgresql.into(), ..Options::default() };
-    with(Cluster::form_with_table("own-pause", options), |cluster| {
+    with(Cluster::form_with_table(name, options), |cluster| {
         let _ramds = cluster.start_healthy("")?;
-        let (slow, primary) = (cluster.make_folder("slow")?, cluster.node(1));
-        primary.session()?.run("INSERT INTO t VALUES (1); SELECT pg_switch_wal()")?;
+        let slow = cluster.make_folder("slow")?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1); SELECT pg_switch_wal()")?;
+        test(cluster, slow)
+    });
+}
+
+#[test]
+fn a_restart_in_place_keeps_a_pause_that_another_user_has_begun_meanwhile() {
+    with_slow_archive("own-pause", |cluster, slow| {
+        let primary = cluster.node(1);
         let restart = start_on_terminal(primary, "restart --all --in-place --yes")?;
         await_log(primary, "received fast shutdown request")?;
         cluster.node(2).change(&["pause"])?;
@@ -218,6 +227,38 @@ fn a_restart_in_place_keeps_a_pause_that_another_user_has_begun_meanwhile() {
         outcome(finish(restart, String::new())?, 0, &["node1:"])?;
         let (_, text) = primary.pgraftctl(&["status"])?;
         expect(text.contains("automatic failover PAUSED"), || text.clone())
+    });
+}
+
+#[test]
+fn an_interrupted_restart_in_place_ends_its_pause() {
+    with_slow_archive("interrupted-pause", |cluster, slow| {
+        let primary = cluster.node(1);
+        let mut restart = start_on_terminal(primary, "restart node1 --in-place --yes")?;
+        await_log(primary, "received fast shutdown request")?;
+        restart.stdin.as_mut().expect("a pipe").write_all(b"\x03").expect("Ctrl-C");
+        std::fs::remove_dir(slow).expect("a directory");
+        outcome(finish(restart, String::new())?, 130, &["a second interrupt"])?;
+        primary.await_output(&["status"], "automatic failover on")
+    });
+}
+
+#[test]
+fn the_only_server_whose_shutdown_waits_for_the_archive_is_started_again() {
+    with_slow_archive("endless-shutdown-alone", |cluster, _| {
+        let primary = cluster.node(1);
+        ["2", "3"].iter().try_for_each(|id| primary.change(&["stop", id, "--yes"]).map(drop))?;
+        primary.postmaster().expect("a postmaster").signal(rustix::process::Signal::INT);
+        await_log(primary, "checkpoint starting: shutdown")?;
+        await_value(primary, "INSERT INTO t VALUES (2) RETURNING true", "t")
+    });
+}
+
+#[test]
+fn a_former_primary_whose_shutdown_waits_for_the_archive_becomes_a_standby() {
+    with_slow_archive("endless-shutdown", |cluster, _| {
+        cluster.node(1).postmaster().expect("a postmaster").signal(rustix::process::Signal::INT);
+        await_value(cluster.node(1), "SELECT max(status) FROM pg_stat_wal_receiver", "streaming")
     });
 }
 

@@ -159,12 +159,46 @@ fn a_manual_failover_needs_no_login() {
     with(formed("locked-catalog"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
         cluster.node(1).change(&["pause"])?;
+        cluster.node(1).change(&["node", "2", "--failover-priority", "0"])?;
         let _lock = lock_catalog(cluster.node(1), &cluster.nodes()[1..])?;
         cluster.kill_node(&mut ramds[0]);
         let node = cluster.node(2);
         node.await_output(&["status"], "-> pgraftctl failover --to node")?;
+        node.change(&["node", "2", "--failover-priority", "1"])?;
         node.change(&["failover", "--to", "node2", "--yes"])?;
         Ok(node.session()?.run("INSERT INTO t VALUES (1)")?)
+    });
+}
+
+#[test]
+fn a_locked_standby_with_wal_that_the_primary_lacks_is_rewound() {
+    with(formed("locked-diverged"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["pause"])?;
+        pgraft_cluster::check::pause_sender(cluster.node(1), 2)?;
+        let _lock = lock_catalog(cluster.node(1), &cluster.nodes()[2..])?;
+        cluster.kill_node(&mut ramds[0]);
+        let node = cluster.node(2);
+        node.await_output(&["failover", "--to", "2", "--yes"], "node 2 is the primary")?;
+        node.change(&["resume"])?;
+        await_did(cluster.node(3), "rewind", "logins do not complete")?;
+        await_value(cluster.node(3), "SELECT max(status) FROM pg_stat_wal_receiver", "streaming")
+    });
+}
+
+#[test]
+fn a_manual_failover_reports_a_crash_in_its_promotion() {
+    let postgresql = "recovery_end_command = 'mkdir crashed && kill -9 $PPID'".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("crashed-on-request", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["pause"])?;
+        cluster.kill_node(&mut ramds[0]);
+        let (node, failover) = (cluster.node(2), ["failover", "--to", "node2", "--yes"]);
+        node.await_output(&["status"], "-> pgraftctl failover --to node")?;
+        node.await_output(&failover, "has ended in its promotion")?;
+        node.change(&["start", "node2"])?;
+        node.await_output(&failover, "node 2 is the primary").map(drop)
     });
 }
 

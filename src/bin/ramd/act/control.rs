@@ -20,6 +20,7 @@ use crate::base::error::{Error, Result};
 use crate::base::files;
 use crate::base::program::Program;
 use crate::observe::configuration::loads_pgraft;
+use crate::observe::page::Page;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
 use crate::observe::sql::{Target, first_value, query};
 use crate::observe::{control_data, next_start, server_log};
@@ -92,7 +93,7 @@ fn launch(daemon: &Daemon, server: &Server) -> Result<String> {
         program = program.arg("-o").arg(option);
     }
     let started = SystemTime::now();
-    let result = program.run(daemon);
+    let result = program.may_start_services().run(daemon);
     match (server.postmaster(), result) {
         (Some(postmaster), Ok(_)) => Ok(format!("process {}", postmaster.pid)),
         // Recovery may take long, and a standby may wait for WAL.
@@ -232,12 +233,26 @@ fn stop_with_patience(
     Ok(done.to_owned())
 }
 
+/// Whether a shutdown has ended its sessions, and no standby needs the rest of it: another server is
+/// the primary, or only the archiver still works.
+pub fn may_end_shutdown(daemon: &Daemon, server: &Server) -> bool {
+    let is_replaced = Page::of_stand_in(daemon.stand_in_page)
+        .is_some_and(|page| page.is_current() && ![0, page.node_id].contains(&page.primary_id));
+    is_replaced
+        || (senders(server).next().is_none()
+            && control_data::read(server).is_ok_and(|control| control.is_shut_down()))
+}
+
 fn end_senders(server: &Server) {
+    senders(server).for_each(|pid| send(pid, Signal::SIGTERM));
+}
+
+fn senders(server: &Server) -> impl Iterator<Item = i32> {
     let is_sender = |pid: &i32| {
         fs::read_to_string(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|it| it.contains(" walsender "))
     };
-    server.processes().into_iter().filter(is_sender).for_each(|pid| send(pid, Signal::SIGTERM));
+    server.processes().into_iter().filter(is_sender)
 }
 
 /// Ends the WAL senders of a server that shuts down, and waits only until it has its checkpoint.

@@ -91,13 +91,13 @@ fn call(daemon: &Daemon, is_primary: bool, patroni_action: &str) {
     let cluster = &daemon.pgraft.cluster_id;
     let action = if settings.hooks_as_patroni { patroni_action } else { name };
     let command = Program::new(program).args([action, role, cluster]);
-    let result =
-        command.run_with(daemon, settings.hook_timeout, last_part).and_then(|ended| {
-            match (ended.timed_out, ended.status.success()) {
-                (true, _) => Err(Error::HookTimeout { seconds: settings.hook_timeout.as_secs() }),
-                (_, true) => Ok(String::new()),
-                (_, false) => Err(ended.error()),
-            }
+    let result = command
+        .may_start_services()
+        .run_with(daemon, settings.hook_timeout, last_part)
+        .and_then(|ended| match (ended.timed_out, ended.status.success()) {
+            (true, _) => Err(Error::HookTimeout { seconds: settings.hook_timeout.as_secs() }),
+            (_, true) => Ok(String::new()),
+            (_, false) => Err(ended.error()),
         });
     daemon.history.action(name, &program.display().to_string(), &result, started.elapsed());
 }

@@ -256,6 +256,12 @@ impl Reconciler {
                 self.start_backoff.reset();
                 self.restart("this cluster is a standby site now", Reconciler::demote)
             }
+            Action::EndShutdown => {
+                self.restart("the shutdown of the server does not end", |this| {
+                    control::stop(&this.daemon, &this.server, Shutdown::Prompt)?;
+                    control::start(&this.daemon, &this.server)
+                })
+            }
             Action::Stop(reason) => {
                 // The history has the result.
                 let _ = self.act("stop", &reason, Reconciler::stop);
@@ -367,6 +373,8 @@ impl Reconciler {
             lacks_wal_disk: server.state == ServerState::Rejecting
                 && snapshot.page.is_err()
                 && disks::has_failed(&self.server.data().join("pg_wal")),
+            may_end_shutdown: server.is_stopping
+                && control::may_end_shutdown(&self.daemon, &self.server),
             not_following: self.trends.not_following(snapshot),
             without_wal: self.trends.without_wal(snapshot),
             with_low_settings: self.trends.with_low_settings(snapshot),
@@ -555,6 +563,7 @@ impl Reconciler {
                 .map_or(0, |it| it.timeline),
             segment: segment.map(Lsn),
             cannot_follow: page.is_some_and(Page::cannot_follow),
+            is_ready: snapshot.server.is_ready,
             is_paused: info.is_some_and(|info| info.replay_paused),
             is_stuck: self.trends.is_recovery_stuck(snapshot),
             is_restoring: startup.is_some_and(|startup| startup.restoring),

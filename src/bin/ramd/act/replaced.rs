@@ -1,7 +1,8 @@
 //! While a new copy of the primary is made for a standby, its old server goes on answering queries.
 //! With `synchronous_mode = quorum` it must not confirm commits meanwhile: the copy will not
 //! contain them. So the file `replaced.pgraft` in its data directory has pgraft pause its
-//! replication. ramd writes the file in any mode, because the mode may change during the copy.
+//! replication. ramd writes the file in any mode, because it also makes the old server the last
+//! choice for a promotion.
 
 use std::fs;
 use std::path::PathBuf;

@@ -22,6 +22,7 @@ use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::answer::{ApiError, DryRun, OUTCOME_UNKNOWN, OneOperation};
 use crate::model::change::{Change, Command, NodeName};
+use crate::model::member::State;
 use crate::model::state::Scheduled;
 use crate::observe::configuration;
 use crate::observe::page::Page;
@@ -322,14 +323,23 @@ fn call_leader(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcom
     }
 }
 
+/// Begins to record the steps of a plan. Also returns the node that must give up the primary role,
+/// if that moves: 0 if a failover may promote the same server again.
+fn begin<'a>(api: &'a Api, plan: &Plan, operation: &'a Running) -> (Progress<'a>, Option<u32>) {
+    let page = api.monitor.read_page().ok();
+    let may_stay = |old: u32| {
+        let is_standby = |page: &Page| page.member(old).is_some_and(|it| runs_as_standby(page, it));
+        plan.candidate.is_none_or(|it| it == old) && page.as_ref().is_some_and(is_standby)
+    };
+    let old = plan.replaces.map(|old| if may_stay(old) { 0 } else { old });
+    (Progress { api, operation, page, replaced: None }, old)
+}
+
 fn call_node(api: &Api, plan: &Plan, request: &AdminRequest, operation: &Running) -> Outcome {
-    let mut progress =
-        Progress { api, operation, page: api.monitor.read_page().ok(), replaced: None };
+    let (mut progress, old) = begin(api, plan, operation);
     let unknown = |message| ApiError::new(504, OUTCOME_UNKNOWN, message).hint(UNKNOWN_HINT);
     match local::ask(&api.daemon.pgraft.data_dir, &request.clone().into(), SQL_TIMEOUT) {
-        Ok(Ok(_)) if let Some(old) = plan.replaces => {
-            progress.wait_for_primary(old, plan.candidate)
-        }
+        Ok(Ok(_)) if let Some(old) = old => progress.wait_for_primary(old, plan.candidate),
         Ok(Ok(_)) => Ok("done".to_owned()),
         Ok(Err(why)) if why.kind == FailureKind::OutcomeUnknown => Err(unknown(why.message)),
         Ok(Err(why)) => Err(ApiError::new(409, "refused", why.message).hint(&why.hint)),
@@ -338,23 +348,15 @@ fn call_node(api: &Api, plan: &Plan, request: &AdminRequest, operation: &Running
 }
 
 fn call_pgraft(api: &Api, plan: &Plan, sql: &str, target: Target, operation: &Running) -> Outcome {
+    let (mut progress, old) = begin(api, plan, operation);
     let sql = sql.to_owned();
     let receiver = threads::ask("ramd query", move || query(&target, &sql, SQL_TIMEOUT))?;
-    let mut progress =
-        Progress { api, operation, page: api.monitor.read_page().ok(), replaced: None };
-    // A failover may promote the same server again.
-    let may_stay = progress.page.as_ref().is_some_and(|page| {
-        plan.replaces.and_then(|old| page.member(old)).is_some_and(|it| runs_as_standby(page, it))
-    });
     let rows = progress.wait_for_result(&receiver).map_err(|error| api_error(&error))?;
     if first_value(rows).as_deref() != Some("t") {
         return Err(ApiError::new(409, "refused", "pgraft refused the change")
             .hint("pgraft_get_logs() on the Raft leader shows the reason."));
     }
-    match plan.replaces {
-        Some(old) if may_stay && plan.candidate.is_none_or(|it| it == old) => {
-            progress.wait_for_primary(0, plan.candidate)
-        }
+    match old {
         Some(old) => progress.wait_for_primary(old, plan.candidate),
         None => Ok("done".to_owned()),
     }
@@ -446,6 +448,14 @@ impl Progress<'_> {
                 let message =
                     format!("the promotion of node {failed} failed; node {primary} is the primary");
                 return Err(ApiError::new(409, "refused", message).hint("Run `pgraftctl doctor`."));
+            }
+            // During a pause, no other server takes over.
+            let next = named.filter(|it| *it != old && cluster.pause);
+            if let Some(next) = next.and_then(|it| cluster.member(it))
+                && next.state == State::Stopped
+            {
+                let message = format!("the server of node {} has ended in its promotion", next.id);
+                return Err(ApiError::new(409, "refused", message).hint("Run `pgraftctl status`."));
             }
             std::thread::sleep(POLL_INTERVAL);
         }

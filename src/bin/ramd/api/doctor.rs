@@ -132,6 +132,11 @@ fn findings(api: &Api) -> Vec<Finding> {
         Err(_) if status.server_state() == ServerState::Stopped => {}
         Err(reason) => found.push(Finding::new(reason.to_string(), LOGS)),
     }
+    // Each query would wait for its time limit.
+    if status.server_state() == ServerState::Hung {
+        found.push(Finding::new("ramd cannot examine the server: it does not respond", LOGS));
+        return found;
+    }
     let own = settings::read(api).unwrap_or_default();
     if !own.pending_restart.is_empty() {
         let problem =
@@ -231,10 +236,14 @@ fn later_timeline(api: &Api, status: &Status) -> Option<Finding> {
     Some(Finding::new(problem, "Run pgraftctl switchover, which begins a later timeline."))
 }
 
+/// `None` at once if the local server hangs.
+fn local_rows(api: &Api, sql: &str) -> Option<Vec<Row>> {
+    let answers = api.monitor.latest().server.state != ServerState::Hung;
+    query(&Target::local(&api.daemon).ok().filter(|_| answers)?, sql, TIMEOUT).ok()
+}
+
 fn versions(api: &Api) -> BTreeMap<String, Option<String>> {
-    let rows =
-        Target::local(&api.daemon).ok().and_then(|target| query(&target, VERSIONS, TIMEOUT).ok());
-    let mut row = rows.into_iter().flatten().flatten();
+    let mut row = local_rows(api, VERSIONS).into_iter().flatten().flatten();
     let mut next = || row.next().flatten();
     let own = Some(env!("CARGO_PKG_VERSION").to_owned());
     [("PostgreSQL".into(), next()), ("pgraft".into(), next()), ("ramd".into(), own)].into()
@@ -248,10 +257,7 @@ fn rules(api: &Api) -> BTreeMap<String, Option<Vec<String>>> {
         FROM pg_hba_file_rules WHERE error IS NULL ORDER BY rule_number";
     const IDENT: &str = "SELECT concat_ws(' ', map_name, sys_name, pg_username) \
         FROM pg_ident_file_mappings WHERE error IS NULL ORDER BY 1";
-    let read = |sql| {
-        let rows = query(&Target::local(&api.daemon).ok()?, sql, TIMEOUT).ok()?;
-        Some(rows.into_iter().flatten().flatten().collect())
-    };
+    let read = |sql| Some(local_rows(api, sql)?.into_iter().flatten().flatten().collect());
     [("pg_hba".into(), read(HBA)), ("pg_ident".into(), read(IDENT))].into()
 }
 

@@ -10,6 +10,7 @@ pub mod key;
 pub mod lock;
 pub mod logging;
 pub mod pgraft_conf;
+mod process_group;
 pub mod program;
 pub mod settings;
 pub mod state_file;

@@ -13,6 +13,7 @@ use pgraft::sys::daemon::kill_with_parent;
 
 use super::daemon::Daemon;
 use super::error::{Error, Result};
+use super::process_group::ProcessGroup;
 use super::threads;
 use super::watch::Watch;
 
@@ -32,13 +33,14 @@ pub struct Program {
     command: Command,
     /// Whether the server from which it reads answers.
     source: Option<Box<dyn Fn() -> bool>>,
+    may_start_services: bool,
 }
 
 impl Program {
     pub fn new(path: &Path) -> Program {
         let mut command = Command::new(path);
         command.current_dir("/");
-        Program { path: path.to_owned(), command, source: None }
+        Program { path: path.to_owned(), command, source: None, may_start_services: false }
     }
 
     /// A shell command of the user, to which arguments are appended.
@@ -84,6 +86,11 @@ impl Program {
     /// Sets the check of the source. Without an answer, a stalled program is killed earlier.
     pub fn needs(self, answers: impl Fn() -> bool + 'static) -> Program {
         Program { source: Some(Box::new(answers)), ..self }
+    }
+
+    /// The processes that the program starts may outlast it, unless it is killed.
+    pub fn may_start_services(self) -> Program {
+        Program { may_start_services: true, ..self }
     }
 
     pub fn env(mut self, name: &str, value: &str) -> Program {
@@ -141,6 +148,8 @@ impl Program {
         timeout: Duration,
         read: fn(ChildStdout) -> T,
     ) -> Result<Ended<T>> {
+        let mut group =
+            ProcessGroup::of(&mut self.command).map_err(Error::system("start a shell"))?;
         let (started, mut child) = (Instant::now(), self.spawn()?);
         let stdout = read_in_thread(child.stdout.take(), read);
         let stderr = child.stderr.take().map(|pipe| Progress(pipe, daemon.clone()));
@@ -170,6 +179,10 @@ impl Program {
                 None => sleep(POLL_INTERVAL),
             }
         };
+        if self.may_start_services && !timed_out {
+            group.release();
+        }
+        drop(group);
         let (stdout, stderr) = (received(stdout), received(stderr));
         Ok(Ended { program: self.name(), status, timed_out, stdout, stderr })
     }

@@ -159,7 +159,7 @@ fn follow(client: &Client, begun: Answer, as_json: bool) -> Result<Operation, Fa
         let operation = operation.ok_or_else(|| Failure::new(Exit::NoAnswer, answer.message()))?;
         for step in operation.steps.iter().skip(printed).filter(|_| !as_json) {
             progress.show("");
-            eprintln!("{:>8.3} s  {}", step.after_ms as f64 / 1000.0, step.text);
+            notice!("{:>8.3} s  {}", step.after_ms as f64 / 1000.0, step.text);
         }
         progress.show(if as_json { "" } else { &operation.progress });
         if operation.state != State::Running {
@@ -188,7 +188,7 @@ impl ProgressLine {
         if stderr().is_terminal() {
             eprint!("\r{text}\x1b[K");
         } else if !text.is_empty() && is_due() {
-            eprintln!("{text}");
+            notice!("{text}");
             self.logged = Some(Instant::now());
         }
     }

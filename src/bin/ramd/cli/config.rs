@@ -84,7 +84,7 @@ pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
     let mut pending = Vec::new();
     for (member, settings) in applied(&Client::new(&how.connection)?)? {
         if !member.is_up() && member.state != State::Rejecting {
-            eprintln!("{}. Repeat this command when it runs.", member.describe_state());
+            notice!("{}. Repeat this command when it runs.", member.describe_state());
             continue;
         }
         match settings? {
@@ -96,7 +96,7 @@ pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
         }
     }
     if pending.is_empty() {
-        eprintln!("No restart is pending.");
+        notice!("No restart is pending.");
         return Ok(Exit::Success);
     }
     restart::all(how, Some(&pending), in_place)

@@ -77,7 +77,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     {
         what += &format!("; WARNING: the archive lacks WAL from {first} on, which is in {kept:?}");
         if options.how.mode.yes && !options.how.mode.dry_run {
-            eprintln!("{what}");
+            notice!("{what}");
         }
     }
     if let Some((client, change)) = &removal {

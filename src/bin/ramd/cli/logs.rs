@@ -47,7 +47,7 @@ pub fn run(
                 printed = all.into_iter().collect();
             }
             Err(failure) if is_first || !follow => return Err(failure),
-            Err(failure) => eprintln!("pgraftctl: {failure}"),
+            Err(failure) => notice!("pgraftctl: {failure}"),
         }
         if !follow {
             return Ok(Exit::Success);
@@ -94,7 +94,7 @@ fn read(client: &Client, lines: u64, is_first: bool) -> Result<Vec<Line>, Failur
     let mut all: Vec<Line> = history.data::<Events>()?.events.into_iter().map(of_event).collect();
     match client.only(&history.url).get(&format!("/api/v1/logs?lines={lines}"))?.expect(200) {
         Ok(log) => all.extend(log.data::<Log>()?.lines.into_iter().map(of_log)),
-        Err(failure) if is_first => eprintln!("pgraftctl: could not read pgraft's log: {failure}"),
+        Err(failure) if is_first => notice!("pgraftctl: could not read pgraft's log: {failure}"),
         Err(_) => {}
     }
     all.sort();

@@ -15,6 +15,15 @@
 //! - `generate` — completions for shells, and man pages
 //! - `options` — the options of the daemon
 
+/// Prints a line to standard error. Unlike `eprintln!`, it does not end a command in the middle of
+/// its work if the reader has ended.
+macro_rules! notice {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stderr(), $($text)*);
+    }};
+}
+
 mod change;
 mod client;
 mod config;
@@ -23,6 +32,7 @@ mod doctor;
 mod follow;
 mod generate;
 mod init;
+mod interrupt;
 mod leave;
 mod logs;
 pub mod options;
@@ -363,7 +373,7 @@ impl Connection {
 
 pub fn run(command: &Command) -> ExitCode {
     let exit = execute(command).unwrap_or_else(|failure| {
-        eprintln!("pgraftctl: {failure}");
+        notice!("pgraftctl: {failure}");
         failure.exit
     });
     ExitCode::from(exit as u8)
@@ -380,7 +390,7 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Switchover { cancel: true, how, .. } => servers::cancel(how),
         Command::Switchover { to, leader, at, how, .. } => {
             if let Some(at) = at.filter(|_| !how.connection.json) {
-                eprintln!("The switchover is for {}.", times::local(at));
+                notice!("The switchover is for {}.", times::local(at));
             }
             let (leader, candidate, at_unix_ms) = (named(leader), named(to), at.map(Whole));
             how.request(Change::Switchover { leader, candidate, at_unix_ms })

@@ -134,7 +134,7 @@ fn wait(client: &Client, plan: &Plan) -> Result<Cluster, Failure> {
             match (serves, since.elapsed() >= FOLLOW_TIMEOUT) {
                 (true, _) if plan.survivors.iter().all(follows) => return Ok(cluster),
                 (true, true) => {
-                    eprintln!("Not all survivors follow yet. See `pgraftctl status`.");
+                    notice!("Not all survivors follow yet. See `pgraftctl status`.");
                     return Ok(cluster);
                 }
                 (false, true) => return fails("The recovery is complete. See `pgraftctl status`."),

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
-use super::{Exit, Failure, How, change, pretty, print};
+use super::{Exit, Failure, How, change, interrupt, pretty, print};
 use crate::base::error::NOT_STARTED;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, Command, NodeName, Whole};
@@ -22,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
+const INTERRUPTED: &str = "waiting for the restart of the primary; a second interrupt leaves \
+    automatic failover paused for up to five minutes";
 const REPEAT: &str = "The primary has moved meanwhile. Repeat the command if it is still due.";
 
 struct Restart<'a> {
@@ -52,7 +54,7 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
             && (member.repair.is_none() && !member.start_is_retried && !is_single)
     };
     for Member { name, .. } in standbys.iter().filter(|it| is_kept(it)) {
-        eprintln!("{name} is delayed and stays stopped. `pgraftctl start {name}` starts it.");
+        notice!("{name} is delayed and stays stopped. `pgraftctl start {name}` starts it.");
     }
     let is_due =
         |member: &&&Member| !is_kept(member) && only.is_none_or(|only| only.contains(&member.id));
@@ -73,7 +75,7 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
             if changes.contains(&Ordering::Greater) {
                 restart_standbys()?;
             }
-            eprintln!(
+            notice!(
                 "{} remains the primary, because it has to lower settings first.",
                 primary.name
             );
@@ -118,16 +120,16 @@ impl Restart<'_> {
         let answer = change::dry_run(&self.client.with_members()?, &switchover);
         let would = answer.map_err(|failure| failure.and(IN_PLACE))?.data::<DryRun>()?.would;
         for warning in would.split("; WARNING: ").skip(1) {
-            eprintln!("WARNING: the restart ends with a switchover, and {warning}.");
+            notice!("WARNING: the restart ends with a switchover, and {warning}.");
         }
         if would.contains("; WARNING: ") {
-            eprintln!("{IN_PLACE}");
+            notice!("{IN_PLACE}");
         }
         Ok(())
     }
 
     fn server(&self, member: &Member) -> Result<(), Failure> {
-        eprintln!("{}:", member.name);
+        notice!("{}:", member.name);
         expect(control(self.how, &self.client, member, Command::Restart)?)
     }
 
@@ -158,6 +160,19 @@ impl Restart<'_> {
             print(&if as_json { pretty(json!({ "message": message })) } else { message + "\n" });
             return Ok(());
         }
+        let cluster = interrupt::defer(INTERRUPTED, || self.without_failover(primary))?;
+        if is_replaced(&cluster, primary) {
+            let message = format!("{} is no longer the primary", primary.name);
+            return Err(Failure::new(Exit::Refused, message).hint(REPEAT));
+        }
+        // A standby learns the new values from the WAL.
+        let end = cluster.member(primary.id).and_then(|now| now.location);
+        let has_replayed = |now: &Member| takes_part(now) && (now.location >= end || now.held_back);
+        standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
+    }
+
+    /// Restarts the primary while automatic failover is paused. Returns the state after that.
+    fn without_failover(&self, primary: &Member) -> Result<Cluster, Failure> {
         let own_pause = (!self.client.cluster()?.pause).then(|| self.pause()).transpose()?;
         let restarted = match self.server(primary) {
             // A ramd that was restarted meanwhile starts no server during the pause.
@@ -171,19 +186,11 @@ impl Restart<'_> {
         if own_pause.is_some_and(is_own) {
             self.resume()?;
         }
-        let cluster = restarted?;
-        if is_replaced(&cluster, primary) {
-            let message = format!("{} is no longer the primary", primary.name);
-            return Err(Failure::new(Exit::Refused, message).hint(REPEAT));
-        }
-        // A standby learns the new values from the WAL.
-        let end = cluster.member(primary.id).and_then(|now| now.location);
-        let has_replayed = |now: &Member| takes_part(now) && (now.location >= end || now.held_back);
-        standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
+        restarted
     }
 
     /// Pauses automatic failover, and returns the time at which the pause ends. It has an end
-    /// because this command may be interrupted.
+    /// because this command may be killed.
     fn pause(&self) -> Result<Option<u64>, Failure> {
         self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
         let deadline = Instant::now() + RESUME_TIMEOUT;

@@ -86,20 +86,25 @@ fn all(how: &How, command: Command) -> Result<Exit, Failure> {
     }
     let mut failure = None;
     let mut order: Vec<&Member> = cluster.members.iter().collect();
-    order.sort_by_key(|member| is_primary(member) != (command == Command::Start));
+    // A ramd that repairs its server may refuse, so it is asked before other standbys.
+    order.sort_by_key(|it| (is_primary(it) != (command == Command::Start), it.repair.is_none()));
     for member in order {
         let is_stopped = member.state == State::Stopped;
         // Without its ramd, a server that is not known to run may be stopped, too.
         let runs = !is_stopped && (member.is_up() || member.api_url.is_some());
-        if command == Command::Start && runs {
+        if command == Command::Start && runs && !member.is_stopping {
             continue;
         }
-        eprintln!("{}:", member.name);
+        notice!("{}:", member.name);
         if let Err(error) = control(how, &client, member, command).and_then(expect) {
-            eprintln!("{error}");
-            // ramd refuses to stop a server that a user has stopped before.
-            if command == Command::Stop && is_stopped && error.exit == Exit::Refused {
-                continue;
+            notice!("{error}");
+            if command == Command::Stop && error.exit == Exit::Refused {
+                // ramd refuses to stop a server that a user has stopped before.
+                if is_stopped && member.repair.is_none() {
+                    continue;
+                }
+                // Otherwise, this server would take over.
+                return Err(Failure::new(error.exit, "the remaining servers were not stopped"));
             }
             failure = Some(Failure::new(error.exit, "not all servers were changed"));
         }

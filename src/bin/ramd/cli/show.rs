@@ -5,7 +5,7 @@ use pgraft::size;
 
 use super::times::local;
 use crate::model::cluster::Cluster;
-use crate::model::member::{Member, Role};
+use crate::model::member::{Member, Role, State};
 use crate::report::roles;
 use crate::report::verdict::next_step;
 
@@ -84,7 +84,8 @@ fn choices(cluster: &Cluster) -> String {
         Some(format!("{name} has {wal} up to {end}; a failover to it loses {loss}\n"))
     };
     let lines: String = standbys().filter_map(line).collect();
-    let down = cluster.members.iter().filter(|member| !member.is_primary() && !member.is_up());
+    let is_known = |it: &Member| it.is_up() || (it.state == State::Hung && it.wal_end.is_some());
+    let down = cluster.members.iter().filter(|member| !member.is_primary() && !is_known(member));
     let down: String =
         down.map(|member| format!("{} may have more\n", text(&member.name))).collect();
     if lines.is_empty() { lines } else { format!("\n{lines}{down}") }

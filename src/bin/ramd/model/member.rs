@@ -94,6 +94,8 @@ pub struct Member {
     pub lacks_zone: bool,
     /// Whether pgraft finds that its server would be a poor primary.
     pub is_impaired: bool,
+    /// Whether its server is being shut down, which may wait for sessions.
+    pub is_stopping: bool,
     /// Whether it is one of the standbys in the rule for commits.
     pub confirms_commits: Option<bool>,
     /// The administrator's own `synchronous_standby_names` on its server.
@@ -166,6 +168,12 @@ impl Member {
 
     pub fn is_standby(&self) -> bool {
         matches!(self.role, Role::Replica | Role::QuorumStandby)
+    }
+
+    /// Whether it is a standby that runs, but accepts no logins.
+    pub fn is_locked_standby(&self) -> bool {
+        let has_no_logins = matches!(self.state, State::Hung | State::Rejecting);
+        self.is_standby() && has_no_logins && !self.is_stopping
     }
 
     pub fn is_primary(&self) -> bool {

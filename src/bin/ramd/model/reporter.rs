@@ -100,6 +100,8 @@ pub struct Postgres {
     pub pending_restart: Option<bool>,
     /// The databases and roles for which `synchronous_commit` is `off` or `local`.
     pub waivers: Vec<String>,
+    /// Whether the postmaster shuts down.
+    pub is_stopping: bool,
     /// Whether too few of the standbys in `synchronous_standby_names` stream.
     pub lacks_named_standbys: bool,
     /// The end of the WAL of a commit that has waited for standbys for seconds.

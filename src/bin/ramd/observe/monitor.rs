@@ -303,8 +303,9 @@ impl Observer {
             }
         }
         let impairment = |it: &Snapshot| it.page.as_ref().ok()?.impairment;
-        // A shutdown is recorded as such.
-        if let Some(now) = impairment(new).filter(|it| *it != Impairment::RefusesClients)
+        // A shutdown and a copy are recorded as such.
+        if let Some(now) = impairment(new)
+            && !matches!(now, Impairment::RefusesClients | Impairment::BeingReplaced)
             && impairment(previous) != Some(now)
         {
             history.change(Occurrence::Impaired { text: now.name().to_owned() });
@@ -357,7 +358,8 @@ fn server_status(postmaster: Option<&Postmaster>, probe: Option<(i32, Probe)>) -
         return ServerStatus { state: ServerState::Stopped, ..ServerStatus::default() };
     };
     let is_ready = postmaster.is_ready && !is_stopped(postmaster.pid);
-    let status = ServerStatus { pid: Some(postmaster.pid), is_ready, ..ServerStatus::default() };
+    let (pid, is_stopping) = (Some(postmaster.pid), postmaster.is_stopping);
+    let status = ServerStatus { pid, is_ready, is_stopping, ..ServerStatus::default() };
     // A probe of a previous postmaster says nothing about this one.
     let Some((_, probe)) = probe.filter(|(pid, _)| *pid == postmaster.pid) else {
         return ServerStatus { reason: NOT_PROBED.to_owned(), ..status };

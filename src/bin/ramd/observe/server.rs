@@ -31,6 +31,7 @@ pub struct Postmaster {
     pub listen: String,
     /// Whether the server neither starts nor stops.
     pub is_ready: bool,
+    pub is_stopping: bool,
 }
 
 impl Postmaster {
@@ -197,6 +198,7 @@ pub fn parse_pid_file(text: &str) -> Option<Postmaster> {
         socket: line(4).to_owned(),
         listen: line(5).to_owned(),
         is_ready: line(7) == "ready",
+        is_stopping: line(7) == "stopping",
     })
 }
 

@@ -94,6 +94,8 @@ pub struct ServerStatus {
     /// Whether the postmaster says that it takes clients, and was not stopped by a signal. It may
     /// refuse ramd's login all the same.
     pub is_ready: bool,
+    /// The postmaster says that it shuts down.
+    pub is_stopping: bool,
     /// The answer to the latest probe, while the state is `Running`.
     pub info: Option<ServerInfo>,
     /// How long the latest probe took.

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use pgraft::cluster::Impairment;
+use pgraft::cluster::{Impairment, PgRole};
 use pgraft::repair::policy::ServerState;
+use pgraft::shmem::Replication;
 use pgraft::sys::now_boottime_ns;
 
 use super::page::Page;
@@ -55,8 +56,15 @@ impl Trends {
                 .is_none_or(|since| snapshot.duration_since(since) < FOLLOWS_AFTER);
         let is_lost =
             |info: &ServerInfo| info.in_recovery && (!info.streaming || diverged || is_in_doubt);
-        self.not_following_since = since(self.not_following_since, info.is_some_and(is_lost));
         let page = snapshot.page.as_ref().ok();
+        // The WAL receiver of a standby that the primary refuses runs for a moment at a time.
+        let was_lost = self.not_following_since.is_some();
+        let is_lost_by_page = |page: &Page| {
+            (snapshot.server.state, page.pg_role) == (ServerState::Hung, Some(PgRole::Standby))
+                && (was_lost || page.replication != Some(Replication::Receiving))
+        };
+        let is_lost = info.is_some_and(is_lost) || page.is_some_and(is_lost_by_page);
+        self.not_following_since = since(self.not_following_since, is_lost);
         let has_low = page.is_some_and(|page| page.impairment == Some(Impairment::SettingsTooLow));
         self.low_settings_since = since(self.low_settings_since, has_low);
         let lsn = page.map(|page| page.wal_lsn);
@@ -68,7 +76,7 @@ impl Trends {
             // Also while it streams: a WAL receiver does so for a moment before it is refused.
             (_, Some(info)) if info.in_recovery => self.observe_recovery(snapshot, info.lsn),
             // The position is unknown here; see `observe_recovery`.
-            (ServerState::Rejecting, _) => {}
+            (ServerState::Rejecting | ServerState::Hung, _) => {}
             _ => self.recovery = None,
         }
         let state = snapshot.server.state;

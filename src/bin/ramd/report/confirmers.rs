@@ -47,6 +47,8 @@ fn follows(cluster: &Cluster, member: &Member, primary: &Member) -> bool {
     match member.is_primary() {
         // During a pause, ramd does not make a standby of a former primary.
         true => member.is_up() && !cluster.pause,
+        // The promotion releases the locks of the lost primary on all standbys.
+        false if primary.is_locked_standby() && member.is_locked_standby() => true,
         false => keeps_up(cluster, member, !primary.is_primary() || cluster.is_standby_site()),
     }
 }
@@ -196,7 +198,7 @@ mod tests {
     fn the_standbys_that_an_administrator_has_named_must_follow_the_primary() {
         type Situation = fn(&mut Cluster);
         // db1 is the primary now.
-        let table: [(_, _, _, Situation, _); 16] = [
+        let table: [(_, _, _, Situation, _); 18] = [
             ("pgraft_2", 1, None, |_| {}, false),
             ("pgraft_2", 2, None, |_| {}, true),
             ("pgraft_2", 1, Some(2), |_| {}, true),
@@ -225,6 +227,14 @@ mod tests {
             ("ANY 2 (*)", 2, None, |it| it.pause = true, true),
             ("ANY 2 (*)", 2, Some(1), |_| {}, true),
             ("ANY 1 (*)", 2, Some(1), |_| {}, false),
+            ("*", 2, Some(1), |it| it.members[2].state = State::Hung, true),
+            (
+                "*",
+                2,
+                Some(1),
+                |it| it.members.iter_mut().for_each(|m| m.state = State::Hung),
+                false,
+            ),
         ];
         for (row, (names, primary, down, situation, expected)) in table.into_iter().enumerate() {
             let member = |id| Member {

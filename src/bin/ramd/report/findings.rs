@@ -253,6 +253,7 @@ pub fn command(member: &Member) -> String {
             format!("systemctl status 'pgraft-witness@*'  # on {name}")
         }
         _ if member.repair.is_some() => WATCH.to_owned(),
+        _ if member.is_stopping => format!("pgraftctl restart {name}  # ends its shutdown"),
         State::Stopped if member.reason.ends_with(NO_DATA) && !member.is_primary() => {
             format!("pgraftctl reinit {name}  # if its disk is mounted")
         }

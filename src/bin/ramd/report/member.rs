@@ -113,6 +113,7 @@ impl Member {
             ServerState::Hung => State::Hung,
             ServerState::Unknown => State::Unknown,
         };
+        self.is_stopping = self.state == State::Rejecting && postgres.is_stopping;
         if postgres.state != ServerState::Running {
             return;
         }

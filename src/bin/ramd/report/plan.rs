@@ -3,7 +3,9 @@
 
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_setting;
-use pgraft::cluster::{Address, AdminRequest, NoPrimary, PgRole, Recovery, SettingChanges};
+use pgraft::cluster::{
+    Address, AdminRequest, NoPrimary, PgRole, Recovery, RoleChange, SettingChanges,
+};
 use pgraft::raft::NodeId;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteChange;
@@ -17,7 +19,7 @@ use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName, Whole};
 use crate::model::cluster::Cluster;
-use crate::model::member::Member;
+use crate::model::member::{Member, RoleValues};
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::sql::literal;
@@ -188,12 +190,7 @@ impl Change {
                 let numbers = [*founder, *primary, *last_timeline, generation];
                 recover(status, give_up, numbers, *from_archive)
             }
-            Change::SetRoles { node: NodeName(node), roles } => {
-                let page = usable_page(status)?;
-                let member = find_member(page, node)?;
-                let text = format!("change the roles of {}", name(member));
-                Ok(Plan::new(text, sql(&roles.statement(page, member.id)?)))
-            }
+            Change::SetRoles { node: NodeName(node), roles } => set_roles(status, node, roles),
             Change::SetSettings { node, settings: changes } => {
                 let is_removal = changes.values().all(Option::is_none);
                 let any_page = status.page.as_ref().ok().or(status.stand_in.as_ref());
@@ -233,6 +230,23 @@ impl Change {
 
 fn given(node: &Option<NodeName>) -> Option<&str> {
     node.as_ref().map(|NodeName(name)| name.as_str())
+}
+
+/// A priority can be changed without a login, because it may stand in the way of a failover.
+fn set_roles(status: &Status, node: &str, roles: &RoleValues) -> Result<Plan, ApiError> {
+    let only = |it: u32| RoleValues { failover_priority: Some(it), ..RoleValues::default() };
+    let priority = roles.failover_priority.filter(|it| *roles == only(*it));
+    let locked = page_without_login(status).zip(priority.filter(|it| i32::try_from(*it).is_ok()));
+    let page = locked.map_or_else(|| usable_page(status), |(page, _)| Ok(page))?;
+    let member = find_member(page, node)?;
+    let executor = match locked.zip(NodeId::new(member.id.into())) {
+        Some(((_, priority), node)) => {
+            let changes = vec![RoleChange::Priority(priority)];
+            Executor::Node(AdminRequest::SetRoles { node, changes })
+        }
+        None => Executor::LocalServer(roles.statement(page, member.id)?),
+    };
+    Ok(Plan::new(format!("change the roles of {}", name(member)), executor))
 }
 
 fn recover(
@@ -406,16 +420,14 @@ fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> 
     };
     let replace = |next: &MemberView| {
         let loss = expected_loss(status, page, primary, next);
-        format!("replace {} by {}; {loss}", name(primary), name(next))
+        match next.id == primary.id {
+            true => format!("promote {} again, which runs as a standby; {loss}", name(primary)),
+            false => format!("replace {} by {}; {loss}", name(primary), name(next)),
+        }
     };
     if let Some(candidate) = candidate {
         let candidate = match find_member(page, candidate)? {
-            member if member.id == primary.id && runs_as_standby(page, primary) => {
-                let loss = expected_loss(status, page, primary, primary);
-                let text =
-                    format!("promote {} again, which runs as a standby; {loss}", name(primary));
-                return Ok(Plan { text, ..transfer(page, primary, primary) });
-            }
+            member if member.id == primary.id && runs_as_standby(page, primary) => member,
             member if returns(&member) => member,
             member if is_lost && lacks_only_logins(&Member::new(status, page, member)) => member,
             _ => find_candidate(status, page, candidate)?,
@@ -493,6 +505,10 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
             .hint("Send the request to the ramd of that node."));
     }
     match command {
+        Command::Start if status.snapshot.server.is_stopping => {
+            return Err(ApiError::new(409, "already_running", "PostgreSQL is still shutting down")
+                .hint("Wait for its end, or restart it."));
+        }
         Command::Start if status.snapshot.server.state != ServerState::Stopped => {
             return Err(ApiError::new(409, "already_running", "PostgreSQL is already running"));
         }

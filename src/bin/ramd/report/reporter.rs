@@ -97,6 +97,7 @@ impl Postgres {
             lag: status.lag_bytes().ok(),
             streaming: info.is_some_and(|info| info.in_recovery && info.streaming),
             pending_restart: info.map(|info| info.pending_restart),
+            is_stopping: status.snapshot.server.is_stopping,
             lacks_named_standbys: info.is_some_and(|info| info.lacks_named_standbys),
             awaited_lsn: info.and_then(|info| info.awaited_lsn),
             misses_wal: info.is_some_and(|info| info.misses_wal),

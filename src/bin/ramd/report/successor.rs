@@ -4,7 +4,7 @@ use pgraft::cluster::Roles;
 use pgraft::cluster::ranking::{self, Contender, Occasion};
 
 use crate::model::cluster::Cluster;
-use crate::model::member::{Member, Role, State};
+use crate::model::member::{Member, Role};
 
 /// Why a member is not promoted automatically, from the least serious reason on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -44,9 +44,7 @@ pub fn is_former_primary(member: &Member) -> bool {
 
 /// Whether the member is a standby that accepts no logins, which its promotion may cure.
 pub fn lacks_only_logins(member: &Member) -> bool {
-    obstacle(member) == Some(Obstacle::NoServer)
-        && member.is_standby()
-        && matches!(member.state, State::Hung | State::Rejecting)
+    obstacle(member) == Some(Obstacle::NoServer) && member.is_locked_standby()
 }
 
 /// The most serious obstacle.

@@ -29,7 +29,7 @@ impl Verdict {
                 return Verdict { writes: Writes::Unknown, node_id, text, command };
             }
             let mut text = format!("Writes OK on {}", member.name);
-            if member.state == State::Rejecting && member.reason.contains("is shutting down") {
+            if member.is_stopping {
                 text += ", but only in open sessions, because it is being shut down";
                 let command = format!("pgraftctl restart {}  # ends these sessions", member.name);
                 return Verdict { writes: Writes::Ok, node_id, text, command };
@@ -315,15 +315,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         return (true, why, command);
     }
     let next = best(cluster, Occasion::Failover, ON_REQUEST);
-    let locked = cluster.members.iter().filter(|it| lacks_only_logins(it));
-    let standby = locked.chain(next).max_by_key(|it| it.shared_wal_end());
-    let failover = match (standby, cluster.members.iter().find(|it| is_former_primary(it))) {
-        (Some(Member { name, .. }), _) => format!("pgraftctl failover --to {name}"),
-        (_, Some(Member { name, .. })) => {
-            format!("pgraftctl failover --to {name}  # {RETURN_LOSS}")
-        }
-        (None, None) => String::new(),
-    };
+    let failover = manual_failover(cluster, next);
     let is_all_down = cluster.members.iter().all(|member| !member.is_up());
     let why = match reason {
         _ if cluster.pause => {
@@ -341,6 +333,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         (_, State::Stopped, _) if is_all_down && !primary.start_is_retried => {
             findings::command(primary)
         }
+        _ if primary.is_stopping && (cluster.pause || help != Help::None) => {
+            findings::command(primary)
+        }
         _ if is_all_down && stopped.is_some() => start(),
         (true, State::Stopped, _) | (_, State::Stopped, Help::Start) => findings::command(primary),
         // A stopped standby may have the commits that a failover would lose.
@@ -348,13 +343,41 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         // It recovers, perhaps from a backup that an administrator restores.
         (true, State::Rejecting, _) | (false, _, Help::None) => String::new(),
         _ if next.is_none() && may_start => start(),
-        _ => failover.clone(),
+        _ => keep_last_commits(cluster).unwrap_or_else(|| failover.clone()),
     };
     // The server that is awaited may never start again.
     if help == Help::Start && command.starts_with(findings::LOGS) && !failover.is_empty() {
         return (true, why, format!("{command}  # or accept the loss: {failover}"));
     }
     (true, why, command)
+}
+
+/// The command that replaces a lost primary, if there is one. `next` is the best standby of those
+/// that accept logins.
+fn manual_failover(cluster: &Cluster, next: Option<&Member>) -> String {
+    let locked = cluster.members.iter().filter(|it| lacks_only_logins(it));
+    let standby = locked.chain(next).max_by_key(|it| it.shared_wal_end());
+    match (standby, cluster.members.iter().find(|it| is_former_primary(it))) {
+        (Some(Member { name, .. }), _) => format!("pgraftctl failover --to {name}"),
+        (_, Some(Member { name, .. })) => {
+            format!("pgraftctl failover --to {name}  # {RETURN_LOSS}")
+        }
+        (None, None) => String::new(),
+    }
+}
+
+/// The command for a standby that may have the last commits, but can neither be promoted nor send
+/// them to another one.
+fn keep_last_commits(cluster: &Cluster) -> Option<String> {
+    let standbys = || cluster.members.iter().filter(|it| it.is_standby());
+    if let Some(Member { name, .. }) = standbys().find(|it| it.is_stopping) {
+        return Some(format!("pgraftctl restart {name}  # it may have the last commits"));
+    }
+    let has_priority = |it: &Member| it.roles.failover_priority != Some(0);
+    let foremost = standbys().max_by_key(|it| (it.shared_wal_end(), has_priority(it)))?;
+    (foremost.is_locked_standby() && !has_priority(foremost)).then(|| {
+        format!("pgraftctl node {} --failover-priority 1  # it has the last commits", foremost.name)
+    })
 }
 
 /// Why no member is the primary, and the command that helps.
@@ -456,6 +479,17 @@ mod tests {
         assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover --to db2");
         cluster.members[2].wal_end = Some(u64::MAX);
         assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover --to db3");
+        cluster.members[2].roles.failover_priority = Some(0);
+        assert!(verdict(&cluster, "paused").2.starts_with("pgraftctl node db3 --failover-prio"));
+    }
+
+    #[test]
+    fn a_server_that_is_being_shut_down_is_restarted_before_a_failover() {
+        let mut cluster = cluster([State::Unreachable, State::Running, State::Rejecting]);
+        cluster.members[2].is_stopping = true;
+        assert!(verdict(&cluster, "too few answers").2.starts_with("pgraftctl restart db3"));
+        (cluster.members[0].state, cluster.members[0].is_stopping) = (State::Rejecting, true);
+        assert!(verdict(&cluster, "too few answers").2.starts_with("pgraftctl restart db1"));
     }
 
     #[test]

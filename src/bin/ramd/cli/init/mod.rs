@@ -112,7 +112,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         if let Some(join) = options.join.as_ref().or(options.follow.as_ref()) {
             start::check_cluster(join, options.follow.as_ref().map(|_| options.cluster.as_str()))?;
         }
-        eprintln!("This server is configured already. Its files stay as they are.");
+        notice!("This server is configured already. Its files stay as they are.");
         if options.mode.dry_run {
             return Ok(Exit::Success);
         }

@@ -68,7 +68,7 @@ pub fn check_cluster(join: &JoinString, site: Option<&str>) -> Result<(), Failur
     }
     let has_joined = settings.data.join("pgraft.member").exists();
     if let Some(former) = settings.join.filter(|it| *it != join.member && !has_joined) {
-        eprintln!(
+        notice!(
             "ramd joins through {former}. If that server is lost, set join = {} in {}, and restart \
              ramd.",
             join.member,
@@ -88,7 +88,7 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
     } else if settings.join.is_none() {
         create_or_adopt(&mut progress, &settings, &config)?;
     } else if is_new {
-        eprintln!("ramd copies the primary. This continues if you interrupt the command.");
+        notice!("ramd copies the primary. This continues if you interrupt the command.");
     }
     progress.wait(data, IS_MEMBER)?;
     if let Some(slot) = former_slot {
@@ -164,7 +164,7 @@ impl FormerSlot {
             }
             sleep(POLL_INTERVAL);
         }
-        eprintln!("Remove the replication slot \"{}\" from the primary.", self.name);
+        notice!("Remove the replication slot \"{}\" from the primary.", self.name);
     }
 }
 
@@ -265,7 +265,7 @@ impl Progress {
                 return Err(refused(text, self.ramd.hint()));
             }
             self.copy.show("");
-            eprintln!("{text}");
+            notice!("{text}");
         }
         Ok(())
     }
