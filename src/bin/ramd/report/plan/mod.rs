@@ -1,25 +1,23 @@
 //! What a requested change would do now, or why it is refused. Planning changes nothing. pgraft may
 //! still refuse the change when it is executed.
 
-use pgraft::cluster::ranking::Occasion;
+mod primary;
+
+pub use primary::runs_as_standby;
+
 use pgraft::cluster::settings::is_setting;
-use pgraft::cluster::{
-    Address, AdminRequest, NoPrimary, PgRole, Recovery, RoleChange, SettingChanges,
-};
+use pgraft::cluster::{Address, AdminRequest, PgRole, Recovery, RoleChange, SettingChanges};
 use pgraft::raft::NodeId;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteChange;
-use pgraft::shmem::{MemberView, RaftRole};
+use pgraft::shmem::MemberView;
 
+use self::primary::{failover, is_lost, switchover};
 use super::status::Status;
-use super::successor::{
-    ON_REQUEST, Obstacle, RETURN_LOSS, best, is_former_primary, lacks_only_logins, obstacle,
-};
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName, Whole};
-use crate::model::cluster::Cluster;
-use crate::model::member::{Member, RoleValues};
+use crate::model::member::RoleValues;
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 use crate::observe::sql::literal;
@@ -349,150 +347,6 @@ fn check_running(status: &Status) -> Result<(), ApiError> {
     }
 }
 
-fn switchover(
-    status: &Status,
-    leader: Option<&str>,
-    candidate: Option<&str>,
-) -> Result<Plan, ApiError> {
-    let page = usable_page(status)?;
-    let primary = find_primary(page)?;
-    if is_lost(page, primary) {
-        let message = format!("{}, the primary, does not serve", name(primary));
-        return Err(ApiError::new(409, "no_primary", message)
-            .hint("To replace it, which may lose commits, use a failover."));
-    }
-    if let Some(leader) = leader
-        && find_member(page, leader)?.id != primary.id
-    {
-        let message = format!("the primary is {}", name(primary));
-        return Err(ApiError::new(412, "not_the_primary", message));
-    }
-    let candidate = match candidate {
-        Some(candidate) => find_candidate(status, page, candidate)?,
-        None => best_candidate(status, page, Occasion::Switchover)
-            .ok_or_else(|| no_candidate(status))?,
-    };
-    check_follows(status, page, candidate)?;
-    Ok(transfer(page, primary, candidate))
-}
-
-/// Refuses a standby that cannot receive the last WAL of the primary.
-fn check_follows(status: &Status, page: &Page, standby: &MemberView) -> Result<(), ApiError> {
-    if !Member::new(status, page, standby).has_diverged() {
-        return Ok(());
-    }
-    let message = format!("{} has WAL that is not in the primary's history", name(standby));
-    Err(ApiError::new(412, "not_a_standby", message).hint("It has to be rewound first."))
-}
-
-/// Whether the primary does not respond, or is not promoted yet.
-fn is_lost(page: &Page, primary: &MemberView) -> bool {
-    primary.reachable == Some(false) || primary.pg_role != Some(page.named_role())
-}
-
-/// Whether the server of the primary is a standby, as it is after a crash in its promotion.
-pub fn runs_as_standby(page: &Page, primary: &MemberView) -> bool {
-    (primary.pg_role, page.named_role()) == (Some(PgRole::Standby), PgRole::Primary)
-}
-
-fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
-    let (from, to) = (name(primary), name(candidate));
-    let warning = match page.ready_slots(candidate.id) < page.ready_slots(primary.id) {
-        true => "; WARNING: it lacks failover slots, which are lost unless it has them within 5 s",
-        false => "",
-    };
-    let role = leading_role(page);
-    let text = format!("move {role} from {from} to {to} without data loss{warning}");
-    let sql = Executor::LocalServer(format!("SELECT pgraft_transfer_leadership({})", candidate.id));
-    Plan { candidate: Some(candidate.id), replaces: Some(primary.id), ..Plan::new(text, sql) }
-}
-
-fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> {
-    let is_urgent = |page: &&Page| find_primary(page).is_ok_and(|it| is_lost(page, it));
-    let locked = page_without_login(status).filter(is_urgent).filter(|_| candidate.is_some());
-    let page = locked.map_or_else(|| usable_page(status), Ok)?;
-    let primary = find_primary(page)?;
-    let is_lost = is_lost(page, primary);
-    let best = best_candidate(status, page, Occasion::Failover);
-    // A former primary that is not rewound yet may be the only server that is left.
-    let returns = |member: &&MemberView| {
-        is_lost && best.is_none() && is_former_primary(&Member::new(status, page, member))
-    };
-    let replace = |next: &MemberView| {
-        let loss = expected_loss(status, page, primary, next);
-        match next.id == primary.id {
-            true => format!("promote {} again, which runs as a standby; {loss}", name(primary)),
-            false => format!("replace {} by {}; {loss}", name(primary), name(next)),
-        }
-    };
-    if let Some(candidate) = candidate {
-        let candidate = match find_member(page, candidate)? {
-            member if member.id == primary.id && runs_as_standby(page, primary) => member,
-            member if returns(&member) => member,
-            member if is_lost && lacks_only_logins(&Member::new(status, page, member)) => member,
-            _ => find_candidate(status, page, candidate)?,
-        };
-        let mut plan = transfer(page, primary, candidate);
-        if let Some(node) = locked.and(NodeId::new(candidate.id.into())) {
-            plan.executor = Executor::Node(AdminRequest::TransferLeadership { node });
-        }
-        return match is_lost {
-            true => Ok(Plan { text: replace(candidate), ..plan }),
-            false => check_follows(status, page, candidate).map(|()| plan),
-        };
-    }
-    let by_best = format!("replace {} by the best standby", name(primary));
-    let text = match (best, page.members.iter().find(returns)) {
-        _ if !is_lost => format!("{by_best} without data loss"),
-        (Some(best), _) => format!("{by_best}; {}", expected_loss(status, page, primary, best)),
-        // If the server that the log names still runs, the leader may promote that one again.
-        (None, Some(former)) if !Member::new(status, page, primary).is_up() => replace(former),
-        (None, _) => format!("{by_best}; the loss is unknown"),
-    };
-    let executor = Executor::LeaderServer("SELECT pgraft_force_election()".to_owned());
-    Ok(Plan { replaces: Some(primary.id), ..Plan::new(text, executor) })
-}
-
-/// What is lost if the standby replaces a primary that does not respond.
-fn expected_loss(
-    status: &Status,
-    page: &Page,
-    primary: &MemberView,
-    standby: &MemberView,
-) -> String {
-    let others = page.members.iter().filter(|m| m.id != primary.id && !page.is_witness(m.id));
-    let (silent, running): (Vec<&MemberView>, _) = others.partition(|other| other.wal_lsn == 0);
-    let (last_primary, lsn) = status.snapshot.primary_wal;
-    let is_known = last_primary == primary.id && lsn != 0 && standby.wal_lsn != 0;
-    let shared = |it: &MemberView| Member::new(status, page, it).shared_wal_end().unwrap_or(0);
-    let most = running.into_iter().map(shared).fold(lsn, u64::max);
-    let bytes = match page.problems.no_primary {
-        Some(
-            NoPrimary::BehindStopped { node, bytes, .. }
-            | NoPrimary::TooFarBehind { node, bytes, .. },
-        ) if node.get() == standby.id => Some(bytes),
-        _ => is_known.then(|| most.saturating_sub(shared(standby))),
-    };
-    let mut loss = match bytes {
-        Some(0) if silent.is_empty() => {
-            "it has all WAL that is known, but commits after the primary's last report are lost"
-                .to_owned()
-        }
-        None | Some(0) => "the loss is unknown".to_owned(),
-        Some(bytes) => format!("at least {bytes} bytes of WAL are lost"),
-    };
-    let member = Member::new(status, page, standby);
-    if is_former_primary(&member) {
-        loss = RETURN_LOSS.to_owned();
-    } else if member.has_diverged() {
-        loss += "; commits that an earlier failover has given up may return";
-    }
-    let warning = |other: &&MemberView| {
-        format!("; WARNING: {} may have more, so start it first if you can", name(other))
-    };
-    loss + &silent.iter().map(warning).collect::<String>()
-}
-
 fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiError> {
     let own = status.snapshot.node_id;
     if node.parse() != Ok(own) && node != status.snapshot.node_name {
@@ -542,14 +396,6 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
     Ok(Plan::new(text, Executor::Reconciler(command)))
 }
 
-fn find_primary(page: &Page) -> Result<&MemberView, ApiError> {
-    if !page.has_quorum {
-        return Err(ApiError::new(409, "no_quorum", "this node cannot reach a majority"));
-    }
-    page.member(page.primary_id)
-        .ok_or_else(|| ApiError::new(409, "no_primary", "there is no primary"))
-}
-
 /// Finds a member by its id or name.
 pub fn find_member<'a>(page: &'a Page, node: &str) -> Result<&'a MemberView, ApiError> {
     let by_id = node.parse().ok().and_then(|id| page.member(id));
@@ -559,49 +405,6 @@ pub fn find_member<'a>(page: &'a Page, node: &str) -> Result<&'a MemberView, Api
         ApiError::new(412, "no_such_member", message)
             .hint(&format!("Members: {}.", names.join(", ")))
     })
-}
-
-/// Finds a member that can become the primary.
-fn find_candidate<'a>(
-    status: &Status,
-    page: &'a Page,
-    node: &str,
-) -> Result<&'a MemberView, ApiError> {
-    let member = find_member(page, node)?;
-    // Only the Raft leader knows for certain which servers respond.
-    let tolerated =
-        if page.role == Some(RaftRole::Leader) { ON_REQUEST } else { Some(Obstacle::Silent) };
-    let found = obstacle(&Member::new(status, page, member));
-    // As the leader of a standby site, a delayed server would pass the role on at once.
-    let passes_on = found == Some(Obstacle::HeldBack)
-        && page.site.follows()
-        && best_candidate(status, page, Occasion::Switchover).is_some();
-    let Some(found) = found.filter(|_| found > tolerated || passes_on) else { return Ok(member) };
-    let reason = match found {
-        Obstacle::IsPrimary => "already_primary",
-        Obstacle::NoPriority => "refused",
-        Obstacle::NoVote => "not_a_voter",
-        _ => "not_a_standby",
-    };
-    Err(ApiError::new(412, reason, format!("{} {found}", name(member))))
-}
-
-/// The standby that may be promoted without a request, by the last reports.
-fn best_candidate<'a>(
-    status: &Status,
-    page: &'a Page,
-    occasion: Occasion,
-) -> Option<&'a MemberView> {
-    page.member(best(&Cluster::seen_by(status), occasion, None)?.id)
-}
-
-/// The refusal of a switchover. It says why each standby cannot become the primary.
-fn no_candidate(status: &Status) -> ApiError {
-    let members = Cluster::seen_by(status).members;
-    let standbys = members.iter().filter(|member| !member.is_primary());
-    let why = standbys.filter_map(|it| Some(format!("; {} {}", it.name, obstacle(it)?)));
-    let message = format!("no standby can become the primary{}", String::from_iter(why));
-    ApiError::new(409, "no_candidate", message).hint("`pgraftctl status` shows more.")
 }
 
 fn name(member: &MemberView) -> String {
@@ -648,6 +451,7 @@ mod tests {
     use super::*;
     use crate::observe::page::PageError;
     use crate::report::samples::*;
+    use crate::report::successor::RETURN_LOSS;
     use pgraft::cluster::PgRole;
     use pgraft::shmem::NodeState;
     use pgraft::shmem::Standing;
