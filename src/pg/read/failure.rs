@@ -103,8 +103,8 @@ unsafe extern "C-unwind" fn replace(_: *mut c_void) {
     // SAFETY: PostgreSQL calls this while an error is in progress.
     unsafe {
         let code = geterrcode();
-        // Unknown objects, schemas and values of enums, and missing privileges, but not the syntax.
-        let is_of_catalog = ["42", "3F", "22"].map(sqlstate).contains(&(code & 0xfff))
+        // Unknown objects and values of enums, privileges and unlogged tables, but not the syntax.
+        let is_of_catalog = ["42", "3F", "22", "0A"].map(sqlstate).contains(&(code & 0xfff))
             && !["42601", "22023"].map(sqlstate).contains(&code);
         if let Some(failure) = super::failure().filter(|_| is_of_catalog) {
             describe(failure);

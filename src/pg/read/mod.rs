@@ -29,6 +29,8 @@ use failure::Failure;
 thread_local! {
     /// Whether the backend has waited for its present input, under the present setting.
     static IS_CHECKED: Cell<bool> = const { Cell::new(false) };
+    /// Whether no wait has succeeded under the present setting.
+    static IS_SETTING_NEW: Cell<bool> = const { Cell::new(false) };
     /// Why the last wait has failed.
     static FAILURE: Cell<Option<Failure>> = const { Cell::new(None) };
 }
@@ -58,12 +60,22 @@ extern "C-unwind" fn check() {
         // The next command may end the transaction, and with it the conflict.
         IS_CHECKED.set(!matches!(outcome, Err(Failure::Conflict)));
         FAILURE.set(outcome.err());
-        // An open transaction would keep its cached catalogs until it locks another table.
-        // SAFETY: PostgreSQL does the same between two commands (`ProcessCatchupInterrupt`).
-        unsafe {
-            if outcome.is_ok() && IsTransactionState() {
-                pg_sys::AcceptInvalidationMessages();
-            }
+        if outcome.is_ok() {
+            refresh_catalogs();
+        }
+    }
+}
+
+/// A transaction that has begun before the wait would keep its cached catalogs until it locks
+/// another table. If it has a snapshot, it has waited before, and may have a table open. To read
+/// the definition of that table could take a lock, for which nothing must wait here.
+fn refresh_catalogs() {
+    let is_first_wait = IS_SETTING_NEW.take();
+    // SAFETY: PostgreSQL does the same between two commands (`ProcessCatchupInterrupt`).
+    unsafe {
+        let has_snapshot = (*pg_sys::MyProc).xmin != pg_sys::TransactionId::INVALID;
+        if IsTransactionState() && (is_first_wait || !has_snapshot) {
+            pg_sys::AcceptInvalidationMessages();
         }
     }
 }
@@ -72,9 +84,10 @@ extern "C-unwind" fn check() {
 /// ended a transaction, and the client may have sent the next one with it.
 pub(super) fn before_output(kind: u8) {
     const COMMAND_COMPLETE: u8 = b'C';
+    const PORTAL_SUSPENDED: u8 = b's';
     const READY_FOR_QUERY: u8 = b'Z';
     snapshots::IS_SYNCHRONIZED.set(kind == READY_FOR_QUERY);
-    if matches!(kind, COMMAND_COMPLETE | READY_FOR_QUERY)
+    if matches!(kind, COMMAND_COMPLETE | PORTAL_SUSPENDED | READY_FOR_QUERY)
         && setting::age_ns().is_some()
         && !IS_CHECKED.get()
         && input::has_more()

@@ -1,6 +1,7 @@
 //! `pgraft.read` (docs/reads.md).
 
-use std::io::Read;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
@@ -30,6 +31,25 @@ fn is_stale(session: &mut Session, sql: &str, why: &str) -> Result<()> {
     let error = session.error(sql)?;
     is_error(&error, "57R01", &["pgraft.read"])?;
     expect(error.detail.as_ref().is_some_and(|it| it.contains(why)), || format!("{error:?}"))
+}
+
+/// Sends these queries at once in a new session, each with a limit of one row. Returns all answers.
+fn pipeline(node: &Node, queries: &[&str]) -> std::io::Result<String> {
+    let mut input = Vec::new();
+    let mut add = |kind: &str, body: &str| {
+        input.extend(kind.bytes().chain((body.len() as u32 + 4).to_be_bytes()).chain(body.bytes()))
+    };
+    add("", "\0\x03\0\0user\0postgres\0\0");
+    for sql in queries {
+        add("P", &format!("\0{sql}\0\0\0"));
+        add("B", "\0\0\0\0\0\0\0\0");
+        add("E", "\0\0\0\0\x01");
+    }
+    add("S", "");
+    add("X", "");
+    let (mut socket, mut output) = (TcpStream::connect(("127.0.0.1", node.place.pg_port))?, vec![]);
+    socket.write_all(&input).and_then(|()| socket.read_to_end(&mut output))?;
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
 #[test]
@@ -111,6 +131,13 @@ fn each_kind_of_statement_sees_the_last_commit() {
             equal(session.value(COUNT)?, rows, first)?;
             session.run("COMMIT")?;
         }
+        let expected = format!("{} rows", write("")?);
+        let queries = [
+            "SELECT set_config('pgraft.read', 'latest', true)",
+            "SELECT count(*) || ' rows' FROM t",
+        ];
+        let answers = pipeline(cluster.node(2), &queries).expect("answers");
+        expect(answers.contains(&expected), || format!("after a suspended portal: {answers:?}"))?;
         // This query locks no table, and the session has cached the function.
         for value in ["1", "2", "3"] {
             write(&format!("CREATE OR REPLACE FUNCTION g() RETURNS int RETURN {value}"))?;
@@ -191,6 +218,19 @@ fn a_server_that_may_be_behind_says_so() {
         equal(patient.value(COUNT)?.as_deref(), Some("1"), "during a failover")?;
         await_fenced(cluster.node(1))?;
         is_stale(&mut former, COUNT, "lease")
+    });
+}
+
+#[test]
+fn a_session_with_a_cursor_does_not_wait_for_a_locked_catalog() {
+    with(formed("fresh-catalog", "", false), |cluster| {
+        let [mut writer, mut locker] = [cluster.node(1).session()?, cluster.node(1).session()?];
+        let mut session = reader(cluster.node(2), "latest", "20s")?;
+        session.run("SELECT 1; BEGIN; DECLARE c CURSOR FOR TABLE t")?;
+        writer.run("GRANT SELECT ON t TO PUBLIC").and(writer.run(INSERT))?;
+        locker.run("BEGIN; LOCK pg_attribute")?;
+        writer.run(INSERT)?;
+        Ok(session.run("SELECT 1")?)
     });
 }
 
