@@ -104,6 +104,24 @@ fn the_last_segment_of_a_former_timeline_does_not_stop_the_archiver() {
 }
 
 #[test]
+fn the_wal_of_a_primary_that_was_made_a_standby_by_hand_is_archived() {
+    let settings = "archive_mode = on\narchive_command = 'cp %p ../../archive/%f'";
+    with(Cluster::form_with_table("standby-by-hand", options(settings)), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let switch = "INSERT INTO t VALUES (1); SELECT pg_walfile_name(pg_switch_wal() - 1)";
+        let segment = value(cluster.node(1), switch)?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (2)")?;
+        await_value(cluster.node(2), "SELECT max(a) FROM t", "2")?;
+        cluster.kill_node(&mut ramds[0]);
+        cluster.primary_after(1)?;
+        let archived = cluster.make_folder("archive")?.join(segment);
+        cluster.node(1).write_private("data/standby.signal", "")?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        wait_for("the segment is archived", SOON, || Ok(archived.exists().then_some(())))
+    });
+}
+
+#[test]
 fn a_stopped_primary_reports_its_unarchived_wal_also_after_its_removal() {
     let settings = "archive_mode = on\narchive_command = 'false'";
     with(Cluster::form_with_table("unarchived", options(settings)), |cluster| {

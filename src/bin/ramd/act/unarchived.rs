@@ -11,6 +11,7 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use pgraft::backoff::Backoff;
+use pgraft::cluster::PgRole;
 use pgraft::repair::Stage;
 
 use crate::base::daemon::Daemon;
@@ -20,6 +21,7 @@ use crate::base::program::Program;
 use crate::base::threads;
 use crate::observe::archive::program;
 use crate::observe::configuration;
+use crate::observe::page::PageReader;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
 use crate::observe::unarchived::{STATUS, directory, is_dispensable, waiting};
@@ -84,9 +86,31 @@ fn unblock(daemon: &Daemon) -> Result<()> {
     if !failed.is_some_and(|name| names.contains(&name)) {
         return Ok(());
     }
+    take_over(daemon, &wal, &names)
+}
+
+/// Takes over the segments of a former primary that was made a standby by hand. Those of the
+/// present timeline come from a copy of the primary, which archives them itself.
+fn adopt(daemon: &Daemon) -> Result<()> {
+    let wal = daemon.settings.data.join("pg_wal");
+    let mut names = waiting(&wal)?;
+    let present_timeline = || {
+        let page = PageReader::new(&daemon.settings, &daemon.pgraft).read().ok()?;
+        let follows = page.pg_role == Some(PgRole::Standby) && page.primary_id != page.node_id;
+        Some(format!("{:08X}", page.presence(page.primary_id).filter(|_| follows)?.timeline))
+    };
+    let present = names.first().and_then(|_| present_timeline()).unwrap_or_default();
+    names.retain(|name| is_segment_name(name) && *name < present);
+    if names.is_empty() || may_archive_as_standby(daemon, &Server::new(daemon)) {
+        return Ok(());
+    }
+    take_over(daemon, &wal, &names)
+}
+
+fn take_over(daemon: &Daemon, wal: &Path, names: &[String]) -> Result<()> {
     names.iter().try_for_each(|name| {
-        keep_file(&wal, &directory(&daemon.settings), name)?;
-        rename(&mark(&wal, name), &mark(&wal, name).with_extension("done"))
+        keep_file(wal, &directory(&daemon.settings), name)?;
+        rename(&mark(wal, name), &mark(wal, name).with_extension("done"))
     })
 }
 
@@ -121,7 +145,7 @@ pub fn start(daemon: &Daemon) -> Result<()> {
     );
     threads::spawn("ramd archiver", move || {
         while !daemon.is_exiting() {
-            match unblock(&daemon).and(archive(&daemon)) {
+            match unblock(&daemon).and(adopt(&daemon)).and(archive(&daemon)) {
                 Ok(()) => backoff.reset(),
                 Err(error) => {
                     log::warn!(
