@@ -173,12 +173,13 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
         _ if now.has_failed_settings && may_restart => {
             Action::ChangeSettings("the server does not work with its new settings".to_owned())
         }
+        ServerState::Hung | ServerState::Rejecting
+            if let Some(action) = standby_without_login(now, orders) =>
+        {
+            action
+        }
         ServerState::Hung if serves_sessions(now, orders) => {
-            // Only further WAL releases a lock that a primary has taken on a catalog.
-            match now.not_following >= CHECK_STANDBY_AFTER && may_rejoin(orders) {
-                true => Action::CheckStandby("logins do not complete".to_owned()),
-                false => watch("logins do not complete, but pgraft reports that the server works"),
-            }
+            watch("logins do not complete, but pgraft reports that the server works")
         }
         ServerState::Hung => {
             let is_due = !orders.hung_timeout.is_zero() && now.in_state >= orders.hung_timeout;
@@ -216,6 +217,15 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
         ServerState::Running if let Some(node) = &now.node => running(now, node, orders),
         ServerState::Unknown | ServerState::Rejecting | ServerState::Running => watch(&now.reason),
     }
+}
+
+/// What a standby needs to go on with its replay, although ramd cannot log in. Only further WAL
+/// releases a lock on a catalog, and the logins that wait for it may use up all connections.
+fn standby_without_login(now: &Situation, orders: &Orders) -> Option<Action> {
+    let node =
+        now.node.filter(|node| node.role == Some(PgRole::Standby) && !node.has_failed_disk)?;
+    let action = running(&Situation { is_standby: true, ..now.clone() }, &node, orders);
+    (now.is_ready && !matches!(action, Action::Watch(_))).then_some(action)
 }
 
 /// Whether a server on which ramd cannot log in is of use to the sessions that it has.

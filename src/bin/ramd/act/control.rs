@@ -233,8 +233,8 @@ fn stop_with_patience(
     Ok(done.to_owned())
 }
 
-/// Whether a shutdown has ended its sessions, and no standby needs the rest of it: another server is
-/// the primary, or only the archiver still works.
+/// Whether a shutdown has ended its sessions, and no standby needs the rest of it: another server
+/// is the primary, or only the archiver still works.
 pub fn may_end_shutdown(daemon: &Daemon, server: &Server) -> bool {
     let is_replaced = Page::of_stand_in(daemon.stand_in_page)
         .is_some_and(|page| page.is_current() && ![0, page.node_id].contains(&page.primary_id));

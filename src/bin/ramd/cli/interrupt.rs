@@ -9,6 +9,7 @@ use signal_hook::low_level::emulate_default_handler;
 
 use super::Failure;
 use crate::base::error::Error;
+use crate::base::threads;
 
 /// The signal that has arrived during the step. Unless it is 0, the next one ends the program.
 static DEFERRED: AtomicI32 = AtomicI32::new(0);
@@ -20,14 +21,14 @@ pub fn defer<T>(
     step: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(Error::system("handle signals"))?;
-    std::thread::spawn(move || {
+    threads::spawn("signals", move || {
         for signal in &mut signals {
             match DEFERRED.swap(signal, SeqCst) {
                 0 => notice!("pgraftctl: {notice}"),
                 _ => drop(emulate_default_handler(signal)),
             }
         }
-    });
+    })?;
     let result = step();
     // A failure ends the command, too, and has to be shown.
     if let (signal @ 1.., Ok(_)) = (DEFERRED.swap(-1, SeqCst), &result) {

@@ -60,7 +60,7 @@ impl Trends {
         // The WAL receiver of a standby that the primary refuses runs for a moment at a time.
         let was_lost = self.not_following_since.is_some();
         let is_lost_by_page = |page: &Page| {
-            (snapshot.server.state, page.pg_role) == (ServerState::Hung, Some(PgRole::Standby))
+            (info.is_none() && snapshot.server.is_ready && page.pg_role == Some(PgRole::Standby))
                 && (was_lost || page.replication != Some(Replication::Receiving))
         };
         let is_lost = info.is_some_and(is_lost) || page.is_some_and(is_lost_by_page);
