@@ -23,6 +23,7 @@
 //! - `first_segment` — completes the first segment of a timeline that was received in part
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `snapshots` — releases those of a session that waits for the replay
+//! - `replayed_locks` — whether a standby has locked a catalog for the primary
 //! - `lost_files` — keeps a member from running without its tables
 //! - `database_copy` — keeps a repeated replay from destroying a database that was moved
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in
@@ -45,6 +46,7 @@ mod read;
 mod receiver;
 mod recovery_commands;
 mod reload_errors;
+mod replayed_locks;
 mod report;
 mod segment_end;
 mod sender;

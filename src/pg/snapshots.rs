@@ -5,7 +5,7 @@ use std::cell::Cell;
 use pgrx::pg_sys;
 use pgrx::pg_sys::WaitEventIPC::WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT;
 
-use crate::pg::wait_events;
+use crate::pg::{replayed_locks, wait_events};
 
 thread_local! {
     /// Whether the last output was `ReadyForQuery`. Clients that fetch further rows after it use
@@ -16,6 +16,11 @@ thread_local! {
 // storage/sinvaladt.h; pgrx has no binding.
 unsafe extern "C-unwind" {
     fn GetNextLocalTransactionId() -> u32;
+}
+
+pub(super) fn has_any() -> bool {
+    // SAFETY: only this process changes its `xmin`.
+    unsafe { (*pg_sys::MyProc).xmin != pg_sys::TransactionId::INVALID }
 }
 
 /// Gives up what the transaction no longer needs. `is_urgent`: the replay may be waiting for it.
@@ -74,9 +79,7 @@ fn drop_unnamed_portal(is_urgent: bool) {
     // SAFETY: between two messages, nothing else refers to a portal that is ready. No interrupt
     // may raise an error while PostgreSQL reads from the client.
     unsafe {
-        if (*pg_sys::MyProc).xmin == pg_sys::TransactionId::INVALID
-            || !pg_sys::debug_query_string.is_null()
-        {
+        if !has_any() || !pg_sys::debug_query_string.is_null() {
             return;
         }
         let portal = pg_sys::GetPortalByName(c"".as_ptr());
@@ -84,7 +87,8 @@ fn drop_unnamed_portal(is_urgent: bool) {
             it.status == pg_sys::PortalStatus::PORTAL_READY
                 && (it.atEnd || (is_urgent && !it.atStart && IS_SYNCHRONIZED.get()))
         });
-        if is_over {
+        // At the end of a query, auto_explain reads the catalogs.
+        if is_over && !replayed_locks::include_catalog() {
             pg_sys::InterruptHoldoffCount += 1;
             pg_sys::PortalDrop(portal, false);
             pg_sys::InvalidateCatalogSnapshotConditionally();
@@ -101,7 +105,7 @@ fn release_replay() {
     unsafe {
         let own = pg_sys::MyProc;
         if pg_sys::FirstSnapshotSet
-            && (*own).xmin == pg_sys::TransactionId::INVALID
+            && !has_any()
             && let Some((startup, WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT)) = wait_events::conflict()
         {
             let id = GetNextLocalTransactionId();

@@ -14,6 +14,7 @@ use crate::shmem::Counter;
 #[derive(Clone, Copy)]
 pub(super) enum Failure {
     Behind,
+    LockedCatalog,
     NoLease,
     FormerPrimary,
     Conflict,
@@ -51,6 +52,7 @@ unsafe fn describe(failure: Failure) {
     let detail = match failure {
         Failure::Canceled => c"The statement waited because of pgraft.read.",
         Failure::Behind => reason_of_standby(),
+        Failure::LockedCatalog => c"The primary has locked a system catalog.",
         Failure::NoLease => c"This server does not hold the primary's lease.",
         Failure::FormerPrimary => c"This server is a former primary.",
         Failure::Conflict => c"Replay waits for a lock or a cursor of this transaction.",

@@ -29,8 +29,6 @@ use failure::Failure;
 thread_local! {
     /// Whether the backend has waited for its present input, under the present setting.
     static IS_CHECKED: Cell<bool> = const { Cell::new(false) };
-    /// Whether no wait has succeeded under the present setting.
-    static IS_SETTING_NEW: Cell<bool> = const { Cell::new(false) };
     /// Why the last wait has failed.
     static FAILURE: Cell<Option<Failure>> = const { Cell::new(None) };
 }
@@ -67,14 +65,12 @@ extern "C-unwind" fn check() {
 }
 
 /// A transaction that has begun before the wait would keep its cached catalogs until it locks
-/// another table. If it has a snapshot, it has waited before, and may have a table open. To read
-/// the definition of that table could take a lock, for which nothing must wait here.
+/// another table. If it has a snapshot, it may have a table open, whose definition is read at once.
+/// Only on a standby has the wait made sure that this takes no time.
 fn refresh_catalogs() {
-    let is_first_wait = IS_SETTING_NEW.take();
     // SAFETY: PostgreSQL does the same between two commands (`ProcessCatchupInterrupt`).
     unsafe {
-        let has_snapshot = (*pg_sys::MyProc).xmin != pg_sys::TransactionId::INVALID;
-        if IsTransactionState() && (is_first_wait || !has_snapshot) {
+        if IsTransactionState() && (wait::is_standby() || !snapshots::has_any()) {
             pg_sys::AcceptInvalidationMessages();
         }
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use pgrx::guc::{GucContext, GucFlags, GucRegistry, GucSetting};
 use pgrx::pg_sys;
 
-use super::{IS_CHECKED, IS_SETTING_NEW, input};
+use super::{IS_CHECKED, input};
 
 const ANY_AGE: u64 = u64::MAX;
 
@@ -94,6 +94,5 @@ unsafe extern "C-unwind" fn assign(value: *const c_char, _extra: *mut c_void) {
     let age_ns = parse(unsafe { CStr::from_ptr(value) }).unwrap_or(ANY_AGE);
     if AGE_NS.swap(age_ns, Relaxed) != age_ns {
         IS_CHECKED.set(false);
-        IS_SETTING_NEW.set(true);
     }
 }

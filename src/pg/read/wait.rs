@@ -9,7 +9,7 @@ use std::time::Duration;
 use pgrx::pg_sys;
 
 use super::{Failure, setting};
-use crate::pg::{facts, shared, snapshots, wait_events};
+use crate::pg::{facts, replayed_locks, shared, snapshots, wait_events};
 use crate::shmem::{Counter, StatusPage, Verdict};
 use crate::sys::now_boottime_ns;
 
@@ -75,7 +75,11 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
             return Err(Failure::Conflict);
         } else if now_ns >= until_ns {
             FAILED_NS.store(if continues { 0 } else { now_ns }, Relaxed);
-            return Err(if is_standby() { Failure::Behind } else { Failure::NoLease });
+            return Err(match is_standby() {
+                true if needs_locked_catalog() => Failure::LockedCatalog,
+                true => Failure::Behind,
+                false => Failure::NoLease,
+            });
         } else if now_ns >= began_ns + PAUSE_NS {
             snapshots::release(may_hold_up_replay());
             if is_client_gone() {
@@ -92,16 +96,22 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
     }
 }
 
-fn is_standby() -> bool {
+pub(super) fn is_standby() -> bool {
     // SAFETY: reads a flag in shared memory.
     unsafe { RecoveryInProgress() }
 }
 
-/// Whether this server has all commits from before `needed_ns`.
+/// Whether [`super::refresh_catalogs`] might have to wait.
+fn needs_locked_catalog() -> bool {
+    snapshots::has_any() && replayed_locks::include_catalog()
+}
+
+/// Whether this session can see all commits from before `needed_ns`.
 fn is_recent(page: &StatusPage, fresh_ns: u64, needed_ns: u64) -> Result<bool, Failure> {
     if is_standby() {
         // The clock has not counted the time for which the machine was stopped.
-        return Ok(fresh_ns > needed_ns && shared::lease_time_ns() <= now_boottime_ns());
+        let has_commits = fresh_ns > needed_ns && shared::lease_time_ns() <= now_boottime_ns();
+        return Ok(has_commits && !needs_locked_catalog());
     }
     match page.may_commit(shared::lease_time_ns()) {
         Verdict::Refuse => Err(Failure::FormerPrimary),
@@ -164,7 +174,7 @@ fn may_hold_up_replay() -> bool {
                 (*pg_sys::MyProc).vxid.lxid != 0
             }
             _ if wait_events::is_lock(event) => waits_for_own_lock(startup),
-            _ => (*pg_sys::MyProc).xmin != pg_sys::TransactionId::INVALID,
+            _ => snapshots::has_any(),
         };
         is_direct || wait_events::of_backends().any(|(process, _)| waits_for_own_lock(process))
     })

@@ -222,15 +222,20 @@ fn a_server_that_may_be_behind_says_so() {
 }
 
 #[test]
-fn a_session_with_a_cursor_does_not_wait_for_a_locked_catalog() {
+fn a_session_with_a_cursor_reads_the_catalogs_again_unless_one_is_locked() {
     with(formed("fresh-catalog", "", false), |cluster| {
         let [mut writer, mut locker] = [cluster.node(1).session()?, cluster.node(1).session()?];
         let mut session = reader(cluster.node(2), "latest", "20s")?;
         session.run("SELECT 1; BEGIN; DECLARE c CURSOR FOR TABLE t")?;
+        let may_insert = "SELECT has_table_privilege('pg_monitor', 't', 'INSERT')";
+        equal(session.is_true(may_insert)?, false, "before GRANT")?;
+        writer.run("GRANT INSERT ON t TO PUBLIC")?;
+        equal(session.is_true(may_insert)?, true, "after GRANT")?;
         writer.run("GRANT SELECT ON t TO PUBLIC").and(writer.run(INSERT))?;
         locker.run("BEGIN; LOCK pg_attribute")?;
         writer.run(INSERT)?;
-        Ok(session.run("SELECT 1")?)
+        session.run("SET pgraft.read_timeout = '1s'")?;
+        is_stale(&mut session, "SELECT 1", "has locked a system catalog")
     });
 }
 
