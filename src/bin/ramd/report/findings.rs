@@ -239,9 +239,18 @@ fn problem(member: &Member, has_primary: bool) -> Option<String> {
 
 /// [`command`], unless a pause keeps ramd from repairing the member.
 pub fn command_in(cluster: &Cluster, member: &Member) -> String {
-    match cluster.pause && member.role == Role::Deposed {
-        true => format!("pgraftctl resume  # then ramd repairs {}", member.name),
-        false => command(member),
+    let name = &member.name;
+    let primary_answers = match cluster.site.as_ref().filter(|site| site.follows()) {
+        Some(site) => site.link.other_role.is_some(),
+        None => cluster.members.iter().any(|it| it.is_primary() && it.is_up()),
+    };
+    if cluster.pause && member.role == Role::Deposed {
+        format!("pgraftctl resume  # then ramd repairs {name}")
+    } else if member.state == State::Hung && member.repair.is_none() && primary_answers {
+        // PostgreSQL keeps such a lock for as long as an older transaction remains prepared.
+        format!("pgraftctl restart {name}  # it may keep a lock of a primary that has crashed")
+    } else {
+        command(member)
     }
 }
 
