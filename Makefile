@@ -247,7 +247,7 @@ OF_VERSIONS = binary(sql) | binary(fence) | binary(promotion) | binary(rejoin) |
 	test(/after_a_crash_of_the_primary|synchronous_commits_wait|a_fast_shutdown_of|$\
 	a_crash_at_the_end_of_a_segment_stops|a_standby_with_a_conflicting_query|$\
 	each_kind_of_statement_sees|a_server_that_may_be_behind|a_waiting_session_does_not|$\
-	with_max_loss_commits|$\
+	with_max_loss_commits|a_session_with_a_cursor|$\
 	neither_a_timeout_nor|paused_standbys_replay|standbys_follow_the_log|the_worker_ends_with|$\
 	a_killed_primary_becomes|a_former_primary_replaces_its_slot|a_server_is_empty/)
 test-versions:

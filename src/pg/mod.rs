@@ -11,6 +11,7 @@
 //! - `read` — lets statements wait until this server has the last commits
 //! - `guc` — the settings in postgresql.conf
 //! - `latch` — the interruptible wait of a backend
+//! - `timer` — a periodic timer of a backend
 //! - `report` — converts failures to errors with SQLSTATEs
 //! - `facts` — the state of this PostgreSQL server; `receiver`, `slots`, `synchronous`,
 //!   `timelines`, `configuration` and `wait_events` have one part each
@@ -23,13 +24,14 @@
 //! - `first_segment` — completes the first segment of a timeline that was received in part
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `snapshots` — releases those of a session that waits for the replay
-//! - `replayed_locks` — whether a standby has locked a catalog for the primary
+//! - `catalog_locks` — whether a system catalog is locked
 //! - `lost_files` — keeps a member from running without its tables
 //! - `database_copy` — keeps a repeated replay from destroying a database that was moved
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in
 //! - `admin` — a process for commands that need a database connection
 
 mod admin;
+mod catalog_locks;
 mod command;
 mod configuration;
 mod database_copy;
@@ -46,7 +48,6 @@ mod read;
 mod receiver;
 mod recovery_commands;
 mod reload_errors;
-mod replayed_locks;
 mod report;
 mod segment_end;
 mod sender;
@@ -57,6 +58,7 @@ mod startup;
 mod summarizer;
 mod synchronous;
 mod timelines;
+mod timer;
 mod wait_events;
 mod wal_on_disk;
 mod wal_segment;

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use pgrx::pg_sys;
 use pgrx::pg_sys::WaitEventIPC::WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT;
 
-use crate::pg::{replayed_locks, wait_events};
+use crate::pg::{catalog_locks, wait_events};
 
 thread_local! {
     /// Whether the last output was `ReadyForQuery`. Clients that fetch further rows after it use
@@ -88,7 +88,7 @@ fn drop_unnamed_portal(is_urgent: bool) {
                 && (it.atEnd || (is_urgent && !it.atStart && IS_SYNCHRONIZED.get()))
         });
         // At the end of a query, auto_explain reads the catalogs.
-        if is_over && !replayed_locks::include_catalog() {
+        if is_over && !catalog_locks::is_any_held() {
             pg_sys::InterruptHoldoffCount += 1;
             pg_sys::PortalDrop(portal, false);
             pg_sys::InvalidateCatalogSnapshotConditionally();

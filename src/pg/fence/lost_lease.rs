@@ -3,57 +3,29 @@
 //! answer. So a timer of the backend checks the fence during the wait, also if the worker does not
 //! run.
 
-use std::ffi::c_int;
-use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use pgrx::pg_sys;
 
+use crate::pg::timer::Timer;
 use crate::pg::{guc, shared, synchronous};
 use crate::shmem::{StatusPage, Verdict};
 
-/// The time between two checks.
-const CHECK_MS: c_int = 250;
-/// PostgreSQL chooses a free id if it gets one that is not its own.
-const ANY_ID: c_int = c_int::MAX;
-
-/// The id of the timer; -1 until this process has one.
-static TIMER: AtomicI32 = AtomicI32::new(-1);
+static TIMER: Timer = Timer::every_ms(250, check);
 /// Since when the fence has let no commit pass, as seen by this commit; 0 if it does.
 static LOST_SINCE_NS: AtomicU64 = AtomicU64::new(0);
-
-// utils/timeout.h, which pgrx does not bind.
-unsafe extern "C-unwind" {
-    fn RegisterTimeout(id: c_int, handler: unsafe extern "C-unwind" fn()) -> c_int;
-    fn enable_timeout_every(id: c_int, first: pg_sys::TimestampTz, delay_ms: c_int);
-    fn disable_timeout(id: c_int, keep_indicator: bool);
-}
 
 /// Starts the checks, if PostgreSQL may wait for standbys.
 pub(super) fn watch() {
     LOST_SINCE_NS.store(0, Ordering::Relaxed);
-    if !synchronous::is_active() {
-        return;
-    }
-    // SAFETY: the main thread of a backend, whose timers exist. The handler stays loaded, and is
-    // registered once.
-    unsafe {
-        let mut timer = TIMER.load(Ordering::Relaxed);
-        if timer < 0 {
-            timer = RegisterTimeout(ANY_ID, check);
-            TIMER.store(timer, Ordering::Relaxed);
-        }
-        let first = pg_sys::GetCurrentTimestamp() + i64::from(CHECK_MS) * 1000;
-        enable_timeout_every(timer, first, CHECK_MS);
+    if synchronous::is_active() {
+        TIMER.start();
     }
 }
 
 /// Ends the checks.
 pub(super) fn unwatch() {
-    let timer = TIMER.load(Ordering::Relaxed);
-    if timer >= 0 {
-        // SAFETY: as in `watch`. This does nothing if the timer is off.
-        unsafe { disable_timeout(timer, false) };
-    }
+    TIMER.stop();
 }
 
 /// The handler of the timer, which PostgreSQL calls in a signal handler. It ends the session as

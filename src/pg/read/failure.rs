@@ -52,7 +52,7 @@ unsafe fn describe(failure: Failure) {
     let detail = match failure {
         Failure::Canceled => c"The statement waited because of pgraft.read.",
         Failure::Behind => reason_of_standby(),
-        Failure::LockedCatalog => c"The primary has locked a system catalog.",
+        Failure::LockedCatalog => c"Another transaction has locked a system catalog.",
         Failure::NoLease => c"This server does not hold the primary's lease.",
         Failure::FormerPrimary => c"This server is a former primary.",
         Failure::Conflict => c"Replay waits for a lock or a cursor of this transaction.",
@@ -105,10 +105,11 @@ unsafe extern "C-unwind" fn replace(_: *mut c_void) {
     // SAFETY: PostgreSQL calls this while an error is in progress.
     unsafe {
         let code = geterrcode();
-        // Unknown objects and values of enums, privileges and unlogged tables, but not the syntax.
-        let is_of_catalog = ["42", "3F", "22", "0A"].map(sqlstate).contains(&(code & 0xfff))
+        // Unknown objects and values, privileges, domains and unlogged tables, but not the syntax.
+        let is_of_catalog = ["42", "3F", "22", "23", "0A"].map(sqlstate).contains(&(code & 0xfff))
             && !["42601", "22023"].map(sqlstate).contains(&code);
-        if let Some(failure) = super::failure().filter(|_| is_of_catalog) {
+        let is_canceled = code == sqlstate("57014");
+        if let Some(failure) = super::failure().filter(|_| is_of_catalog || is_canceled) {
             describe(failure);
         }
     }

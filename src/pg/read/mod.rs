@@ -9,7 +9,9 @@
 //! - `input` — notices the messages of the client
 //! - `wait` — the wait
 //! - `failure` — the errors
+//! - `analysis` — raises them before a statement is planned
 
+mod analysis;
 mod failure;
 mod input;
 mod setting;
@@ -29,6 +31,8 @@ use failure::Failure;
 thread_local! {
     /// Whether the backend has waited for its present input, under the present setting.
     static IS_CHECKED: Cell<bool> = const { Cell::new(false) };
+    /// Whether the client has got an error after a failed wait, so that its input is skipped.
+    static AWAITS_SYNC: Cell<bool> = const { Cell::new(false) };
     /// Why the last wait has failed.
     static FAILURE: Cell<Option<Failure>> = const { Cell::new(None) };
 }
@@ -50,27 +54,38 @@ extern "C-unwind" fn check() {
             || (pg_sys::FirstSnapshotSet
                 && pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32)
             || IsAbortedTransactionBlockState()
+            || AWAITS_SYNC.get()
             // pgraft's own sessions look at this server as it is.
             || [c"ramd", c"pgraft"].contains(&CStr::from_ptr(pg_sys::application_name))
     };
     if !is_needless {
-        let outcome = wait::wait(age_ns).inspect_err(|_| failure::replace_other_errors());
+        let outcome = wait::wait(age_ns);
         // The next command may end the transaction, and with it the conflict.
         IS_CHECKED.set(!matches!(outcome, Err(Failure::Conflict)));
         FAILURE.set(outcome.err());
-        if outcome.is_ok() {
-            refresh_catalogs();
+        match outcome {
+            Ok(()) => refresh_catalogs(),
+            Err(_) => expect_failure(),
         }
     }
 }
 
+/// Prepares for statements that have to fail. PostgreSQL undoes this after each error.
+#[pgrx::pg_guard]
+extern "C-unwind" fn expect_failure() {
+    failure::replace_other_errors();
+    analysis::watch();
+}
+
 /// A transaction that has begun before the wait would keep its cached catalogs until it locks
 /// another table. If it has a snapshot, it may have a table open, whose definition is read at once.
-/// Only on a standby has the wait made sure that this takes no time.
+/// That is needless if it has begun on a primary, where changes wait for its locks.
 fn refresh_catalogs() {
     // SAFETY: PostgreSQL does the same between two commands (`ProcessCatchupInterrupt`).
     unsafe {
-        if IsTransactionState() && (wait::is_standby() || !snapshots::has_any()) {
+        if IsTransactionState()
+            && (!snapshots::has_any() || pg_sys::TransactionStartedDuringRecovery())
+        {
             pg_sys::AcceptInvalidationMessages();
         }
     }
@@ -80,9 +95,19 @@ fn refresh_catalogs() {
 /// ended a transaction, and the client may have sent the next one with it.
 pub(super) fn before_output(kind: u8) {
     const COMMAND_COMPLETE: u8 = b'C';
+    const ERROR_RESPONSE: u8 = b'E';
     const PORTAL_SUSPENDED: u8 = b's';
     const READY_FOR_QUERY: u8 = b'Z';
     snapshots::IS_SYNCHRONIZED.set(kind == READY_FOR_QUERY);
+    if kind == ERROR_RESPONSE {
+        AWAITS_SYNC.set(failure().is_some());
+    } else if kind == READY_FOR_QUERY {
+        AWAITS_SYNC.set(false);
+        match failure().is_some() && input::has_more() {
+            true => expect_failure(),
+            false => analysis::stop_timer(),
+        }
+    }
     if matches!(kind, COMMAND_COMPLETE | PORTAL_SUSPENDED | READY_FOR_QUERY)
         && setting::age_ns().is_some()
         && !IS_CHECKED.get()

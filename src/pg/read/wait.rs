@@ -9,7 +9,7 @@ use std::time::Duration;
 use pgrx::pg_sys;
 
 use super::{Failure, setting};
-use crate::pg::{facts, replayed_locks, shared, snapshots, wait_events};
+use crate::pg::{catalog_locks, facts, shared, snapshots, wait_events};
 use crate::shmem::{Counter, StatusPage, Verdict};
 use crate::sys::now_boottime_ns;
 
@@ -29,6 +29,7 @@ pub(super) static FAILED_NS: AtomicU64 = AtomicU64::new(0);
 unsafe extern "C-unwind" {
     fn disable_timeout(id: c_int, keep_indicator: bool);
     fn RecoveryInProgress() -> bool;
+    fn PostmasterIsAliveInternal() -> bool;
 }
 
 pub(super) fn wait(age_ns: u64) -> Result<(), Failure> {
@@ -76,13 +77,14 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
         } else if now_ns >= until_ns {
             FAILED_NS.store(if continues { 0 } else { now_ns }, Relaxed);
             return Err(match is_standby() {
-                true if needs_locked_catalog() => Failure::LockedCatalog,
+                _ if needs_locked_catalog() => Failure::LockedCatalog,
                 true => Failure::Behind,
                 false => Failure::NoLease,
             });
         } else if now_ns >= began_ns + PAUSE_NS {
             snapshots::release(may_hold_up_replay());
-            if is_client_gone() {
+            // SAFETY: reads a pipe without waiting.
+            if is_client_gone() || !unsafe { PostmasterIsAliveInternal() } {
                 return Err(Failure::Canceled);
             } else if !may_hold_up_replay() {
                 without_conflict_ns = now_ns;
@@ -96,14 +98,17 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
     }
 }
 
-pub(super) fn is_standby() -> bool {
+fn is_standby() -> bool {
     // SAFETY: reads a flag in shared memory.
     unsafe { RecoveryInProgress() }
 }
 
 /// Whether [`super::refresh_catalogs`] might have to wait.
 fn needs_locked_catalog() -> bool {
-    snapshots::has_any() && replayed_locks::include_catalog()
+    // SAFETY: reads a variable of this process.
+    snapshots::has_any()
+        && unsafe { pg_sys::TransactionStartedDuringRecovery() }
+        && catalog_locks::is_any_held()
 }
 
 /// Whether this session can see all commits from before `needed_ns`.
@@ -115,7 +120,7 @@ fn is_recent(page: &StatusPage, fresh_ns: u64, needed_ns: u64) -> Result<bool, F
     }
     match page.may_commit(shared::lease_time_ns()) {
         Verdict::Refuse => Err(Failure::FormerPrimary),
-        verdict => Ok(matches!(verdict, Verdict::Pass { .. })),
+        verdict => Ok(matches!(verdict, Verdict::Pass { .. }) && !needs_locked_catalog()),
     }
 }
 

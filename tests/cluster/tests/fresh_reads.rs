@@ -47,7 +47,8 @@ fn pipeline(node: &Node, queries: &[&str]) -> std::io::Result<String> {
     }
     add("S", "");
     add("X", "");
-    let (mut socket, mut output) = (TcpStream::connect(("127.0.0.1", node.place.pg_port))?, vec![]);
+    let (mut socket, mut output) =
+        (TcpStream::connect(format!("{}:{}", node.place.host, node.place.pg_port))?, vec![]);
     socket.write_all(&input).and_then(|()| socket.read_to_end(&mut output))?;
     Ok(String::from_utf8_lossy(&output).into_owned())
 }
@@ -201,6 +202,19 @@ fn a_server_that_may_be_behind_says_so() {
             session.run(&format!("RESET pgraft.read; {COUNT}"))?;
         }
         equal(metric(standby, "pgraft_read_failures_total")?, 4.0, "failures")?;
+        let prepared = reader(standby, "latest", "200ms")?.client().prepare(COUNT).map(drop);
+        equal(
+            prepared.map_err(|it| it.code().map(|it| it.code() == "57R01")),
+            Err(Some(true)),
+            "Parse",
+        )?;
+        // The rest of a pipeline that has failed arrives in several parts.
+        let waits = metric(standby, "pgraft_read_waits_total")?;
+        let (read, timeout) = ("SET pgraft.read = latest", "SET pgraft.read_timeout = 300");
+        pipeline(standby, &[timeout, read, "COMMIT", COUNT, &" ".repeat(8 << 20)])
+            .expect("answers");
+        let waits = metric(standby, "pgraft_read_waits_total")? - waits;
+        expect(waits <= 2.0, || format!("{waits} waits for one pipeline"))?;
         scope(|threads| {
             // Drivers send such a message of their own before the statement.
             let waiting = threads.spawn(|| {
@@ -235,6 +249,24 @@ fn a_session_with_a_cursor_reads_the_catalogs_again_unless_one_is_locked() {
         locker.run("BEGIN; LOCK pg_attribute")?;
         writer.run(INSERT)?;
         session.run("SET pgraft.read_timeout = '1s'")?;
+        // This query would wait for the lock in its analysis.
+        is_stale(&mut session, "TABLE pg_attribute", "has locked a system catalog")
+    });
+}
+
+#[test]
+fn a_session_with_a_cursor_reads_the_catalogs_again_after_a_promotion() {
+    with(formed("fresh-promoted", "", false), |cluster| {
+        let mut session = reader(cluster.node(2), "latest", "20s")?;
+        let may_insert = "SELECT has_table_privilege('pg_monitor', 't', 'INSERT')";
+        session.run(&format!("BEGIN; DECLARE c CURSOR FOR TABLE t; {may_insert}"))?;
+        cluster.node(1).session()?.run("GRANT INSERT ON t TO PUBLIC")?;
+        cluster.node(3).session()?.run("SELECT pgraft_transfer_leadership(2)")?;
+        await_value(cluster.node(2), "SELECT pg_is_in_recovery()", "f")?;
+        equal(session.is_true(may_insert)?, true, "after GRANT")?;
+        session.run("SET pgraft.read_timeout = '1s'")?;
+        let mut locker = cluster.node(2).session()?;
+        locker.run("GRANT SELECT ON t TO PUBLIC").and(locker.run("BEGIN; LOCK pg_attribute"))?;
         is_stale(&mut session, "SELECT 1", "has locked a system catalog")
     });
 }

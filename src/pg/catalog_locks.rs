@@ -1,4 +1,5 @@
-//! The exclusive locks that the startup process of a standby holds for transactions of the primary.
+//! Exclusive locks on the catalogs of this database. A backend that reads from its client cannot be
+//! canceled, so it must not wait for one.
 
 use std::mem::offset_of;
 
@@ -6,15 +7,22 @@ use pgrx::pg_sys::{self, LWLockMode::LW_SHARED, PGPROC, PROCLOCK};
 
 use super::wait_events;
 
-/// Whether one is on a catalog of this database. A backend that reads from its client cannot be
-/// canceled, so it must not use the catalogs then.
-pub(super) fn include_catalog() -> bool {
-    wait_events::of_auxiliary_processes().any(|(process, _)| {
-        (0..pg_sys::NUM_LOCK_PARTITIONS as usize).any(|partition| has_catalog(process, partition))
-    })
+/// On a standby, only the startup process takes such locks, and one for which it waits counts, too.
+pub(super) fn is_any_held() -> bool {
+    let holds = |process, modes| {
+        (0..pg_sys::NUM_LOCK_PARTITIONS as usize).any(|it| has_catalog(process, it, modes))
+    };
+    // SAFETY: reads a flag in shared memory.
+    match unsafe { pg_sys::RecoveryInProgress() } {
+        true => wait_events::of_auxiliary_processes().any(|(it, _)| holds(it, 0)),
+        false => {
+            wait_events::of_backends().any(|(it, _)| holds(it, 1 << pg_sys::AccessExclusiveLock))
+        }
+    }
 }
 
-fn has_catalog(process: *mut PGPROC, partition: usize) -> bool {
+/// Whether the process has requested a lock on a catalog, and holds at least these modes.
+fn has_catalog(process: *mut PGPROC, partition: usize, modes: pg_sys::LOCKMASK) -> bool {
     // SAFETY: the process stays in shared memory, and the lock of a partition protects its list.
     // `LockReleaseAll()` skips an empty list in the same way.
     unsafe {
@@ -31,6 +39,7 @@ fn has_catalog(process: *mut PGPROC, partition: usize) -> bool {
             let tag = (*(*held).tag.myLock).tag;
             u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION
                 && [pg_sys::Oid::INVALID, pg_sys::MyDatabaseId].contains(&tag.locktag_field1.into())
+                && (*held).holdMask & modes == modes
                 && tag.locktag_field2 < pg_sys::FirstNormalObjectId
         });
         pg_sys::LWLockRelease(guard);

@@ -1,0 +1,60 @@
+//! Ends a statement whose wait has failed before it reaches the executor. It must not wait for a
+//! lock that only the replay can release, and must not remain prepared with old catalogs.
+
+use std::ffi::c_void;
+use std::sync::OnceLock;
+
+use pgrx::pg_sys;
+
+use crate::pg::timer::Timer;
+
+type Hook = unsafe extern "C-unwind" fn(*mut c_void, *mut pg_sys::Query, *mut c_void);
+static PREVIOUS_HOOK: OnceLock<Option<Hook>> = OnceLock::new();
+static TIMER: Timer = Timer::every_ms(20, cancel_lock_wait);
+
+// parser/analyze.h
+unsafe extern "C-unwind" {
+    static mut post_parse_analyze_hook: Option<Hook>;
+}
+
+/// Called after a failed wait. Other sessions need neither the hook nor the timer.
+pub(super) fn watch() {
+    // SAFETY: the main thread of a backend, which owns its hooks.
+    let install = || unsafe { (&raw mut post_parse_analyze_hook).replace(Some(on_query)) };
+    PREVIOUS_HOOK.get_or_init(install);
+    TIMER.start();
+}
+
+/// Called when the session becomes idle.
+pub(super) fn stop_timer() {
+    TIMER.stop();
+}
+
+/// It has no guard, because nothing needs to be dropped.
+unsafe extern "C-unwind" fn on_query(
+    state: *mut c_void,
+    query: *mut pg_sys::Query,
+    more: *mut c_void,
+) {
+    // SAFETY: PostgreSQL passes a query, and the arguments are unchanged.
+    unsafe {
+        if let Some(previous) = PREVIOUS_HOOK.wait() {
+            previous(state, query, more);
+        }
+        if (*query).commandType != pg_sys::CmdType::CMD_UTILITY {
+            super::before_reading();
+        }
+    }
+}
+
+/// Runs in a signal handler, which also sets the latch. The `failure` module replaces the error.
+extern "C-unwind" fn cancel_lock_wait() {
+    // SAFETY: PostgreSQL's handler of SIGINT sets the same flags.
+    unsafe {
+        let lock = (&raw const (*pg_sys::MyProc).waitLock).read_volatile();
+        if !lock.is_null() && super::failure().is_some() {
+            (&raw mut pg_sys::QueryCancelPending).write_volatile(1);
+            (&raw mut pg_sys::InterruptPending).write_volatile(1);
+        }
+    }
+}
