@@ -30,7 +30,7 @@ pub(super) fn stop_timer() {
     TIMER.stop();
 }
 
-/// It has no guard, because nothing needs to be dropped.
+/// The hook after parse analysis. It needs no `pg_guard`, because it has no values to drop.
 unsafe extern "C-unwind" fn on_query(
     state: *mut c_void,
     query: *mut pg_sys::Query,

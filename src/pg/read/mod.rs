@@ -9,7 +9,7 @@
 //! - `input` — notices the messages of the client
 //! - `wait` — the wait
 //! - `failure` — the errors
-//! - `analysis` — raises them before a statement is planned
+//! - `analysis` — reports a failed wait before the statement is planned
 
 mod analysis;
 mod failure;
@@ -70,16 +70,17 @@ extern "C-unwind" fn check() {
     }
 }
 
-/// Prepares for statements that have to fail. PostgreSQL undoes this after each error.
+/// Installs the error callback and the timer that report a failed wait. PostgreSQL removes both
+/// after each error.
 #[pgrx::pg_guard]
 extern "C-unwind" fn expect_failure() {
     failure::replace_other_errors();
     analysis::watch();
 }
 
-/// A transaction that has begun before the wait would keep its cached catalogs until it locks
-/// another table. If it has a snapshot, it may have a table open, whose definition is read at once.
-/// That is needless if it has begun on a primary, where changes wait for its locks.
+/// Invalidates the cached catalog entries that the replay has changed. An open transaction would
+/// otherwise keep them until it locks another table. A transaction that began on a primary and has
+/// a snapshot is left alone, because rereading the definition of an open table can wait for a lock.
 fn refresh_catalogs() {
     // SAFETY: PostgreSQL does the same between two commands (`ProcessCatchupInterrupt`).
     unsafe {

@@ -69,7 +69,8 @@ const CHECK_NOW_MAX: Duration = Duration::from_secs(3);
 const CHECK_AGAIN: Duration = Duration::from_secs(1);
 /// The admin worker takes some ten milliseconds. After this time something keeps it from starting.
 const ADMIN_WORKER_MAX: Duration = Duration::from_secs(10);
-/// A copy fails when its primary is lost. The failover must still pass over the old server.
+/// How long a standby remains impaired after its copy has failed. The loss of the primary ends the
+/// copy, and the failover that follows must still avoid this standby.
 const REPLACED_FOR: Duration = Duration::from_secs(10);
 /// PostgreSQL accepts a request for promotion within a millisecond. It misses a request only while
 /// its startup process starts.

@@ -1,6 +1,6 @@
 //! Ends a smart shutdown that keeps the cluster from accepting writes. Such a server waits for its
-//! sessions, and lets no standby connect. The commits of a primary may wait for these standbys, or
-//! for a former primary to become one, and a failover may need the WAL of a standby.
+//! sessions, and accepts no connections. Meanwhile, a primary cannot get the standbys that its
+//! commits need, a former primary cannot become a standby, and a standby cannot be promoted.
 //!
 //! If a promotion ends during a smart shutdown, the postmaster waits for its processes without ever
 //! telling them to end, and ignores a fast shutdown (postmaster.c: `process_pm_child_exit`).

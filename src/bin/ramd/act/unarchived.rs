@@ -89,8 +89,8 @@ fn unblock(daemon: &Daemon) -> Result<()> {
     take_over(daemon, &wal, &names)
 }
 
-/// Takes over the segments of a former primary that was made a standby by hand. Those of the
-/// present timeline come from a copy of the primary, which archives them itself.
+/// Takes over the unarchived segments of a former primary that was made a standby by hand. Segments
+/// of the current timeline are left out, because the current primary archives them.
 fn adopt(daemon: &Daemon) -> Result<()> {
     let wal = daemon.settings.data.join("pg_wal");
     let mut names = waiting(&wal)?;

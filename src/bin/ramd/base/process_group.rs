@@ -27,7 +27,7 @@ impl ProcessGroup {
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // This closes the pipe first.
+        // `wait()` closes the pipe, after which the shell kills the group.
         let _ = self.0.wait();
     }
 }

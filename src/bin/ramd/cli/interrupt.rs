@@ -11,7 +11,8 @@ use super::Failure;
 use crate::base::error::Error;
 use crate::base::threads;
 
-/// The signal that has arrived during the step. Unless it is 0, the next one ends the program.
+/// The number of the deferred signal; 0 if none has arrived, and -1 after the step. A signal is
+/// deferred only while this is 0.
 static DEFERRED: AtomicI32 = AtomicI32::new(0);
 
 /// Runs the step. A first SIGINT or SIGTERM prints the notice, and takes effect after the step. A

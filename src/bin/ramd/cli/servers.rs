@@ -86,7 +86,7 @@ fn all(how: &How, command: Command) -> Result<Exit, Failure> {
     }
     let mut failure = None;
     let mut order: Vec<&Member> = cluster.members.iter().collect();
-    // A ramd that repairs its server may refuse, so it is asked before other standbys.
+    // A standby under repair comes first, so that no server is stopped if its ramd refuses.
     order.sort_by_key(|it| (is_primary(it) != (command == Command::Start), it.repair.is_none()));
     for member in order {
         let is_stopped = member.state == State::Stopped;

@@ -244,12 +244,12 @@ pub fn command_in(cluster: &Cluster, member: &Member) -> String {
         Some(site) => site.link.other_role.is_some(),
         None => cluster.members.iter().any(|it| it.is_primary() && it.is_up()),
     };
-    // With `lock_timeout`, a login fails instead.
+    // A login that waits for a locked catalog hangs, or fails after `lock_timeout`.
     let is_locked = member.state == State::Hung || member.reason.ends_with("(55P03)");
     if cluster.pause && member.role == Role::Deposed {
         format!("pgraftctl resume  # then ramd repairs {name}")
     } else if is_locked && member.repair.is_none() && primary_answers {
-        // PostgreSQL keeps such a lock for as long as an older transaction remains prepared.
+        // A standby keeps the locks of a crashed primary while an older transaction is prepared.
         format!("pgraftctl restart {name}  # it may keep a lock of a primary that has crashed")
     } else {
         command(member)
