@@ -9,16 +9,15 @@ use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::OnceLock;
 
-use pgrx::pg_sys::RmgrIds::{self, RM_DBASE_ID, RM_HEAP_ID, RM_HEAP2_ID};
+use pgrx::pg_sys::RmgrIds::{RM_DBASE_ID, RM_HEAP_ID, RM_HEAP2_ID};
 use pgrx::pg_sys::{self, DecodedXLogRecord, Oid, XLogReaderState};
 
-use super::{facts, report};
+use super::{facts, redo, report};
 
 // The records of commands/dbcommands_xlog.h, the same in 17 to 19. Each begins with a database.
-const XLOG_DBASE_CREATE_FILE_COPY: u8 = 0x00;
-const XLOG_DBASE_DROP: u8 = 0x20;
+const XLOG_DBASE_CREATE_FILE_COPY: u32 = 0x00;
+const XLOG_DBASE_DROP: u32 = 0x20;
 
 #[repr(C)]
 struct FileCopy {
@@ -39,10 +38,6 @@ unsafe extern "C" {
     static reachedConsistency: bool;
 }
 
-type Redo = unsafe extern "C-unwind" fn(*mut XLogReaderState);
-/// PostgreSQL's functions, by the id of their resource manager.
-static ORIGINALS: [OnceLock<Redo>; RM_HEAP_ID as usize + 1] = [const { OnceLock::new() }; _];
-
 thread_local! {
     /// The databases that were cloned during the backup from which this standby recovers.
     static TEMPLATES: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
@@ -53,24 +48,16 @@ thread_local! {
 /// Runs in the postmaster before each recovery. The startup process inherits its memory.
 pub(super) fn prepare() {
     HAD_LABEL.set(Path::new("backup_label").exists());
-    wrap(RM_DBASE_ID);
-}
-
-fn wrap(id: RmgrIds::Type) {
-    // SAFETY: the table has this entry with a function, and only this thread uses it.
-    ORIGINALS[id as usize].get_or_init(|| unsafe {
-        let table = (&raw mut pg_sys::RmgrTable).cast::<pg_sys::RmgrData>();
-        (*table.add(id as usize)).rm_redo.replace(redo).unwrap_unchecked()
-    });
+    redo::wrap(RM_DBASE_ID, on_record);
 }
 
 /// It has no guard, so that errors of the original pass unchanged.
-unsafe extern "C-unwind" fn redo(reader: *mut XLogReaderState) {
-    // SAFETY: the reader has a decoded record of a resource manager that `wrap` has changed.
+unsafe extern "C-unwind" fn on_record(reader: *mut XLogReaderState) {
+    // SAFETY: the reader has a decoded record.
     unsafe {
-        let id = RmgrIds::Type::from((*(*reader).record).header.xl_rmid);
+        let (id, _) = redo::kind(&*(*reader).record);
         if (id != RM_DBASE_ID && reachedConsistency) || is_needed(reader) {
-            ORIGINALS[id as usize].wait()(reader);
+            redo::replay(reader);
         }
     }
 }
@@ -78,28 +65,23 @@ unsafe extern "C-unwind" fn redo(reader: *mut XLogReaderState) {
 /// Whether to replay the record. Ends the recovery if a database would be damaged in any case.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn is_needed(reader: *mut XLogReaderState) -> bool {
-    // SAFETY: as in `redo`. The type of a record tells its contents.
+    // SAFETY: as in `on_record`. The type of a record tells its contents.
     unsafe {
         let record = &*(*reader).record;
         let is_template = |database| TEMPLATES.with_borrow(|all| all.contains(&database));
         if !reachedConsistency && changed_database(record).is_some_and(is_template) {
             report::fail_with_copied_database();
         }
-        !is_of_database(record, XLOG_DBASE_CREATE_FILE_COPY)
+        redo::kind(record) != (RM_DBASE_ID, XLOG_DBASE_CREATE_FILE_COPY)
             || must_copy(record.main_data.cast::<FileCopy>().read_unaligned(), (*reader).EndRecPtr)
     }
-}
-
-fn is_of_database(record: &DecodedXLogRecord, kind: u8) -> bool {
-    RmgrIds::Type::from(record.header.xl_rmid) == RM_DBASE_ID
-        && record.header.xl_info & 0xf0 == kind
 }
 
 /// The database that the record drops, or in which it changes rows.
 unsafe fn changed_database(record: &DecodedXLogRecord) -> Option<Oid> {
     // SAFETY: a decoded record has its data, and the blocks up to that id.
     unsafe {
-        if is_of_database(record, XLOG_DBASE_DROP) {
+        if redo::kind(record) == (RM_DBASE_ID, XLOG_DBASE_DROP) {
             return Some(record.main_data.cast::<Oid>().read_unaligned());
         }
         let blocks = record.blocks.as_slice((record.max_block_id + 1) as usize);
@@ -120,7 +102,7 @@ fn must_copy(FileCopy { target, source }: FileCopy, lsn: u64) -> bool {
             report::fail_with_copied_database();
         }
         TEMPLATES.with_borrow_mut(|all| all.push(source.database));
-        [RM_HEAP_ID, RM_HEAP2_ID].into_iter().for_each(wrap);
+        [RM_HEAP_ID, RM_HEAP2_ID].into_iter().for_each(|id| redo::wrap(id, on_record));
         return true;
     }
     // A source is dropped only after its copy is complete.

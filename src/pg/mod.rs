@@ -27,6 +27,8 @@
 //! - `catalog_locks` — whether a system catalog is locked
 //! - `lost_files` — keeps a member from running without its tables
 //! - `database_copy` — keeps a repeated replay from destroying a database that was moved
+//! - `orphaned_locks` — releases the locks of a crashed primary on standbys
+//! - `redo` — shows these two the WAL records that are replayed
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in
 //! - `admin` — a process for commands that need a database connection
 
@@ -44,9 +46,11 @@ mod guc;
 mod latch;
 mod lost_files;
 mod memory;
+mod orphaned_locks;
 mod read;
 mod receiver;
 mod recovery_commands;
+mod redo;
 mod reload_errors;
 mod report;
 mod segment_end;
@@ -90,6 +94,7 @@ pub fn init() {
         fence::install();
         function_calls::install();
         lost_files::install();
+        orphaned_locks::install();
         recovery_commands::install();
         startup::install();
         summarizer::install();

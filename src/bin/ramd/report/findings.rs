@@ -239,20 +239,9 @@ fn problem(member: &Member, has_primary: bool) -> Option<String> {
 
 /// [`command`], unless a pause keeps ramd from repairing the member.
 pub fn command_in(cluster: &Cluster, member: &Member) -> String {
-    let name = &member.name;
-    let primary_answers = match cluster.site.as_ref().filter(|site| site.follows()) {
-        Some(site) => site.link.other_role.is_some(),
-        None => cluster.members.iter().any(|it| it.is_primary() && it.is_up()),
-    };
-    // A login that waits for a locked catalog hangs, or fails after `lock_timeout`.
-    let is_locked = member.state == State::Hung || member.reason.ends_with("(55P03)");
-    if cluster.pause && member.role == Role::Deposed {
-        format!("pgraftctl resume  # then ramd repairs {name}")
-    } else if is_locked && member.repair.is_none() && primary_answers {
-        // A standby keeps the locks of a crashed primary while an older transaction is prepared.
-        format!("pgraftctl restart {name}  # it may keep a lock of a primary that has crashed")
-    } else {
-        command(member)
+    match cluster.pause && member.role == Role::Deposed {
+        true => format!("pgraftctl resume  # then ramd repairs {}", member.name),
+        false => command(member),
     }
 }
 
