@@ -105,7 +105,7 @@ fn the_last_segment_of_a_former_timeline_does_not_stop_the_archiver() {
 
 #[test]
 fn the_wal_of_a_primary_that_was_made_a_standby_by_hand_is_archived() {
-    let settings = "archive_mode = on\narchive_command = 'cp %p ../../archive/%f'";
+    let settings = "archive_mode = on\narchive_command = 'cp $PGDATA/%p ../../archive/%f'";
     with(Cluster::form_with_table("standby-by-hand", options(settings)), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
         let switch = "INSERT INTO t VALUES (1); SELECT pg_walfile_name(pg_switch_wal() - 1)";

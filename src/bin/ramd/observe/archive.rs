@@ -23,8 +23,11 @@ const TIMELINES_MAX: usize = 100;
 
 /// `archive_command` or `restore_command` for one file.
 pub fn program(daemon: &Daemon, command: &str, path: &Path, name: &str) -> Program {
-    let shell = Program::new(Path::new("/bin/sh")).working_in(&daemon.settings.data);
-    shell.args(["-c", &expand(command, &path.to_string_lossy(), name)])
+    let data = &daemon.settings.data;
+    let depth = data.canonicalize().map_or(0, |data| data.components().count() - 1);
+    let shell = Program::new(Path::new("/bin/sh")).working_in(data);
+    let command = expand(command, &path.to_string_lossy(), name, depth);
+    shell.env("PGDATA", &data.to_string_lossy()).args(["-c", &command])
 }
 
 /// The timelines after `timeline` that recovery would find in the archive, with their histories.
@@ -106,9 +109,13 @@ fn restore(daemon: &Daemon, command: &str, name: &str) -> Option<(ExitStatus, Op
     (!ended.timed_out).then(|| (ended.status, read_text(&path).ok().flatten()))
 }
 
-/// Replaces `%p`, `%f` and `%%`.
-fn expand(command: &str, path: &str, name: &str) -> String {
-    let parts = command.split("%%").map(|part| part.replace("%f", name).replace("%p", path));
+/// Replaces `%p`, `%f` and `%%`. PostgreSQL's `%p` is relative, so a command may say `$PGDATA/%p`.
+/// There, the absolute `path` must first leave the data directory, which is `depth` levels deep.
+fn expand(command: &str, path: &str, name: &str, depth: usize) -> String {
+    let from_root = format!("{}%p", "/..".repeat(depth));
+    let parts = command
+        .split("%%")
+        .map(|part| part.replace("/%p", &from_root).replace("%f", name).replace("%p", path));
     Vec::from_iter(parts).join("%")
 }
 
@@ -119,9 +126,10 @@ mod tests {
     #[test]
     fn a_command_is_expanded_as_postgresql_does_it() {
         assert_eq!(
-            expand("cp %p /a/%f.$(date +%%f) %%%f", "/s/1", "1"),
+            expand("cp %p /a/%f.$(date +%%f) %%%f", "/s/1", "1", 2),
             "cp /s/1 /a/1.$(date +%f) %1"
         );
+        assert_eq!(expand("cp /pg/data/%p /a", "/s/1", "1", 2), "cp /pg/data/../../s/1 /a");
     }
 
     #[test]
