@@ -23,6 +23,53 @@ const WITHOUT_DATA: [&str; 17] = [
     "unlisten",
 ];
 
+/// The type and the length of a message.
+const HEADER_BYTES: u8 = 5;
+
+/// A position in the input of a client. The default is between two messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// The number of bytes that were read of the present header.
+    header_bytes: u8,
+    /// The length field as far as it was read, and after the header, the unread bytes of the body.
+    length: u32,
+}
+
+impl Position {
+    /// The position after `input`, and whether a statement begins in `input`. `None` if these are
+    /// not plain messages.
+    pub fn after(mut self, mut input: &[u8]) -> Option<(Position, bool)> {
+        let mut has_statement = false;
+        while !input.is_empty() {
+            if self.header_bytes == HEADER_BYTES {
+                let skipped = input.len().min(self.length as usize);
+                (input, self.length) = (&input[skipped..], self.length - skipped as u32);
+            } else {
+                let byte = *input.split_off_first()?;
+                self.header_bytes += 1;
+                match self.header_bytes {
+                    1 if !byte.is_ascii_alphabetic() => return None,
+                    // Query, Parse, Bind and FunctionCall
+                    1 => has_statement |= b"QPBF".contains(&byte),
+                    _ => self.length = self.length << 8 | u32::from(byte),
+                }
+                if self.header_bytes == HEADER_BYTES {
+                    self.length = self.length.checked_sub(4)?;
+                }
+            }
+            if self.header_bytes == HEADER_BYTES && self.length == 0 {
+                self = Position::default();
+            }
+        }
+        Some((self, has_statement))
+    }
+}
+
+/// The number of whole `Close` messages at the beginning of `input`.
+pub fn leading_closes(mut input: &[u8]) -> usize {
+    std::iter::from_fn(|| take_message(&mut input)).take_while(|(kind, _)| *kind == b'C').count()
+}
+
 /// Whether `input` consists of whole messages of which none takes a new snapshot. `prepared`
 /// returns the text of a statement that was prepared earlier under a name. PostgreSQL takes a
 /// snapshot to bind parameters, whatever the statement is.
@@ -96,6 +143,22 @@ mod tests {
             [kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat()
         };
         messages.split('|').flat_map(one).collect()
+    }
+
+    #[test]
+    fn statements_are_found_wherever_the_input_is_split() {
+        let input = encode(&format!("CPa\0|H|B{}|DP\0|E\0|S", "Q".repeat(300)));
+        let bind = encode("CPa\0|H").len();
+        for split in 0..=input.len() {
+            let (position, is_in_first) = Position::default().after(&input[..split]).unwrap();
+            assert_eq!(is_in_first, split > bind);
+            assert_eq!(position.after(&input[split..]), Some((Position::default(), !is_in_first)));
+            assert_eq!(leading_closes(&input[..split]), usize::from(split >= 8));
+        }
+        // TLS, GSSAPI, and an invalid length
+        for input in [&b"\x17\x03\x03"[..], b"\0\0\0\x40", b"S\0\0\0\x03"] {
+            assert_eq!(Position::default().after(input), None);
+        }
     }
 
     #[test]

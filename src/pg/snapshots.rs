@@ -26,6 +26,10 @@ pub(super) fn has_any() -> bool {
 /// Gives up what the transaction no longer needs. `is_urgent`: the replay may be waiting for it.
 pub(super) fn release(is_urgent: bool) {
     drop_unnamed_portal(is_urgent);
+    if has_any() {
+        // SAFETY: PostgreSQL does the same before it reads each message.
+        unsafe { pg_sys::InvalidateCatalogSnapshotConditionally() };
+    }
     release_replay();
 }
 
@@ -91,7 +95,6 @@ fn drop_unnamed_portal(is_urgent: bool) {
         if is_over && !catalog_locks::is_any_held() {
             pg_sys::InterruptHoldoffCount += 1;
             pg_sys::PortalDrop(portal, false);
-            pg_sys::InvalidateCatalogSnapshotConditionally();
             pg_sys::InterruptHoldoffCount -= 1;
         }
     }

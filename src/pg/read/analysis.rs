@@ -51,8 +51,10 @@ unsafe extern "C-unwind" fn on_query(
 extern "C-unwind" fn cancel_lock_wait() {
     // SAFETY: PostgreSQL's handler of SIGINT sets the same flags.
     unsafe {
-        let lock = (&raw const (*pg_sys::MyProc).waitLock).read_volatile();
-        if !lock.is_null() && super::failure().is_some() {
+        // It is null while the process exits.
+        let own = pg_sys::MyProc;
+        let waits = !own.is_null() && !(&raw const (*own).waitLock).read_volatile().is_null();
+        if waits && super::failure().is_some() {
             (&raw mut pg_sys::QueryCancelPending).write_volatile(1);
             (&raw mut pg_sys::InterruptPending).write_volatile(1);
         }

@@ -22,6 +22,7 @@ pub(super) enum Failure {
 }
 
 unsafe extern "C-unwind" {
+    fn ActiveSnapshotSet() -> bool;
     fn errstart(level: c_int, domain: *const c_char) -> bool;
     fn errcode(code: c_int) -> c_int;
     fn geterrcode() -> c_int;
@@ -105,9 +106,10 @@ unsafe extern "C-unwind" fn replace(_: *mut c_void) {
     // SAFETY: PostgreSQL calls this while an error is in progress.
     unsafe {
         let code = geterrcode();
-        // Unknown objects and values, privileges, domains and unlogged tables, but not the syntax.
+        // Unknown objects and values, privileges, domains and unlogged tables. Errors of the grammar
+        // and of SET occur without a snapshot, and do not depend on the catalogs.
         let is_of_catalog = ["42", "3F", "22", "23", "0A"].map(sqlstate).contains(&(code & 0xfff))
-            && !["42601", "22023"].map(sqlstate).contains(&code);
+            && (ActiveSnapshotSet() || !["42601", "22023"].map(sqlstate).contains(&code));
         let is_canceled = code == sqlstate("57014");
         if let Some(failure) = super::failure().filter(|_| is_of_catalog || is_canceled) {
             describe(failure);

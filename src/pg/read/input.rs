@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use pgrx::pg_sys;
 
 use super::{IS_CHECKED, check, setting};
-use crate::client_messages;
+use crate::client_messages::{self, Position};
 use crate::pg::{facts, sender};
 use crate::sys::imports;
 
@@ -22,6 +22,12 @@ const BUFFER_BYTES: usize = 8192;
 thread_local! {
     /// The unread bytes that the socket had at the last check. TLS reads each record in two parts.
     static QUEUED_BYTES: Cell<usize> = const { Cell::new(0) };
+    /// Whether the socket has returned later bytes since a statement last began.
+    static IS_NEW: Cell<bool> = const { Cell::new(false) };
+    /// Where the next input begins, if that is known.
+    static POSITION: Cell<Option<Position>> = const { Cell::new(None) };
+    /// The `Close` messages that PostgreSQL has to process before the wait.
+    static CLOSES: Cell<usize> = const { Cell::new(0) };
     /// Whether the last input was so long that TLS or GSSAPI may hold a part of it.
     static WAS_LONG: Cell<bool> = const { Cell::new(false) };
     /// Whether no message of the last input takes a snapshot.
@@ -96,7 +102,7 @@ fn on_input(socket: c_int, data: &[u8], room: usize) {
             unsafe { libc::ioctl(socket, libc::FIONREAD, &mut queued) };
         }
         QUEUED_BYTES.set(queued as usize);
-        IS_CHECKED.set(false);
+        IS_NEW.set(true);
         // The process may have inherited the setting.
         sender::wrap_output();
     }
@@ -106,12 +112,48 @@ fn on_input(socket: c_int, data: &[u8], room: usize) {
 }
 
 fn on_messages(data: &[u8]) {
+    let before = POSITION.take();
+    NEEDS_NO_DATA.set(false);
+    CLOSES.set(0);
+    if setting::age_ns().is_none() {
+        return;
+    }
+    let (after, has_statement) = before.and_then(|position| position.after(data)).unzip();
+    POSITION.set(after);
+    let is_within_message = before.is_some_and(|position| position != Position::default());
+    // The rest of a long `Bind` must not wait again, because `Parse` has taken locks meanwhile.
+    if !(is_within_message && has_statement == Some(false)) && IS_NEW.take() {
+        IS_CHECKED.set(false);
+    }
     // During a statement, this is the data of COPY.
-    let may_wait = setting::age_ns().is_some() && running_text().is_none();
-    NEEDS_NO_DATA.set(may_wait && client_messages::need_no_data(data, prepared_text));
-    if may_wait && !NEEDS_NO_DATA.get() {
+    if running_text().is_some() {
+        return;
+    }
+    NEEDS_NO_DATA.set(!is_within_message && client_messages::need_no_data(data, prepared_text));
+    // JDBC closes a portal only with its next statement, and the replay may wait for that portal.
+    if before == Some(Position::default()) {
+        CLOSES.set(client_messages::leading_closes(data));
+    }
+    if !NEEDS_NO_DATA.get() && CLOSES.get() == 0 {
         check();
     }
+}
+
+/// Called after each `Close`. Returns whether the wait was postponed until now.
+pub(super) fn count_close() -> bool {
+    CLOSES.replace(CLOSES.get().saturating_sub(1)) == 1
+}
+
+/// Called before `ReadyForQuery`.
+pub(super) fn note_boundary() {
+    if setting::age_ns().is_some() && buffered_bytes() == 0 {
+        POSITION.set(Some(Position::default()));
+    }
+}
+
+fn buffered_bytes() -> usize {
+    // SAFETY: reads variables of this process.
+    unsafe { pq_buffer_remaining_data() as usize }
 }
 
 fn prepared_text(name: &[u8]) -> Option<&'static [u8]> {
@@ -134,9 +176,7 @@ pub(super) fn has_more() -> bool {
         return false;
     }
     let text = running_text().unwrap_or_default().trim_ascii_end();
-    // SAFETY: reads variables of this process.
-    let buffered = unsafe { pq_buffer_remaining_data() } as usize;
     text.strip_suffix(b";").unwrap_or(text).contains(&b';')
-        || buffered > SYNC_BYTES
+        || buffered_bytes() > SYNC_BYTES
         || WAS_LONG.get()
 }

@@ -60,8 +60,7 @@ extern "C-unwind" fn check() {
     };
     if !is_needless {
         let outcome = wait::wait(age_ns);
-        // The next command may end the transaction, and with it the conflict.
-        IS_CHECKED.set(!matches!(outcome, Err(Failure::Conflict)));
+        IS_CHECKED.set(true);
         FAILURE.set(outcome.err());
         match outcome {
             Ok(()) => refresh_catalogs(),
@@ -95,21 +94,30 @@ fn refresh_catalogs() {
 /// A message of this type is about to be sent. A command that ends may have changed the setting or
 /// ended a transaction, and the client may have sent the next one with it.
 pub(super) fn before_output(kind: u8) {
+    const CLOSE_COMPLETE: u8 = b'3';
     const COMMAND_COMPLETE: u8 = b'C';
     const ERROR_RESPONSE: u8 = b'E';
     const PORTAL_SUSPENDED: u8 = b's';
     const READY_FOR_QUERY: u8 = b'Z';
-    snapshots::IS_SYNCHRONIZED.set(kind == READY_FOR_QUERY);
+    if kind != CLOSE_COMPLETE {
+        snapshots::IS_SYNCHRONIZED.set(kind == READY_FOR_QUERY);
+    }
     if kind == ERROR_RESPONSE {
         AWAITS_SYNC.set(failure().is_some());
     } else if kind == READY_FOR_QUERY {
         AWAITS_SYNC.set(false);
+        input::note_boundary();
         match failure().is_some() && input::has_more() {
             true => expect_failure(),
             false => analysis::stop_timer(),
         }
     }
-    if matches!(kind, COMMAND_COMPLETE | PORTAL_SUSPENDED | READY_FOR_QUERY)
+    let ends_command = matches!(kind, COMMAND_COMPLETE | PORTAL_SUSPENDED | READY_FOR_QUERY);
+    // The command may have ended the transaction, and with it the conflict.
+    if ends_command && matches!(failure(), Some(Failure::Conflict)) {
+        IS_CHECKED.set(false);
+    }
+    if (ends_command || (kind == CLOSE_COMPLETE && input::count_close()))
         && setting::age_ns().is_some()
         && !IS_CHECKED.get()
         && input::has_more()

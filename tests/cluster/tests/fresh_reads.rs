@@ -33,24 +33,51 @@ fn is_stale(session: &mut Session, sql: &str, why: &str) -> Result<()> {
     expect(error.detail.as_ref().is_some_and(|it| it.contains(why)), || format!("{error:?}"))
 }
 
-/// Sends these queries at once in a new session, each with a limit of one row. Returns all answers.
-fn pipeline(node: &Node, queries: &[&str]) -> std::io::Result<String> {
-    let mut input = Vec::new();
-    let mut add = |kind: &str, body: &str| {
-        input.extend(kind.bytes().chain((body.len() as u32 + 4).to_be_bytes()).chain(body.bytes()))
+/// Encodes messages of the protocol. The first letter of each is its type.
+fn encode(messages: &[&str]) -> Vec<u8> {
+    let one = |text: &&str| {
+        let (kind, body) = text.as_bytes().split_at(1);
+        [kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat()
     };
-    add("", "\0\x03\0\0user\0postgres\0\0");
-    for sql in queries {
-        add("P", &format!("\0{sql}\0\0\0"));
-        add("B", "\0\0\0\0\0\0\0\0");
-        add("E", "\0\0\0\0\x01");
+    messages.iter().flat_map(one).collect()
+}
+
+/// The messages for a query in this portal, with a limit of one row.
+fn query(portal: &str, sql: &str) -> Vec<u8> {
+    let (bind, execute) = (format!("B{portal}\0\0\0\0\0\0\0\0"), format!("E{portal}\0\0\0\0\x01"));
+    encode(&[&format!("P\0{sql}\0\0\0"), &bind, &execute])
+}
+
+/// A session without a driver, for tests that choose which bytes arrive together.
+struct Wire(TcpStream);
+
+impl Wire {
+    fn connect(node: &Node) -> Wire {
+        let address = format!("{}:{}", node.place.host, node.place.pg_port);
+        let mut wire = Wire(TcpStream::connect(address).expect("a connection"));
+        wire.ask(&encode(&[" \0\x03\0\0user\0postgres\0\0"])[1..]);
+        wire
     }
-    add("S", "");
-    add("X", "");
-    let (mut socket, mut output) =
-        (TcpStream::connect(format!("{}:{}", node.place.host, node.place.pg_port))?, vec![]);
-    socket.write_all(&input).and_then(|()| socket.read_to_end(&mut output))?;
-    Ok(String::from_utf8_lossy(&output).into_owned())
+
+    /// Returns the answers up to `ReadyForQuery`.
+    fn ask(&mut self, input: &[u8]) -> String {
+        self.0.write_all(input).expect("an open connection");
+        let (mut output, mut byte) = (Vec::new(), [0]);
+        while self.0.read_exact(&mut byte).is_ok() && !output.ends_with(b"Z\0\0\0\x05") {
+            output.extend(byte);
+        }
+        String::from_utf8_lossy(&output).into_owned()
+    }
+
+    /// The same, with a `Sync` after the input.
+    fn synchronize(&mut self, input: &[u8]) -> String {
+        self.ask(&[input, &encode(&["S"])].concat())
+    }
+}
+
+/// Sends these queries at once in a new session. Returns all answers.
+fn pipeline(node: &Node, queries: &[&str]) -> String {
+    Wire::connect(node).synchronize(&Vec::from_iter(queries.iter().flat_map(|sql| query("", sql))))
 }
 
 #[test]
@@ -137,7 +164,7 @@ fn each_kind_of_statement_sees_the_last_commit() {
             "SELECT set_config('pgraft.read', 'latest', true)",
             "SELECT count(*) || ' rows' FROM t",
         ];
-        let answers = pipeline(cluster.node(2), &queries).expect("answers");
+        let answers = pipeline(cluster.node(2), &queries);
         expect(answers.contains(&expected), || format!("after a suspended portal: {answers:?}"))?;
         // This query locks no table, and the session has cached the function.
         for value in ["1", "2", "3"] {
@@ -202,6 +229,10 @@ fn a_server_that_may_be_behind_says_so() {
             session.run(&format!("RESET pgraft.read; {COUNT}"))?;
         }
         equal(metric(standby, "pgraft_read_failures_total")?, 4.0, "failures")?;
+        // The table may have two columns by now, but a wrong grammar is wrong everywhere.
+        let mut session = reader(standby, "latest", "50ms")?;
+        is_stale(&mut session, "TABLE other UNION SELECT 1, 2", "has not replayed")?;
+        is_error(&session.error("SET pgraft.read = any")?, "42601", &["syntax"])?;
         let prepared = reader(standby, "latest", "200ms")?.client().prepare(COUNT).map(drop);
         equal(
             prepared.map_err(|it| it.code().map(|it| it.code() == "57R01")),
@@ -211,8 +242,7 @@ fn a_server_that_may_be_behind_says_so() {
         // The rest of a pipeline that has failed arrives in several parts.
         let waits = metric(standby, "pgraft_read_waits_total")?;
         let (read, timeout) = ("SET pgraft.read = latest", "SET pgraft.read_timeout = 300");
-        pipeline(standby, &[timeout, read, "COMMIT", COUNT, &" ".repeat(8 << 20)])
-            .expect("answers");
+        pipeline(standby, &[timeout, read, "COMMIT", COUNT, &" ".repeat(8 << 20)]);
         let waits = metric(standby, "pgraft_read_waits_total")? - waits;
         expect(waits <= 2.0, || format!("{waits} waits for one pipeline"))?;
         scope(|threads| {
@@ -232,6 +262,51 @@ fn a_server_that_may_be_behind_says_so() {
         equal(patient.value(COUNT)?.as_deref(), Some("1"), "during a failover")?;
         await_fenced(cluster.node(1))?;
         is_stale(&mut former, COUNT, "lease")
+    });
+}
+
+#[test]
+fn neither_a_split_message_nor_a_late_close_conflicts_with_the_replay() {
+    with(formed("fresh-wire", "", false), |cluster| {
+        let (mut writer, standby) = (cluster.node(1).session()?, cluster.node(2));
+        let has = |answers: String, text| expect(answers.contains(text), || format!("{answers:?}"));
+        let count = query("", "SELECT count(*) || ' rows' FROM t");
+        let mut wire = Wire::connect(standby);
+        wire.synchronize(&query("", "SET pgraft.read = latest"));
+        writer.run(INSERT)?;
+        // The first part ends within Bind.
+        let (first, rest) = count.split_at(count.len() - 12);
+        wire.0.write_all(first).expect("an open connection");
+        let locks = "SELECT count(*) FROM pg_locks WHERE relation = 't'::regclass";
+        await_value(standby, locks, "1")?;
+        writer.run("ALTER TABLE t ADD young int")?;
+        await_value(standby, locks, "2")?;
+        has(wire.synchronize(rest), "1 rows")?;
+
+        wire.synchronize(&[query("", "BEGIN"), query("p", COUNT)].concat());
+        writer.run("DELETE FROM t").and(writer.run("VACUUM (TRUNCATE off) t"))?;
+        writer.run(INSERT).and(writer.run(INSERT))?;
+        has(wire.synchronize(&[encode(&["CSs\0", "CPp\0"]), count].concat()), "2 rows")
+    });
+}
+
+#[test]
+fn the_end_of_waiting_sessions_does_not_crash_the_server() {
+    with(formed("fresh-ended", "", false), |cluster| {
+        let (standby, mut survivor) = (cluster.node(2), cluster.node(2).session()?);
+        survivor.run("SELECT pg_wal_replay_pause()")?;
+        await_value(standby, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
+        cluster.node(1).session()?.run(INSERT)?;
+        // So many processes take longer to exit than the interval of their timers.
+        let mut wires = Vec::from_iter((0..60).map(|_| Wire::connect(standby)));
+        let input =
+            encode(&["QSET pgraft.read_timeout = '1min'; SET pgraft.read = latest; TABLE t\0"]);
+        wires.iter_mut().for_each(|wire| wire.0.write_all(&input).expect("an open connection"));
+        let waiting = "FROM pg_stat_activity WHERE wait_event = 'PgraftRead'";
+        await_value(standby, &format!("SELECT count(*) {waiting}"), "60")?;
+        survivor.run(&format!("SELECT pg_terminate_backend(pid) {waiting}"))?;
+        wires.iter_mut().for_each(|wire| drop(wire.ask(&[])));
+        Ok(survivor.run("SELECT pg_sleep(0.5)")?)
     });
 }
 
