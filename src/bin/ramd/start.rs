@@ -108,7 +108,7 @@ pub fn run(options: &Options) -> Result<()> {
     daemon.exit();
     // The next ramd continues an action that has not ended.
     let _ = reconciler.recv_timeout(EXIT_TIMEOUT);
-    Ok(())
+    unarchived::finish()
 }
 
 fn load_settings(options: &Options) -> Result<Settings> {

@@ -104,6 +104,26 @@ fn the_last_segment_of_a_former_timeline_does_not_stop_the_archiver() {
 }
 
 #[test]
+fn a_switchover_and_the_exit_of_ramd_leave_no_part_of_a_segment_in_the_archive() {
+    let settings = "archive_mode = on\narchive_command = 'test ! -f ../../archive/%f && \
+                    (head -c 8M; sleep 2; cat) <%p >../../archive/%f'";
+    with(Cluster::form_with_table("slow-copy", options(settings)), |cluster| {
+        let (archive, mut ramds) = (cluster.make_folder("archive")?, cluster.start_healthy("")?);
+        let switch = "INSERT INTO t VALUES (1); SELECT pg_walfile_name(pg_switch_wal() - 1)";
+        let last = (0..4).try_fold(String::new(), |_, _| value(cluster.node(1), switch))?;
+        cluster.node(1).change(&["switchover", "--yes"])?;
+        wait_for("the last copy begins", SOON, || Ok(archive.join(&last).exists().then_some(())))?;
+        ramds[0].terminate()?;
+        wait_for("all segments are archived whole", SOON, || {
+            let mut files = archive.read_dir().expect("a directory").flatten();
+            let is_whole =
+                files.all(|it| it.metadata().is_ok_and(|it| ![0, 8 << 20].contains(&it.len())));
+            Ok(is_whole.then_some(()))
+        })
+    });
+}
+
+#[test]
 fn the_wal_of_a_primary_that_was_made_a_standby_by_hand_is_archived() {
     let settings = "archive_mode = on\narchive_command = 'cp $PGDATA/%p ../../archive/%f'";
     with(Cluster::form_with_table("standby-by-hand", options(settings)), |cluster| {

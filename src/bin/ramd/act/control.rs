@@ -12,9 +12,9 @@ use pgraft::cluster::NodeRequest;
 use pgraft::config::Config;
 use pgraft::node::host::local;
 use pgraft::repair::{Shutdown, Stage};
-use pgraft::sys::{is_stopped, pid_in_use};
+use pgraft::sys::{children, is_stopped, pid_in_use};
 
-use super::{debian, settings, site, start_options};
+use super::{debian, settings, site, start_options, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files;
@@ -205,7 +205,7 @@ fn stop_with_patience(
         let successful = attempts.iter().find(|(signal, timeout, _)| {
             // A stopped process reacts to SIGKILL only.
             !is_stopped(postmaster.pid) && {
-                send(postmaster.pid, *signal);
+                request_shutdown(postmaster.pid, *signal);
                 let is_prompt = shutdown == Shutdown::Prompt && *signal == Signal::SIGINT;
                 if is_prompt && !wait_until(daemon, SENDERS_TIMEOUT, has_ended) {
                     hurry(daemon, server, *timeout, has_ended);
@@ -248,11 +248,33 @@ fn end_senders(server: &Server) {
 }
 
 fn senders(server: &Server) -> impl Iterator<Item = i32> {
-    let is_sender = |pid: &i32| {
-        fs::read_to_string(format!("/proc/{pid}/cmdline"))
-            .is_ok_and(|it| it.contains(" walsender "))
-    };
-    server.processes().into_iter().filter(is_sender)
+    server.processes().into_iter().filter(|pid| has_title(*pid, "walsender"))
+}
+
+fn has_title(pid: i32, word: &str) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/cmdline"))
+        .is_ok_and(|title| title.split([' ', '\0']).any(|it| it == word))
+}
+
+fn request_shutdown(postmaster: i32, signal: Signal) {
+    if signal == Signal::SIGQUIT {
+        finish_archiving(postmaster);
+    }
+    send(postmaster, signal);
+}
+
+/// After SIGTERM, the archiver completes its command and begins no other.
+fn finish_archiving(postmaster: i32) {
+    let deadline = Instant::now() + unarchived::COMMAND_TIMEOUT;
+    for archiver in children(postmaster).into_iter().filter(|pid| has_title(*pid, "archiver")) {
+        send(archiver, Signal::SIGTERM);
+        // It may be about to start a command, or to mark a file as archived.
+        let mut idle_checks = 0;
+        while idle_checks < 2 && Instant::now() < deadline {
+            sleep(POLL_INTERVAL);
+            idle_checks = if children(archiver).is_empty() { idle_checks + 1 } else { 0 };
+        }
+    }
 }
 
 /// Ends the WAL senders of a server that shuts down, and waits only until it has its checkpoint.
@@ -270,7 +292,7 @@ fn hurry(daemon: &Daemon, server: &Server, timeout: Duration, has_ended: impl Fn
 pub fn stop_with_machine(server: &Server, timeout: Duration) {
     let Some(postmaster) = server.postmaster() else { return };
     for (signal, timeout) in [(Signal::SIGINT, timeout), (Signal::SIGQUIT, IMMEDIATE_TIMEOUT)] {
-        send(postmaster.pid, signal);
+        request_shutdown(postmaster.pid, signal);
         let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             if server.postmaster().is_none_or(|now| now.pid != postmaster.pid) {

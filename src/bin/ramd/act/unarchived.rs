@@ -7,8 +7,9 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::thread::sleep;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
 use pgraft::cluster::PgRole;
@@ -26,6 +27,13 @@ use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
 use crate::observe::unarchived::{STATUS, directory, is_dispensable, waiting};
 use crate::observe::wal::{history_of, is_segment_name, segment_start};
+
+/// An immediate shutdown and the exit of ramd wait so long for a running `archive_command`, which
+/// would otherwise leave a part of a file in the archive.
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Held while ramd archives files.
+static ARCHIVING: Mutex<()> = Mutex::new(());
 
 /// Keeps the files that wait in the `pg_wal` of the stopped server.
 pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
@@ -159,6 +167,13 @@ pub fn start(daemon: &Daemon) -> Result<()> {
     })
 }
 
+/// Lets the running command end, after ramd has begun to exit.
+pub fn finish() -> Result<()> {
+    let ended = threads::ask("ramd exit", || drop(threads::lock(&ARCHIVING)))?;
+    let _ = ended.recv_timeout(COMMAND_TIMEOUT);
+    Ok(())
+}
+
 fn archive(daemon: &Daemon) -> Result<()> {
     let (kept, settings) = (directory(&daemon.settings), &daemon.settings);
     let names = waiting(&kept)?;
@@ -173,9 +188,9 @@ fn archive(daemon: &Daemon) -> Result<()> {
     if command.is_empty() {
         return Err(Error::NotArchived("archive_command is not set".to_owned()));
     }
-    let mut result = Ok(());
+    let (_archiving, mut result) = (threads::lock(&ARCHIVING), Ok(()));
     // A command may refuse only some of the files.
-    for name in names {
+    for name in names.into_iter().take_while(|_| !daemon.is_exiting()) {
         let (started, path) = (Instant::now(), kept.join(&name));
         // If the archive takes other files again and refuses this one, it has one of this name.
         let is_taken = (is_dispensable(&kept, &name) || is_superseded(daemon, &kept, &name))
@@ -183,7 +198,7 @@ fn archive(daemon: &Daemon) -> Result<()> {
         // The primary has skipped the timeline of this server, and archives a placeholder for it.
         let is_replaced =
             !is_dispensable(&kept, &name) && is_dispensable(&settings.data.join("pg_wal"), &name);
-        match program(daemon, &command, &path, &name).run(daemon) {
+        match program(daemon, &command, &path, &name).may_finish().run(daemon) {
             Err(error) if !is_taken && !is_replaced && !is_archived(daemon, &path, &name) => {
                 result = result.and(Err(Error::NotArchived(format!("{name}: {error}"))));
             }

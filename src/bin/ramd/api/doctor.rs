@@ -207,8 +207,8 @@ fn findings(api: &Api) -> Vec<Finding> {
     if let Some(first) = unarchived::first_needed(&kept) {
         let problem =
             format!("the archive may lack WAL from {first} on, which ramd keeps in {kept:?}");
-        let advice =
-            "Make archive_command work, or archive these files yourself and remove the directory.";
+        let advice = "Make archive_command work, or archive these files yourself and remove the \
+                      directory. After a crash, the archive may have only a part of a file.";
         found.push(Finding::new(problem, advice));
     } else if let Some(first) = &status.snapshot.unarchived_wal
         && status.server_state() == ServerState::Stopped

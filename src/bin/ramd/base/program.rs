@@ -34,13 +34,20 @@ pub struct Program {
     /// Whether the server from which it reads answers.
     source: Option<Box<dyn Fn() -> bool>>,
     may_start_services: bool,
+    may_finish: bool,
 }
 
 impl Program {
     pub fn new(path: &Path) -> Program {
         let mut command = Command::new(path);
         command.current_dir("/");
-        Program { path: path.to_owned(), command, source: None, may_start_services: false }
+        Program {
+            path: path.to_owned(),
+            command,
+            source: None,
+            may_start_services: false,
+            may_finish: false,
+        }
     }
 
     /// A shell command of the user, to which arguments are appended.
@@ -91,6 +98,11 @@ impl Program {
     /// The processes that the program starts may outlast it, unless it is killed.
     pub fn may_start_services(self) -> Program {
         Program { may_start_services: true, ..self }
+    }
+
+    /// The program is not killed when ramd begins to exit, but only when it has exited.
+    pub fn may_finish(self) -> Program {
+        Program { may_finish: true, ..self }
     }
 
     pub fn env(mut self, name: &str, value: &str) -> Program {
@@ -169,12 +181,13 @@ impl Program {
                 });
             }
             let timed_out = started.elapsed() >= timeout;
-            if timed_out || daemon.is_exiting() {
+            let must_end = !self.may_finish && daemon.is_exiting();
+            if timed_out || must_end {
                 // Fails only if the program has already ended.
                 let _ = child.kill();
             }
             match child.try_wait().map_err(Error::system("wait for a program"))? {
-                Some(_) if daemon.is_exiting() => return Err(Error::Exiting),
+                Some(_) if must_end => return Err(Error::Exiting),
                 Some(status) => break (status, timed_out),
                 None => sleep(POLL_INTERVAL),
             }
