@@ -165,7 +165,15 @@ fn prepared_text(name: &[u8]) -> Option<&'static [u8]> {
     }
 }
 
-pub(super) fn running_text() -> Option<&'static [u8]> {
+/// Whether a query that starts now is called by `FETCH`, or by `Execute` for an earlier `SELECT`.
+pub(super) fn is_fetching() -> bool {
+    // SAFETY: null, or the portal that runs.
+    let strategy = unsafe { pg_sys::ActivePortal.as_ref() }.map(|portal| portal.strategy);
+    running_text().is_some_and(client_messages::reads_nothing)
+        || (NEEDS_NO_DATA.get() && strategy == Some(pg_sys::PortalStrategy::PORTAL_ONE_SELECT))
+}
+
+fn running_text() -> Option<&'static [u8]> {
     // SAFETY: null, or a string that lasts until the end of the message.
     unsafe { pg_sys::debug_query_string.as_ref().map(|text| CStr::from_ptr(text).to_bytes()) }
 }

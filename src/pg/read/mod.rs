@@ -25,7 +25,6 @@ use std::ffi::CStr;
 use pgrx::pg_sys;
 
 use super::snapshots;
-use crate::client_messages::reads_nothing;
 use failure::Failure;
 
 thread_local! {
@@ -130,12 +129,12 @@ fn failure() -> Option<Failure> {
     setting::age_ns().and_then(|_| FAILURE.get())
 }
 
-/// Raises an error if the data may be too old. The functions that `FETCH` calls belong to the
-/// `DECLARE` of its cursor, not to the statement that has failed.
+/// Raises an error if the data may be too old. The functions that a cursor calls belong to the
+/// statement that has opened it, not to the statement that has failed.
 #[inline]
 pub(super) fn before_reading() {
     if let Some(failure) = failure()
-        && !input::running_text().is_some_and(reads_nothing)
+        && !input::is_fetching()
     {
         failure::raise(failure);
     }

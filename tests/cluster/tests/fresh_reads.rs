@@ -75,6 +75,10 @@ impl Wire {
     }
 }
 
+fn has(answers: String, text: &str) -> Result<()> {
+    expect(answers.contains(text), || format!("{answers:?} lacks {text:?}"))
+}
+
 /// Sends these queries at once in a new session. Returns all answers.
 fn pipeline(node: &Node, queries: &[&str]) -> String {
     Wire::connect(node).synchronize(&Vec::from_iter(queries.iter().flat_map(|sql| query("", sql))))
@@ -164,8 +168,7 @@ fn each_kind_of_statement_sees_the_last_commit() {
             "SELECT set_config('pgraft.read', 'latest', true)",
             "SELECT count(*) || ' rows' FROM t",
         ];
-        let answers = pipeline(cluster.node(2), &queries);
-        expect(answers.contains(&expected), || format!("after a suspended portal: {answers:?}"))?;
+        has(pipeline(cluster.node(2), &queries), &expected)?;
         // This query locks no table, and the session has cached the function.
         for value in ["1", "2", "3"] {
             write(&format!("CREATE OR REPLACE FUNCTION g() RETURNS int RETURN {value}"))?;
@@ -269,7 +272,6 @@ fn a_server_that_may_be_behind_says_so() {
 fn neither_a_split_message_nor_a_late_close_conflicts_with_the_replay() {
     with(formed("fresh-wire", "", false), |cluster| {
         let (mut writer, standby) = (cluster.node(1).session()?, cluster.node(2));
-        let has = |answers: String, text| expect(answers.contains(text), || format!("{answers:?}"));
         let count = query("", "SELECT count(*) || ' rows' FROM t");
         let mut wire = Wire::connect(standby);
         wire.synchronize(&query("", "SET pgraft.read = latest"));
@@ -287,6 +289,30 @@ fn neither_a_split_message_nor_a_late_close_conflicts_with_the_replay() {
         writer.run("DELETE FROM t").and(writer.run("VACUUM (TRUNCATE off) t"))?;
         writer.run(INSERT).and(writer.run(INSERT))?;
         has(wire.synchronize(&[encode(&["CSs\0", "CPp\0"]), count].concat()), "2 rows")
+    });
+}
+
+#[test]
+fn a_wait_leaves_the_portals_of_other_statements_usable() {
+    with(formed("fresh-portals", "", false), |cluster| {
+        let (standby, mut wire) = (cluster.node(2), Wire::connect(cluster.node(2)));
+        wire.ask(&encode(&["QSET pgraft.read = latest; BEGIN\0"]));
+        let rows =
+            "SELECT query_to_xml('SELECT ' || i, true, true, '') FROM generate_series(1, 2) i";
+        has(wire.synchronize(&query("p", rows)), ">1<")?;
+        // Execute arrives with the next statement, which waits.
+        let savepoint = query("", "SAVEPOINT s");
+        let (bind, execute) = savepoint.split_at(savepoint.len() - 10);
+        wire.synchronize(bind);
+        has(wire.synchronize(&[execute, &query("", "SELECT 'next'")].concat()), "next")?;
+
+        standby.session()?.run("SELECT pg_wal_replay_pause()")?;
+        await_value(standby, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
+        cluster.node(1).session()?.run(INSERT)?;
+        wire.synchronize(&query("", "SET pgraft.read_timeout = 50"));
+        has(wire.synchronize(&query("", COUNT)), "57R01")?;
+        wire.synchronize(&query("", "ROLLBACK TO s"));
+        has(wire.synchronize(&encode(&["Ep\0\0\0\0\x01"])), ">2<")
     });
 }
 
