@@ -8,8 +8,8 @@ use pgrx::pg_sys::WaitEventIPC::WAIT_EVENT_RECOVERY_CONFLICT_SNAPSHOT;
 use crate::pg::{catalog_locks, wait_events};
 
 thread_local! {
-    /// Whether the last output was `ReadyForQuery`. Clients that fetch further rows after it use
-    /// portals with names.
+    /// Whether `ReadyForQuery` was sent since a portal was last suspended. Clients that fetch
+    /// further rows after it use portals with names.
     pub(super) static IS_SYNCHRONIZED: Cell<bool> = const { Cell::new(false) };
 }
 

@@ -107,9 +107,10 @@ unsafe extern "C-unwind" fn replace(_: *mut c_void) {
     unsafe {
         let code = geterrcode();
         // Unknown objects and values, privileges, domains and unlogged tables. Errors of the grammar
-        // and of SET occur without a snapshot, and do not depend on the catalogs.
+        // and of SET occur without a snapshot, and are left as they are.
         let is_of_catalog = ["42", "3F", "22", "23", "0A"].map(sqlstate).contains(&(code & 0xfff))
-            && (ActiveSnapshotSet() || !["42601", "22023"].map(sqlstate).contains(&code));
+            && ActiveSnapshotSet()
+            && !super::input::is_fetching();
         let is_canceled = code == sqlstate("57014");
         if let Some(failure) = super::failure().filter(|_| is_of_catalog || is_canceled) {
             describe(failure);

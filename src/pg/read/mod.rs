@@ -39,6 +39,7 @@ thread_local! {
 // They raise no error, and the bindings of pgrx set a jump buffer at each call.
 unsafe extern "C-unwind" {
     fn IsAbortedTransactionBlockState() -> bool;
+    fn IsTransactionBlock() -> bool;
     fn IsTransactionState() -> bool;
 }
 
@@ -76,6 +77,17 @@ extern "C-unwind" fn expect_failure() {
     analysis::watch();
 }
 
+/// The session becomes idle. It keeps a failure only for a transaction, which may have an old
+/// snapshot, or for the next statement if the client has not got the error.
+fn end_failure() {
+    analysis::stop_timer();
+    // SAFETY: reads a variable of this process.
+    if FAILURE.get().is_some() && !wait::has_just_failed() && !unsafe { IsTransactionBlock() } {
+        FAILURE.set(None);
+        IS_CHECKED.set(false);
+    }
+}
+
 /// Invalidates the cached catalog entries that the replay has changed. An open transaction would
 /// otherwise keep them until it locks another table. A transaction that began on a primary and has
 /// a snapshot is left alone, because rereading the definition of an open table can wait for a lock.
@@ -98,7 +110,7 @@ pub(super) fn before_output(kind: u8) {
     const ERROR_RESPONSE: u8 = b'E';
     const PORTAL_SUSPENDED: u8 = b's';
     const READY_FOR_QUERY: u8 = b'Z';
-    if kind != CLOSE_COMPLETE {
+    if matches!(kind, PORTAL_SUSPENDED | READY_FOR_QUERY) {
         snapshots::IS_SYNCHRONIZED.set(kind == READY_FOR_QUERY);
     }
     if kind == ERROR_RESPONSE {
@@ -108,7 +120,7 @@ pub(super) fn before_output(kind: u8) {
         input::note_boundary();
         match failure().is_some() && input::has_more() {
             true => expect_failure(),
-            false => analysis::stop_timer(),
+            false => end_failure(),
         }
     }
     let ends_command = matches!(kind, COMMAND_COMPLETE | PORTAL_SUSPENDED | READY_FOR_QUERY);

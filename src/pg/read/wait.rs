@@ -58,7 +58,8 @@ pub(super) fn wait(age_ns: u64) -> Result<(), Failure> {
 
 fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(), Failure> {
     let freshness = &shared::worker_area().freshness;
-    let continues = began_ns < FAILED_NS.swap(0, Relaxed) + CONTINUES_NS;
+    let continues = has_just_failed();
+    FAILED_NS.store(0, Relaxed);
     if continues && matches!(super::failure(), Some(Failure::Canceled)) {
         return Err(Failure::Canceled);
     }
@@ -96,6 +97,11 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
         let pause = Duration::from_nanos(PAUSE_NS.min(until_ns - now_ns));
         freshness.await_change(fresh_ns, needed_ns, pause);
     }
+}
+
+/// Whether a wait has failed a moment ago, without an error for the client.
+pub(super) fn has_just_failed() -> bool {
+    now_boottime_ns() < FAILED_NS.load(Relaxed) + CONTINUES_NS
 }
 
 fn is_standby() -> bool {

@@ -236,6 +236,12 @@ fn a_server_that_may_be_behind_says_so() {
         let mut session = reader(standby, "latest", "50ms")?;
         is_stale(&mut session, "TABLE other UNION SELECT 1, 2", "has not replayed")?;
         is_error(&session.error("SET pgraft.read = any")?, "42601", &["syntax"])?;
+        is_error(&session.error("SET unknown = 1")?, "42704", &["unknown"])?;
+        // A failure does not outlast its transaction.
+        is_stale(&mut session, COUNT, "has not replayed")?;
+        session.run("RESET pgraft.read")?;
+        session.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")?;
+        session.run("SET LOCAL pgraft.read = latest; SELECT; COMMIT")?;
         let prepared = reader(standby, "latest", "200ms")?.client().prepare(COUNT).map(drop);
         equal(
             prepared.map_err(|it| it.code().map(|it| it.code() == "57R01")),
@@ -288,7 +294,14 @@ fn neither_a_split_message_nor_a_late_close_conflicts_with_the_replay() {
         wire.synchronize(&[query("", "BEGIN"), query("p", COUNT)].concat());
         writer.run("DELETE FROM t").and(writer.run("VACUUM (TRUNCATE off) t"))?;
         writer.run(INSERT).and(writer.run(INSERT))?;
-        has(wire.synchronize(&[encode(&["CSs\0", "CPp\0"]), count].concat()), "2 rows")
+        has(wire.synchronize(&[encode(&["CSs\0", "CPp\0"]), count].concat()), "2 rows")?;
+
+        // Like asyncpg, this client leaves a portal suspended, and sends Parse and Bind separately.
+        wire.0.write_all(&encode(&["P\0SELECT 'next'\0\0\0", "H"])).expect("an open connection");
+        wire.0.read_exact(&mut [0; 5]).expect("ParseComplete");
+        writer.run("DELETE FROM t").and(writer.run("VACUUM (TRUNCATE off) t"))?;
+        writer.run(INSERT)?;
+        has(wire.synchronize(&encode(&["B\0\0\0\0\0\0\0\0", "E\0\0\0\0\0"])), "next")
     });
 }
 
