@@ -118,11 +118,15 @@ impl Story {
     /// The story of a seed.
     pub fn draw(seed: u64, wishes: &Wishes) -> Story {
         let random = &mut Random::new(seed);
-        let layout = Layout::draw(random, wishes);
+        let mut layout = Layout::draw(random, wishes);
         let mut numbers = 1..;
         let habits = habits::draw(random).into_iter().zip(numbers.by_ref());
         let mut habits = Vec::from_iter(habits.map(|(habit, number)| (number, habit)));
         let is_upgraded = random.one_in(8) && wishes.release.is_some() && layout.major == 18;
+        if is_upgraded && layout.roles.contains("--replicate-from") {
+            // The release reports that such a standby lacks failover slots, but advises nothing.
+            layout.roles = "node node4 --replicate-from node3 --failover-priority 0";
+        }
         habits.retain(|(_, habit)| !is_upgraded || habit.lines("since").next().is_none());
         let mut round = |random: &mut Random, actions: Vec<Action>| Round {
             steps: numbers.by_ref().zip(actions).map(|(n, it)| (n, step(random, it))).collect(),
