@@ -231,6 +231,16 @@ pub enum Found {
     Survivor(Box<Survivor>),
 }
 
+impl Found {
+    /// The value, if it is a number.
+    pub fn number<T: std::str::FromStr>(self) -> Option<T> {
+        match self {
+            Found::Value(text) => text?.parse().ok(),
+            _ => None,
+        }
+    }
+}
+
 /// The error of a failed request, in PostgreSQL's message style.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {

@@ -38,7 +38,8 @@ pub(super) fn carry_out(request: impl Into<Request>) -> Done {
     ask(shared, &request).unwrap_or_else(|failure| report::raise(of_store(&request, failure)))
 }
 
-fn ask(shared: &'static Shared, request: &Request) -> Answer {
+/// The same, but returns a failure. Any process of the server can call it.
+pub(super) fn ask(shared: &'static Shared, request: &Request) -> Answer {
     free_slots_at_exit();
     let timeout_ns = guc::command_timeout().as_nanos() as u64;
     let deadline_ns = sys::now_boottime_ns() + timeout_ns;

@@ -18,6 +18,7 @@
 //! - `reload_errors` — the errors that the postmaster logs during a reload
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
+//! - `restore` — gives a restored member an unused timeline
 //! - `summarizer` — lets the WAL summarizer pass the end of a timeline
 //! - `wal_segment` — the files of WAL segments
 //! - `wal_on_disk` — the end of the WAL that a delayed standby has after its start
@@ -53,6 +54,7 @@ mod recovery_commands;
 mod redo;
 mod reload_errors;
 mod report;
+mod restore;
 mod segment_end;
 mod sender;
 mod shared;
@@ -96,6 +98,7 @@ pub fn init() {
         lost_files::install();
         orphaned_locks::install();
         recovery_commands::install();
+        restore::install();
         startup::install();
         summarizer::install();
         worker::register();

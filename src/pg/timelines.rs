@@ -40,6 +40,12 @@ pub(super) fn prepare_promotion(current: u32, wanted: u32) -> Result<(), String>
     create_placeholders(&timeline_history::gaps(&files, current, wanted))
 }
 
+/// Lets a recovery that ends on timeline `current` begin a timeline after `last`.
+pub(super) fn skip(current: u32, last: u32) -> Result<(), String> {
+    let files = files(&folder()).map_err(|error| error.to_string())?;
+    create_placeholders(&timeline_history::gaps(&files, current, last.saturating_add(1)))
+}
+
 /// Creates the missing placeholders between `timeline` and its parent, and returns all placeholders
 /// below `timeline`. Standbys fetch the history file of each timeline, even if the promotion found
 /// it only in the WAL archive.

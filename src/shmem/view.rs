@@ -167,6 +167,11 @@ pub struct View {
 }
 
 impl View {
+    /// Whether it has a leader and has applied its log. After a start, it first shows an old part.
+    pub fn is_current(&self) -> bool {
+        self.leader != 0 && self.applied == self.last_index
+    }
+
     /// The presence of a member, if the page has it.
     pub fn presence(&self, id: u32) -> Option<&Presence> {
         self.presences.iter().find(|presence| presence.id == id)

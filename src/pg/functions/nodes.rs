@@ -4,7 +4,7 @@
 use pgrx::iter::SetOfIterator;
 use pgrx::pg_extern;
 
-use crate::cluster::{Found, NodeRequest, PgRole};
+use crate::cluster::{NodeRequest, PgRole};
 use crate::pg::{command, shared};
 use crate::security::Proof;
 use crate::shmem::{MemberView, View};
@@ -52,10 +52,7 @@ fn pgraft_next_node_id() -> Option<i32> {
 
 /// The answer to a request for a number.
 pub(super) fn number<T: std::str::FromStr>(request: NodeRequest) -> Option<T> {
-    match command::carry_out(request).found {
-        Found::Value(text) => text?.parse().ok(),
-        _ => None,
-    }
+    command::carry_out(request).found.number()
 }
 
 /// The addresses of the servers, a space, and the proof.

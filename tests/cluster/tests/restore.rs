@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use pgraft_cluster::chaos::ARCHIVE;
-use pgraft_cluster::check::{SOON, expect};
+use pgraft_cluster::check::{SOON, await_value, expect};
 use pgraft_cluster::{Cluster, Failure, Options, Result, Status, holds_for, wait_for, with};
 
 const ROWS: &str = "SELECT string_agg(a::text, ',' ORDER BY a) FROM t";
@@ -73,5 +73,46 @@ fn a_cluster_can_be_restored_to_an_earlier_time() {
         cluster.node(cluster.await_primary(SOON)?).session()?.run("INSERT INTO t VALUES (3)")?;
         await_rows(cluster, "1,2,3")?;
         node.await_healthy_cluster()
+    });
+}
+
+#[test]
+fn a_restore_skips_the_timelines_that_the_archive_lacks() {
+    let postgresql = ARCHIVE.replacen("while test", "test -e ../../full && exit 1; while test", 1);
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("restore-full", options), |cluster| {
+        let (archive, mut ramds) = (cluster.make_folder("archive")?, cluster.start_healthy("")?);
+        let backup = cluster.add_place()?;
+        let (node, mut session) = (cluster.node(1), cluster.node(1).session()?);
+        cluster.node(backup).base_backup(node)?;
+        session.run("INSERT INTO t VALUES (1)")?;
+        let noon = session.value("SELECT clock_timestamp()")?.unwrap_or_default();
+        session.run("DROP TABLE t")?;
+        let last =
+            session.value("SELECT pg_walfile_name(pg_switch_wal() - 1)")?.unwrap_or_default();
+        wait_for("the segment is archived", SOON, || {
+            Ok(archive.join(&last).exists().then_some(()))
+        })?;
+
+        let full = cluster.make_folder("full")?;
+        for next in ["2", "1"] {
+            node.change(&["switchover", "--to", next, "--yes"])?;
+            node.await_healthy_cluster()?;
+        }
+        node.change(&["pause"])?;
+        let stopped = node.change(&["stop", "node1", "--yes"])?;
+        restore(cluster, backup, &noon)?;
+        node.change(&["start", "node1"])?;
+        await_value(node, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
+        node.session()?.run("SELECT pg_wal_replay_resume()")?;
+        await_value(node, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)", "00000004")?;
+        expect(stopped.contains("is not archived"), || stopped)?;
+        fs::remove_dir(full).map_err(Failure::while_doing("repair the archive"))?;
+        node.await_output(&["status"], "Writes OK on node1")?;
+        node.change(&["resume"])?;
+        await_rows(cluster, "1")?;
+        node.await_healthy_cluster()?;
+        cluster.kill_node(&mut ramds[0]);
+        cluster.primary_after(1).map(drop)
     });
 }

@@ -34,6 +34,7 @@ use crate::observe::recovery::Startup;
 use crate::observe::server::Server;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
+use crate::observe::unarchived::first_needed;
 use crate::observe::wal::history_of;
 use crate::observe::{control_data, server_log};
 
@@ -166,7 +167,11 @@ impl Reconciler {
 
     fn stop(&self) -> Result<String> {
         control::drain(&self.daemon.pgraft);
-        control::stop(&self.daemon, &self.server, Shutdown::Fast)
+        let mut done = control::stop(&self.daemon, &self.server, Shutdown::Fast)?;
+        if let Some(first) = first_needed(&self.server.data().join("pg_wal")) {
+            done += &format!("; WARNING: its WAL from {first} on is not archived, so keep pg_wal");
+        }
+        Ok(done)
     }
 
     fn demote(&self) -> Result<String> {

@@ -112,7 +112,7 @@ pub fn apply_delay(daemon: &Daemon) -> Result<()> {
     if !daemon.settings.stand_in || !data.join("standby.signal").exists() {
         return Ok(());
     }
-    let page = || Page::of_stand_in(daemon.stand_in_page).filter(Page::is_current);
+    let page = || Page::of_stand_in(daemon.stand_in_page).filter(|page| page.is_current());
     let marker = data.join(SAVED_DELAY);
     // After a reboot, the stand-in first has to get the last entries from the leader.
     if marker.exists() {

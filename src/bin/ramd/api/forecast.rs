@@ -82,7 +82,8 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     {
         plan.remark += &format!(
             "; WARNING: only {name} has WAL from {first} on, which is not archived yet: let its \
-             ramd and its server run until pgraftctl status there no longer reports that"
+             ramd and its server run until pgraftctl status there no longer reports that; a \
+             stopped server must be started before its removal"
         );
     }
     let (file, shared) = (api.daemon.current_pgraft_conf(), api.daemon.state.get().pgraft_settings);

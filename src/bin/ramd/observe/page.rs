@@ -84,11 +84,6 @@ impl Page {
         if self.site.follows() { PgRole::Standby } else { PgRole::Primary }
     }
 
-    /// Whether it has a leader and has applied its log. After a start, it first shows an old part.
-    pub fn is_current(&self) -> bool {
-        self.leader != 0 && self.applied == self.last_index
-    }
-
     /// Whether the repair of this server from the other site must wait, because no other server of
     /// this site would run meanwhile. The leader goes first.
     pub fn is_last_of_site(&self) -> bool {
