@@ -8,6 +8,7 @@ use super::layout::shell;
 use super::story::{Action, Step, Who};
 use super::{Loss, Soak, archive, fault};
 use crate::chaos::{Fault, data, settings, strike};
+use crate::check::SOON;
 use crate::clock::now_ns;
 use crate::random::Random;
 use crate::{Install, Result, Stop, wait_for};
@@ -359,6 +360,8 @@ impl Soak<'_> {
                 self.configure_ramd(id)?;
             } else {
                 self.cluster.node_mut(id).kill_all();
+                let has_ended = || Ok(self.node(id).processes().is_empty().then_some(()));
+                wait_for("the witness ends", SOON, has_ended)?;
             }
             self.start_machines()?;
         }
