@@ -29,45 +29,64 @@ const HEADER_BYTES: u8 = 5;
 /// A position in the input of a client. The default is between two messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
+    /// The type of the present message.
+    kind: u8,
     /// The number of bytes that were read of the present header.
     header_bytes: u8,
     /// The length field as far as it was read, and after the header, the unread bytes of the body.
     length: u32,
 }
 
+/// The bytes that PostgreSQL gets at once.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Part {
+    /// Their number.
+    pub bytes: usize,
+    /// Whether a statement begins in them.
+    pub has_statement: bool,
+    /// The position after them.
+    pub end: Position,
+}
+
 impl Position {
-    /// The position after `input`, and whether a statement begins in `input`. `None` if these are
-    /// not plain messages.
-    pub fn after(mut self, mut input: &[u8]) -> Option<(Position, bool)> {
-        let mut has_statement = false;
-        while !input.is_empty() {
+    /// The messages of earlier statements at the beginning of `input`, or else all of it. A wait
+    /// belongs after these, because they release portals and locks. But it belongs before the end
+    /// of `Parse`, which takes locks. `None` if the input is encrypted or invalid.
+    pub fn next_part(mut self, input: &[u8]) -> Option<Part> {
+        let (is_in_parse, mut bytes, mut has_statement) = (self.kind == b'P', 0, false);
+        while let Some(&byte) = input.get(bytes) {
             if self.header_bytes == HEADER_BYTES {
-                let skipped = input.len().min(self.length as usize);
-                (input, self.length) = (&input[skipped..], self.length - skipped as u32);
+                let skipped = (input.len() - bytes).min(self.length as usize);
+                (bytes, self.length) = (bytes + skipped, self.length - skipped as u32);
             } else {
-                let byte = *input.split_off_first()?;
-                self.header_bytes += 1;
-                match self.header_bytes {
-                    1 if !byte.is_ascii_alphabetic() => return None,
-                    // Query, Parse, Bind and FunctionCall
-                    1 => has_statement |= b"QPBF".contains(&byte),
-                    _ => self.length = self.length << 8 | u32::from(byte),
+                // Query, Parse, Bind and FunctionCall
+                if self.header_bytes == 0 && !has_statement && b"QPBF".contains(&byte) {
+                    if bytes > 0 && !is_in_parse {
+                        break;
+                    }
+                    has_statement = true;
                 }
-                if self.header_bytes == HEADER_BYTES {
-                    self.length = self.length.checked_sub(4)?;
-                }
+                self.read_header(byte)?;
+                bytes += 1;
             }
             if self.header_bytes == HEADER_BYTES && self.length == 0 {
                 self = Position::default();
             }
         }
-        Some((self, has_statement))
+        Some(Part { bytes, has_statement, end: self })
     }
-}
 
-/// The number of whole `Close` messages at the beginning of `input`.
-pub fn leading_closes(mut input: &[u8]) -> usize {
-    std::iter::from_fn(|| take_message(&mut input)).take_while(|(kind, _)| *kind == b'C').count()
+    fn read_header(&mut self, byte: u8) -> Option<()> {
+        self.header_bytes += 1;
+        let length = self.length << 8 | u32::from(byte);
+        match self.header_bytes {
+            1 => self.kind = Some(byte).filter(u8::is_ascii_alphabetic)?,
+            // The length includes its own four bytes.
+            HEADER_BYTES => self.length = length.checked_sub(4)?,
+            _ => self.length = length,
+        }
+        Some(())
+    }
 }
 
 /// Whether `input` consists of whole messages of which none takes a new snapshot. `prepared`
@@ -146,18 +165,23 @@ mod tests {
     }
 
     #[test]
-    fn statements_are_found_wherever_the_input_is_split() {
-        let input = encode(&format!("CPa\0|H|B{}|DP\0|E\0|S", "Q".repeat(300)));
-        let bind = encode("CPa\0|H").len();
-        for split in 0..=input.len() {
-            let (position, is_in_first) = Position::default().after(&input[..split]).unwrap();
-            assert_eq!(is_in_first, split > bind);
-            assert_eq!(position.after(&input[split..]), Some((Position::default(), !is_in_first)));
-            assert_eq!(leading_closes(&input[..split]), usize::from(split >= 8));
+    fn earlier_statements_end_first_wherever_the_input_is_split() {
+        let parse = encode("P\0TABLE t\0\0\0");
+        let rest = encode(&format!("B{}|DP\0|E\0|S|CPa\0", "Q".repeat(300)));
+        let input = [&parse[..], &rest, &parse].concat();
+        let second = parse.len() + rest.len();
+        for split in 1..input.len() {
+            let first = Position::default().next_part(&input[..split]).unwrap();
+            assert_eq!((first.bytes, first.has_statement), (split, true));
+            let until =
+                if (parse.len() + 1..second).contains(&split) { second } else { input.len() };
+            let has_statement = split <= parse.len() || split == second;
+            let expected = Part { bytes: until - split, has_statement, end: Position::default() };
+            assert_eq!(first.end.next_part(&input[split..]), Some(expected), "{split}");
         }
         // TLS, GSSAPI, and an invalid length
         for input in [&b"\x17\x03\x03"[..], b"\0\0\0\x40", b"S\0\0\0\x03"] {
-            assert_eq!(Position::default().after(input), None);
+            assert_eq!(Position::default().next_part(input), None);
         }
     }
 

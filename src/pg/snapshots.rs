@@ -80,10 +80,10 @@ unsafe fn is_of_pgraft(function: pg_sys::Oid) -> bool {
 /// With the extended protocol, the last query keeps its snapshot until the next one replaces its
 /// portal. This drops the portal if it has returned all rows, or in urgent cases some.
 fn drop_unnamed_portal(is_urgent: bool) {
-    // SAFETY: between two messages, nothing else refers to a portal that is ready. No interrupt
+    // SAFETY: between two commands, nothing else uses the query of a ready portal. No interrupt
     // may raise an error while PostgreSQL reads from the client.
     unsafe {
-        if !has_any() || !pg_sys::debug_query_string.is_null() {
+        if !has_any() {
             return;
         }
         let portal = pg_sys::GetPortalByName(c"".as_ptr());
@@ -96,7 +96,13 @@ fn drop_unnamed_portal(is_urgent: bool) {
         // At the end of a query, auto_explain reads the catalogs.
         if is_over && !catalog_locks::is_any_held() {
             pg_sys::InterruptHoldoffCount += 1;
-            pg_sys::PortalDrop(portal, false);
+            if pg_sys::debug_query_string.is_null() {
+                pg_sys::PortalDrop(portal, false);
+            } else {
+                // `Execute` may still log the text and the parameters. This ends only the query.
+                pg_sys::MarkPortalActive(portal);
+                pg_sys::MarkPortalDone(portal);
+            }
             pg_sys::InterruptHoldoffCount -= 1;
         }
     }

@@ -3,7 +3,7 @@
 //! pgraft wraps in the processes that have `pgraft.read`. It also wraps `SSL_read()`, to see which
 //! messages need no wait. With GSSAPI encryption, all of them wait.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, CString, c_int, c_void};
 use std::sync::OnceLock;
 
@@ -26,8 +26,8 @@ thread_local! {
     static IS_NEW: Cell<bool> = const { Cell::new(false) };
     /// Where the next input begins, if that is known.
     static POSITION: Cell<Option<Position>> = const { Cell::new(None) };
-    /// The `Close` messages that PostgreSQL has to process before the wait.
-    static CLOSES: Cell<usize> = const { Cell::new(0) };
+    /// Input that PostgreSQL gets when it reads again. It is shorter than PostgreSQL's buffer.
+    static HELD_BACK: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     /// Whether the last input was so long that TLS or GSSAPI may hold a part of it.
     static WAS_LONG: Cell<bool> = const { Cell::new(false) };
     /// Whether no message of the last input takes a snapshot.
@@ -63,15 +63,15 @@ pub(super) fn install() -> bool {
 }
 
 unsafe extern "C-unwind" fn decrypt(session: *mut c_void, to: *mut c_void, room: c_int) -> c_int {
-    // SAFETY: the arguments are unchanged, and OpenSSL has written so many bytes.
+    // SAFETY: the arguments are unchanged.
     unsafe {
-        IS_DECRYPTING.set(true);
-        let bytes = SSL_READ.wait()(session, to, room);
-        IS_DECRYPTING.set(false);
-        if bytes > 0 {
-            on_messages(std::slice::from_raw_parts(to.cast(), bytes as usize));
-        }
-        bytes
+        let read = || {
+            IS_DECRYPTING.set(true);
+            let bytes = SSL_READ.wait()(session, to, room);
+            IS_DECRYPTING.set(false);
+            bytes as isize
+        };
+        read_messages(to.cast(), room as usize, read) as c_int
     }
 }
 
@@ -81,23 +81,60 @@ unsafe extern "C-unwind" fn receive(
     room: usize,
     flags: c_int,
 ) -> isize {
-    // SAFETY: the arguments are unchanged, and the kernel has written so many bytes.
+    let is_client = Some(socket) == facts::client_socket();
+    // SAFETY: the arguments are unchanged.
     unsafe {
-        let bytes = libc::recv(socket, to, room, flags);
-        if bytes > 0 && Some(socket) == facts::client_socket() {
-            on_input(socket, std::slice::from_raw_parts(to.cast(), bytes as usize), room);
+        let read = || {
+            let bytes = libc::recv(socket, to, room, flags);
+            if bytes > 0 && is_client {
+                on_input(socket, bytes as usize, room);
+            }
+            bytes
+        };
+        match is_client && !IS_DECRYPTING.get() {
+            true => read_messages(to.cast(), room, read),
+            false => read(),
         }
-        bytes
     }
 }
 
-fn on_input(socket: c_int, data: &[u8], room: usize) {
-    WAS_LONG.set(data.len() > BUFFER_BYTES);
-    if let Some(left) = QUEUED_BYTES.take().checked_sub(data.len()) {
+/// Fills `to` with the input that was held back, or else by `read`, which works like `recv()`.
+///
+/// # Safety
+/// `to` must have so much room.
+unsafe fn read_messages(to: *mut u8, room: usize, read: impl FnOnce() -> isize) -> isize {
+    // SAFETY: as the caller's promise. The slice has only bytes that were written.
+    let data = unsafe {
+        let held = HELD_BACK.with_borrow_mut(|held| {
+            let next = held.drain(..room.min(held.len()));
+            to.copy_from_nonoverlapping(next.as_slice().as_ptr(), next.len());
+            next.len()
+        });
+        let bytes = if held > 0 { held as isize } else { read() };
+        if bytes <= 0 {
+            return bytes;
+        }
+        std::slice::from_raw_parts(to, bytes as usize)
+    };
+    let before = POSITION.take().filter(|_| setting::age_ns().is_some());
+    let part = before.and_then(|position| position.next_part(data));
+    let (data, later) = data.split_at(part.as_ref().map_or(data.len(), |part| part.bytes));
+    if !later.is_empty() {
+        HELD_BACK.with_borrow_mut(|held| *held = [later, held].concat());
+    }
+    POSITION.set(part.as_ref().map(|part| part.end));
+    let is_within_message = before.is_some_and(|position| position != Position::default());
+    on_messages(data, is_within_message, part.is_none_or(|part| part.has_statement));
+    data.len() as isize
+}
+
+fn on_input(socket: c_int, bytes: usize, room: usize) {
+    WAS_LONG.set(bytes > BUFFER_BYTES);
+    if let Some(left) = QUEUED_BYTES.take().checked_sub(bytes) {
         QUEUED_BYTES.set(left);
     } else if setting::age_ns().is_some() {
         let mut queued: c_int = 0;
-        if data.len() == room {
+        if bytes == room {
             // SAFETY: the kernel writes one number. After a failure, the rest is checked again.
             unsafe { libc::ioctl(socket, libc::FIONREAD, &mut queued) };
         }
@@ -106,42 +143,20 @@ fn on_input(socket: c_int, data: &[u8], room: usize) {
         // The process may have inherited the setting.
         sender::wrap_output();
     }
-    if !IS_DECRYPTING.get() {
-        on_messages(data);
-    }
 }
 
-fn on_messages(data: &[u8]) {
-    let before = POSITION.take();
-    NEEDS_NO_DATA.set(false);
-    CLOSES.set(0);
-    if setting::age_ns().is_none() {
-        return;
-    }
-    let (after, has_statement) = before.and_then(|position| position.after(data)).unzip();
-    POSITION.set(after);
-    let is_within_message = before.is_some_and(|position| position != Position::default());
+fn on_messages(data: &[u8], is_within_message: bool, has_statement: bool) {
     // The rest of a long `Bind` must not wait again, because `Parse` has taken locks meanwhile.
-    if !(is_within_message && has_statement == Some(false)) && IS_NEW.take() {
+    if (has_statement || !is_within_message) && IS_NEW.take() {
         IS_CHECKED.set(false);
     }
     // During a statement, this is the data of COPY.
-    if running_text().is_some() {
-        return;
-    }
-    NEEDS_NO_DATA.set(!is_within_message && client_messages::need_no_data(data, prepared_text));
-    // JDBC closes a portal only with its next statement, and the replay may wait for that portal.
-    if before == Some(Position::default()) {
-        CLOSES.set(client_messages::leading_closes(data));
-    }
-    if !NEEDS_NO_DATA.get() && CLOSES.get() == 0 {
+    let may_wait = setting::age_ns().is_some() && running_text().is_none();
+    NEEDS_NO_DATA
+        .set(may_wait && !is_within_message && client_messages::need_no_data(data, prepared_text));
+    if may_wait && !NEEDS_NO_DATA.get() {
         check();
     }
-}
-
-/// Called after each `Close`. Returns whether the wait was postponed until now.
-pub(super) fn count_close() -> bool {
-    CLOSES.replace(CLOSES.get().saturating_sub(1)) == 1
 }
 
 /// Called before `ReadyForQuery`.

@@ -105,7 +105,6 @@ fn refresh_catalogs() {
 /// A message of this type is about to be sent. A command that ends may have changed the setting or
 /// ended a transaction, and the client may have sent the next one with it.
 pub(super) fn before_output(kind: u8) {
-    const CLOSE_COMPLETE: u8 = b'3';
     const COMMAND_COMPLETE: u8 = b'C';
     const ERROR_RESPONSE: u8 = b'E';
     const PORTAL_SUSPENDED: u8 = b's';
@@ -128,11 +127,7 @@ pub(super) fn before_output(kind: u8) {
     if ends_command && matches!(failure(), Some(Failure::Conflict)) {
         IS_CHECKED.set(false);
     }
-    if (ends_command || (kind == CLOSE_COMPLETE && input::count_close()))
-        && setting::age_ns().is_some()
-        && !IS_CHECKED.get()
-        && input::has_more()
-    {
+    if ends_command && setting::age_ns().is_some() && !IS_CHECKED.get() && input::has_more() {
         check();
     }
 }

@@ -306,6 +306,28 @@ fn neither_a_split_message_nor_a_late_close_conflicts_with_the_replay() {
 }
 
 #[test]
+fn the_earlier_statements_of_a_pipeline_do_not_conflict_with_the_replay() {
+    with(formed("fresh-pipeline", "", false), |cluster| {
+        let (mut writer, mut wire) = (cluster.node(1).session()?, Wire::connect(cluster.node(2)));
+        let mut remove_row = || {
+            let commands = [INSERT, "DELETE FROM t", "VACUUM (TRUNCATE off) t", INSERT];
+            commands.into_iter().try_for_each(|sql| writer.run(sql))
+        };
+        let set = "P\0SELECT set_config('pgraft.read', 'latest', false)\0\0\0";
+        let bind = encode(&[set, "B\0\0\0\0\0\0\0\0", "H"]);
+        let rest =
+            [encode(&["E\0\0\0\0\0"]), query("", "SELECT count(*) || ' rows' FROM t")].concat();
+        // The first round changes the setting, and the second one has it from the beginning.
+        (0..2).try_for_each(|_| {
+            wire.0.write_all(&bind).expect("an open connection");
+            wire.0.read_exact(&mut [0; 10]).expect("ParseComplete and BindComplete");
+            remove_row()?;
+            has(wire.synchronize(&rest), "1 rows")
+        })
+    });
+}
+
+#[test]
 fn a_wait_leaves_the_portals_of_other_statements_usable() {
     with(formed("fresh-portals", "", false), |cluster| {
         let (standby, mut wire) = (cluster.node(2), Wire::connect(cluster.node(2)));
