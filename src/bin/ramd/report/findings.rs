@@ -239,9 +239,17 @@ fn problem(member: &Member, has_primary: bool) -> Option<String> {
 
 /// [`command`], unless a pause keeps ramd from repairing the member.
 pub fn command_in(cluster: &Cluster, member: &Member) -> String {
-    match cluster.pause && member.role == Role::Deposed {
-        true => format!("pgraftctl resume  # then ramd repairs {}", member.name),
-        false => command(member),
+    let name = &member.name;
+    match member.role {
+        Role::Deposed if cluster.pause => format!("pgraftctl resume  # then ramd repairs {name}"),
+        _ if cluster.pause
+            && member.is_standby()
+            && member.state == State::Running
+            && member.has_diverged() =>
+        {
+            format!("pgraftctl resume  # then {name} loses the commits that the primary lacks")
+        }
+        _ => command(member),
     }
 }
 
