@@ -29,10 +29,19 @@ extern "C-unwind" fn after_replay() {
         && !has("standby.signal")
         && fence::mode_at_start() != FenceMode::Off
         && let Err(error) =
-            last_timeline().and_then(|last| timelines::skip(facts::replayed().1, last))
+            last_timeline().and_then(|last| timelines::skip(facts::replayed().1, last, is_archived))
     {
         pgrx::warning!("pgraft: could not skip the timelines that the cluster has used: {error}");
     }
+}
+
+fn is_archived(timeline: u32) -> bool {
+    // access/timeline.h
+    unsafe extern "C-unwind" {
+        fn existsTimeLineHistory(timeline: u32) -> bool;
+    }
+    // SAFETY: the startup process does the same next. An error ends this process.
+    unsafe { existsTimeLineHistory(timeline) }
 }
 
 fn last_timeline() -> Result<u32, String> {

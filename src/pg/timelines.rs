@@ -40,31 +40,42 @@ pub(super) fn prepare_promotion(current: u32, wanted: u32) -> Result<(), String>
     create_placeholders(&timeline_history::gaps(&files, current, wanted))
 }
 
-/// Lets a recovery that ends on timeline `current` begin a timeline after `last`.
-pub(super) fn skip(current: u32, last: u32) -> Result<(), String> {
+/// Lets a recovery that ends on timeline `current` begin a timeline after `last`. PostgreSQL itself
+/// skips those that are archived.
+pub(super) fn skip(current: u32, last: u32, is_archived: fn(u32) -> bool) -> Result<(), String> {
     let files = files(&folder()).map_err(|error| error.to_string())?;
-    create_placeholders(&timeline_history::gaps(&files, current, last.saturating_add(1)))
+    let mut gaps = timeline_history::gaps(&files, current, last.saturating_add(1));
+    gaps.retain(|timeline| !is_archived(*timeline));
+    create_placeholders(&gaps)
 }
 
-/// Creates the missing placeholders between `timeline` and its parent, and returns all placeholders
-/// below `timeline`. Standbys fetch the history file of each timeline, even if the promotion found
-/// it only in the WAL archive.
+/// Creates the missing placeholders between `timeline` and its parent, because standbys fetch the
+/// history file of each timeline. The promotion has found these timelines in the WAL archive, so
+/// they are marked as archived. Returns the other placeholders below `timeline`.
 pub(super) fn complete(timeline: u32) -> Result<Vec<u32>, String> {
     let parent = history(timeline).and_then(|history| Some(history.last()?.timeline));
     let mut files = files(&folder()).map_err(|error| error.to_string())?;
-    let gaps = timeline_history::gaps(&files, parent.unwrap_or(timeline), timeline);
-    create_placeholders(&gaps)?;
+    for gap in timeline_history::gaps(&files, parent.unwrap_or(timeline), timeline) {
+        write(&archived_mark(gap), "")?;
+        write(&path(gap), &timeline_history::placeholder(gap))?;
+    }
     files.retain(|&(number, is_placeholder)| is_placeholder && number < timeline);
-    Ok(files.into_iter().map(|(number, _)| number).chain(gaps).collect())
+    Ok(files.into_iter().map(|(number, _)| number).collect())
+}
+
+fn archived_mark(timeline: u32) -> PathBuf {
+    folder().join(format!("archive_status/{}.done", timeline_history::file_name(timeline)))
+}
+
+fn write(path: &Path, text: &str) -> Result<(), String> {
+    replace_file(path, text, 0o600).map_err(|error| error.to_string())
 }
 
 fn create_placeholders(timelines: &[u32]) -> Result<(), String> {
     timelines.iter().try_for_each(|&timeline| {
         // A rewind leaves the mark of a drill's placeholder, which another archive may have got.
-        let done = format!("archive_status/{}.done", timeline_history::file_name(timeline));
-        let _ = fs::remove_file(folder().join(done)); // it does not exist otherwise
-        let text = timeline_history::placeholder(timeline);
-        replace_file(&path(timeline), &text, 0o600).map_err(|error| error.to_string())
+        let _ = fs::remove_file(archived_mark(timeline)); // it does not exist otherwise
+        write(&path(timeline), &timeline_history::placeholder(timeline))
     })
 }
 

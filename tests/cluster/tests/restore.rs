@@ -90,15 +90,17 @@ fn a_restore_skips_the_timelines_that_the_archive_lacks() {
         session.run("DROP TABLE t")?;
         let last =
             session.value("SELECT pg_walfile_name(pg_switch_wal() - 1)")?.unwrap_or_default();
-        wait_for("the segment is archived", SOON, || {
-            Ok(archive.join(&last).exists().then_some(()))
-        })?;
+        let await_archived =
+            |name: &str| wait_for(name, SOON, || Ok(archive.join(name).exists().then_some(())));
+        await_archived(&last)?;
 
+        // The archive gets timeline 2, but not 3.
+        node.change(&["switchover", "--to", "2", "--yes"])?;
+        node.await_healthy_cluster()?;
+        await_archived("00000002.history")?;
         let full = cluster.make_folder("full")?;
-        for next in ["2", "1"] {
-            node.change(&["switchover", "--to", next, "--yes"])?;
-            node.await_healthy_cluster()?;
-        }
+        node.change(&["switchover", "--to", "1", "--yes"])?;
+        node.await_healthy_cluster()?;
         node.change(&["pause"])?;
         let stopped = node.change(&["stop", "node1", "--yes"])?;
         restore(cluster, backup, &noon)?;
@@ -107,6 +109,10 @@ fn a_restore_skips_the_timelines_that_the_archive_lacks() {
         node.session()?.run("SELECT pg_wal_replay_resume()")?;
         await_value(node, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)", "00000004")?;
         expect(stopped.contains("is not archived"), || stopped)?;
+        node.await_output(&["status"], "pgraftctl resume  # then node2 loses")?;
+        let waiting = "SELECT string_agg(left(name, 8), ',' ORDER BY name) \
+                       FROM pg_ls_archive_statusdir() WHERE name ~ 'history.ready'";
+        await_value(node, waiting, "00000003,00000004")?;
         fs::remove_dir(full).map_err(Failure::while_doing("repair the archive"))?;
         node.await_output(&["status"], "Writes OK on node1")?;
         node.change(&["resume"])?;
