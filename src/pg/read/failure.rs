@@ -106,8 +106,8 @@ unsafe extern "C-unwind" fn replace(_: *mut c_void) {
     // SAFETY: PostgreSQL calls this while an error is in progress.
     unsafe {
         let code = geterrcode();
-        // Unknown objects and values, privileges, domains and unlogged tables. Errors of the grammar
-        // and of SET occur without a snapshot, and are left as they are.
+        // Unknown objects and values, privileges, domains and unlogged tables. Errors of the
+        // grammar and of SET occur without a snapshot, and are left as they are.
         let is_of_catalog = ["42", "3F", "22", "23", "0A"].map(sqlstate).contains(&(code & 0xfff))
             && ActiveSnapshotSet()
             && !super::input::is_fetching();
