@@ -37,14 +37,14 @@ pub struct Position {
     length: u32,
 }
 
-/// The bytes that PostgreSQL gets at once.
+/// The part of the input that one read returns to PostgreSQL.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Their number.
+    /// The length of the part.
     pub bytes: usize,
-    /// Whether a statement begins in them.
+    /// Whether a statement begins in the part.
     pub has_statement: bool,
-    /// The position after them.
+    /// The position after the part.
     pub end: Position,
 }
 

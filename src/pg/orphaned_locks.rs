@@ -53,7 +53,7 @@ unsafe extern "C-unwind" fn on_record(reader: *mut XLogReaderState) {
 /// with a lock of a transaction before `first`, which no statement can have logged.
 unsafe fn begins_snapshot(record: &DecodedXLogRecord, first: u32) -> bool {
     match redo::kind(record) {
-        // SAFETY: the data of a decoded record is aligned, and has so many locks.
+        // SAFETY: the data of a decoded record is aligned, and contains `nlocks` locks.
         (RM_STANDBY_ID, pg_sys::XLOG_STANDBY_LOCK) => unsafe {
             let list = &*record.main_data.cast::<pg_sys::xl_standby_locks>();
             let locks = list.locks.as_slice(list.nlocks as usize);

@@ -89,7 +89,7 @@ fn drop_unnamed_portal(is_urgent: bool) {
         let portal = pg_sys::GetPortalByName(c"".as_ptr());
         let is_over = portal.as_ref().is_some_and(|it| {
             it.status == pg_sys::PortalStatus::PORTAL_READY
-                // A portal without a result is at its end before it has run.
+                // For a statement that returns no rows, `atEnd` is set even before it has run.
                 && it.strategy != pg_sys::PortalStrategy::PORTAL_MULTI_QUERY
                 && (it.atEnd || (is_urgent && !it.atStart && IS_SYNCHRONIZED.get()))
         });

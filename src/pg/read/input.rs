@@ -22,11 +22,11 @@ const BUFFER_BYTES: usize = 8192;
 thread_local! {
     /// The unread bytes that the socket had at the last check. TLS reads each record in two parts.
     static QUEUED_BYTES: Cell<usize> = const { Cell::new(0) };
-    /// Whether the socket has returned later bytes since a statement last began.
+    /// Whether input has arrived that the last wait does not cover.
     static IS_NEW: Cell<bool> = const { Cell::new(false) };
-    /// Where the next input begins, if that is known.
+    /// The position in the message stream at which the next input begins, if it is known.
     static POSITION: Cell<Option<Position>> = const { Cell::new(None) };
-    /// Input that PostgreSQL gets when it reads again. It is shorter than PostgreSQL's buffer.
+    /// Received input that is kept for PostgreSQL's next read; less than `BUFFER_BYTES`.
     static HELD_BACK: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     /// Whether the last input was so long that TLS or GSSAPI may hold a part of it.
     static WAS_LONG: Cell<bool> = const { Cell::new(false) };
@@ -101,7 +101,7 @@ unsafe extern "C-unwind" fn receive(
 /// Fills `to` with the input that was held back, or else by `read`, which works like `recv()`.
 ///
 /// # Safety
-/// `to` must have so much room.
+/// `to` must be valid for writes of `room` bytes.
 unsafe fn read_messages(to: *mut u8, room: usize, read: impl FnOnce() -> isize) -> isize {
     // SAFETY: as the caller's promise. The slice has only bytes that were written.
     let data = unsafe {

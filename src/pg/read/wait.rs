@@ -99,7 +99,7 @@ fn go_on_waiting(page: &StatusPage, began_ns: u64, needed_ns: u64) -> Result<(),
     }
 }
 
-/// Whether a wait has failed a moment ago, without an error for the client.
+/// Whether a wait failed within the last `CONTINUES_NS`, and the client has not received the error.
 pub(super) fn has_just_failed() -> bool {
     now_boottime_ns() < FAILED_NS.load(Relaxed) + CONTINUES_NS
 }

@@ -317,7 +317,7 @@ fn the_earlier_statements_of_a_pipeline_do_not_conflict_with_the_replay() {
         let bind = encode(&[set, "B\0\0\0\0\0\0\0\0", "H"]);
         let rest =
             [encode(&["E\0\0\0\0\0"]), query("", "SELECT count(*) || ' rows' FROM t")].concat();
-        // The first round changes the setting, and the second one has it from the beginning.
+        // The first pipeline turns pgraft.read on; for the second one, it is already on.
         (0..2).try_for_each(|_| {
             wire.0.write_all(&bind).expect("an open connection");
             wire.0.read_exact(&mut [0; 10]).expect("ParseComplete and BindComplete");

@@ -28,8 +28,8 @@ use crate::observe::sql::{Target, first_value, query};
 use crate::observe::unarchived::{STATUS, directory, is_dispensable, waiting};
 use crate::observe::wal::{history_of, is_segment_name, segment_start};
 
-/// An immediate shutdown and the exit of ramd wait so long for a running `archive_command`, which
-/// would otherwise leave a part of a file in the archive.
+/// The maximum time to wait for a running `archive_command` before an immediate shutdown or the
+/// exit of ramd. Killing the command could leave an incomplete file in the archive.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Held while ramd archives files.

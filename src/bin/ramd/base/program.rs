@@ -100,7 +100,7 @@ impl Program {
         Program { may_start_services: true, ..self }
     }
 
-    /// The program is not killed when ramd begins to exit, but only when it has exited.
+    /// Lets the program continue while ramd shuts down. It is killed when the ramd process ends.
     pub fn may_finish(self) -> Program {
         Program { may_finish: true, ..self }
     }

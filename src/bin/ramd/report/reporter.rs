@@ -95,7 +95,7 @@ impl Postgres {
             lsn: info.map(|info| info.lsn),
             received_lsn: info.map(|info| info.received_lsn),
             lag: status.lag_bytes().ok(),
-            // The WAL receiver of a diverged standby streams for a moment at each attempt.
+            // A diverged standby briefly reports "streaming" each time it connects to the primary.
             streaming: info.is_some_and(|info| info.in_recovery && info.streaming)
                 && !status.page.as_ref().is_ok_and(|page| page.cannot_follow()),
             pending_restart: info.map(|info| info.pending_restart),
