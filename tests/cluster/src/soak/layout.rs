@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::Soak;
 use super::outside::Outside;
 use super::story::Story;
-use crate::chaos::{self, ARCHIVE, Mode};
+use crate::chaos::{self, Mode};
 use crate::check::{SOON, await_version, expect};
 use crate::random::Random;
 use crate::{Cluster, Failure, Node, Options, Result, Stop, small_disk, wait_for};
@@ -116,7 +116,10 @@ impl Story {
     }
 
     pub(super) fn postgresql_conf(&self) -> String {
-        let own = chaos::options(1, Mode::Async, self.has("archive")).postgresql;
+        let mut own = chaos::options(1, Mode::Async, self.has("archive")).postgresql;
+        if self.has("slow-copy") {
+            own = own.replace("&& mv", "&& sleep 1 && mv");
+        }
         format!("{own}\n{}", self.lines("conf").join("\n"))
     }
 
@@ -198,7 +201,7 @@ impl Soak<'_> {
         let site = layout.site_of(id);
         let mut settings = format!("fsync = off\n{}", self.story.postgresql_conf());
         if site == 1 && !layout.shares_archive {
-            settings = settings.replace(ARCHIVE, &ARCHIVE.replace("/archive/", "/archive-west/"));
+            settings = settings.replace("/archive/", "/archive-west/");
         }
         node.configure(true, &settings)?;
         let members = layout.sites[site].iter().chain(&layout.witness);

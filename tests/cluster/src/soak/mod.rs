@@ -11,6 +11,7 @@ mod healing;
 mod judge;
 mod layout;
 mod outside;
+mod restore;
 mod steps;
 mod story;
 mod typing;

@@ -128,6 +128,7 @@ impl Soak<'_> {
                 let _ = self.strike(fault, id, random);
             }
             Action::RestoreSnapshot => self.restore_snapshot(random)?,
+            Action::RestoreBackup => self.restore_backup(random)?,
             Action::Shutdown => {
                 self.say(id, "shutdown now");
                 self.allow_loss(!self.round.is_calm);

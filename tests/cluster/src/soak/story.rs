@@ -63,6 +63,8 @@ pub enum Action {
     InterruptPromotion,
     /// A standby gets an earlier snapshot of its data directory.
     RestoreSnapshot,
+    /// The primary is restored from a backup to an earlier time.
+    RestoreBackup,
     /// A shell command damages the data directory of a standby.
     Damage(&'static str),
     /// The witness is killed, or the link between the sites is cut.
@@ -128,13 +130,14 @@ impl Story {
             layout.roles = "node node4 --replicate-from node3 --failover-priority 0";
         }
         habits.retain(|(_, habit)| !is_upgraded || habit.lines("since").next().is_none());
+        let has_archive = habits.iter().any(|(_, habit)| habit.name() == "archive");
         let mut round = |random: &mut Random, actions: Vec<Action>| Round {
             steps: numbers.by_ref().zip(actions).map(|(n, it)| (n, step(random, it))).collect(),
             hold: Duration::from_millis(random.scaled(200, 7000)),
         };
         let mut rounds = Vec::from_iter(is_upgraded.then(|| round(random, vec![Action::Upgrade])));
         for _ in 0..random.between(4, 7) {
-            let actions = actions(random, &layout);
+            let actions = actions(random, &layout, has_archive);
             rounds.push(round(random, actions));
         }
         Story { seed, layout, habits, rounds }
@@ -188,7 +191,7 @@ impl Story {
 }
 
 /// The procedures of the manual begin with a healthy cluster.
-fn actions(random: &mut Random, layout: &Layout) -> Vec<Action> {
+fn actions(random: &mut Random, layout: &Layout, has_archive: bool) -> Vec<Action> {
     let first = match random.below(12) {
         0 | 1 => Some(Action::TrustDoctor),
         2 => return vec![Action::Disaster],
@@ -197,6 +200,7 @@ fn actions(random: &mut Random, layout: &Layout) -> Vec<Action> {
         6 => Some(Action::Damage(random.pick(&DAMAGES))),
         7 => Some(Action::InterruptPromotion),
         8 => Some(Action::KillWithLock),
+        9 if has_archive => Some(Action::RestoreBackup),
         _ => None,
     };
     let count = random.between(1, 4) - u64::from(first.is_some());
