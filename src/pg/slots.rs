@@ -65,6 +65,11 @@ pub(super) fn logical() -> Logical {
     }
 }
 
+/// Returns the names of all logical slots.
+pub(super) fn logical_names() -> impl Iterator<Item = String> {
+    each(|slot| slot.data).filter(|data| data.database != pg_sys::InvalidOid).map(|it| name(&it))
+}
+
 /// Whether the slot was copied from another server. That remains so after a promotion.
 pub(super) fn is_copy(slot: &pg_sys::ReplicationSlotPersistentData) -> bool {
     // A `char` or a `bool`, by the version.

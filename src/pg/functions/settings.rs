@@ -13,7 +13,7 @@ use crate::cluster::settings::{
 };
 use crate::cluster::{AdminRequest, Found, NodeRequest, SettingChanges};
 use crate::config::{Config, KEYS};
-use crate::pg::{command, configuration, facts, guc, report, shared};
+use crate::pg::{command, configuration, facts, guc, report, shared, slots};
 use crate::raft::NodeId;
 use crate::server::ledger::digest;
 use crate::server::privileges::is_allowed;
@@ -67,6 +67,13 @@ fn check(name: &str, value: Option<&str>) {
         refuse(
             "Use names of lower case letters, digits and underscores, without the prefix pgraft_.",
         );
+    }
+    // A physical slot of that name on a standby would prevent the copy of the logical one.
+    let is_listed = |slot: &String| slot_names(value.unwrap_or_default()).any(|it| it == slot);
+    if name == PERMANENT_SLOTS
+        && let Some(slot) = slots::logical_names().find(is_listed)
+    {
+        refuse(&format!("\"{slot}\" is a logical slot. Its option \"failover\" keeps it."));
     }
     if value.is_some() && !is_valid_in_file(name) {
         refuse(

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgraft_cluster::check::{REPAIRED, SOON, await_process, await_value, equal, pause_sender};
+use pgraft_cluster::check::{
+    REPAIRED, SOON, await_process, await_value, equal, expect, pause_sender,
+};
 use pgraft_cluster::consumers::{Connector, Running};
 use pgraft_cluster::{
     Cluster, Node, Options, Result, Stop, holds_for, repetitions, wait_for, with,
@@ -179,6 +181,17 @@ fn a_former_primary_replaces_its_slot_by_a_copy_and_drops_that_when_delayed() {
         await_ready(cluster, new, &[1], "1", || consume(cluster.node(new)))?;
         cluster.node(new).session()?.run("SELECT pgraft_alter_node(1, apply_delay => '1 h')")?;
         await_value(cluster.node(1), READY, "0")
+    });
+}
+
+#[test]
+fn a_logical_slot_cannot_be_a_permanent_one() {
+    with(formed("slots-kinds", "", "wal_level = logical"), |cluster| {
+        let mut session = cluster.node(1).session()?;
+        session.run("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")?;
+        let set = session.run("SELECT pgraft_set_config('permanent_slots', 'tape, cdc')");
+        let text = format!("{set:?}");
+        expect(text.contains("is a logical slot"), || text)
     });
 }
 
