@@ -164,6 +164,7 @@ fn a_manual_failover_needs_no_login() {
         cluster.kill_node(&mut ramds[0]);
         let node = cluster.node(2);
         node.await_output(&["status"], "-> pgraftctl failover --to node")?;
+        node.change(&["pause", "--for", "1h"])?;
         node.change(&["node", "2", "--failover-priority", "1"])?;
         node.change(&["failover", "--to", "node2", "--yes"])?;
         Ok(node.session()?.run("INSERT INTO t VALUES (1)")?)

@@ -24,6 +24,7 @@ use crate::observe::sql::literal;
 
 /// No database cluster has had so many failovers.
 const TIMELINE_MAX: u64 = 100_000;
+const PAUSE: &str = "pause automatic failover on all nodes";
 
 /// Where a change is executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,21 +125,22 @@ impl Change {
                 Ok(plan.at(*at_unix_ms, given(candidate).map(str::to_owned)))
             }
             Change::Failover { candidate } => failover(status, given(candidate)),
-            Change::Pause { duration_ms } => {
-                usable_page(status)?;
-                let text = "pause automatic failover on all nodes";
-                let Some(Whole(ms)) = *duration_ms else {
-                    return Ok(Plan::new(text, sql("SELECT pgraft_pause()")));
-                };
-                let end = iso8601(status.unix_ms.saturating_add(ms));
-                let pause = format!("SELECT pgraft_pause(now() + {ms} * interval '1 ms')");
-                Ok(Plan::new(format!("{text} until {end}"), sql(&pause)))
+            Change::Pause { duration_ms: None } => {
+                let request = AdminRequest::SetPaused { paused: true };
+                let (_, pause) = with_or_without_login(status, "SELECT pgraft_pause()", request)?;
+                Ok(Plan::new(PAUSE, pause))
+            }
+            &Change::Pause { duration_ms: Some(Whole(ms)) } => {
+                let unix_ms = status.unix_ms.saturating_add(ms);
+                let sql = format!("SELECT pgraft_pause(now() + {ms} * interval '1 ms')");
+                let (_, pause) =
+                    with_or_without_login(status, &sql, AdminRequest::PauseUntil { unix_ms })?;
+                Ok(Plan::new(format!("{PAUSE} until {}", iso8601(unix_ms)), pause))
             }
             Change::Resume {} => {
-                let (page, resume) = match page_without_login(status) {
-                    Some(page) => (page, Executor::Node(AdminRequest::SetPaused { paused: false })),
-                    None => (usable_page(status)?, sql("SELECT pgraft_resume()")),
-                };
+                let request = AdminRequest::SetPaused { paused: false };
+                let (page, resume) =
+                    with_or_without_login(status, "SELECT pgraft_resume()", request)?;
                 check_recovered(page)?;
                 Ok(Plan::new("resume automatic failover on all nodes", resume))
             }
@@ -294,6 +296,18 @@ fn site(status: &Status, change: SiteChange) -> Result<Plan, ApiError> {
     ))
 }
 
+/// Chooses `sql`, or the same `request` if the local server accepts no logins.
+fn with_or_without_login<'a>(
+    status: &'a Status,
+    sql: &str,
+    request: AdminRequest,
+) -> Result<(&'a Page, Executor), ApiError> {
+    Ok(match page_without_login(status) {
+        Some(page) => (page, Executor::Node(request)),
+        None => (usable_page(status)?, Executor::LocalServer(sql.to_owned())),
+    })
+}
+
 /// The status page of a standby on which pgraft works, but logins do not. A lost primary may have
 /// locked a catalog, or have left subtransactions open, until a standby is promoted.
 fn page_without_login(status: &Status) -> Option<&Page> {
@@ -305,7 +319,7 @@ fn page_without_login(status: &Status) -> Option<&Page> {
 
 /// The status page, if the local server can execute statements for the cluster.
 fn usable_page(status: &Status) -> Result<&Page, ApiError> {
-    const HINT: &str = "Send the request to the ramd of another node.";
+    const HINT: &str = "Send the request to the ramd of another node, or start a server first.";
     let page = status.page();
     // A server that is down has no page, and says more than that.
     let page = page.map_err(|why| {
