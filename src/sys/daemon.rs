@@ -3,6 +3,7 @@
 use std::ffi::CString;
 use std::io;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 use nix::sys::prctl::set_pdeathsig;
@@ -30,6 +31,17 @@ pub fn become_user(uid: u32, gid: u32) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Unsets `HOME` if it is the closed directory of another user, as after `sudo -E` or `setpriv`.
+/// libpq could otherwise not use TLS. Must be called before any thread starts.
+pub fn unset_inaccessible_home() {
+    let found =
+        std::env::var_os("HOME").map(|home| Path::new(&home).join(".postgresql").metadata());
+    if matches!(found, Some(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied) {
+        // SAFETY: no other thread exists that could read the environment.
+        unsafe { std::env::remove_var("HOME") };
+    }
 }
 
 /// Makes the kernel kill the command's process when the thread that starts it ends.

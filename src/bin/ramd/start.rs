@@ -8,7 +8,7 @@ use std::time::Duration;
 use pgraft::cluster::Address;
 use pgraft::config::Config;
 use pgraft::server::release::LEFT_FILE;
-use pgraft::sys::daemon::become_user;
+use pgraft::sys::daemon::{become_user, unset_inaccessible_home};
 use pgraft::sys::{effective_uid, libpq};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -43,6 +43,7 @@ pub fn run(options: &Options) -> Result<()> {
     // ramd must not keep a file system busy. All paths are absolute from here on.
     std::env::set_current_dir("/").map_err(Error::system("change to directory /"))?;
     become_owner(&settings)?;
+    unset_inaccessible_home();
     if options.stop_server {
         Config::load(&settings.pgraft_config).iter().for_each(control::drain);
         control::stop_with_machine(&Server::with_settings(&settings, None), settings.stop_timeout);

@@ -98,7 +98,11 @@ fn allow_first(node: &Node, lines: &str) -> Result<()> {
 #[test]
 fn rewind_and_copy_use_verified_connections() {
     with(formed("ramd-tls", 3, &Authority::new()), |cluster| {
+        // As after `sudo -E`, libpq may not look for certificates there.
+        let home = cluster.make_folder("home")?;
+        cluster.node_mut(1).set_variable("HOME", &home);
         let node = cluster.node(1);
+        node.account.run("/bin/chmod", &["600", &home.to_string_lossy()])?;
         // pg_rewind succeeds but reports a failure, so that ramd makes a copy as well.
         let programs = node.wrap_programs(|name, real, here| {
             let (real, here) = (real.display(), here.display());
