@@ -96,6 +96,8 @@ pub struct Situation {
     pub without_wal: Duration,
     /// How long its replay has waited for higher settings.
     pub with_low_settings: Option<Duration>,
+    /// The restore of a backup has paused at WAL that needs higher settings.
+    pub restores_with_low_settings: bool,
     /// The node is being added to a cluster.
     pub is_joining: bool,
     /// The stage of an earlier repair.
@@ -213,6 +215,10 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
         }
         ServerState::Running if now.lacks_pgraft => {
             Action::Stop("the server of a member runs without pgraft".to_owned())
+        }
+        // The administrator pauses failover for a restore, so the pause is no reason to wait.
+        ServerState::Running if now.restores_with_low_settings && orders.auto_start => {
+            Action::ChangeSettings("the restore needs higher settings".to_owned())
         }
         ServerState::Running if let Some(node) = &now.node => running(now, node, orders),
         ServerState::Unknown | ServerState::Rejecting | ServerState::Running => watch(&now.reason),

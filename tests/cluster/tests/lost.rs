@@ -251,6 +251,9 @@ fn a_restored_backup_becomes_a_cluster_with_the_former_settings() {
         let mut ramds = furnish(cluster)?;
         let backup = cluster.add_place()?;
         cluster.node(backup).base_backup(cluster.node(1))?;
+        // PostgreSQL pauses a recovery at WAL that was written with a higher limit.
+        cluster.node(1).change(&["config", "set", "max_connections=150"])?;
+        cluster.node(1).change(&["restart", "--pending", "--in-place", "--yes"])?;
         run(cluster.node(1), INSERT)?;
         await_archived(cluster, cluster.node(1))?;
         ramds.iter_mut().rev().for_each(|ramd| cluster.kill_node(ramd));
@@ -259,7 +262,7 @@ fn a_restored_backup_becomes_a_cluster_with_the_former_settings() {
         [node.raft(), node.ramd_state(), node.data()].iter().try_for_each(|path| remove(path))?;
         fs::rename(cluster.node(backup).data(), &data)
             .and_then(|()| fs::rename(data.join("standby.signal"), data.join("recovery.signal")))
-            .and_then(|()| fs::write(data.join("standby.conf"), ""))
+            .and_then(|()| fs::write(data.join("standby.conf"), "recovery_min_apply_delay = 1h"))
             .map_err(Failure::while_doing("restore the backup"))?;
         let _ramd = node.start_ramd()?;
         node.follow_page(PAGE, "Everything is lost")?;

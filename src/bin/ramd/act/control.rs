@@ -89,7 +89,7 @@ fn launch(daemon: &Daemon, server: &Server) -> Result<String> {
         program = debian::configure(program, file);
     }
     // If these cannot be read, the start fails, and PostgreSQL says why.
-    for option in start_options::of_standby(daemon, server).unwrap_or_default() {
+    for option in start_options::of_recovery(daemon, server).unwrap_or_default() {
         program = program.arg("-o").arg(option);
     }
     let started = SystemTime::now();

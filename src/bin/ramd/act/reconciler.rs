@@ -30,7 +30,7 @@ use crate::model::change::Command;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::primary::PrimarySearch;
-use crate::observe::recovery::Startup;
+use crate::observe::recovery::{Startup, has_low_settings};
 use crate::observe::server::Server;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
@@ -383,6 +383,9 @@ impl Reconciler {
             not_following: self.trends.not_following(snapshot),
             without_wal: self.trends.without_wal(snapshot),
             with_low_settings: self.trends.with_low_settings(snapshot),
+            restores_with_low_settings: server.info.as_ref().is_some_and(|it| it.replay_paused)
+                && self.server.is_standby().is_ok_and(|is_standby| !is_standby)
+                && has_low_settings(&self.daemon, &self.server).unwrap_or(false),
             is_joining: state.joining.is_some(),
             stage: state.progress.stage,
             node: snapshot.page.as_ref().ok().map(node),

@@ -1,5 +1,5 @@
-//! The settings without which a standby would not start, or would not follow its primary. They are
-//! on the command line, so the administrator's files stay as they are.
+//! The settings without which a restore would not end, or a standby would not start or follow its
+//! primary. They are on the command line, so the administrator's files stay as they are.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,10 +16,14 @@ use crate::observe::server::Server;
 use crate::observe::wal::{history_of, is_segment_name};
 use crate::observe::{archive, configuration, control_data};
 
+const APPLY_DELAY: &str = "recovery_min_apply_delay";
+
 /// Returns options of `postgres`.
-pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
+pub fn of_recovery(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
     let mut options = Vec::new();
-    if !daemon.settings.data.join("standby.signal").exists() {
+    let has = |name| daemon.settings.data.join(name).exists();
+    let is_standby = has("standby.signal");
+    if !is_standby && !has("recovery.signal") {
         return Ok(options);
     }
     let control = control_data::read(server)?;
@@ -29,7 +33,11 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
             options.push(format!("-c {name}={}", limit.primary));
         }
     }
-    if daemon.follows_archive.load(Relaxed) {
+    // The backup may be that of a delayed standby.
+    if !is_standby && configuration::value(&daemon.settings, server, APPLY_DELAY)? != "0" {
+        options.push(format!("-c {APPLY_DELAY}=0"));
+    }
+    if !is_standby || daemon.follows_archive.load(Relaxed) {
         return Ok(options);
     }
     let own = control.position();
@@ -43,7 +51,7 @@ pub fn of_standby(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
     // PostgreSQL prefers the archive to `pg_wal`, also after a crash. An archive that hides a
     // timeline is that of a drill, and has none of its WAL.
     let mut needed = BTreeSet::from([own.timeline, target, named]);
-    if daemon.settings.data.join("backup_label").exists() {
+    if has("backup_label") {
         // After a rewind, replay begins on an earlier timeline.
         needed.extend(own.history.last().map(|parent| parent.timeline));
     }

@@ -4,8 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use pgraft::lsn::Lsn;
+use pgraft::server::settings::STANDBY_LIMITS;
 use pgraft::sys::parent;
 
+use super::control_data;
 use super::page::Page;
 use super::server::Server;
 use super::sql::{Target, first_value, query};
@@ -22,6 +24,13 @@ const SQL: &str = "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 
 /// Whether the recovery of a server that accepts connections waits for WAL.
 pub fn waits_for_wal(daemon: &Daemon) -> Result<bool> {
     Ok(WAITING_FOR_WAL.contains(&local_value(daemon, SQL)?.as_str()))
+}
+
+/// Whether the running server has a lower limit, such as `max_connections`, than its WAL needs.
+pub fn has_low_settings(daemon: &Daemon, server: &Server) -> Result<bool> {
+    let needed = STANDBY_LIMITS.into_iter().zip(control_data::read(server)?.limits);
+    let tests = needed.map(|(name, value)| format!("current_setting('{name}')::int < {value}"));
+    Ok(local_value(daemon, &format!("SELECT {}", Vec::from_iter(tests).join(" OR ")))? == "t")
 }
 
 /// Answers [`pgraft::repair::Question::EndsAt`].
