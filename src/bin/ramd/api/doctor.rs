@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use pgraft::repair::policy::ServerState;
-use pgraft::server::auto_conf;
+use pgraft::server::{DIVERGED, auto_conf};
 use pgraft::size;
 use pgraft::tls::{self, Identity};
 use rustls::pki_types::CertificateDer;
@@ -127,6 +127,8 @@ fn findings(api: &Api) -> Vec<Finding> {
     match status.page() {
         Ok(page) => {
             let problems = page.problems.of_node.iter().chain(&page.problems.of_server);
+            // During a restore, the standbys keep the present data on purpose.
+            let problems = problems.filter(|problem| !(page.view.paused && *problem == DIVERGED));
             found.extend(problems.map(|problem| Finding::new(problem, LOGS)));
         }
         Err(_) if status.server_state() == ServerState::Stopped => {}

@@ -308,6 +308,8 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         // After a crash in its promotion, it runs as a standby, and may be chosen again.
         let command = match help {
             _ if primary.is_promoted => String::new(),
+            // By default, a restore pauses at its target.
+            _ if primary.holds_replay() => findings::resume_replay(primary),
             Help::None => String::new(),
             _ if may_start => start(),
             _ => "pgraftctl failover".to_owned(),
