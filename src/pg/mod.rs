@@ -18,7 +18,7 @@
 //! - `reload_errors` — the errors that the postmaster logs during a reload
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
-//! - `restore` — gives a restored member an unused timeline
+//! - `restore` — corrects the number and the parent of the timeline after a recovery
 //! - `summarizer` — lets the WAL summarizer pass the end of a timeline
 //! - `wal_segment` — the files of WAL segments
 //! - `wal_on_disk` — the end of the WAL that a delayed standby has after its start

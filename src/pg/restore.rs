@@ -1,16 +1,17 @@
-//! Keeps a member that is restored from a backup from beginning a timeline that the cluster has
-//! used. PostgreSQL knows only those whose history file has reached the WAL archive.
+//! Corrects the timeline that a member begins at the end of a recovery: its number and its parent
+//! (docs/decisions/timeline-numbers.md).
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use pgrx::pg_sys;
+use pgrx::pg_sys::{self, RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_NUMERIC};
 
 use super::{command, facts, fence, guc, shared, timelines};
 use crate::cluster::NodeRequest;
 use crate::shmem::FenceMode;
 
-/// A short restore may end before the worker has applied the Raft log.
+/// The time for the worker to receive the Raft log. Without a leader, the node's own log is used,
+/// which has all timelines if the node was the last primary.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -25,14 +26,30 @@ pub(super) fn install() {
 #[pgrx::pg_guard]
 extern "C-unwind" fn after_replay() {
     let has = |name| guc::data_directory().join(name).exists();
-    if has("recovery.signal")
-        && !has("standby.signal")
+    let is_standby = has("standby.signal");
+    if (is_standby || has("recovery.signal"))
         && fence::mode_at_start() != FenceMode::Off
-        && let Err(error) =
-            last_timeline().and_then(|last| timelines::skip(facts::replayed().1, last, is_archived))
+        && let Err(error) = prepare_timeline(is_standby)
     {
         pgrx::warning!("pgraft: could not skip the timelines that the cluster has used: {error}");
     }
+}
+
+/// PostgreSQL records the target timeline as the parent, even if the replay has not reached it,
+/// and takes the first number after it that has no history file.
+fn prepare_timeline(is_standby: bool) -> Result<(), String> {
+    let replayed = facts::replayed().1;
+    // SAFETY: variables of this process, which from now on decide only about the new timeline.
+    unsafe {
+        // A late `startup::TargetReset` must not change the parent.
+        pg_sys::recoveryTargetTimeLineGoal = RECOVERY_TARGET_TIMELINE_NUMERIC;
+        if replayed < pg_sys::recoveryTargetTLI {
+            timelines::skip(replayed, pg_sys::recoveryTargetTLI, is_archived)?;
+        }
+        pg_sys::recoveryTargetTLI = replayed;
+    }
+    // For a promotion, the worker has created the placeholders.
+    if is_standby { Ok(()) } else { timelines::skip(replayed, last_timeline()?, is_archived) }
 }
 
 fn is_archived(timeline: u32) -> bool {

@@ -13,7 +13,7 @@ use crate::shmem::{Fence, Freshness, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
 use super::sender::MemberSenders;
-use super::startup::PromotionGuard;
+use super::startup::{PromotionGuard, TargetReset};
 use super::synchronous::{self, Reached};
 use super::{database_copy, fence, first_segment, guc, lost_files, report, timelines};
 
@@ -73,6 +73,8 @@ pub(super) struct WorkerArea {
     pub(super) senders: MemberSenders,
     /// Whether the server may start without pgraft.
     pub(super) label: fence::Label,
+    /// The values of a request to the startup process.
+    pub(super) target: TargetReset,
     /// Whether the startup process ignores a manual promotion.
     pub(super) promotion: PromotionGuard,
     /// Notices that the machine was stopped.

@@ -4,18 +4,20 @@
 
 use std::ffi::{c_int, c_void};
 use std::ptr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::SeqCst};
 
 use pgrx::pg_sys::RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_LATEST;
 use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_RESTORE_COMMAND};
 
-use super::{shared, wait_events};
+use super::{facts, shared, wait_events};
 use crate::sys;
 
 /// The request to follow the latest timeline. A positive value is the pid of a child to end.
 const FOLLOW_LATEST: i32 = 0;
 /// The request to install `guard_promotion` as the handler of SIGUSR2, which starts a promotion.
 const GUARD_PROMOTION: i32 = -1;
+/// The request to give up an outdated target timeline. Its values are in [`TargetReset`].
+const RESET_TARGET: i32 = -2;
 
 /// In the startup process, PostgreSQL's own handler of SIGUSR2.
 static PROMOTE: AtomicUsize = AtomicUsize::new(0);
@@ -47,6 +49,35 @@ impl PromotionGuard {
     }
 }
 
+/// Lets a standby leave a target timeline that it has not reached. If the primary of that timeline
+/// is lost at once, the next one may not descend from it, and PostgreSQL would refuse to follow.
+#[repr(C)]
+pub(super) struct TargetReset {
+    replayed: AtomicU32,
+    wanted: AtomicU32,
+}
+
+impl TargetReset {
+    /// Has no effect if the target is already the `wanted` timeline.
+    pub(super) fn request(&self, wanted: u32) {
+        self.replayed.store(facts::replayed().1, SeqCst);
+        self.wanted.store(wanted, SeqCst);
+        pids(|_| true).for_each(|pid| send(pid, RESET_TARGET));
+    }
+
+    /// Runs in the startup process. Its next search for a timeline begins at the replayed one.
+    fn apply(&self) {
+        // SAFETY: variables of this process. The replay goes by the history that it has read.
+        unsafe {
+            if pg_sys::recoveryTargetTimeLineGoal == RECOVERY_TARGET_TIMELINE_LATEST
+                && pg_sys::recoveryTargetTLI < self.wanted.load(SeqCst)
+            {
+                pg_sys::recoveryTargetTLI = self.replayed.load(SeqCst);
+            }
+        }
+    }
+}
+
 /// PostgreSQL uses no real-time signals.
 fn signal() -> c_int {
     libc::SIGRTMIN() + 7
@@ -73,6 +104,7 @@ extern "C" fn handle(_: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
         let errno = *libc::__errno_location();
         match (*info).si_value().sival_ptr as i32 {
             FOLLOW_LATEST => pg_sys::recoveryTargetTimeLineGoal = RECOVERY_TARGET_TIMELINE_LATEST,
+            RESET_TARGET => shared::worker_area().target.apply(),
             GUARD_PROMOTION if !shared::worker_area().promotion.is_installed.swap(true, SeqCst) => {
                 let mut action: libc::sigaction = std::mem::zeroed();
                 libc::sigaction(libc::SIGUSR2, ptr::null(), &mut action);

@@ -211,6 +211,7 @@ impl Reconciliation {
             Action::FollowLatestTimeline => startup::follow_latest_timeline(),
             Action::CompleteHistory { archive } => promotion::complete_history(archive),
             Action::EndWalReceiver(pid) => receiver::end(pid),
+            Action::ResetTargetTimeline(wanted) => shared::worker_area().target.request(wanted),
             Action::WakeStartupProcess => {
                 summarizer::wake();
                 // SAFETY: sets a latch in shared memory.

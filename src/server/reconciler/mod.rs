@@ -131,6 +131,8 @@ pub enum Action {
     EndRestoreCommand,
     /// Let recovery go on to later timelines, whatever `recovery_target_timeline` says.
     FollowLatestTimeline,
+    /// Let recovery give up a target timeline from which this one may not descend.
+    ResetTargetTimeline(u32),
     /// Complete the timeline history files of a server that is a primary now.
     CompleteHistory {
         /// Archive them, too, and segments that a crash has left without a mark.

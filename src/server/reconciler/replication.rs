@@ -170,6 +170,10 @@ impl Replication {
             self.received_ns = now_ns;
         } else if !is_connecting && now_ns.saturating_sub(self.retried_ns) >= RETRY_EVERY_NS {
             self.retried_ns = now_ns;
+            let is_late = now_ns.saturating_sub(self.received_ns) >= RETRY_EVERY_NS;
+            if is_late && (1..primary.timeline).contains(&server.recovery.replayed_timeline) {
+                to_do.actions.push(Action::ResetTargetTimeline(primary.timeline));
+            }
             to_do.actions.push(Action::WakeStartupProcess);
         }
         if self.lacks_wal(now_ns) {
@@ -328,11 +332,12 @@ pub(super) fn delay(ms: u32, server: &Server, to_do: &mut Changes) {
     }
 }
 
-/// Turns `restore_command` off, unless the command line sets it.
+/// Turns `restore_command` off, unless the command line sets it or the server restores a backup.
+/// Without the command, a restore would end before it has replayed the whole archive.
 fn disable_restore(server: &Server, to_do: &mut Changes) {
     let (command, source) =
         (&server.settings.restore_command, server.settings.restore_command_source);
-    if command.is_empty() || source == Source::Other {
+    if command.is_empty() || source == Source::Other || !server.recovery.is_standby {
         return;
     }
     let value = if source == Source::AlterSystem { command.clone() } else { String::new() };

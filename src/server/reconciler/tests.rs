@@ -655,6 +655,20 @@ fn a_standby_ends_an_incomplete_record_before_it_follows_a_new_primary() {
 }
 
 #[test]
+fn a_server_that_restores_a_backup_keeps_its_restore_command() {
+    let mut server = standby();
+    server.settings.restore_command = "cp a b".to_owned();
+    server.settings.restore_command_source = Source::AlterSystem;
+    for state in [desired(DesiredRole::PausedStandby), follow("db3", 4)] {
+        for is_standby in [true, false] {
+            server.recovery.is_standby = is_standby;
+            let plan = reconciler(state.clone()).plan(&server);
+            assert_eq!(commands(&plan).contains(&set("restore_command", "")), is_standby);
+        }
+    }
+}
+
+#[test]
 fn a_restore_command_stays_saved_while_it_is_being_disabled() {
     let mut server = standby();
     server.settings.restore_command = "cp a b".to_owned();

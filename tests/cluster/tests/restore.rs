@@ -4,22 +4,31 @@ use std::fs;
 use std::time::Duration;
 
 use pgraft_cluster::chaos::ARCHIVE;
-use pgraft_cluster::check::{SOON, await_value, expect};
+use pgraft_cluster::check::{SOON, await_log, await_value, expect};
 use pgraft_cluster::{Cluster, Failure, Options, Result, Status, holds_for, wait_for, with};
 
 const ROWS: &str = "SELECT string_agg(a::text, ',' ORDER BY a) FROM t";
 
 /// Replaces the database of node 1 by a backup, and configures its recovery as pgBackRest does.
-fn restore(cluster: &Cluster, backup: u32, time: &str) -> Result<()> {
+fn restore(cluster: &Cluster, backup: u32, time: &str, timeline: &str) -> Result<()> {
     let (data, backup) = (cluster.node(1).data(), cluster.node(backup).data());
     fs::remove_dir_all(&data).map_err(Failure::while_doing("remove the database"))?;
     fs::rename(&backup, &data).map_err(Failure::while_doing("restore the backup"))?;
     fs::rename(data.join("standby.signal"), data.join("recovery.signal"))
         .map_err(Failure::while_doing("rename a file"))?;
-    let target = format!("recovery_target_time = '{time}'\nrecovery_target_timeline = 'current'\n");
+    let target =
+        format!("recovery_target_time = '{time}'\nrecovery_target_timeline = {timeline}\n");
     fs::write(data.join("standby.conf"), "").map_err(Failure::while_doing("write a file"))?;
     fs::write(data.join("postgresql.auto.conf"), target)
         .map_err(Failure::while_doing("write a file"))
+}
+
+/// Selects the timelines in a history file.
+fn parents_of(timeline: u32) -> String {
+    format!(
+        "SELECT string_agg(line[1], ',') \
+         FROM regexp_matches(pg_read_file('pg_wal/{timeline:08X}.history'), '^[0-9]+', 'gn') line"
+    )
 }
 
 fn await_rows(cluster: &Cluster, rows: &str) -> Result<()> {
@@ -54,10 +63,11 @@ fn a_cluster_can_be_restored_to_an_earlier_time() {
 
         node.change(&["pause"])?;
         node.change(&["stop", "node1", "--yes"])?;
-        restore(cluster, backup, &noon)?;
+        restore(cluster, backup, &noon, "current")?;
         node.change(&["start", "node1"])?;
         let (code, text) = node.pgraftctl(&["resume"])?;
         expect(code != 0 && text.contains("is in recovery"), || text)?;
+        node.await_output(&["status"], "-> psql -c 'SELECT pg_wal_replay_resume()'")?;
         // If failover is resumed by SQL, the leader waits for the end of the recovery.
         let other = cluster.node(2);
         other.session()?.run("SELECT pgraft_resume()")?;
@@ -103,16 +113,28 @@ fn a_restore_skips_the_timelines_that_the_archive_lacks() {
         node.await_healthy_cluster()?;
         node.change(&["pause"])?;
         let stopped = node.change(&["stop", "node1", "--yes"])?;
-        restore(cluster, backup, &noon)?;
+        restore(cluster, backup, &noon, "latest")?;
+        // Without a majority, the node knows the timelines only from its own log.
+        ramds[1..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        let node = cluster.node(1);
         node.change(&["start", "node1"])?;
         await_value(node, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
         node.session()?.run("SELECT pg_wal_replay_resume()")?;
         await_value(node, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)", "00000004")?;
         expect(stopped.contains("is not archived"), || stopped)?;
-        node.await_output(&["status"], "pgraftctl resume  # then node2 loses")?;
         let waiting = "SELECT string_agg(left(name, 8), ',' ORDER BY name) \
                        FROM pg_ls_archive_statusdir() WHERE name ~ 'history.ready'";
         await_value(node, waiting, "00000003,00000004")?;
+        // The restore has not reached timeline 2, which was its target.
+        await_value(node, &parents_of(4), "1")?;
+        for id in [2, 3] {
+            ramds.push(cluster.node(id).start_ramd()?);
+            let start = || cluster.node(id).change(&["start", &id.to_string()]).map(Some);
+            wait_for("the standby starts", SOON, start)?;
+        }
+        node.await_output(&["status"], "pgraftctl resume  # then node2 loses")?;
+        let (_, advice) = node.pgraftctl(&["doctor"])?;
+        expect(!advice.contains("with pg_rewind"), || advice)?;
         fs::remove_dir(full).map_err(Failure::while_doing("repair the archive"))?;
         node.await_output(&["status"], "Writes OK on node1")?;
         node.change(&["resume"])?;
@@ -120,5 +142,25 @@ fn a_restore_skips_the_timelines_that_the_archive_lacks() {
         node.await_healthy_cluster()?;
         cluster.kill_node(&mut ramds[0]);
         cluster.primary_after(1).map(drop)
+    });
+}
+
+/// The standbys have the history file of a primary that was lost before they got its WAL.
+#[test]
+fn standbys_leave_a_target_timeline_that_they_have_not_reached() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("restore-parent", options), |cluster| {
+        cluster.node(1).session()?.run("SELECT pgraft_pause()")?;
+        cluster.await_streaming(1, SOON)?;
+        cluster.node_mut(1).kill_all();
+        for node in cluster.running() {
+            node.account.write_file(&node.data().join("pg_wal/00000002.history"), "1\t1/0\n")?;
+            await_log(node, "new target timeline is 2")?;
+        }
+        await_value(cluster.node(2), "SELECT pgraft_resume()", "t")?;
+        let new = cluster.primary_after(1)?;
+        await_value(cluster.node(new), &parents_of(3), "1")?;
+        cluster.node(new).session()?.run("INSERT INTO t VALUES (1)")?;
+        cluster.running().try_for_each(|node| await_value(node, ROWS, "1"))
     });
 }

@@ -199,6 +199,8 @@ impl World {
             Action::EndWalReceiver(_) => self.break_receiver(host),
             Action::WakeStartupProcess => self.want_receiver(host, 10),
             Action::RunCommands(commands) => self.start_admin_worker(host, commands),
+            // A simulated standby has no target timeline.
+            Action::ResetTargetTimeline(_) => {}
             Action::ResumeReplay => self.pg_mut(host).is_recovery_paused = false,
             Action::EndRestoreCommand | Action::FollowLatestTimeline => {
                 unreachable!("the simulated archive never hangs, and no timeline is fixed")
