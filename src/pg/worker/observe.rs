@@ -156,6 +156,9 @@ fn source(name: &CStr) -> Source {
     // own reload changes it.
     let file = unsafe {
         let setting = pg_sys::find_option(name.as_ptr(), false, true, 0).as_ref();
+        if setting.is_some_and(|setting| setting.source == pg_sys::GucSource::PGC_S_ARGV) {
+            return Source::CommandLine;
+        }
         // The name of the file remains after a reset.
         let setting = setting.filter(|setting| setting.source == pg_sys::GucSource::PGC_S_FILE);
         let file = setting.map_or(std::ptr::null_mut(), |setting| setting.sourcefile);

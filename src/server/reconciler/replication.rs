@@ -318,6 +318,9 @@ fn save_parameters(server: &Server, to_do: &mut Changes) {
 /// Sets `recovery_min_apply_delay`, or removes a value that pgraft has set.
 pub(super) fn delay(ms: u32, server: &Server, to_do: &mut Changes) {
     let (settings, is_own) = (&server.settings, server.saved.apply_delay.is_some());
+    if settings.apply_delay_source == Source::CommandLine {
+        return;
+    }
     if ms > 0 && ms != settings.apply_delay_ms {
         to_do.actions.push(Action::SaveSetting(SavedSetting::ApplyDelay, String::new()));
         to_do.set(APPLY_DELAY, ms.to_string());
@@ -337,7 +340,7 @@ pub(super) fn delay(ms: u32, server: &Server, to_do: &mut Changes) {
 fn disable_restore(server: &Server, to_do: &mut Changes) {
     let (command, source) =
         (&server.settings.restore_command, server.settings.restore_command_source);
-    if command.is_empty() || source == Source::Other || !server.recovery.is_standby {
+    if command.is_empty() || source == Source::CommandLine || !server.recovery.is_standby {
         return;
     }
     let value = if source == Source::AlterSystem { command.clone() } else { String::new() };

@@ -181,7 +181,9 @@ pub enum Source {
     AlterSystem,
     /// Another configuration file.
     ConfigurationFile,
-    /// The command line or nowhere.
+    /// The command line, which overrides all files.
+    CommandLine,
+    /// Nowhere.
     #[default]
     Other,
 }

@@ -669,6 +669,16 @@ fn a_server_that_restores_a_backup_keeps_its_restore_command() {
 }
 
 #[test]
+fn a_delay_is_not_set_again_and_again_if_the_command_line_overrides_it() {
+    for (source, is_set) in [(Source::Other, true), (Source::CommandLine, false)] {
+        let (mut server, mut state) = (standby(), follow("db1", 3));
+        (server.settings.apply_delay_source, state.delay_ms) = (source, Some(9));
+        let plan = reconciler(state).plan(&server);
+        assert_eq!(commands(&plan).contains(&set("recovery_min_apply_delay", "9")), is_set);
+    }
+}
+
+#[test]
 fn a_restore_command_stays_saved_while_it_is_being_disabled() {
     let mut server = standby();
     server.settings.restore_command = "cp a b".to_owned();

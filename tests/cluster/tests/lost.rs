@@ -171,6 +171,26 @@ fn a_primary_that_survives_takes_a_timeline_above_those_of_the_lost_nodes() {
     });
 }
 
+/// Its `restore_command` is off until it has replayed the switchover.
+#[test]
+fn a_delayed_survivor_replays_the_archive_on_request() {
+    with(archiving("lost-archive-delayed"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["node", "3", "--apply-delay", "1h", "--yes"])?;
+        await_value(cluster.node(3), "SHOW recovery_min_apply_delay", "1h")?;
+        run(cluster.node(1), INSERT)?;
+        cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
+        await_value(cluster.node(3), "SHOW restore_command", "")?;
+        run(cluster.node(2), INSERT)?;
+        await_archived(cluster, cluster.node(2))?;
+        ramds[..2].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        let node = cluster.node(3);
+        refuses(node, &["recover"], "the WAL archive has timeline 2")?;
+        node.change(&["recover", "--give-up", "1,2", "--from-archive", "--yes"])?;
+        await_value(node, ROWS, "2")
+    });
+}
+
 #[test]
 fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
     with(archiving("lost-archive"), |cluster| {

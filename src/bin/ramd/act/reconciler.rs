@@ -2,6 +2,7 @@
 //! leads towards what the Raft log decided, and starts again: the next snapshot shows whether the
 //! action has succeeded. [`pgraft::repair`] chooses the action.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use super::rejoin::{self, Rejoin};
 use super::replaced::forget_interrupted;
 use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
-use super::{control, join, own_files, settings};
+use super::{control, join, own_files, settings, standby};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::settings::Settings;
@@ -177,6 +178,9 @@ impl Reconciler {
     fn demote(&self) -> Result<String> {
         let no_primary = Err(Error::NoPrimary(Vec::new()));
         Rejoin::new(&self.daemon, &self.server, no_primary, "").run(repair::demote)?;
+        if self.daemon.follows_archive.load(Relaxed) {
+            standby::enable_restore(&self.daemon, self.server.data())?;
+        }
         control::start(&self.daemon, &self.server)
     }
 

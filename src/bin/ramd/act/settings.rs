@@ -11,11 +11,12 @@ use pgraft::config::LOGINS_FILE;
 use pgraft::server::ledger::{self, Ledger};
 use pgraft::setting_files::SettingFiles;
 
-use super::standby::{RESTORE_COMMAND, SAVED_RESTORE_COMMAND};
+use super::standby::RESTORE_COMMAND;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::replace;
 use crate::model::event::Occurrence;
+use crate::observe::archive::SAVED_RESTORE_COMMAND;
 use crate::observe::configuration;
 use crate::observe::page::Page;
 use crate::observe::server::Server;

@@ -16,6 +16,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::{read, read_text, remove, replace, sync_dir};
 use crate::base::settings::Settings;
+use crate::observe::archive::SAVED_RESTORE_COMMAND;
 use crate::observe::server::Server;
 use crate::observe::{configuration, primary};
 
@@ -23,7 +24,6 @@ const CONNINFO: &str = "primary_conninfo";
 const SLOT: &str = "primary_slot_name";
 /// pgraft saves `primary_conninfo` here when it clears the setting.
 const SAVED_CONNINFO: &str = "pgraft.conninfo";
-pub const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
 pub const RESTORE_COMMAND: &str = "restore_command";
 /// The recovery targets, each with the value that sets none.
 const TARGETS: [(&str, &str); 6] = [

@@ -33,11 +33,11 @@ pub fn of_recovery(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
             options.push(format!("-c {name}={}", limit.primary));
         }
     }
-    // The backup may be that of a delayed standby.
-    if !is_standby && configuration::value(&daemon.settings, server, APPLY_DELAY)? != "0" {
-        options.push(format!("-c {APPLY_DELAY}=0"));
-    }
     if !is_standby || daemon.follows_archive.load(Relaxed) {
+        // The last survivor, or the source of the backup, may be a delayed standby.
+        if configuration::value(&daemon.settings, server, APPLY_DELAY)? != "0" {
+            options.push(format!("-c {APPLY_DELAY}=0"));
+        }
         return Ok(options);
     }
     let own = control.position();

@@ -16,6 +16,8 @@ use crate::base::daemon::Daemon;
 use crate::base::files::{read_text, remove};
 use crate::base::program::{Program, last_part};
 
+/// This file exists while pgraft has turned `restore_command` off.
+pub const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
 /// A start does not wait longer for a history file.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A command may succeed for any name.
@@ -32,7 +34,7 @@ pub fn program(daemon: &Daemon, command: &str, path: &Path, name: &str) -> Progr
 
 /// The timelines after `timeline` that recovery would find in the archive, with their histories.
 pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<WalPosition> {
-    let Some(command) = restore_command(daemon, server) else { return vec![] };
+    let Some(command) = own_restore_command(daemon, server) else { return vec![] };
     let restore = |timeline: u32| {
         let history = timeline_history::parse(&history_file(daemon, &command, timeline)?)?;
         Some(WalPosition { timeline, lsn: 0, history })
@@ -56,6 +58,20 @@ fn is_other_timeline(archived: &str, own: &[Switch]) -> bool {
 fn restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
     let command = configuration::value(&daemon.settings, server, "restore_command");
     command.ok().filter(|command| !command.is_empty())
+}
+
+/// The administrator's `restore_command`, also while pgraft has turned it off for a failover.
+fn own_restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
+    restore_command(daemon, server).or_else(|| {
+        let settings = &daemon.settings;
+        let saved = read_text(&settings.data.join(SAVED_RESTORE_COMMAND)).ok()??;
+        // The file is empty if the command is not from `ALTER SYSTEM`.
+        let command = match saved.is_empty() {
+            true => configuration::unaltered_value(settings, server, "restore_command").ok()?,
+            false => saved,
+        };
+        Some(command).filter(|command| !command.is_empty())
+    })
 }
 
 /// Whether `restore_command` fails in a way that does not mean a missing file, as it does without

@@ -73,6 +73,12 @@ pub fn value(settings: &Settings, server: &Server, name: &str) -> Result<String>
     value
 }
 
+/// The same without `postgresql.auto.conf`, which PostgreSQL does not find in another directory.
+pub fn unaltered_value(settings: &Settings, server: &Server, name: &str) -> Result<String> {
+    let config_file = settings.config_file.clone().or(Some(settings.data.join("postgresql.conf")));
+    value(&Settings { data: settings.state.clone(), config_file, ..settings.clone() }, server, name)
+}
+
 fn start(settings: &Settings, server: &Server, name: &str) -> Result<Running> {
     // root may run `postgres` only if `-C` is the first argument.
     let program = Program::new(&server.program("postgres")).args(["-C", name, "-D"]);
