@@ -332,18 +332,17 @@ impl Sites {
         is_known(server) && self.other.as_ref().is_ok_and(is_other)
     }
 
-    /// The candidate with the most WAL, and the servers that do not answer as standbys. A former
+    /// The candidate with the most WAL, and warnings of servers that may have more. A former
     /// leader may have more WAL than the present one. If the other site answers, a server with
     /// other commits comes first, because ramd has kept those for the user's decision.
-    fn most_advanced(&mut self) -> Next<(SiteView, Vec<Address>)> {
-        let (mut able, mut silent) = (Vec::new(), Vec::new());
+    fn most_advanced(&mut self) -> Next<(SiteView, Vec<String>)> {
+        let (mut able, mut excluded, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
         for server in &self.own.servers {
             match self.facts.ask(std::slice::from_ref(server))? {
                 // A former primary would go on with its timeline, which the other site may have.
-                Ok(view) if view.is_standby => {
-                    able.extend(view.roles.is_candidate().then_some(view));
-                }
-                _ => silent.push(server.clone()),
+                Ok(view) if view.is_standby && view.roles.is_candidate() => able.push(view),
+                Ok(view) if view.is_standby => excluded.push(view),
+                _ => warnings.push(format!("{server} may have more, so start it first if you can")),
             }
         }
         let contenders = able.iter().map(|view| Contender {
@@ -355,6 +354,14 @@ impl Sites {
         });
         let best = ranking::best(Occasion::Failover, contenders);
         let best = able.into_iter().find(|view| Some(view.node) == best);
-        Ok((best.unwrap_or_else(|| self.own.clone()), silent))
+        let best = best.unwrap_or_else(|| self.own.clone());
+        excluded.retain(|view| (view.timeline, view.lsn) > (best.timeline, best.lsn));
+        warnings.extend(excluded.iter().map(|SiteView { node, .. }| {
+            format!(
+                "node {node} has more, so first let it be promoted with `pgraftctl node {node} \
+                 --failover-priority 1 --apply-delay 0 --replicate-from primary`"
+            )
+        }));
+        Ok((best, warnings))
     }
 }

@@ -152,7 +152,7 @@ impl Sites {
             .lag_bytes
             .filter(|bytes| *bytes > 0)
             .map_or(String::new(), |bytes| format!(" (at least {bytes} bytes)"));
-        let (best, silent) = self.most_advanced()?;
+        let (best, warnings) = self.most_advanced()?;
         let mut loss = match &self.other {
             Ok(other) if self.is_rival(&best) => {
                 format!("the commits that only site {} has are undone", other.name)
@@ -170,8 +170,8 @@ impl Sites {
             }
             _ => format!("its WAL after {}{known} is lost{time}", best.lsn),
         };
-        for server in silent {
-            loss += &format!("; WARNING: {server} may have more, so start it first if you can");
+        for warning in warnings {
+            loss += &format!("; WARNING: {warning}");
         }
         if force {
             Ok(format!("promote site {name} although {why}; {loss}"))
