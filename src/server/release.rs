@@ -26,12 +26,15 @@ pub fn settings(present: &SettingValues, saved: &SavedSettings, has_left: bool) 
         SYNCHRONOUS_STANDBY_NAMES | "synchronized_standby_slots" | "primary_slot_name" => {
             names_members(value)
         }
-        "primary_conninfo" => has_left,
         "recovery_min_apply_delay" => saved.apply_delay.is_some(),
         _ => false,
     };
     let own = present.iter().filter(|(name, value)| is_of_cluster(name, value));
     let mut changes: SettingChanges = own.map(|(name, _)| (name.clone(), None)).collect();
+    // A reset would bring back the value of another configuration file.
+    if has_left && present.get("primary_conninfo").is_some_and(|value| !value.is_empty()) {
+        changes.insert("primary_conninfo".to_owned(), Some(String::new()));
+    }
     let is_off = present.get("restore_command").is_some_and(String::is_empty);
     if let Some(command) = saved.restore_command.clone().filter(|_| is_off) {
         changes.insert("restore_command".to_owned(), Some(command).filter(|it| !it.is_empty()));

@@ -86,7 +86,9 @@ impl Release {
     }
 
     fn step(&mut self) -> Result<bool, String> {
-        let (data, saved) = (guc::data_directory(), observe::saved_settings());
+        let (data, mut saved) = (guc::data_directory(), observe::saved_settings());
+        // The delay becomes the standby's own, because it would otherwise replay all its WAL.
+        saved.apply_delay.take_if(|_| has_left() && facts::has_standby_signal());
         let text = fs::read(data.join(auto_conf::FILE)).unwrap_or_default();
         let present = auto_conf::values(&String::from_utf8_lossy(&text));
         let changes = release::settings(&present, &saved, has_left());

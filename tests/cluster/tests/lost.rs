@@ -353,6 +353,8 @@ fn a_member_and_a_backup_become_plain_servers() {
         };
         let (code, text) = leave(cluster.node(1))?;
         expect(code == 1 && text.contains("is the primary"), || text.clone())?;
+        cluster.node(1).change(&["node", "4", "--apply-delay", "1h", "--yes"])?;
+        await_value(cluster.node(4), "SHOW recovery_min_apply_delay", "1h")?;
         let (code, text) = leave(cluster.node(4))?;
         expect(code == 0 && text.contains("pg_promote") && !ramds[3].is_running(), || {
             text.clone()
@@ -364,6 +366,9 @@ fn a_member_and_a_backup_become_plain_servers() {
         let data = cluster.node(3).data().display().to_string();
         refuses(cluster.node(1), &["leave", "--pgdata", &data, "--yes"], "may still be a member")?;
         await_streams(cluster.node(3), cluster.node(1))?;
+
+        await_value(cluster.node(4), "SHOW primary_conninfo", "")?;
+        await_value(cluster.node(4), "SHOW recovery_min_apply_delay", "1h")?;
 
         let copy = cluster.add_place()?;
         cluster.node(copy).base_backup(cluster.node(1))?;
