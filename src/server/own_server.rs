@@ -220,7 +220,9 @@ impl OwnServer {
             (Some(ReplicationPause { source: Some(node), .. }), _) => follow(node, u32::MAX, true),
             (Some(pause), _) => pause.stops_receiver.then_some(DesiredRole::PausedStandby),
             (None, Source::Archive) => Some(DesiredRole::ArchiveStandby { timeline }),
-            (None, Source::Node(node)) if passes_wal_on(now, node) => follow(node, timeline, false),
+            (None, Source::Node(node)) if passes_wal_on(now, node, timeline) => {
+                follow(node, timeline, false)
+            }
             (None, _) => {
                 let is_synchronous = now.cluster.synchronous && roles.confirms(primary.node);
                 follow(primary.node, timeline, is_synchronous)
@@ -305,9 +307,11 @@ fn may_enforce(cluster: &ClusterState, node: NodeId, goal: Option<&Rule>) -> boo
     cluster.next_step(node, goal, false) == Step::Enforce
 }
 
-/// Whether the server of `node` is a standby that gets new WAL.
-fn passes_wal_on(now: &Observed<'_>, node: NodeId) -> bool {
+/// Whether the server of `node` is a standby that gets new WAL of the primary's `timeline`.
+fn passes_wal_on(now: &Observed<'_>, node: NodeId, timeline: u32) -> bool {
     let report = now.report_of(node);
     let restores = now.cluster.members.roles(node).source == Source::Archive;
-    report.pg_role == Some(PgRole::Standby) && (report.receiving || restores)
+    // At the end of a timeline, the WAL receiver is idle until the replay has reached that point.
+    let receives = report.receiving && !(1..timeline).contains(&report.timeline);
+    report.pg_role == Some(PgRole::Standby) && (receives || restores)
 }

@@ -1,6 +1,7 @@
 //! What a node assigns to its own server.
 
 use super::*;
+use crate::cluster::{RoleChange, Source, Version};
 use crate::server::{DesiredRole, OwnServer};
 
 /// Node 1 with a follower's view. Node 2 leads, and its server is the primary.
@@ -37,6 +38,19 @@ fn a_server_follows_the_primary_that_leads() {
     assert_eq!((desired.epoch, &desired.role), (1, &standby_of(2, 1)));
     assert_eq!(desired.slots, [id(2), id(3)].into());
     assert_eq!(server.update(&cluster.observed()), None, "nothing has changed");
+}
+
+#[test]
+fn a_cascading_standby_follows_the_primary_while_its_source_is_on_an_earlier_timeline() {
+    let mut cluster = follower();
+    cluster.state.version = Version::V1_3;
+    let changes = vec![RoleChange::Source(Source::Node(id(3)))];
+    cluster.apply(Command::SetRoles { node: id(1), changes });
+    cluster.apply(Command::SetPrimary { primary: Primary { node: id(2), epoch: 2, timeline: 2 } });
+    for (timeline, source) in [(1, 2), (2, 3)] {
+        cluster.nodes.get_mut(&id(3)).unwrap().report.as_mut().unwrap().timeline = timeline;
+        assert_eq!(role(&mut OwnServer::default(), &cluster.observed()), standby_of(source, 2));
+    }
 }
 
 #[test]
