@@ -377,7 +377,9 @@ fn keep_last_commits(cluster: &Cluster) -> Option<String> {
     }
     let has_priority = |it: &Member| it.roles.failover_priority != Some(0);
     let foremost = standbys().max_by_key(|it| (it.shared_wal_end(), has_priority(it)))?;
-    (foremost.is_locked_standby() && !has_priority(foremost)).then(|| {
+    let next = best(cluster, Occasion::Failover, ON_REQUEST);
+    let cannot_send = foremost.is_locked_standby() || next.is_some_and(|it| it.held_back);
+    (cannot_send && !has_priority(foremost)).then(|| {
         format!("pgraftctl node {} --failover-priority 1  # it has the last commits", foremost.name)
     })
 }
@@ -483,6 +485,16 @@ mod tests {
         assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover --to db3");
         cluster.members[2].roles.failover_priority = Some(0);
         assert!(verdict(&cluster, "paused").2.starts_with("pgraftctl node db3 --failover-prio"));
+    }
+
+    #[test]
+    fn a_delayed_standby_is_not_advised_if_one_without_priority_has_more_wal() {
+        let mut cluster = cluster([State::Unreachable, State::Running, State::Running]);
+        cluster.members[1].held_back = true;
+        cluster.members[2].roles.failover_priority = Some(0);
+        assert_eq!(verdict(&cluster, "no candidate").2, "pgraftctl failover --to db2");
+        cluster.members[2].wal_end = Some(u64::MAX);
+        assert!(verdict(&cluster, "no candidate").2.starts_with("pgraftctl node db3 --failover"));
     }
 
     #[test]
