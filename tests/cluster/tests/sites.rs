@@ -122,6 +122,23 @@ fn a_manual_promotion_is_ignored_at_both_sites() {
 }
 
 #[test]
+fn a_site_finds_a_primary_that_has_joined_the_other_one_recently() {
+    with_sites("newcomer", Options { nodes: 2, ..Options::default() }, |east, west| {
+        let leader = west.cluster.node(west.leader()?);
+        let [primary, standby] = [1, 2].map(|id| east.cluster.node(id).pg_address());
+        let sql = format!(
+            "SELECT pgraft_set_site(role, serial + 1, generation, other_site, '{standby}', true, \
+             0, 0) FROM pgraft_get_site()"
+        );
+        await_value(leader, &sql, "t")?;
+        let servers = format!("{primary},{standby}");
+        await_value(leader, "SELECT other_servers FROM pgraft_get_site()", &servers)?;
+        east.write(1)?;
+        west.has("1")
+    });
+}
+
+#[test]
 fn each_site_fails_over_by_itself_and_one_server_follows_the_other() {
     with_sites("follows", Options::default(), |east, west| {
         let senders = "SELECT string_agg(application_name, ' ' ORDER BY application_name) \

@@ -109,8 +109,16 @@ pub fn proven_servers(daemon: &Daemon, server: &Address) -> Result<Vec<Address>>
 
 /// The answer of the site that this one is paired with.
 pub fn ask_other(daemon: &Daemon, known: &KnownSite) -> Result<SiteView> {
-    let view = ask(daemon, &addresses(&known.servers))?;
-    match view.is_paired(&daemon.pgraft.cluster_id, &known.other) {
+    let servers = addresses(&known.servers);
+    let is_paired = |view: &SiteView| view.is_paired(&daemon.pgraft.cluster_id, &known.other);
+    let view = ask(daemon, &servers)?;
+    match is_paired(&view) {
+        true if !view.leads => {
+            // Its leader may have joined since this site has recorded the servers.
+            let new = view.servers.iter().filter(|it| !servers.contains(it)).cloned();
+            let leader = ask(daemon, &Vec::from_iter(new)).ok();
+            Ok(leader.filter(|it| it.leads && is_paired(it)).unwrap_or(view))
+        }
         true => Ok(view),
         // A server that has restarted knows of the pairing only when its site has a leader.
         false if !view.leads && view.name == known.other => Err(Error::SiteWithoutLeader),
