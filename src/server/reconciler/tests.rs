@@ -708,6 +708,7 @@ fn only_a_restore_command_that_pgraft_has_disabled_is_enabled() {
     // The command line takes precedence, so it cannot be disabled.
     let mut server = standby();
     server.settings.restore_command = "cp a b".to_owned();
+    server.settings.restore_command_source = Source::CommandLine;
     let plan = reconciler(follow("db3", 4)).plan(&server);
     assert!(!commands(&plan).contains(&set("restore_command", "")), "{plan:?}");
 }

@@ -314,7 +314,7 @@ fn changes_without_a_quorum_time_out_and_name_unreachable_nodes() {
     with(Cluster::form("amnesia-no-quorum", Options::default()), |cluster| {
         let (leader, _) = cluster.leader()?;
         let rest = others(leader);
-        rest.iter().for_each(|id| cluster.node_mut(*id).kill());
+        cluster.kill_together(&rest);
         let node = cluster.node(leader);
         // While the node is still the leader, and after it has stepped down.
         let error = refused_in_time(node, "SELECT pgraft_add_node('127.0.0.1:1', 5)")?;
