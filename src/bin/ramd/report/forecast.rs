@@ -2,6 +2,7 @@
 //! restarts all ask here, so none overlooks what another knows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
 
 use pgraft::cluster::keeps_wal;
 use pgraft::config::Config;
@@ -164,6 +165,13 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
             },
         );
     }
+    if cascades_from_archive(cluster, next) {
+        add(
+            Loss,
+            format!("{name} may not take over, because its source has only the archived WAL"),
+            "Give it another source, or failover priority 0. See pgraftctl node --help.",
+        );
+    }
     if next.is_impaired {
         add(Loss, format!("{name} is impaired, and may not take over"), "See pgraftctl status.");
     }
@@ -253,11 +261,35 @@ pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> O
     (able.len() <= needed).then(|| waits(primary, advice))
 }
 
+/// Whether the member's WAL passes through another standby that follows only the archive.
+fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
+    let source_of = |standby: &&Member| {
+        let name = standby.roles.replicate_from.as_ref()?;
+        cluster.members.iter().find(|it| it.name == *name && !it.is_primary())
+    };
+    let mut sources = successors(source_of(&member), source_of).take(cluster.members.len());
+    sources.any(|it| it.roles.replicate_from.as_deref() == Some("archive"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::Severity::{Expected, Loss, Outage};
     use super::*;
     use crate::model::member::RoleValues;
+
+    #[test]
+    fn a_candidate_whose_wal_comes_from_the_archive_is_reported() {
+        for (first, is_reported) in [(None, false), (Some("archive"), true)] {
+            let members = [(1, first), (2, Some("db1")), (3, Some("db2"))].map(|(id, source)| {
+                let mut member = Member { id, name: format!("db{id}"), ..Member::default() };
+                member.roles.replicate_from = source.map(str::to_owned);
+                member
+            });
+            let cluster = Cluster { members: members.into(), ..Cluster::default() };
+            let found = of(&cluster, &Facts::default(), &cluster.members[2]);
+            assert_eq!(format!("{found:?}").contains("only the archived WAL"), is_reported);
+        }
+    }
 
     #[test]
     fn a_failover_needs_a_standby_that_confirms_besides_the_lost_primary() {
