@@ -58,14 +58,15 @@ pub(super) struct TargetReset {
 }
 
 impl TargetReset {
-    /// Has no effect if the target is already the `wanted` timeline.
+    /// Asks the startup process to give up a target that is lower than the `wanted` timeline.
     pub(super) fn request(&self, wanted: u32) {
         self.replayed.store(facts::replayed().1, SeqCst);
         self.wanted.store(wanted, SeqCst);
         pids(|_| true).for_each(|pid| send(pid, RESET_TARGET));
     }
 
-    /// Runs in the startup process. Its next search for a timeline begins at the replayed one.
+    /// Runs in the startup process, and sets its target to the timeline that is being replayed.
+    /// PostgreSQL then chooses the latest timeline again when it runs out of WAL.
     fn apply(&self) {
         // SAFETY: variables of this process. The replay goes by the history that it has read.
         unsafe {

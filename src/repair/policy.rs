@@ -216,7 +216,7 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
         ServerState::Running if now.lacks_pgraft => {
             Action::Stop("the server of a member runs without pgraft".to_owned())
         }
-        // The administrator pauses failover for a restore, so the pause is no reason to wait.
+        // This also applies while automatic failover is paused, as it usually is for a restore.
         ServerState::Running if now.restores_with_low_settings && orders.auto_start => {
             Action::ChangeSettings("the restore needs higher settings".to_owned())
         }

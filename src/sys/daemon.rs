@@ -33,7 +33,7 @@ pub fn become_user(uid: u32, gid: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Unsets `HOME` if it is the closed directory of another user, as after `sudo -E` or `setpriv`.
+/// Unsets `HOME` if this user cannot access that directory, as after `sudo -E` or `setpriv`.
 /// libpq could otherwise not use TLS. Must be called before any thread starts.
 pub fn unset_inaccessible_home() {
     let found =

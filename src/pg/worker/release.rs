@@ -87,7 +87,7 @@ impl Release {
 
     fn step(&mut self) -> Result<bool, String> {
         let (data, mut saved) = (guc::data_directory(), observe::saved_settings());
-        // The delay becomes the standby's own, because it would otherwise replay all its WAL.
+        // A standby that has left keeps its delay. Without it, all WAL would be replayed at once.
         saved.apply_delay.take_if(|_| has_left() && facts::has_standby_signal());
         let text = fs::read(data.join(auto_conf::FILE)).unwrap_or_default();
         let present = auto_conf::values(&String::from_utf8_lossy(&text));

@@ -131,7 +131,7 @@ pub enum Action {
     EndRestoreCommand,
     /// Let recovery go on to later timelines, whatever `recovery_target_timeline` says.
     FollowLatestTimeline,
-    /// Let recovery give up a target timeline from which this one may not descend.
+    /// Let recovery give up a target timeline that is lower than the given one of the primary.
     ResetTargetTimeline(u32),
     /// Complete the timeline history files of a server that is a primary now.
     CompleteHistory {

@@ -183,7 +183,7 @@ pub enum Source {
     ConfigurationFile,
     /// The command line, which overrides all files.
     CommandLine,
-    /// Nowhere.
+    /// The setting has its default value.
     #[default]
     Other,
 }

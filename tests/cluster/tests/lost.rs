@@ -171,7 +171,7 @@ fn a_primary_that_survives_takes_a_timeline_above_those_of_the_lost_nodes() {
     });
 }
 
-/// Its `restore_command` is off until it has replayed the switchover.
+/// pgraft keeps `restore_command` off on a delayed standby until it has replayed the switchover.
 #[test]
 fn a_delayed_survivor_replays_the_archive_on_request() {
     with(archiving("lost-archive-delayed"), |cluster| {

@@ -98,7 +98,7 @@ fn allow_first(node: &Node, lines: &str) -> Result<()> {
 #[test]
 fn rewind_and_copy_use_verified_connections() {
     with(formed("ramd-tls", 3, &Authority::new()), |cluster| {
-        // As after `sudo -E`, libpq may not look for certificates there.
+        // libpq looks for certificates in HOME, which is not accessible after `sudo -E`.
         let home = cluster.make_folder("home")?;
         cluster.node_mut(1).set_variable("HOME", &home);
         let node = cluster.node(1);

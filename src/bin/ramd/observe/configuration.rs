@@ -73,7 +73,8 @@ pub fn value(settings: &Settings, server: &Server, name: &str) -> Result<String>
     value
 }
 
-/// The same without `postgresql.auto.conf`, which PostgreSQL does not find in another directory.
+/// A setting in the configuration files, ignoring `postgresql.auto.conf`. To hide that file,
+/// `postgres -C` is given the state directory as its data directory.
 pub fn unaltered_value(settings: &Settings, server: &Server, name: &str) -> Result<String> {
     let config_file = settings.config_file.clone().or(Some(settings.data.join("postgresql.conf")));
     value(&Settings { data: settings.state.clone(), config_file, ..settings.clone() }, server, name)

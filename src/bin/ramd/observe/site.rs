@@ -114,7 +114,7 @@ pub fn ask_other(daemon: &Daemon, known: &KnownSite) -> Result<SiteView> {
     let view = ask(daemon, &servers)?;
     match is_paired(&view) {
         true if !view.leads => {
-            // Its leader may have joined since this site has recorded the servers.
+            // The leader of the other site may be a new member that `known.servers` lacks.
             let new = view.servers.iter().filter(|it| !servers.contains(it)).cloned();
             let leader = ask(daemon, &Vec::from_iter(new)).ok();
             Ok(leader.filter(|it| it.leads && is_paired(it)).unwrap_or(view))

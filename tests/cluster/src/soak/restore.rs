@@ -20,7 +20,7 @@ const RESTORE: &str = "rm -rf pg_wal/* ../ts/*; rm -rf ./*; tar -xpPf ../../back
 
 impl Soak<'_> {
     pub(super) fn restore_backup(&mut self, random: &mut Random) -> Result<()> {
-        // The reduction of a story may have left it out.
+        // A reduced story may have this step, but no archive.
         if !self.story.has("archive") {
             return Ok(());
         }
