@@ -103,11 +103,16 @@ impl Members {
 
     /// Whether `node` may stream from `source`: a member that does not get its WAL through `node`.
     pub fn may_follow(&self, node: NodeId, source: NodeId) -> bool {
-        let chain = std::iter::successors(Some(source), |link| match self.roles(*link).source {
+        self.contains_key(&source) && self.upstream_of(source).all(|link| link != node)
+    }
+
+    /// `node`, and the nodes through which its roles let it get WAL.
+    pub fn upstream_of(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        let chain = std::iter::successors(Some(node), |link| match self.roles(*link).source {
             Source::Node(next) => Some(next),
             Source::Primary | Source::Archive => None,
         });
-        self.contains_key(&source) && chain.take(self.len()).all(|link| link != node)
+        chain.take(self.len())
     }
 
     fn those(&self, holds: impl Fn(&Member) -> bool) -> impl Iterator<Item = NodeId> {

@@ -42,6 +42,7 @@ pub(super) fn physical() -> Vec<Slot> {
             }),
             restart_lsn: data.restart_lsn,
             is_invalid: data.invalidated != RS_INVAL_NONE,
+            has_xmin: [data.xmin, data.catalog_xmin] != [pg_sys::TransactionId::INVALID; 2],
         })
         .collect()
 }

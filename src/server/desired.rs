@@ -28,6 +28,9 @@ pub struct DesiredState {
     /// The members that do not stream from the primary, and whether they do from this server. Only
     /// then do their slots keep WAL.
     pub indirect: BTreeMap<NodeId, bool>,
+    /// The delayed members. Their slots keep WAL on every server, because they ask for the WAL of a
+    /// new timeline only after their delay, when any server may be the primary.
+    pub delayed: BTreeSet<NodeId>,
     /// `recovery_min_apply_delay`; with 0, the setting belongs to the administrator. `None`:
     /// unknown.
     pub delay_ms: Option<u32>,

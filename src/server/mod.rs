@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 pub mod auto_conf;
+mod cascade;
 mod desired;
 pub mod ledger;
 mod own_server;

@@ -1,5 +1,6 @@
 //! Every node's side: what the log assigns to this node's own server.
 
+use super::cascade::Cascade;
 use super::desired::{DesiredRole, DesiredState, FailoverSlots, OwnTrial, SynchronousStandbys};
 use super::reconciler::Blocker;
 use crate::bugs::{self, Bug};
@@ -31,6 +32,7 @@ pub struct OwnServer {
     /// The state that was assigned last.
     desired: DesiredState,
     pause: Option<ReplicationPause>,
+    cascade: Cascade,
     decoding: Decoding,
     /// The change of the settings in the log that `desired` contains.
     settings_at: Option<LogIndex>,
@@ -59,6 +61,7 @@ impl Default for OwnServer {
             settings_at: None,
             site_serial: 0,
             successor_is_promoted: None,
+            cascade: Cascade::default(),
             decoding: Decoding::default(),
         }
     }
@@ -71,6 +74,9 @@ impl OwnServer {
             return false;
         }
         if !request.pause_replication && request.source.is_none() {
+            if request.hurries {
+                self.cascade.bypass_source(now);
+            }
             return true;
         }
         // The leader may know of later primaries than this node, but not of earlier ones.
@@ -96,6 +102,7 @@ impl OwnServer {
         let indirect = sources.filter(|(_, source)| *source != Source::Primary);
         let indirect =
             indirect.map(|(node, from)| (node, from == Source::Node(now.node))).collect();
+        let delayed = slots().filter(|node| members.roles(*node).streams_with_delay()).collect();
         // A moment without its delay, by an old entry, lets a standby replay everything.
         let knows_log = now.has_applied_own_log || self.desired.delay_ms.is_some();
         let delay_ms = knows_log.then(|| members.roles(now.node).delay_ms);
@@ -113,7 +120,8 @@ impl OwnServer {
             && !ended.is_some_and(|pause| pause.stops_receiver)
             && (desired.epoch, &desired.role) == (epoch, &role)
             && self.successor_is_promoted == successor_is_promoted
-            && (&desired.indirect, desired.delay_ms) == (&indirect, delay_ms)
+            && (&desired.indirect, &desired.delayed) == (&indirect, &delayed)
+ && desired.delay_ms == delay_ms
             && (self.settings_at, self.site_serial) == (settings_at, now.cluster.site.serial)
             && desired.failover_slots == failover_slots
             && (desired.removed == now.cluster.removed || !knows_log)
@@ -122,7 +130,7 @@ impl OwnServer {
             return None;
         }
         (desired.epoch, desired.role, desired.slots) = (epoch, role, slots().collect());
-        (desired.indirect, desired.delay_ms) = (indirect, delay_ms);
+        (desired.indirect, desired.delayed, desired.delay_ms) = (indirect, delayed, delay_ms);
         (self.settings_at, self.site_serial) = (settings_at, now.cluster.site.serial);
         desired.settings = settings_at.map(|_| now.cluster.settings.postgresql(now.node));
         desired.settings_at = settings_at.unwrap_or_default();
@@ -156,6 +164,7 @@ impl OwnServer {
         let desired = &mut self.desired;
         (desired.role, desired.epoch) = (DesiredRole::Removed, now.cluster.epoch().max(1));
         desired.slots.clear();
+        desired.delayed.clear();
         Some(desired.clone())
     }
 
@@ -177,7 +186,7 @@ impl OwnServer {
         })
     }
 
-    fn role(&self, now: &Observed<'_>) -> DesiredRole {
+    fn role(&mut self, now: &Observed<'_>) -> DesiredRole {
         let Some(primary) = now.primary() else { return DesiredRole::Unchanged };
         if primary.node == now.node && now.cluster.site.follows() {
             return site_leader(now);
@@ -220,7 +229,7 @@ impl OwnServer {
             (Some(ReplicationPause { source: Some(node), .. }), _) => follow(node, u32::MAX, true),
             (Some(pause), _) => pause.stops_receiver.then_some(DesiredRole::PausedStandby),
             (None, Source::Archive) => Some(DesiredRole::ArchiveStandby { timeline }),
-            (None, Source::Node(node)) if passes_wal_on(now, node, timeline) => {
+            (None, Source::Node(node)) if self.cascade.follows(now, node, timeline) => {
                 follow(node, timeline, false)
             }
             (None, _) => {
@@ -305,13 +314,4 @@ fn site_leader(now: &Observed<'_>) -> DesiredRole {
 
 fn may_enforce(cluster: &ClusterState, node: NodeId, goal: Option<&Rule>) -> bool {
     cluster.next_step(node, goal, false) == Step::Enforce
-}
-
-/// Whether the server of `node` is a standby that gets new WAL of the primary's `timeline`.
-fn passes_wal_on(now: &Observed<'_>, node: NodeId, timeline: u32) -> bool {
-    let report = now.report_of(node);
-    let restores = now.cluster.members.roles(node).source == Source::Archive;
-    // At the end of a timeline, the WAL receiver is idle until the replay has reached that point.
-    let receives = report.receiving && !(1..timeline).contains(&report.timeline);
-    report.pg_role == Some(PgRole::Standby) && (receives || restores)
 }

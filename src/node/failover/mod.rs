@@ -422,6 +422,9 @@ impl Failover {
             self.primary_slots = report.slots;
             cx.fx.to_main(ToMain::PrimarySlots(report.slots));
         }
+        if cx.has_server() && cx.cluster.members.roles(node).streams_with_delay() {
+            cx.fx.to_main(ToMain::DelayedPosition(node, report.timeline, report.wal_lsn));
+        }
         self.step(cx, Event::Reported { node, report });
         if is_primary {
             self.known_wal.hear_primary(cx.cluster.epoch(), &report);

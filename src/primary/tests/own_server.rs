@@ -40,12 +40,51 @@ fn a_server_follows_the_primary_that_leads() {
     assert_eq!(server.update(&cluster.observed()), None, "nothing has changed");
 }
 
-#[test]
-fn a_cascading_standby_follows_the_primary_while_its_source_is_on_an_earlier_timeline() {
+/// A follower that replicates from node 3.
+fn cascading() -> Cluster {
     let mut cluster = follower();
     cluster.state.version = Version::V1_3;
     let changes = vec![RoleChange::Source(Source::Node(id(3)))];
     cluster.apply(Command::SetRoles { node: id(1), changes });
+    cluster
+}
+
+#[test]
+fn a_cascading_standby_follows_the_primary_while_its_source_hangs() {
+    let mut cluster = cascading();
+    let mut server = running(&cluster);
+    let (same, to) = (DesiredRole::Unchanged, |node| standby_of(node, 1));
+    for (seconds, written, received, expected) in [
+        (100, 50, 50, &same),
+        (200, 50, 50, &same),
+        (201, 90, 50, &same),
+        (300, 90, 60, &same),
+        (400, 90, 60, &to(2)),
+        (401, 90, 70, &to(3)),
+    ] {
+        for (node, lsn) in [(2, written), (3, received)] {
+            let report = cluster.nodes.get_mut(&id(node)).unwrap().report.as_mut().unwrap();
+            (report.wal_lsn, report.record_lsn) = (lsn, lsn);
+        }
+        let now = Observed { now_ns: seconds * 1_000_000_000, ..cluster.observed() };
+        assert_eq!(role(&mut server, &now), *expected, "{seconds}");
+    }
+}
+
+#[test]
+fn a_cascading_standby_follows_the_primary_during_a_switchover_to_it() {
+    let cluster = cascading();
+    let (mut server, now) = (running(&cluster), cluster.observed());
+    let request = WalStatusRequest { term: now.term, hurries: true, ..Default::default() };
+    assert!(server.accept(&now, id(2), &request));
+    assert_eq!(role(&mut server, &now), standby_of(2, 1));
+    let later = Observed { now_ns: now.now_ns + 60_000_000_000, ..now };
+    assert_eq!(role(&mut server, &later), standby_of(3, 1));
+}
+
+#[test]
+fn a_cascading_standby_follows_the_primary_while_its_source_is_on_an_earlier_timeline() {
+    let mut cluster = cascading();
     cluster.apply(Command::SetPrimary { primary: Primary { node: id(2), epoch: 2, timeline: 2 } });
     for (timeline, source) in [(1, 2), (2, 3)] {
         cluster.nodes.get_mut(&id(3)).unwrap().report.as_mut().unwrap().timeline = timeline;

@@ -41,7 +41,7 @@ pub use server::{
     SynchronousReplication, WalReceiver,
 };
 pub use shared::{Failures, NO_CHECK, SharedFiles};
-pub use slots::Slot;
+pub use slots::{Slot, slot_owner};
 pub use synchronous::{LEASE_LEFT_NS, SYNCHRONOUS_STANDBY_NAMES, synchronous_standby_names};
 
 use std::collections::BTreeSet;
@@ -263,6 +263,7 @@ pub struct Reconciler {
     replaced_until_ns: u64,
     shared: shared::Shared,
     primary_slots: SlotReport,
+    delayed: slots::Delayed,
     synchronization: logical::Synchronization,
     senders: senders::Senders,
     consumers: consumers::Consumers,
@@ -312,6 +313,11 @@ impl Reconciler {
     /// Takes the state of the slots on the primary.
     pub fn set_primary_slots(&mut self, slots: SlotReport) {
         self.primary_slots = slots;
+    }
+
+    /// Takes the timeline and the end of the WAL of a delayed member.
+    pub fn set_delayed_position(&mut self, node: NodeId, timeline: u32, lsn: u64) {
+        self.delayed.0.insert(node, (timeline, lsn));
     }
 
     /// Takes a request of the leader. A later plan answers it.
@@ -561,9 +567,12 @@ impl Reconciler {
         if let Some(ms) = desired.delay_ms {
             replication::delay(ms, server, to_do);
         }
-        // Before the first primary is named, the members are not known.
-        if let Some(retention) = retention.filter(|_| desired.epoch > 0) {
+        // Before the first primary is named, the members are not known. After a start, old entries
+        // of the log have former members and roles, by which a needed slot would be dropped.
+        let knows_log = desired.delay_ms.is_some() || *role == DesiredRole::Removed;
+        if let Some(retention) = retention.filter(|_| desired.epoch > 0 && knows_log) {
             let retention = |node| match desired.indirect.get(&node) {
+                _ if desired.delayed.contains(&node) => Retention::KeepWal,
                 Some(true) => Retention::KeepWal,
                 Some(false) => Retention::KeepNothing,
                 None if desired.leads_site => Retention::KeepWal,
@@ -611,6 +620,7 @@ impl Reconciler {
         }
         if let Some(wanted) = desired.permanent_slots.as_ref().filter(|_| is_calm) {
             slots::keep(wanted, self.primary_slots.kept_lsn, server, to_do);
+            self.delayed.advance_slots(&desired.delayed, server, to_do);
         }
         self.consumers.plan(&desired, self.is_report_requested, server, to_do);
     }

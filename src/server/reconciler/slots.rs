@@ -1,7 +1,7 @@
 //! The physical replication slots that a server needs. pgraft changes only slots whose name is
 //! `pgraft_` and a number, and permanent ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bugs::{self, Bug};
 use crate::cluster::settings::slot_names;
@@ -10,7 +10,7 @@ use crate::server::standby_name;
 
 use super::{Action, AdminCommand, Changes, SavedSetting, Server, WalSender};
 
-/// The step in which a permanent slot advances on a standby. Each step starts a process.
+/// The step in which pgraft advances a slot that is not in use. Each step starts a process.
 const STEP_BYTES: u64 = 16 << 20;
 
 /// A physical replication slot.
@@ -26,6 +26,39 @@ pub struct Slot {
     pub restart_lsn: u64,
     /// The slot was invalidated and cannot be used any more.
     pub is_invalid: bool,
+    /// The slot keeps VACUUM from removing rows that its last client needed.
+    pub has_xmin: bool,
+}
+
+impl Slot {
+    /// The command that lets an unused slot keep no rows, and only the WAL from about `lsn` on.
+    fn advance(&self, lsn: u64, server: &Server) -> Option<AdminCommand> {
+        let lsn = lsn.min(server.record_lsn).max(self.restart_lsn);
+        let is_due = self.restart_lsn / STEP_BYTES < lsn / STEP_BYTES || self.has_xmin;
+        (is_due && self.restart_lsn != 0 && !self.is_active && !self.is_invalid)
+            .then(|| AdminCommand::AdvanceSlot { name: self.name.clone(), lsn })
+    }
+}
+
+/// The timeline and the end of the WAL that each delayed member has reported last.
+#[derive(Debug, Default)]
+pub(super) struct Delayed(pub BTreeMap<NodeId, (u32, u64)>);
+
+impl Delayed {
+    /// Releases the WAL that these members have received from other servers.
+    pub(super) fn advance_slots(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+        server: &Server,
+        to_do: &mut Changes,
+    ) {
+        for node in nodes {
+            // The WAL of an earlier timeline may reach beyond the beginning of this one.
+            let end = self.0.get(node).filter(|(timeline, _)| *timeline == server.timeline);
+            let slot = server.slots.iter().find(|slot| slot.name == standby_name(*node));
+            to_do.commands.extend(slot.and_then(|it| it.advance(end.map_or(0, |it| it.1), server)));
+        }
+    }
 }
 
 /// Whether a slot keeps WAL.
@@ -33,13 +66,12 @@ pub struct Slot {
 pub(super) enum Retention {
     /// On a primary, slots keep the WAL that their standbys need.
     KeepWal,
-    /// On a standby, slots exist for a later promotion. They keep no WAL, because nothing would
-    /// advance them.
+    /// On a standby, most slots exist only for a later promotion.
     KeepNothing,
 }
 
 /// The node number in the name of one of pgraft's slots.
-fn owner(name: &str) -> Option<u32> {
+pub fn slot_owner(name: &str) -> Option<u32> {
     let digits = name.strip_prefix("pgraft_")?;
     let is_number = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
     // A number that no node can have belongs to no member.
@@ -60,22 +92,16 @@ pub(super) fn keep(wanted: &BTreeSet<String>, kept_lsn: u64, server: &Server, to
     if list != server.saved.slots.as_deref().unwrap_or_default() {
         to_do.actions.push(Action::SaveSetting(SavedSetting::Slots, list));
     }
-    let lsn = kept_lsn.min(server.record_lsn);
     for name in names.into_iter().map(str::to_owned) {
-        to_do.commands.push(match server.slots.iter().find(|slot| slot.name == name) {
-            Some(slot) if slot.is_active => continue,
+        to_do.commands.extend(match server.slots.iter().find(|slot| slot.name == name) {
+            Some(slot) if slot.is_active => None,
             Some(slot) if slot.is_invalid || !wanted.contains(&name) => {
-                AdminCommand::DropSlot { name }
+                Some(AdminCommand::DropSlot { name })
             }
             None | Some(Slot { restart_lsn: 0, .. }) => {
-                AdminCommand::CreateSlot { name, reserve: true }
+                Some(AdminCommand::CreateSlot { name, reserve: true })
             }
-            Some(slot)
-                if server.is_standby() && slot.restart_lsn / STEP_BYTES < lsn / STEP_BYTES =>
-            {
-                AdminCommand::AdvanceSlot { name, lsn }
-            }
-            Some(_) => continue,
+            Some(slot) => slot.advance(kept_lsn, server).filter(|_| server.is_standby()),
         });
     }
 }
@@ -88,7 +114,7 @@ pub(super) fn commands(
 ) -> Vec<AdminCommand> {
     let mut commands = Vec::new();
     for slot in slots.iter().filter(|slot| !slot.is_active) {
-        let Some(owner) = owner(&slot.name) else { continue };
+        let Some(owner) = slot_owner(&slot.name) else { continue };
         let member = members.iter().find(|member| member.get() == owner);
         let fits = |member: &NodeId| {
             slot.name == standby_name(*member)
@@ -119,6 +145,8 @@ pub(super) fn commands(
 mod tests {
     use super::Retention::{KeepNothing, KeepWal};
     use super::*;
+    use crate::server::reconciler::Reconciler;
+    use crate::server::reconciler::tests::{follow, standby};
 
     fn members(ids: &[u32]) -> BTreeSet<NodeId> {
         ids.iter().map(|&id| NodeId::new(id.into()).unwrap()).collect()
@@ -175,6 +203,43 @@ mod tests {
         assert_eq!(commands(&found, &all, |_| KeepWal), []);
         let active = [Slot { is_active: true, ..reserved }];
         assert_eq!(commands(&active, &all, |_| KeepNothing), []);
+    }
+
+    #[test]
+    fn the_slot_of_a_delayed_member_advances_only_on_the_same_timeline() {
+        let nodes = members(&[3]);
+        for (timeline, steps, has_xmin, expected) in [
+            (2, 3, false, Some(3)),
+            (2, 9, false, Some(5)),
+            (2, 1, false, None),
+            (1, 3, false, None),
+            (1, 3, true, Some(1)),
+        ] {
+            let slots = vec![Slot { restart_lsn: STEP_BYTES, has_xmin, ..slot("pgraft_3") }];
+            let server = Server { timeline: 2, record_lsn: 5 * STEP_BYTES, slots, ..standby() };
+            let ends = nodes.iter().map(|node| (*node, (timeline, steps * STEP_BYTES)));
+            let mut to_do = Changes::default();
+            Delayed(ends.collect()).advance_slots(&nodes, &server, &mut to_do);
+            let advance =
+                |n| AdminCommand::AdvanceSlot { name: "pgraft_3".into(), lsn: n * STEP_BYTES };
+            assert_eq!(to_do.commands, Vec::from_iter(expected.map(advance)));
+        }
+    }
+
+    #[test]
+    fn a_standby_keeps_the_slot_of_a_delayed_member_also_while_it_reads_its_log_again() {
+        let slots = vec![Slot { restart_lsn: 1, ..slot("pgraft_3") }];
+        for (delay_ms, delayed, is_dropped) in
+            [(Some(0), &[][..], true), (Some(0), &[3], false), (None, &[], false)]
+        {
+            let mut desired = follow("db1", 1);
+            (desired.slots, desired.delayed) = (members(&[3]), members(delayed));
+            desired.delay_ms = delay_ms;
+            let mut reconciler = Reconciler::default();
+            reconciler.set_desired_state(desired);
+            let plan = reconciler.plan(&Server { slots: slots.clone(), ..standby() });
+            assert_eq!(format!("{plan:?}").contains("DropSlot"), is_dropped);
+        }
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub(super) fn primary() -> Server {
 }
 
 fn desired(role: DesiredRole) -> DesiredState {
-    DesiredState { epoch: 5, role, ..DesiredState::default() }
+    DesiredState { epoch: 5, role, delay_ms: Some(0), ..DesiredState::default() }
 }
 
 pub(super) fn follow(host: &str, timeline: u32) -> DesiredState {

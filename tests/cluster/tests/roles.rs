@@ -193,6 +193,35 @@ fn the_next_primary_fetches_the_wal_of_a_delayed_standby_that_was_restarted() {
 }
 
 #[test]
+fn all_servers_keep_the_wal_that_a_delayed_standby_has_not_received() {
+    with(formed("roles-kept", 3, ""), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let begin_segment = |node: &Node| -> Result<String> {
+            ["SELECT pg_switch_wal()", INSERT, "CHECKPOINT"]
+                .iter()
+                .try_for_each(|it| run(node, it))?;
+            let start = "SELECT l - (l - '0/0') % (16 << 20) FROM pg_current_wal_lsn() l";
+            let lsn = node.session()?.value(start)?.unwrap_or_default();
+            Ok(format!(
+                "SELECT restart_lsn < '{lsn}' FROM pg_replication_slots WHERE slot_name ~ '3'"
+            ))
+        };
+        cluster.node(1).change(&["node", "3", "--apply-delay", "1h", "--yes"])?;
+        await_value(cluster.node(3), "SHOW recovery_min_apply_delay", "1h")?;
+        await_value(cluster.node(2), &begin_segment(cluster.node(1))?, "f")?;
+        cluster.kill_node(&mut ramds[0]);
+        await_value(cluster.node(2), "SELECT pg_is_in_recovery()", "f")?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        cluster.node(2).await_healthy_cluster()?;
+        let keeps_earlier_wal = begin_segment(cluster.node(2))?;
+        await_value(cluster.node(1), ROWS, "2")?;
+        run(cluster.node(1), "CHECKPOINT")?;
+        cluster.node(2).change(&["switchover", "--yes"])?;
+        await_value(cluster.node(1), &keeps_earlier_wal, "t")
+    });
+}
+
+#[test]
 fn a_delay_that_is_extended_while_the_standby_is_down_holds_from_its_start() {
     with(formed("roles-extend", 3, ""), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
@@ -334,7 +363,11 @@ fn a_standby_follows_another_one_or_only_the_archive() {
         await_value(cluster.node(3), ROWS, "1")?;
         await_value(cluster.node(3), "SHOW primary_conninfo", "")?;
         cluster.node(2).await_healthy_cluster()?;
-        alter(cluster.node(2), "3, replicate_from => 'primary'")?;
-        await_streams(cluster.node(3), cluster.node(2))
+        alter(cluster.node(2), "1, replicate_from => '3'")?;
+        await_value(cluster.node(2), "SELECT count(*) FROM pg_stat_replication", "0")?;
+        await_value(cluster.node(3), "SELECT count(*) FROM pg_stat_replication", "1")?;
+        cluster.node(2).change(&["switchover", "--yes"])?;
+        alter(cluster.node(1), "3, replicate_from => 'primary'")?;
+        await_streams(cluster.node(3), cluster.node(1))
     });
 }

@@ -489,6 +489,7 @@ impl Effects for Hands {
             ToMain::WantReport
             | ToMain::WantWalStatus(_)
             | ToMain::PrimarySlots(_)
+            | ToMain::DelayedPosition(..)
             | ToMain::Heard(..)
             | ToMain::WantFlush(_)
             | ToMain::FlushLastCommit

@@ -365,7 +365,7 @@ impl Postgres {
             is_active: sender(name).is_some(),
             sender: sender(name),
             restart_lsn: is_reserved.into(),
-            is_invalid: false,
+            ..Slot::default()
         });
         slots.collect()
     }

@@ -1,13 +1,14 @@
-//! Keeps the positions of permanent slots through a rewind. `pg_rewind` removes all slots, and a
-//! new one cannot begin in the past.
+//! Keeps the positions of permanent slots and of the members' slots through a rewind. `pg_rewind`
+//! removes all slots, and a new one cannot begin in the past.
 
 use std::fs;
 use std::path::Path;
 
 use pgraft::cluster::settings::slot_names;
+use pgraft::server::reconciler::slot_owner;
 
 use crate::base::error::{Error, Result};
-use crate::base::files::{read, read_text, remove_tree, rename, replace};
+use crate::base::files::{entries, read, read_text, remove_tree, rename, replace};
 use crate::observe::checkpoint::read_label;
 
 /// pgraft lists the permanent slots of the server here.
@@ -18,11 +19,16 @@ const DATABASE: std::ops::Range<usize> = 80..84;
 const XMINS: std::ops::Range<usize> = 88..96;
 const RESTART_LSN: std::ops::Range<usize> = 96..104;
 
-/// Copies the permanent slots between two directories, on which no server runs. If `to` is
+/// Copies these slots between two directories, on which no server runs. If `to` is
 /// rewound, a slot goes back to where the replay begins, because later WAL may have been undone.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let lsn_max = read_label(to)?.map_or(u64::MAX, |(_, [_, redo])| redo.0);
-    for name in slot_names(&read_text(&from.join(LIST))?.unwrap_or_default()) {
+    let permanent = read_text(&from.join(LIST))?.unwrap_or_default();
+    for entry in entries(&from.join("pg_replslot"))? {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if slot_owner(&name).is_none() && slot_names(&permanent).all(|it| it != name) {
+            continue;
+        }
         let slot = Path::new("pg_replslot").join(name);
         let state = read(&from.join(&slot).join("state"))?;
         if let Some(state) = state.and_then(|state| adapted(state, lsn_max)) {

@@ -168,7 +168,7 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
     if cascades_from_archive(cluster, next) {
         add(
             Loss,
-            format!("{name} may not take over, because its source has only the archived WAL"),
+            format!("{name} may not take over after a crash: its source has only the archived WAL"),
             "Give it another source, or failover priority 0. See pgraftctl node --help.",
         );
     }
