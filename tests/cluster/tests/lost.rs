@@ -186,7 +186,13 @@ fn a_delayed_survivor_replays_the_archive_on_request() {
         ramds[..2].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
         let node = cluster.node(3);
         refuses(node, &["recover"], "the WAL archive has timeline 2")?;
-        node.change(&["recover", "--give-up", "1,2", "--from-archive", "--yes"])?;
+        let command = ["recover", "--give-up", "1,2", "--from-archive", "--yes"];
+        let archive = cluster.make_folder("archive")?;
+        let unmounted = archive.with_extension("away");
+        std::fs::rename(&archive, &unmounted).unwrap();
+        refuses(node, &command, "finds no later timeline")?;
+        std::fs::rename(&unmounted, &archive).unwrap();
+        node.change(&command)?;
         await_value(node, ROWS, "2")
     });
 }

@@ -104,6 +104,10 @@ fn other_site(api: &Api, survivor: &Survivor) -> Option<SiteView> {
 fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(), ApiError> {
     let archived = survey(api)?.archived;
     let (timeline, begins) = (archived.timeline, archived.fork().map_or(0, |fork| fork.ends));
+    if timeline == 0 {
+        let error = refused("could not read the later timeline from the WAL archive");
+        return Err(error.hint("Check restore_command."));
+    }
     operation.add_step(format!("replaying timeline {timeline} from the WAL archive"));
     api.daemon.follows_archive.store(true, Relaxed);
     let restarted = send_command(api, Command::Demote, requester, operation);

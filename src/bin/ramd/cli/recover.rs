@@ -32,7 +32,7 @@ pub struct Options {
     /// The id or name of the next primary. Default: the server with the most WAL.
     #[arg(short, long, value_name = "NODE")]
     to: Option<String>,
-    /// First replay a later timeline from the WAL archive, if the plan names one.
+    /// First replay the later timeline in the WAL archive that the plan names.
     #[arg(long)]
     from_archive: bool,
     /// Recover the primary site although the other site does not confirm that it is the standby
@@ -55,6 +55,13 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         let message = "the next primary has WAL that is not in the timeline of the archive";
         return Err(Failure::new(Exit::Refused, message)
             .hint("Follow the warning of the plan, or leave out --from-archive."));
+    }
+    if options.from_archive && plan.can_replay.is_none() && plan.founder.is_some() {
+        let message = "the next primary finds no later timeline to replay in the WAL archive";
+        return Err(Failure::new(Exit::Refused, message).hint(
+            "Check its restore_command. If it has replayed the archive already, leave out \
+             --from-archive.",
+        ));
     }
     if let Some(doubt) = plan.doubt.as_ref().filter(|_| !options.force) {
         return Err(Failure::new(Exit::Refused, text(doubt)).hint(
@@ -79,7 +86,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
             primary: Whole(recovery.primary.map_or(0, |node| node.get().into())),
             last_timeline: Whole(recovery.last_timeline.into()),
             other_generation: Some(Whole(recovery.other_generation)),
-            from_archive: options.from_archive && plan.can_replay.is_some(),
+            from_archive: options.from_archive,
         };
         for node in plan.survivors.iter().filter(|node| *node != founder).chain([founder]) {
             execute(&nodes[node], &change).map_err(|failure| {

@@ -108,6 +108,8 @@ pub struct Postgres {
     pub awaited_lsn: Option<u64>,
     /// Whether this standby has received nothing for seconds, although the primary has more WAL.
     pub misses_wal: bool,
+    /// Whether this standby has no delay, and has long lacked a segment that an archive could have.
+    pub misses_segment: bool,
     /// The administrator's own `synchronous_standby_names`.
     pub named_standbys: Option<NamedStandbys>,
     /// Whether `synchronous_commit` is `remote_apply`.

@@ -3,6 +3,7 @@
 
 pub mod abandoned;
 pub mod archive;
+mod arrival;
 pub mod checkpoint;
 pub mod configuration;
 pub mod control_data;

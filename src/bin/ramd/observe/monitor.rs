@@ -14,6 +14,7 @@ use pgraft::cluster::Impairment;
 use pgraft::repair::policy::{Orders, ServerState};
 use pgraft::sys::{is_stopped, now_boottime_ns};
 
+use super::arrival::Arrival;
 use super::page::{Page, PageError, PageReader};
 use super::probe::{Probe, WaitingCommit, probe};
 use super::server::{Postmaster, Server};
@@ -30,8 +31,6 @@ use crate::model::event::Occurrence;
 use crate::model::reporter::{Disk, NOT_PROBED};
 use crate::model::state::KnownMember;
 
-/// A standby that is behind and receives nothing for this time is taken to be cut off.
-const MISSED_WAL_NS: u64 = 5_000_000_000;
 /// A node is silent for a moment whenever its server starts or stops.
 const SILENT_MS_MIN: u64 = 2000;
 
@@ -78,7 +77,7 @@ impl Monitor {
             paused: false,
             guarantee: None,
             outage,
-            received: (0, 0),
+            arrival: Arrival::default(),
             silent: BTreeSet::new(),
             seen: Seen::default(),
             state_error: String::new(),
@@ -163,8 +162,7 @@ struct Observer {
     /// On a primary with a rule for commits, whether that needs standbys.
     guarantee: Option<bool>,
     outage: Outage,
-    /// The end of a standby's WAL, and when that last moved or was the end of the primary's.
-    received: (u64, u64),
+    arrival: Arrival,
     silent: BTreeSet<u32>,
     seen: Seen,
     /// The last error of the state file, which is logged once.
@@ -193,12 +191,9 @@ impl Observer {
         let previous = self.monitor.latest();
         if let Ok(page) = &page {
             if let Some(info) = &mut server.info {
+                self.arrival.judge(info, previous.primary_wal.1, now_ns);
+                info.misses_segment &= page.standing(page.node_id).is_some_and(|it| !it.is_delayed);
                 info.lag_bytes = lag_bytes(info, page);
-                let received = info.received_lsn.max(info.lsn);
-                if received != self.received.0 || received >= previous.primary_wal.1 {
-                    self.received = (received, now_ns);
-                }
-                info.misses_wal = info.in_recovery && now_ns >= self.received.1 + MISSED_WAL_NS;
             }
             self.save_members(page);
         }
@@ -384,10 +379,11 @@ fn state_after(error: &SqlError) -> ServerState {
 
 /// How much WAL of the primary a standby has not replayed. While it streams, the primary tells the
 /// WAL receiver the end of its WAL. pgraft's reports are up to a second older or newer than the
-/// probe, and serve if the receiver has heard nothing lately.
+/// probe, and serve if no WAL has arrived lately: the source of a cascade tells only its own end.
 fn lag_bytes(info: &ServerInfo, page: &Page) -> Option<u64> {
     let reported = page.member(page.primary_id).map_or(0, |primary| primary.wal_lsn);
-    let end = if info.streaming && info.primary_lsn != 0 { info.primary_lsn } else { reported };
+    let is_current = info.streaming && info.primary_lsn != 0 && !info.misses_wal;
+    let end = if is_current { info.primary_lsn } else { reported };
     let is_known = info.in_recovery && end != 0;
     is_known.then(|| end.max(info.received_lsn).saturating_sub(info.lsn))
 }
@@ -426,6 +422,8 @@ mod tests {
         assert_eq!(lag_bytes(&standby, &page(700_000)), Some(100));
         let hung = ServerInfo { primary_lsn: 0, ..standby.clone() };
         assert_eq!(lag_bytes(&hung, &page(2000)), Some(1100));
+        let starved = ServerInfo { misses_wal: true, ..standby.clone() };
+        assert_eq!(lag_bytes(&starved, &page(2000)), Some(1100));
         let lost = ServerInfo { streaming: false, ..standby };
         assert_eq!(lag_bytes(&lost, &page(2000)), Some(1100));
         assert_eq!(lag_bytes(&lost, &page(0)), None);

@@ -152,6 +152,10 @@ pub struct ServerInfo {
     pub awaited_lsn: Option<u64>,
     /// Standby: whether it has received nothing for seconds, although the primary has more WAL.
     pub misses_wal: bool,
+    /// Standby without a delay: whether it has long lacked a segment that an archive could have.
+    pub misses_segment: bool,
+    /// `wal_segment_size`.
+    pub segment_bytes: u64,
 }
 
 /// A row of `pg_stat_replication`.

@@ -145,6 +145,9 @@ impl Member {
             self.reason = NO_WAL.to_owned();
         } else if let Some(impairment) = &pgraft.impairment {
             self.reason = format!("is impaired: {impairment}");
+        } else if self.held_back && postgres.misses_segment {
+            self.reason = "gets no WAL from the archive: check archive_command and restore_command"
+                .to_owned();
         }
         // Without a WAL receiver, a standby tells only the timeline of its last restartpoint.
         self.timeline = postgres.timeline.max(self.timeline.filter(|_| !postgres.streaming));
