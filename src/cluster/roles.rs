@@ -89,11 +89,6 @@ impl Roles {
         self.delay_ms > 0 || self.source == Source::Archive
     }
 
-    /// Whether the server is delayed, and gets its WAL from a server rather than from the archive.
-    pub fn streams_with_delay(&self) -> bool {
-        self.delay_ms > 0 && self.source != Source::Archive
-    }
-
     /// Whether the server may be promoted without a request.
     pub fn is_candidate(&self) -> bool {
         self.priority > 0 && !self.is_held_back()

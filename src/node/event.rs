@@ -113,8 +113,8 @@ pub enum ToMain {
     DesiredState(Box<DesiredState>),
     /// The slots of the primary, another server, have changed.
     PrimarySlots(SlotReport),
-    /// A delayed member has reported the timeline and the end of its WAL.
-    DelayedPosition(NodeId, u32, u64),
+    /// A delayed or cascading member has reported the timeline and the end of its WAL.
+    MemberPosition(NodeId, u32, u64),
     /// The reconciler of another member has sent a message.
     Heard(NodeId, ServerMessage),
     /// The state to keep in the data directory.

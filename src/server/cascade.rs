@@ -1,46 +1,68 @@
 //! Whether a cascading standby follows the source in its roles, or the primary in its place.
 
-use crate::cluster::{PgRole, Source};
+use crate::cluster::{PgRole, ServerReport, Source};
 use crate::primary::Observed;
 use crate::raft::NodeId;
 
-/// The next primary of a switchover follows the primary for this time after each request. That is
-/// longer than any step of a switchover.
-const BYPASS_NS: u64 = 15_000_000_000;
+/// The time until a source is tried again. It is longer than any step of a switchover.
+const BYPASS_NS: u64 = 30_000_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Cascade {
-    /// The source, the end of its WAL, and since when the primary has had more.
-    behind: Option<((NodeId, u64), u64)>,
-    /// The epoch of the last switchover that needed this server, and the end of its `BYPASS_NS`.
-    bypass: (u64, u64),
+    /// The epoch and the source to which the other fields belong.
+    link: Option<(u64, Source)>,
+    /// The end of this server's WAL, and since when the server has waited there for more.
+    waiting: Option<(u64, u64)>,
+    /// The server follows the primary at least until this time.
+    bypass_until_ns: u64,
+    /// The server does not return to a source that has less WAL.
+    needed_lsn: u64,
 }
 
 impl Cascade {
-    /// A switchover needs the latest WAL on this server, which a source may get late or never.
+    /// Has the server follow the primary for a while.
     pub(super) fn bypass_source(&mut self, now: &Observed<'_>) {
-        self.bypass = (now.cluster.epoch(), now.now_ns + BYPASS_NS);
+        self.forget_former_link(now);
+        self.bypass_until_ns = now.now_ns + BYPASS_NS;
     }
 
-    /// Whether to follow `source`: a standby that gets new WAL of the primary's `timeline`.
+    /// Whether to follow `source`: a standby that passes on new WAL of the primary's `timeline`.
     pub(super) fn follows(&mut self, now: &Observed<'_>, source: NodeId, timeline: u32) -> bool {
+        self.forget_former_link(now);
         let (report, members) = (now.report_of(source), &now.cluster.members);
         let restores = |node| members.roles(node).source == Source::Archive;
-        // An archive gets WAL only in whole segments.
-        let hangs = self.is_stalled(now, source) && !members.upstream_of(source).any(restores);
-        // At the end of a timeline, the WAL receiver is idle until the replay has reached that end.
-        let receives = report.receiving && !(1..timeline).contains(&report.timeline) && !hangs;
-        let is_bypassed = self.bypass.0 == now.cluster.epoch() && now.now_ns < self.bypass.1;
-        report.pg_role == Some(PgRole::Standby) && (receives || restores(source)) && !is_bypassed
+        let is_able = report.pg_role == Some(PgRole::Standby)
+            && (receives(&report, timeline) || restores(source))
+            && (now.now_ns >= self.bypass_until_ns && report.wal_lsn >= self.needed_lsn);
+        // An archive gets WAL only in whole segments, so its readers are behind the primary.
+        let primary = now.primary().filter(|_| !members.upstream_of(source).any(restores));
+        let (own, ahead) = (now.own_report(), primary.map_or(report, |it| now.report_of(it.node)));
+        // A standby connects only when it has replayed the WAL that it has.
+        let holds_replay = own.is_delayed || own.impairment.is_some();
+        let waits = (receives(&own, timeline) || !holds_replay || own.record_lsn >= own.wal_lsn)
+            && own.pg_role == Some(PgRole::Standby)
+            && own.wal_lsn < ahead.wal_lsn.min(ahead.record_lsn);
+        let since_ns = self.waiting.filter(|it| it.0 == own.wal_lsn).map_or(now.now_ns, |it| it.1);
+        self.waiting = (is_able && waits).then_some((own.wal_lsn, since_ns));
+        let limit_ns = u64::from(now.settings.stall_timeout_ms) * 1_000_000;
+        if self.waiting.take_if(|_| now.now_ns >= since_ns + limit_ns).is_some() {
+            log::warn!("no WAL arrives from node {source}: following the primary instead");
+            self.bypass_source(now);
+            self.needed_lsn = own.wal_lsn + 1;
+            return false;
+        }
+        is_able
     }
 
-    /// Whether `source` has received nothing for `stall_timeout_ms`, although there was more WAL.
-    fn is_stalled(&mut self, now: &Observed<'_>, source: NodeId) -> bool {
-        let primary = now.primary().map(|it| now.report_of(it.node)).unwrap_or_default();
-        let end = (source, now.report_of(source).wal_lsn);
-        let since_ns = self.behind.filter(|(last, _)| *last == end).map_or(now.now_ns, |it| it.1);
-        self.behind = (end.1 < primary.wal_lsn.min(primary.record_lsn)).then_some((end, since_ns));
-        let limit_ns = u64::from(now.settings.stall_timeout_ms) * 1_000_000;
-        self.behind.is_some() && now.now_ns >= since_ns + limit_ns
+    fn forget_former_link(&mut self, now: &Observed<'_>) {
+        let link = Some((now.cluster.epoch(), now.cluster.members.roles(now.node).source));
+        if self.link != link {
+            *self = Cascade { link, ..Cascade::default() };
+        }
     }
+}
+
+/// At the end of a timeline, the WAL receiver is idle until the replay has reached that point.
+fn receives(report: &ServerReport, timeline: u32) -> bool {
+    report.receiving && !(1..timeline).contains(&report.timeline)
 }

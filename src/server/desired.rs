@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{Address, SettingValues};
+use crate::cluster::{Address, Roles, SettingValues, Source};
 use crate::raft::{LogIndex, NodeId};
 
 /// What a PostgreSQL server should be. Applying it may be interrupted at any point and begins
@@ -25,12 +25,8 @@ pub struct DesiredState {
     pub slots: BTreeSet<NodeId>,
     /// The nodes that were removed. They lose their slots.
     pub removed: BTreeSet<NodeId>,
-    /// The members that do not stream from the primary, and whether they do from this server. Only
-    /// then do their slots keep WAL.
-    pub indirect: BTreeMap<NodeId, bool>,
-    /// The delayed members. Their slots keep WAL on every server, because they ask for the WAL of a
-    /// new timeline only after their delay, when any server may be the primary.
-    pub delayed: BTreeSet<NodeId>,
+    /// The members that do not simply stream from the primary.
+    pub indirect: BTreeMap<NodeId, Supply>,
     /// `recovery_min_apply_delay`; with 0, the setting belongs to the administrator. `None`:
     /// unknown.
     pub delay_ms: Option<u32>,
@@ -55,6 +51,33 @@ impl DesiredState {
             DesiredRole::Primary { .. } | DesiredRole::Removed => false,
             DesiredRole::Unchanged => self.leads_site,
             _ => true,
+        }
+    }
+}
+
+/// How another member gets its WAL, which decides where its slot keeps WAL.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Supply {
+    /// From the archive. No server keeps WAL for the member.
+    Archive,
+    /// From this server, which keeps WAL for the member.
+    ThisServer,
+    /// From a third server. The primary keeps WAL, too, because it replaces a source that fails.
+    OtherServer,
+    /// The member asks for the WAL of a new timeline only after its delay, when any server may be
+    /// the primary. So all servers keep WAL.
+    Delayed,
+}
+
+impl Supply {
+    /// That of a member with these roles, as seen by node `own`; `None` for a plain standby.
+    pub fn of(roles: &Roles, own: NodeId) -> Option<Supply> {
+        match roles.source {
+            Source::Archive => Some(Supply::Archive),
+            _ if roles.delay_ms > 0 => Some(Supply::Delayed),
+            Source::Node(source) if source == own => Some(Supply::ThisServer),
+            Source::Node(_) => Some(Supply::OtherServer),
+            Source::Primary => None,
         }
     }
 }

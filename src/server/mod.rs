@@ -18,7 +18,9 @@ pub mod reconciler;
 pub mod release;
 pub mod settings;
 
-pub use desired::{DesiredRole, DesiredState, FailoverSlots, OwnTrial, SynchronousStandbys};
+pub use desired::{
+    DesiredRole, DesiredState, FailoverSlots, OwnTrial, Supply, SynchronousStandbys,
+};
 pub use own_server::OwnServer;
 
 use crate::raft::NodeId;

@@ -1,7 +1,9 @@
 //! Every node's side: what the log assigns to this node's own server.
 
 use super::cascade::Cascade;
-use super::desired::{DesiredRole, DesiredState, FailoverSlots, OwnTrial, SynchronousStandbys};
+use super::desired::{
+    DesiredRole, DesiredState, FailoverSlots, OwnTrial, Supply, SynchronousStandbys,
+};
 use super::reconciler::Blocker;
 use crate::bugs::{self, Bug};
 use crate::cluster::{ClusterState, PgRole, Rule, SiteRole, Source, Step, WalStatusRequest};
@@ -74,6 +76,7 @@ impl OwnServer {
             return false;
         }
         if !request.pause_replication && request.source.is_none() {
+            // A switchover needs the latest WAL on this server, which a source may get late.
             if request.hurries {
                 self.cascade.bypass_source(now);
             }
@@ -98,11 +101,8 @@ impl OwnServer {
         // This runs after every event, and almost none changes anything.
         let members = &now.cluster.members;
         let slots = || members.data_nodes().filter(|node| *node != now.node);
-        let sources = slots().map(|node| (node, members.roles(node).source));
-        let indirect = sources.filter(|(_, source)| *source != Source::Primary);
-        let indirect =
-            indirect.map(|(node, from)| (node, from == Source::Node(now.node))).collect();
-        let delayed = slots().filter(|node| members.roles(*node).streams_with_delay()).collect();
+        let supply = |node| Some((node, Supply::of(members.roles(node), now.node)?));
+        let indirect = slots().filter_map(supply).collect();
         // A moment without its delay, by an old entry, lets a standby replay everything.
         let knows_log = now.has_applied_own_log || self.desired.delay_ms.is_some();
         let delay_ms = knows_log.then(|| members.roles(now.node).delay_ms);
@@ -120,8 +120,7 @@ impl OwnServer {
             && !ended.is_some_and(|pause| pause.stops_receiver)
             && (desired.epoch, &desired.role) == (epoch, &role)
             && self.successor_is_promoted == successor_is_promoted
-            && (&desired.indirect, &desired.delayed) == (&indirect, &delayed)
- && desired.delay_ms == delay_ms
+            && (&desired.indirect, desired.delay_ms) == (&indirect, delay_ms)
             && (self.settings_at, self.site_serial) == (settings_at, now.cluster.site.serial)
             && desired.failover_slots == failover_slots
             && (desired.removed == now.cluster.removed || !knows_log)
@@ -130,7 +129,7 @@ impl OwnServer {
             return None;
         }
         (desired.epoch, desired.role, desired.slots) = (epoch, role, slots().collect());
-        (desired.indirect, desired.delayed, desired.delay_ms) = (indirect, delayed, delay_ms);
+        (desired.indirect, desired.delay_ms) = (indirect, delay_ms);
         (self.settings_at, self.site_serial) = (settings_at, now.cluster.site.serial);
         desired.settings = settings_at.map(|_| now.cluster.settings.postgresql(now.node));
         desired.settings_at = settings_at.unwrap_or_default();
@@ -164,7 +163,6 @@ impl OwnServer {
         let desired = &mut self.desired;
         (desired.role, desired.epoch) = (DesiredRole::Removed, now.cluster.epoch().max(1));
         desired.slots.clear();
-        desired.delayed.clear();
         Some(desired.clone())
     }
 

@@ -25,7 +25,7 @@ use crate::primary::{
 };
 use crate::raft::{EntryId, LogIndex, NodeId, ProposeError, RoleKind, Term};
 use crate::server::reconciler::Blocker;
-use crate::server::{DIVERGED, OwnServer};
+use crate::server::{DIVERGED, OwnServer, Supply};
 use crate::shmem::{Fence, FenceMode, Verdict};
 use crate::wire::Packet;
 use known_wal::KnownWal;
@@ -422,8 +422,9 @@ impl Failover {
             self.primary_slots = report.slots;
             cx.fx.to_main(ToMain::PrimarySlots(report.slots));
         }
-        if cx.has_server() && cx.cluster.members.roles(node).streams_with_delay() {
-            cx.fx.to_main(ToMain::DelayedPosition(node, report.timeline, report.wal_lsn));
+        let supply = Supply::of(cx.cluster.members.roles(node), cx.identity.node);
+        if cx.has_server() && supply.is_some_and(|it| it != Supply::Archive) {
+            cx.fx.to_main(ToMain::MemberPosition(node, report.timeline, report.wal_lsn));
         }
         self.step(cx, Event::Reported { node, report });
         if is_primary {

@@ -289,8 +289,8 @@ impl Worker {
                 self.end_server_without_data();
             }
             ToMain::PrimarySlots(slots) => self.reconciliation.set_primary_slots(slots),
-            ToMain::DelayedPosition(node, timeline, lsn) => {
-                self.reconciliation.set_delayed_position(node, timeline, lsn);
+            ToMain::MemberPosition(node, timeline, lsn) => {
+                self.reconciliation.set_member_position(node, timeline, lsn);
             }
             ToMain::WantWalStatus(request) => self.reconciliation.request_wal_status(request),
             ToMain::Heard(from, message) => self.reconciliation.hear(from, message),

@@ -66,8 +66,8 @@ impl Reconciliation {
         self.due_ns = 0;
     }
 
-    pub(super) fn set_delayed_position(&mut self, node: NodeId, timeline: u32, lsn: u64) {
-        self.reconciler.set_delayed_position(node, timeline, lsn);
+    pub(super) fn set_member_position(&mut self, node: NodeId, timeline: u32, lsn: u64) {
+        self.reconciler.set_member_position(node, timeline, lsn);
     }
 
     pub(super) fn set_primary_slots(&mut self, slots: SlotReport) {

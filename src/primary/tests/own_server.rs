@@ -54,15 +54,20 @@ fn a_cascading_standby_follows_the_primary_while_its_source_hangs() {
     let mut cluster = cascading();
     let mut server = running(&cluster);
     let (same, to) = (DesiredRole::Unchanged, |node| standby_of(node, 1));
-    for (seconds, written, received, expected) in [
-        (100, 50, 50, &same),
-        (200, 50, 50, &same),
-        (201, 90, 50, &same),
-        (300, 90, 60, &same),
-        (400, 90, 60, &to(2)),
-        (401, 90, 70, &to(3)),
+    // The WAL of the primary, the source, and this server.
+    for (seconds, ends, expected) in [
+        (100, [50, 50, 50], &same),
+        (200, [50, 50, 50], &same),
+        (201, [80, 50, 50], &same),
+        (300, [80, 60, 60], &same),
+        (400, [80, 60, 60], &to(2)),
+        (500, [80, 60, 80], &same),
+        (501, [90, 90, 80], &to(3)),
+        (600, [90, 90, 80], &to(2)),
+        (601, [90, 90, 90], &same),
+        (700, [90, 90, 90], &to(3)),
     ] {
-        for (node, lsn) in [(2, written), (3, received)] {
+        for (node, lsn) in [2, 3, 1].into_iter().zip(ends) {
             let report = cluster.nodes.get_mut(&id(node)).unwrap().report.as_mut().unwrap();
             (report.wal_lsn, report.record_lsn) = (lsn, lsn);
         }

@@ -54,7 +54,7 @@ use crate::cluster::{
 };
 use crate::raft::{LogIndex, NodeId};
 
-use super::{DesiredRole, DesiredState};
+use super::{DesiredRole, DesiredState, Supply};
 use replication::{Replication, Upstream};
 use slots::Retention;
 use synchronous::{Confirmation, LastChange};
@@ -263,7 +263,7 @@ pub struct Reconciler {
     replaced_until_ns: u64,
     shared: shared::Shared,
     primary_slots: SlotReport,
-    delayed: slots::Delayed,
+    positions: slots::Positions,
     synchronization: logical::Synchronization,
     senders: senders::Senders,
     consumers: consumers::Consumers,
@@ -315,9 +315,9 @@ impl Reconciler {
         self.primary_slots = slots;
     }
 
-    /// Takes the timeline and the end of the WAL of a delayed member.
-    pub fn set_delayed_position(&mut self, node: NodeId, timeline: u32, lsn: u64) {
-        self.delayed.0.insert(node, (timeline, lsn));
+    /// Takes the timeline and the end of the WAL of a delayed or cascading member.
+    pub fn set_member_position(&mut self, node: NodeId, timeline: u32, lsn: u64) {
+        self.positions.0.insert(node, (timeline, lsn));
     }
 
     /// Takes a request of the leader. A later plan answers it.
@@ -572,11 +572,10 @@ impl Reconciler {
         let knows_log = desired.delay_ms.is_some() || *role == DesiredRole::Removed;
         if let Some(retention) = retention.filter(|_| desired.epoch > 0 && knows_log) {
             let retention = |node| match desired.indirect.get(&node) {
-                _ if desired.delayed.contains(&node) => Retention::KeepWal,
-                Some(true) => Retention::KeepWal,
-                Some(false) => Retention::KeepNothing,
-                None if desired.leads_site => Retention::KeepWal,
-                None => retention,
+                Some(Supply::ThisServer | Supply::Delayed) => Retention::KeepWal,
+                Some(Supply::Archive) => Retention::KeepNothing,
+                Some(Supply::OtherServer) | None if desired.leads_site => Retention::KeepWal,
+                Some(Supply::OtherServer) | None => retention,
             };
             to_do.commands.extend(slots::commands(&server.slots, &desired.slots, retention));
         }
@@ -620,7 +619,7 @@ impl Reconciler {
         }
         if let Some(wanted) = desired.permanent_slots.as_ref().filter(|_| is_calm) {
             slots::keep(wanted, self.primary_slots.kept_lsn, server, to_do);
-            self.delayed.advance_slots(&desired.delayed, server, to_do);
+            self.positions.advance_slots(&desired.indirect, server, to_do);
         }
         self.consumers.plan(&desired, self.is_report_requested, server, to_do);
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::bugs::{self, Bug};
 use crate::cluster::settings::slot_names;
 use crate::raft::NodeId;
-use crate::server::standby_name;
+use crate::server::{Supply, standby_name};
 
 use super::{Action, AdminCommand, Changes, SavedSetting, Server, WalSender};
 
@@ -40,19 +40,21 @@ impl Slot {
     }
 }
 
-/// The timeline and the end of the WAL that each delayed member has reported last.
+/// The timeline and the end of the WAL that each delayed or cascading member has reported last.
 #[derive(Debug, Default)]
-pub(super) struct Delayed(pub BTreeMap<NodeId, (u32, u64)>);
+pub(super) struct Positions(pub BTreeMap<NodeId, (u32, u64)>);
 
-impl Delayed {
+impl Positions {
     /// Releases the WAL that these members have received from other servers.
     pub(super) fn advance_slots(
         &self,
-        nodes: &BTreeSet<NodeId>,
+        nodes: &BTreeMap<NodeId, Supply>,
         server: &Server,
         to_do: &mut Changes,
     ) {
-        for node in nodes {
+        // A standby that streams from this primary needs its `catalog_xmin` for failover slots.
+        let is_direct = |supply| supply == Supply::ThisServer && !server.is_standby();
+        for (node, _) in nodes.iter().filter(|(_, supply)| !is_direct(**supply)) {
             // The WAL of an earlier timeline may reach beyond the beginning of this one.
             let end = self.0.get(node).filter(|(timeline, _)| *timeline == server.timeline);
             let slot = server.slots.iter().find(|slot| slot.name == standby_name(*node));
@@ -152,6 +154,10 @@ mod tests {
         ids.iter().map(|&id| NodeId::new(id.into()).unwrap()).collect()
     }
 
+    fn delayed(ids: &[u32]) -> BTreeMap<NodeId, Supply> {
+        members(ids).into_iter().map(|node| (node, Supply::Delayed)).collect()
+    }
+
     fn slot(name: &str) -> Slot {
         Slot { name: name.to_owned(), ..Slot::default() }
     }
@@ -207,7 +213,7 @@ mod tests {
 
     #[test]
     fn the_slot_of_a_delayed_member_advances_only_on_the_same_timeline() {
-        let nodes = members(&[3]);
+        let nodes = delayed(&[3]);
         for (timeline, steps, has_xmin, expected) in [
             (2, 3, false, Some(3)),
             (2, 9, false, Some(5)),
@@ -217,9 +223,9 @@ mod tests {
         ] {
             let slots = vec![Slot { restart_lsn: STEP_BYTES, has_xmin, ..slot("pgraft_3") }];
             let server = Server { timeline: 2, record_lsn: 5 * STEP_BYTES, slots, ..standby() };
-            let ends = nodes.iter().map(|node| (*node, (timeline, steps * STEP_BYTES)));
+            let ends = nodes.keys().map(|node| (*node, (timeline, steps * STEP_BYTES)));
             let mut to_do = Changes::default();
-            Delayed(ends.collect()).advance_slots(&nodes, &server, &mut to_do);
+            Positions(ends.collect()).advance_slots(&nodes, &server, &mut to_do);
             let advance =
                 |n| AdminCommand::AdvanceSlot { name: "pgraft_3".into(), lsn: n * STEP_BYTES };
             assert_eq!(to_do.commands, Vec::from_iter(expected.map(advance)));
@@ -229,11 +235,11 @@ mod tests {
     #[test]
     fn a_standby_keeps_the_slot_of_a_delayed_member_also_while_it_reads_its_log_again() {
         let slots = vec![Slot { restart_lsn: 1, ..slot("pgraft_3") }];
-        for (delay_ms, delayed, is_dropped) in
+        for (delay_ms, ids, is_dropped) in
             [(Some(0), &[][..], true), (Some(0), &[3], false), (None, &[], false)]
         {
             let mut desired = follow("db1", 1);
-            (desired.slots, desired.delayed) = (members(&[3]), members(delayed));
+            (desired.slots, desired.indirect) = (members(&[3]), delayed(ids));
             desired.delay_ms = delay_ms;
             let mut reconciler = Reconciler::default();
             reconciler.set_desired_state(desired);

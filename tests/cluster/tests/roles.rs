@@ -344,7 +344,9 @@ fn a_standby_follows_another_one_or_only_the_archive() {
             "SELECT application_name FROM pg_stat_replication",
             "pgraft_3",
         )?;
-        await_value(cluster.node(1), keeps_wal, "0")?;
+        let end = cluster.node(1).session()?.value("SELECT pg_switch_wal()")?.unwrap_or_default();
+        run(cluster.node(1), "CREATE TABLE later ()")?;
+        await_value(cluster.node(1), &format!("{keeps_wal} AND restart_lsn > '{end}'"), "1")?;
         cluster.node_mut(2).kill_all();
         await_streams(cluster.node(3), cluster.node(1))?;
         cluster.node_mut(2).start()?;

@@ -489,7 +489,7 @@ impl Effects for Hands {
             ToMain::WantReport
             | ToMain::WantWalStatus(_)
             | ToMain::PrimarySlots(_)
-            | ToMain::DelayedPosition(..)
+            | ToMain::MemberPosition(..)
             | ToMain::Heard(..)
             | ToMain::WantFlush(_)
             | ToMain::FlushLastCommit

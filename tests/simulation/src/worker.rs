@@ -102,7 +102,7 @@ impl World {
                 ToMain::DesiredState(desired) => up.main.reconciler.set_desired_state(*desired),
                 ToMain::PrimarySlots(slots) => up.main.reconciler.set_primary_slots(slots),
                 // The simulated slots have no positions.
-                ToMain::DelayedPosition(..) => {}
+                ToMain::MemberPosition(..) => {}
                 ToMain::Heard(from, message) => up.main.reconciler.hear(from, message),
                 ToMain::WantFlush(request) => flush = Some(request),
                 ToMain::EndSessions => {}

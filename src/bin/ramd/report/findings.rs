@@ -9,6 +9,8 @@ use pgraft::server::RESTORE_MAY_LOSE;
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::NodeState;
 
+use super::confirmers::confirms;
+use super::forecast::cascades_from_archive;
 use super::successor::obstacle;
 use crate::base::error::NO_DATA;
 use crate::model::cluster::{Cluster, Writes};
@@ -93,6 +95,10 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             && (leader_answers || member.is_cut_off)
         {
             add(&format!("{} runs, but has no contact with the Raft leader", member.name), DOCTOR);
+        } else if is_starved(cluster, member) {
+            let name = &member.name;
+            let command = format!("pgraftctl restart {name}  # if this lasts");
+            add(&format!("{name} is connected, but receives no WAL from its source"), &command);
         } else if member.voter == Some(false) && has_primary {
             let name = &member.name;
             let problem =
@@ -196,6 +202,15 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     found
 }
 
+/// Whether a standby that may not confirm commits streams, but gets nothing. The primary reports
+/// the other standbys.
+fn is_starved(cluster: &Cluster, member: &Member) -> bool {
+    let primary = cluster.members.iter().find(|it| it.is_primary() && it.is_up());
+    primary.is_some_and(|it| it.id != member.id && !confirms(member, it, false))
+        && (member.state == State::Streaming && member.is_cut_off && member.lag > Some(0))
+        && (cluster.has_quorum && !cascades_from_archive(cluster, member))
+}
+
 /// If the leader of this standby site cannot reach the other site, returns a candidate that can.
 fn site_link_elsewhere(cluster: &Cluster) -> Option<&Member> {
     let leader = cluster.members.iter().find(|it| it.is_primary() && it.is_up())?;
@@ -290,6 +305,19 @@ pub fn resume_replay(Member { name, roles, held_back, .. }: &Member) -> String {
 mod tests {
     use super::*;
     use crate::report::samples::primary;
+
+    #[test]
+    fn a_cascading_standby_at_which_no_wal_arrives_is_reported() {
+        for (source, is_reported) in [(None, true), (Some("archive"), false)] {
+            let mut cluster = Cluster::seen_by(&primary());
+            let mut last = Member { id: 9, name: "last".into(), ..cluster.members[1].clone() };
+            (last.state, last.is_cut_off, last.lag) = (State::Streaming, true, Some(1));
+            last.roles.replicate_from = Some("node2".into());
+            cluster.members[1].roles.replicate_from = source.map(str::to_owned);
+            cluster.members.push(last);
+            assert_eq!(format!("{:?}", of(&cluster, &[])).contains("its source"), is_reported);
+        }
+    }
 
     #[test]
     fn a_zone_is_advised_for_the_server_that_keeps_a_standby_from_voting() {

@@ -262,7 +262,7 @@ pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> O
 }
 
 /// Whether the member's WAL passes through another standby that follows only the archive.
-fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
+pub fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
     let source_of = |standby: &&Member| {
         let name = standby.roles.replicate_from.as_ref()?;
         cluster.members.iter().find(|it| it.name == *name && !it.is_primary())

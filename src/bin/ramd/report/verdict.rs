@@ -6,7 +6,7 @@ use pgraft::primary::goal::{NO_ROLES, STUCK};
 use pgraft::server::reconciler::not_vouched;
 use pgraft::shmem::NodeState;
 
-use super::confirmers::awaited_replay;
+use super::confirmers::{awaited_replay, confirms};
 use super::findings;
 use super::successor::{ON_REQUEST, RETURN_LOSS, best, is_former_primary, lacks_only_logins};
 use crate::model::cluster::{Cluster, Verdict, Writes};
@@ -87,7 +87,11 @@ fn why_commits_wait(
     let name = &primary.name;
     let stops = |it: &&String| *it == STUCK || NO_ROLES.contains(&it.as_str());
     if let Some(standby) = awaited_standby(cluster, pgraft, primary) {
-        let why = format!("commits on {name} wait for a standby");
+        let mut why = format!("commits on {name} wait for a standby");
+        let is_excluded = |it: &&Member| it.is_standby() && !confirms(it, primary, false);
+        if let Some(other) = cluster.members.iter().filter(|it| it.is_up()).find(is_excluded) {
+            why += &format!(", and the roles of {} do not let it confirm them", other.name);
+        }
         match standby.state {
             // The standby runs, so a link is broken. `pgraftctl doctor` finds out which.
             State::Streaming if standby.reachable == Some(false) => {
