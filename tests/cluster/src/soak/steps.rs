@@ -106,6 +106,7 @@ impl Soak<'_> {
             Action::AlterSystem => return self.alter_system(id, random),
             Action::Drill => return self.drill(random),
             Action::Upgrade => return self.upgrade(),
+            Action::HoldBack => self.hold_back(random)?,
             Action::Disaster => self.disaster(id)?,
             Action::TrustDoctor => self.trust_doctor()?,
             Action::Shell(command, may_lose) => {
@@ -194,6 +195,33 @@ impl Soak<'_> {
         self.round.replaces_data = true;
         data::restore(self.cluster, id, random)?;
         self.start_machines()
+    }
+
+    /// In each site, a standby remains that may be promoted.
+    fn hold_back(&mut self, random: &mut Random) -> Result<()> {
+        const DIRECT: &str = "node NODE --apply-delay 0 --replicate-from primary";
+        let primary = self.primary();
+        for mut site in [self.site(primary), self.other_site(primary)] {
+            // The roles of the layout must outlast the round.
+            let has_role = |id: &u32| self.story.layout.roles.contains(&format!("node{id}"));
+            site.retain(|id| *id != primary && !has_role(id));
+            if site.len() < 2 {
+                continue;
+            }
+            let source = site.remove(random.index(site.len()));
+            let role = match self.story.is_restored() && random.coin() {
+                true => "--replicate-from archive",
+                false => "--apply-delay 1h",
+            };
+            let cascade = (random.pick(&site), format!("--replicate-from node{source}"));
+            for (id, role) in [(source, role.to_owned()), cascade].iter().take(random.pick(&[1, 2]))
+            {
+                self.round.undo.push((*id, *id, DIRECT));
+                self.change(*id, &format!("node node{id} {role}"))?;
+            }
+        }
+        sleep(Duration::from_secs(2));
+        Ok(())
     }
 
     fn allow_loss(&mut self, may_lose: bool) {

@@ -43,6 +43,8 @@ pub enum Action {
     Command(&'static Command, Manner, Who),
     /// A shell command in the data directory, and whether it may lose commits.
     Shell(&'static str, bool),
+    /// A standby is delayed or follows only the archive, and another one may replicate from it.
+    HoldBack,
     /// `ALTER SYSTEM` on one server.
     AlterSystem,
     /// The machine is shut down, and starts when the faults end.
@@ -137,7 +139,10 @@ impl Story {
         };
         let mut rounds = Vec::from_iter(is_upgraded.then(|| round(random, vec![Action::Upgrade])));
         for _ in 0..random.between(4, 7) {
-            let actions = actions(random, &layout, has_archive);
+            let mut actions = actions(random, &layout, has_archive);
+            if random.one_in(4) && !matches!(actions[0], Action::RestoreBackup) {
+                actions.insert(0, Action::HoldBack);
+            }
             rounds.push(round(random, actions));
         }
         Story { seed, layout, habits, rounds }
