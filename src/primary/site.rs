@@ -29,13 +29,11 @@ pub(super) fn lead(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
     if site.role == SiteRole::Demoting {
         return demote(now, since_ns);
     }
-    let is_fit = |node: NodeId| {
+    let is_well = |node: NodeId| {
         let report = now.report_of(node);
-        report.pg_role == Some(PgRole::Standby)
-            && report.impairment.is_none()
-            && !report.stopping
-            && now.is_candidate(node)
+        report.pg_role == Some(PgRole::Standby) && report.impairment.is_none() && !report.stopping
     };
+    let is_fit = |node: NodeId| is_well(node) && now.is_candidate(node);
     let (own, is_named) =
         (now.own_report(), now.primary().is_some_and(|named| named.node == now.node));
     let is_ahead = |node: NodeId| {
@@ -56,8 +54,19 @@ pub(super) fn lead(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
         }
     };
     let last = now.voters.iter().copied().find(|node| has_last_wal(*node) && now.is_alive(*node));
+    // A delayed leader connects to the other site only after its delay. A server with priority 0
+    // cannot be promoted either, but it keeps the site current.
+    let relieves = |node: &NodeId| {
+        let other = now.report_of(*node);
+        (own.is_delayed && !other.is_delayed && !now.cluster.members.roles(*node).is_held_back())
+            && (is_well(*node) && now.is_alive(*node))
+            && (other.timeline, other.wal_lsn) >= (own.timeline, own.wal_lsn)
+    };
     match last.into_iter().chain(now.successor()).find(|node| is_fit(*node)) {
         Some(node) if !is_fit(now.node) || has_last_wal(node) || (!is_named && is_ahead(node)) => {
+            Some(Action::TransferLeadership(node))
+        }
+        None if let Some(node) = now.voters.iter().copied().find(relieves) => {
             Some(Action::TransferLeadership(node))
         }
         _ => (!is_named && own.pg_role == Some(PgRole::Standby))

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::site::NO_WAL;
-use crate::cluster::{Site, SiteRole};
+use crate::cluster::{RoleChange, Site, SiteRole, Version};
 
 #[test]
 fn a_server_with_more_wal_leads_a_site_whose_end_is_unknown() {
@@ -14,5 +14,22 @@ fn a_server_with_more_wal_leads_a_site_whose_end_is_unknown() {
         (report.wal_lsn, report.record_lsn, report.at_end_of_wal) = (lsn, lsn, true);
         let action = crate::primary::site::lead(&cluster.observed(), 0);
         assert_eq!(action, moves.then_some(Action::TransferLeadership(id(3))), "{end:?}, {lsn}");
+    }
+}
+
+#[test]
+fn a_delayed_leader_gives_way_to_a_server_without_priority_that_has_its_wal() {
+    for (is_delayed, lsn, moves) in [(true, 100, true), (true, 200, false), (false, 100, false)] {
+        let mut cluster = Cluster::with_primary(1);
+        cluster.set_role(1, Some(PgRole::Standby));
+        cluster.state.version = Version::V1_3;
+        for node in [2, 3].map(id) {
+            cluster.apply(Command::SetRoles { node, changes: vec![RoleChange::Priority(0)] });
+        }
+        cluster.state.site = Site { role: SiteRole::Standby, ..Site::default() };
+        let own = cluster.nodes.get_mut(&id(1)).unwrap().report.as_mut().unwrap();
+        (own.wal_lsn, own.is_delayed) = (lsn, is_delayed);
+        let action = crate::primary::site::lead(&cluster.observed(), 0);
+        assert_eq!(action, moves.then_some(Action::TransferLeadership(id(2))), "{lsn}");
     }
 }

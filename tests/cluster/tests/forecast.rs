@@ -168,6 +168,10 @@ fn links_that_drop_packets_are_reported_before_a_failover_needs_them() {
         let sender = pause_sender(cluster.node(1), 3)?;
         run(cluster.node(1), "INSERT INTO t VALUES (1)")?;
         cluster.node(1).await_output(&["status"], "node 3 is connected, but receives no WAL")?;
+        run(cluster.node(1), "SELECT pgraft_alter_node(3, 2)")?;
+        let to_third = ["switchover", "--to", "node3", "--dry-run"];
+        cluster.node(1).await_output(&to_third, "WARNING: node3 receives no WAL")?;
+        cluster.node(1).await_output(&["switchover", "--dry-run"], "to node 2")?;
         sender.resume();
 
         cluster.cut_both(2, 3)?;

@@ -217,7 +217,11 @@ fn all_servers_keep_the_wal_that_a_delayed_standby_has_not_received() {
         await_value(cluster.node(1), ROWS, "2")?;
         run(cluster.node(1), "CHECKPOINT")?;
         cluster.node(2).change(&["switchover", "--yes"])?;
-        await_value(cluster.node(1), &keeps_earlier_wal, "t")
+        let first = cluster.node(1);
+        await_value(first, &keeps_earlier_wal, "t")?;
+        first.change(&["config", "set", "max_slot_wal_keep_size=16MB", "wal_keep_size=0"])?;
+        (0..2).try_for_each(|_| begin_segment(first).map(drop))?;
+        first.await_output(&["doctor"], "node3 needs WAL that was removed")
     });
 }
 

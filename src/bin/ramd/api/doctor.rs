@@ -24,11 +24,12 @@ use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
 use crate::model::answer::Examination;
 use crate::model::finding::Finding;
-use crate::model::member::Member;
+use crate::model::member::{Member, State};
 use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
+use crate::observe::wal::segment_start;
 use crate::observe::{abandoned, archive, configuration, next_start, unarchived, unloaded};
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::findings::misleads_restore;
@@ -195,6 +196,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
     found.extend(certificates(api));
     found.extend(later_timeline(api, &status));
+    found.extend(removed_wal(api, &status).unwrap_or_default());
     found.extend(immutable_settings(&daemon.settings.data));
     if archive::is_broken(daemon, &server) {
         let problem =
@@ -236,6 +238,26 @@ fn later_timeline(api: &Api, status: &Status) -> Option<Finding> {
     let timeline = info.filter(|_| status.check_writable().is_ok())?.timeline;
     let problem = misleads_restore(abandoned::in_archive(&api.daemon, timeline)?);
     Some(Finding::new(problem, "Run pgraftctl switchover, which begins a later timeline."))
+}
+
+/// A delayed standby would notice only after its delay that this primary lacks WAL for it.
+fn removed_wal(api: &Api, status: &Status) -> Option<Vec<Finding>> {
+    const OLDEST: &str = "SELECT min(substr(name, 9) COLLATE \"C\") FROM pg_ls_waldir() \
+        WHERE name ~ '^[0-9A-F]{24}$' AND current_setting('restore_command') = ''";
+    status.page().ok().filter(|page| page.primary_id == page.node_id)?;
+    let oldest = local_rows(api, OLDEST)?.pop()?.pop()??;
+    let oldest = segment_start(&oldest, status.server().ok()?.segment_bytes)?;
+    let mut members = api.cluster().members;
+    members.retain(|it| it.held_back && it.is_standby() && it.state == State::Running);
+    members.retain(|it| it.wal_end.is_some_and(|end| end < oldest));
+    members.retain(|it| it.roles.replicate_from.is_none());
+    let finding = |Member { name, .. }| {
+        Finding::new(
+            format!("{name} needs WAL that was removed here, so ramd will copy it after its delay"),
+            "Rescue its data first, if you need it. Check max_slot_wal_keep_size.",
+        )
+    };
+    Some(members.into_iter().map(finding).collect())
 }
 
 /// `None` at once if the local server hangs.

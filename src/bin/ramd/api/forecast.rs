@@ -136,10 +136,12 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         forecast::of(&cluster, &facts, next).iter().any(|(it, _)| *it == Severity::Outage)
     };
     let lacks_wal = |next: &Member| !forecast::slots_without_wal(&cluster, &facts, next).is_empty();
+    let is_stalled = |next: &Member| forecast::misses_wal(&cluster, next);
+    let is_unfit = |next: &Member| is_outage(next) || is_stalled(next);
     let is_better = |other: &Member, next: &Member| {
         let is_equal = other.roles.failover_priority == next.roles.failover_priority
             && other.failover_slots >= next.failover_slots;
-        !is_outage(other) && (is_outage(next) || is_equal && lacks_wal(next) && !lacks_wal(other))
+        !is_unfit(other) && (is_unfit(next) || is_equal && lacks_wal(next) && !lacks_wal(other))
     };
     let chosen = plan.candidate.and_then(|id| cluster.member(id));
     let Some(mut next) = chosen.or(best(&cluster, Occasion::Switchover, None)) else {
@@ -155,6 +157,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         let (leader, candidate) = (leader.clone(), Some(NodeName(other.id.to_string())));
         let to_other = Change::Switchover { leader, candidate, at_unix_ms: None }.plan(&status)?;
         (plan, next) = (Plan { remark: plan.remark, ..to_other }, other);
+    }
+    if is_stalled(next) {
+        plan.remark += &format!("; WARNING: {} receives no WAL, and may not take over", next.name);
     }
     if next.replay_ms >= 1000 {
         let (name, seconds) = (&next.name, next.replay_ms / 1000);

@@ -108,7 +108,9 @@ pub struct Postgres {
     pub awaited_lsn: Option<u64>,
     /// Whether this standby has received nothing for seconds, although the primary has more WAL.
     pub misses_wal: bool,
-    /// Whether this standby has no delay, and has long lacked a segment that an archive could have.
+    /// Whether the replay of this standby has neither moved nor waited for a delay for seconds.
+    pub is_idle: bool,
+    /// Whether this standby has long lacked a segment that an archive could have.
     pub misses_segment: bool,
     /// The administrator's own `synchronous_standby_names`.
     pub named_standbys: Option<NamedStandbys>,

@@ -192,7 +192,6 @@ impl Observer {
         if let Ok(page) = &page {
             if let Some(info) = &mut server.info {
                 self.arrival.judge(info, previous.primary_wal.1, now_ns);
-                info.misses_segment &= page.standing(page.node_id).is_some_and(|it| !it.is_delayed);
                 info.lag_bytes = lag_bytes(info, page);
             }
             self.save_members(page);

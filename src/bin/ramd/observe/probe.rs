@@ -58,7 +58,9 @@ const SQL: &str = "\
     CASE WHEN NOT r AND names <> '' THEN (SELECT min(coalesce(backend_xid::text::bigint, \
         (extract(epoch FROM query_start) * 1000000)::bigint)) \
       FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') END, \
-    pg_size_bytes(current_setting('wal_segment_size')) \
+    pg_size_bytes(current_setting('wal_segment_size')), \
+    r AND current_setting('recovery_min_apply_delay') <> '0' \
+      AND EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'RecoveryApplyDelay') \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
@@ -118,6 +120,8 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         waiting_commit: text(17).and_then(|id| id.parse().ok()),
         awaited_lsn: None,
         misses_wal: false,
+        is_delaying: text(19) == Some("t"),
+        is_idle: false,
         misses_segment: false,
         segment_bytes: text(18)?.parse().ok()?,
         standbys,

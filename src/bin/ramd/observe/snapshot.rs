@@ -152,7 +152,11 @@ pub struct ServerInfo {
     pub awaited_lsn: Option<u64>,
     /// Standby: whether it has received nothing for seconds, although the primary has more WAL.
     pub misses_wal: bool,
-    /// Standby without a delay: whether it has long lacked a segment that an archive could have.
+    /// Standby: whether its replay waits for `recovery_min_apply_delay`.
+    pub is_delaying: bool,
+    /// Standby: whether its replay has neither moved nor waited for a delay for seconds.
+    pub is_idle: bool,
+    /// Standby: whether it has long lacked a segment that an archive could have.
     pub misses_segment: bool,
     /// `wal_segment_size`.
     pub segment_bytes: u64,

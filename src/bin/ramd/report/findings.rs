@@ -10,7 +10,7 @@ use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::NodeState;
 
 use super::confirmers::confirms;
-use super::forecast::cascades_from_archive;
+use super::forecast::misses_wal;
 use super::successor::obstacle;
 use crate::base::error::NO_DATA;
 use crate::model::cluster::{Cluster, Writes};
@@ -65,6 +65,10 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 format!("{} does not receive WAL from site {}{why}", leader.name, site.other);
             match cluster.pause && site.link.diverged {
                 true => add(&problem, "pgraftctl resume  # then ramd repairs the servers"),
+                // It connects only when it has replayed the WAL that it has.
+                false if leader.roles.apply_delay_ms > Some(0) => {
+                    add(&problem, &format!("{}  # or start another server", resume_replay(leader)));
+                }
                 false => add(&problem, &command(leader)),
             }
         }
@@ -207,8 +211,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
 fn is_starved(cluster: &Cluster, member: &Member) -> bool {
     let primary = cluster.members.iter().find(|it| it.is_primary() && it.is_up());
     primary.is_some_and(|it| it.id != member.id && !confirms(member, it, false))
-        && (member.state == State::Streaming && member.is_cut_off && member.lag > Some(0))
-        && (cluster.has_quorum && !cascades_from_archive(cluster, member))
+        && (member.state == State::Streaming && misses_wal(cluster, member))
 }
 
 /// If the leader of this standby site cannot reach the other site, returns a candidate that can.

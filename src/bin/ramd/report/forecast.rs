@@ -261,8 +261,14 @@ pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> O
     (able.len() <= needed).then(|| waits(primary, advice))
 }
 
+/// Whether a standby has received nothing for seconds, although its source should have more.
+pub fn misses_wal(cluster: &Cluster, member: &Member) -> bool {
+    (member.is_cut_off && member.lag > Some(0))
+        && (cluster.has_quorum && !cascades_from_archive(cluster, member))
+}
+
 /// Whether the member's WAL passes through another standby that follows only the archive.
-pub fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
+fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
     let source_of = |standby: &&Member| {
         let name = standby.roles.replicate_from.as_ref()?;
         cluster.members.iter().find(|it| it.name == *name && !it.is_primary())

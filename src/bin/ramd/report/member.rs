@@ -132,6 +132,10 @@ impl Member {
         self.is_impaired |= pgraft.impairment.is_some();
         // Such a standby does not connect again after it has lost its connection.
         let is_paused = pgraft.impairment.as_deref() == Some(Impairment::ReplayPaused.name());
+        let restores = self.roles.replicate_from.as_deref() == Some("archive");
+        // A delayed standby connects when it has replayed the WAL that it has.
+        let should_stream =
+            !self.held_back || (!restores && postgres.is_idle && postgres.misses_wal);
         if !pgraft.known && ["stop", "restart", "demote", "rewind"].contains(&doing.as_str()) {
             // The last probe is older than the end of the worker.
             self.reason = "is being stopped by its ramd".to_owned();
@@ -141,11 +145,11 @@ impl Member {
             let state = pgraft.state.map_or("unknown", NodeState::name);
             let why = if pgraft.last_error.is_empty() { state } else { &pgraft.last_error };
             self.reason = format!("does not take part: {why}");
-        } else if self.is_standby() && !postgres.streaming && !self.held_back && !is_paused {
+        } else if self.is_standby() && !postgres.streaming && should_stream && !is_paused {
             self.reason = NO_WAL.to_owned();
         } else if let Some(impairment) = &pgraft.impairment {
             self.reason = format!("is impaired: {impairment}");
-        } else if self.held_back && postgres.misses_segment {
+        } else if restores && postgres.misses_segment {
             self.reason = "gets no WAL from the archive: check archive_command and restore_command"
                 .to_owned();
         }

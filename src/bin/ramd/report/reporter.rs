@@ -103,6 +103,7 @@ impl Postgres {
             lacks_named_standbys: info.is_some_and(|info| info.lacks_named_standbys),
             awaited_lsn: info.and_then(|info| info.awaited_lsn),
             misses_wal: info.is_some_and(|info| info.misses_wal),
+            is_idle: info.is_some_and(|info| info.is_idle),
             misses_segment: info.is_some_and(|info| info.misses_segment),
             named_standbys: info.and_then(|info| info.named_standbys.clone()),
             awaits_replay: info.is_some_and(|info| info.awaits_replay),
