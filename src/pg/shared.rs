@@ -13,7 +13,7 @@ use crate::shmem::{Fence, Freshness, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
 use super::sender::MemberSenders;
-use super::startup::{PromotionGuard, TargetReset};
+use super::startup::{self, PromotionGuard, TargetReset};
 use super::synchronous::{self, Reached};
 use super::{database_copy, fence, first_segment, guc, lost_files, report, timelines};
 
@@ -178,6 +178,7 @@ unsafe extern "C-unwind" fn create_areas() {
     // PostgreSQL creates shared memory before each recovery, also after a crash.
     fence::allow_start();
     fence::keep_standby();
+    startup::drop_passed_timeline();
     lost_files::check_start();
     database_copy::prepare();
     if let Err(text) = timelines::remove_stray() {

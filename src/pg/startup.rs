@@ -6,10 +6,13 @@ use std::ffi::{c_int, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::SeqCst};
 
-use pgrx::pg_sys::RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_LATEST;
+use pgrx::pg_sys::RecoveryTargetTimeLineGoal::{
+    RECOVERY_TARGET_TIMELINE_CONTROLFILE, RECOVERY_TARGET_TIMELINE_LATEST,
+    RECOVERY_TARGET_TIMELINE_NUMERIC,
+};
 use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_RESTORE_COMMAND};
 
-use super::{facts, shared, wait_events};
+use super::{facts, guc, shared, wait_events};
 use crate::sys;
 
 /// The request to follow the latest timeline. A positive value is the pid of a child to end.
@@ -167,6 +170,25 @@ pub(super) fn has_fixed_timeline() -> bool {
 /// processes is the startup process.
 pub(super) fn follow_latest_timeline() {
     pids(|_| true).for_each(|pid| send(pid, FOLLOW_LATEST));
+}
+
+/// Runs in the postmaster before each recovery. A number in `recovery_target_timeline` outlasts a
+/// crash and `pg_ctl restart`, but [`follow_latest_timeline`] may have taken the standby beyond it.
+/// Recovery would then wait forever for a checkpoint that is not on its way.
+pub(super) fn drop_passed_timeline() {
+    let has = |name| guc::data_directory().join(name).exists();
+    let control = facts::control_file().filter(|_| has("standby.signal") && !has("backup_label"));
+    let reached =
+        control.map_or(0, |it| it.checkPointCopy.ThisTimeLineID.max(it.minRecoveryPointTLI));
+    // SAFETY: variables of this process, which the startup process inherits.
+    unsafe {
+        if pg_sys::recoveryTargetTimeLineGoal == RECOVERY_TARGET_TIMELINE_NUMERIC
+            && pg_sys::recoveryTargetTLIRequested < reached
+        {
+            pg_sys::recoveryTargetTimeLineGoal = RECOVERY_TARGET_TIMELINE_CONTROLFILE;
+            pgrx::log!("pgraft: ignoring recovery_target_timeline: timeline {reached} is later");
+        }
+    }
 }
 
 /// Whether replay waits for `recovery_min_apply_delay`.

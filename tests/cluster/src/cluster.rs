@@ -507,6 +507,8 @@ impl Drop for Cluster {
         self.disks.clear();
         if failed {
             for node in &self.nodes {
+                // The files of `logging_collector`, if it is on.
+                let _ = fs::rename(node.data().join("log"), node.place.folder.join("log"));
                 let _ = remove_folder(&node.data()); // large, and not needed for the analysis
             }
             eprintln!("---- logs and Raft directories are kept in {}", self.folder.display());

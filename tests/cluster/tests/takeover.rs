@@ -5,7 +5,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_log, await_process, await_trouble, equal, expect, pause_sender,
+    REPAIRED, SOON, await_log, await_process, await_trouble, await_value, equal, expect,
+    pause_sender,
 };
 use pgraft_cluster::{Cluster, Failure, Options, Result, Stop, wait_for, with};
 use rustix::process::Signal;
@@ -126,6 +127,20 @@ fn paused_standbys_replay_all_commits_and_take_over() {
 fn standbys_follow_the_log_whatever_their_recovery_target_timeline() {
     with(formed("takeover-fixed", QUORUM, "recovery_target_timeline = 'current'\n"), |cluster| {
         fail_over(cluster).map(drop)
+    });
+}
+
+#[test]
+fn a_standby_that_has_passed_its_recovery_target_timeline_recovers_from_a_crash() {
+    with(formed("takeover-passed", QUORUM, "recovery_target_timeline = '1'\n"), |cluster| {
+        let next = fail_over(cluster)?;
+        let (primary, standby) = (cluster.node(next), cluster.node(5 - next));
+        primary.session()?.run("CHECKPOINT; INSERT INTO t VALUES (3)")?;
+        await_value(standby, "SELECT max(a) FROM t", "3")?;
+        standby.session()?.run("CHECKPOINT")?;
+        await_process(standby, "walreceiver")?.signal(Signal::KILL);
+        await_log(standby, "reinitializing")?;
+        await_value(standby, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
     });
 }
 
