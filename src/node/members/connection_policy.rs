@@ -173,6 +173,12 @@ impl ConnectionPolicy {
         if (!is_member || seeks) && !cx.removed {
             wanted.extend(cx.config.peer_addresses.iter().cloned());
         }
+        // After a start, only a leader can say that the last change of an address is committed.
+        if seeks && !cx.removed && cx.cluster.applied < cx.recorded.applied {
+            let recorded = cx.recorded.members.values();
+            let known = recorded.filter(|it| it.id != own && members.contains_key(&it.id));
+            wanted.extend(known.map(|member| member.raft_address.clone()));
+        }
         let has_moved = |node: NodeId| {
             let advertised = cx.peers.get(node).and_then(|peer| peer.hello.raft_address.as_ref());
             let recorded = members.get(&node).map(|member| &member.raft_address);

@@ -344,6 +344,27 @@ fn members_find_each_other_after_all_have_moved() {
 }
 
 #[test]
+fn a_member_finds_one_that_has_moved_just_before_a_power_cut() {
+    with(Cluster::form_with_table("lost-moved", options(3, "")), |cluster| {
+        let relocate = |node: &Node| {
+            let address = node.raft_address().replace("127.0.0.1", "127.0.0.2");
+            let changes =
+                [("raft_bind_address", "127.0.0.2"), ("raft_advertise_address", &address)];
+            node.write_pgraft_conf(&node.pgraft_conf_with(&changes)?)
+        };
+        let moved = "SELECT count(*) FROM pgraft_get_nodes() WHERE address = '127.0.0.2'";
+        relocate(cluster.node(2))?;
+        run(cluster.node(2), "SELECT pgraft_stop()")?;
+        run(cluster.node(2), "SELECT pgraft_start()")?;
+        await_value(cluster.node(3), moved, "1")?;
+        cluster.kill_together(&[1, 2, 3]);
+        relocate(cluster.node(3))?;
+        [2, 3].into_iter().try_for_each(|id| cluster.node_mut(id).start())?;
+        await_value(cluster.node(3), moved, "2")
+    });
+}
+
+#[test]
 fn a_member_and_a_backup_become_plain_servers() {
     with(Cluster::form_with_table("lost-leave", options(4, QUORUM)), |cluster| {
         let mut ramds = furnish(cluster)?;

@@ -122,6 +122,23 @@ fn a_manual_promotion_is_ignored_at_both_sites() {
 }
 
 #[test]
+fn each_site_corrects_its_address_at_the_other_one() {
+    with_sites("moved", alone(), |east, west| {
+        for (own, other) in [(east.first(), west.first()), (west.first(), east.first())] {
+            let former = other.pg_address().replace("127.0.0.1", "127.0.0.2");
+            let sql = format!(
+                "SELECT pgraft_set_site(role, serial + 1, generation, other_site, '{former}', \
+                 true, 0, 0) FROM pgraft_get_site()"
+            );
+            await_value(own, &sql, "t")?;
+            await_value(own, "SELECT other_servers FROM pgraft_get_site()", &other.pg_address())?;
+        }
+        east.write(1)?;
+        west.has("1")
+    });
+}
+
+#[test]
 fn a_site_finds_a_primary_that_has_joined_the_other_one_recently() {
     with_sites("newcomer", Options { nodes: 2, ..Options::default() }, |east, west| {
         let leader = west.cluster.node(west.leader()?);

@@ -64,7 +64,10 @@ fn try_all(api: &Api) -> Logins {
     let begin = |member: &KnownMember| {
         let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
         let raft = unreached_raft_address(&status, member.id);
-        let ask = move || raft.is_some_and(|it| is_cut_off(&it)) || is_refused(&daemon, &address);
+        let view = status.page().ok().and_then(|page| page.member(member.id));
+        let runs = view.is_some_and(|it| it.reachable == Some(true) && it.pg_role.is_some());
+        let ask =
+            move || raft.is_some_and(|it| is_cut_off(&it)) || is_refused(&daemon, &address, runs);
         Some((member.id, threads::ask("ramd query", ask).ok()?))
     };
     let members = api.daemon.state.get().members;
@@ -93,11 +96,13 @@ pub fn unreached_raft_address(status: &Status, node: u32) -> Option<Address> {
     Address::new(&member.host, member.port).ok()
 }
 
-/// A server that is starting does not count, because the answer is still used after its start.
-fn is_refused(daemon: &Daemon, address: &Address) -> bool {
+/// A server that is starting does not count, because the answer is still used after its start. A
+/// closed port counts only if pgraft reports that the server `runs`.
+fn is_refused(daemon: &Daemon, address: &Address, runs: bool) -> bool {
     let fails =
         || log_in_as_standby(daemon, address, TIMEOUT).is_err_and(|it| it != SqlError::Timeout);
-    is_cut_off(address) || fails() && ping(address, TIMEOUT) == Ping::Accept && fails()
+    let counts = |answer| answer == Ping::Accept || (runs && answer == Ping::NoResponse);
+    is_cut_off(address) || fails() && counts(ping(address, TIMEOUT)) && fails()
 }
 
 /// Whether TCP connections to this address get no answer. A server that is only slow or stopped

@@ -83,7 +83,12 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
     let followers = Vec::from_iter(followers.filter(|it| it.id != next.id));
     let count = followers.len() as u64;
     match facts.servers.get(&next.id) {
-        None => add(Loss, format!("the server of {name} does not answer"), ""),
+        // If it runs, standbys cannot be expected to reach it either.
+        None => add(
+            if needed > 0 && next.is_up() { Outage } else { Loss },
+            format!("the server of {name} does not answer"),
+            "Check its listen_addresses and its pg_hba.conf.",
+        ),
         Some(own) if own.free_senders < count.max(needed) => add(
             if own.free_senders < needed { Outage } else { Loss },
             format!("as the primary, {name} would have too few WAL senders for the standbys"),
@@ -281,7 +286,7 @@ fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
 mod tests {
     use super::Severity::{Expected, Loss, Outage};
     use super::*;
-    use crate::model::member::RoleValues;
+    use crate::model::member::{RoleValues, State};
 
     #[test]
     fn a_candidate_whose_wal_comes_from_the_archive_is_reported() {
@@ -327,6 +332,15 @@ mod tests {
                 found.zip(advice).is_none_or(|(it, part)| it.advice.contains(part)),
                 "case {at}"
             );
+        }
+    }
+
+    #[test]
+    fn a_running_server_that_does_not_answer_would_have_no_synchronous_standby() {
+        let next = Member { state: State::Streaming, ..Member::default() };
+        for (standbys_needed, expected) in [(None, Loss), (Some(1), Outage)] {
+            let cluster = Cluster { standbys_needed, is_strict: true, ..Cluster::default() };
+            assert_eq!(of(&cluster, &Facts::default(), &next)[0].0, expected);
         }
     }
 

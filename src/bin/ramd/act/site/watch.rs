@@ -1,11 +1,11 @@
 //! Watches the other site: has this one stop its writes if that one was promoted, measures the lag,
-//! and keeps its addresses and the slot for this site up to date.
+//! and keeps the addresses of both sites and the slot for this one up to date.
 
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
+use pgraft::cluster::site::{GENERATION_FILE, SERVERS_MAX, SITE_SLOT};
 use pgraft::cluster::{Address, PgRole, Site, SiteRole, Version};
 use pgraft::lsn::Lsn;
 use pgraft::repair::site::{SiteView, end_after_following};
@@ -21,7 +21,7 @@ use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::settings;
-use crate::observe::site::ask_other;
+use crate::observe::site::{ask_other, reachable};
 use crate::observe::sql::{Target, query};
 
 /// The slot advances by segments of the default size.
@@ -124,7 +124,27 @@ fn remove_later_histories(data: &Path, timeline: u32, asked: SystemTime) -> Resu
     Ok(())
 }
 
+/// Tells the other site where this leader is, if all addresses that it has are outdated. Otherwise
+/// that site would not learn of a promotion here. From the leader, it learns the other addresses.
+fn announce(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
+    let known = &other.site.servers;
+    let address_of =
+        |id| Some(reachable(Address::parse(&page.member(id)?.pg_address).ok()?, known.first()?));
+    let is_known =
+        page.members.iter().filter_map(|it| address_of(it.id)).any(|it| known.contains(&it));
+    let Some(own) = address_of(page.node_id).filter(|_| !is_known) else { return Ok(()) };
+    // The known addresses stay first, because this site may be only a copy of the real one.
+    let servers = known.iter().take(SERVERS_MAX - 1).cloned().chain([own]).collect();
+    site::set(
+        daemon,
+        &other.address,
+        &Site { servers, ..other.site.with_role(other.site.role) },
+        None,
+    )
+}
+
 fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
+    announce(daemon, page, other)?;
     let site = &page.site;
     // A change would disturb a move of the role.
     if !matches!(
