@@ -150,6 +150,8 @@ fn switch_over_without_a_standby(cluster: &mut Cluster, ramd: bool) -> Result<(u
         cluster.rejoin(old, new)?;
     }
     await_streams(cluster.node(old), cluster.node(new))?;
+    // There was no majority during the rewind.
+    cluster.await_primary(SOON)?;
     cluster.node(new).session()?.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
     Ok((new, away))
 }

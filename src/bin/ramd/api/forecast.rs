@@ -117,6 +117,14 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         {
             plan.remark += TOO_FEW_STANDBYS;
         }
+        if let (Change::Switchover { .. }, Some(next)) = (change, next)
+            && cluster.is_standby_site()
+        {
+            let logins: Vec<(String, Logins)> = api.ask_all(&cluster, logins::PATH, TIMEOUT);
+            if logins.iter().any(|(_, it)| it.refused_by.contains(&next.id)) {
+                plan.remark += &format!("; WARNING: a standby cannot connect to {}", next.name);
+            }
+        }
         return Ok(plan);
     }
     let cost = plan.replaces.and_then(|id| cluster.cost_of_stopping(id));

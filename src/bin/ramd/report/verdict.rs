@@ -8,6 +8,7 @@ use pgraft::shmem::NodeState;
 
 use super::confirmers::{awaited_replay, confirms};
 use super::findings;
+use super::member::NO_WAL;
 use super::successor::{ON_REQUEST, RETURN_LOSS, best, is_former_primary, lacks_only_logins};
 use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::finding::Finding;
@@ -244,7 +245,9 @@ fn awaited_standby<'a>(
     let waits = primary.awaited_lsn.is_some()
         || cluster.lacks_standbys && are_too_few
         || cluster.lacks_named_standbys && cluster.standbys_needed > Some(0);
-    missing.into_iter().min_by_key(|member| member.state != State::Stopped).filter(|_| waits)
+    // A server that is stopped or cannot connect is repaired sooner than a lost machine.
+    let effort = |it: &&Member| (it.state != State::Stopped, it.reason != NO_WAL);
+    missing.into_iter().min_by_key(effort).filter(|_| waits)
 }
 
 /// Whether it is certain that no server accepts writes, why, and the command that helps.
@@ -508,6 +511,18 @@ mod tests {
         assert!(verdict(&cluster, "too few answers").2.starts_with("pgraftctl restart db3"));
         (cluster.members[0].state, cluster.members[0].is_stopping) = (State::Rejecting, true);
         assert!(verdict(&cluster, "too few answers").2.starts_with("pgraftctl restart db1"));
+    }
+
+    #[test]
+    fn a_standby_that_cannot_connect_is_named_before_a_lost_one() {
+        let mut cluster = cluster([State::Running, State::Unreachable, State::Running]);
+        (cluster.members[0].accepts_writes, cluster.members[0].awaited_lsn) = (Some(true), Some(1));
+        cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+        cluster.members[2].reason = NO_WAL.to_owned();
+        assert_eq!(verdict(&cluster, "").2, "pgraftctl logs db3");
+        cluster.members[2].confirms_commits = Some(false);
+        cluster.members[2].roles.synchronous = Some(false);
+        assert!(verdict(&cluster, "").1.contains("the roles of db3"));
     }
 
     #[test]
