@@ -25,7 +25,7 @@ pub struct DesiredState {
     pub slots: BTreeSet<NodeId>,
     /// The nodes that were removed. They lose their slots.
     pub removed: BTreeSet<NodeId>,
-    /// The members that do not simply stream from the primary.
+    /// The members that are delayed, cascading, or archive only.
     pub indirect: BTreeMap<NodeId, Supply>,
     /// `recovery_min_apply_delay`; with 0, the setting belongs to the administrator. `None`:
     /// unknown.
@@ -70,7 +70,7 @@ pub enum Supply {
 }
 
 impl Supply {
-    /// That of a member with these roles, as seen by node `own`; `None` for a plain standby.
+    /// The supply of a member with these roles, as seen by node `own`; `None` for a plain standby.
     pub fn of(roles: &Roles, own: NodeId) -> Option<Supply> {
         match roles.source {
             Source::Archive => Some(Supply::Archive),

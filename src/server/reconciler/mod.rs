@@ -602,11 +602,12 @@ impl Reconciler {
             }
         }
         // A failover must not wait for these, and must keep `restore_command` off.
-        let is_calm = to_do.commands.is_empty()
+        let is_idle = to_do.commands.is_empty()
             && !to_do.check_now
             && !matches!(role, DesiredRole::PausedStandby | DesiredRole::Removed)
+            && server.admin_worker != AdminWorker::Running;
+        let is_calm = is_idle
             && server.saved.restore_command.is_none()
-            && server.admin_worker != AdminWorker::Running
             && server.configuration_error.is_empty();
         // Settings wait for a failover, but not indefinitely: one of them may be what blocks it.
         let is_long = self.check_now_since_ns.is_some_and(|ns| !is_recent(ns, server.now_ns));
@@ -619,6 +620,8 @@ impl Reconciler {
         }
         if let Some(wanted) = desired.permanent_slots.as_ref().filter(|_| is_calm) {
             slots::keep(wanted, self.primary_slots.kept_lsn, server, to_do);
+        }
+        if is_idle {
             self.positions.advance_slots(&desired.indirect, server, to_do);
         }
         self.consumers.plan(&desired, self.is_report_requested, server, to_do);

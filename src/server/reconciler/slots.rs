@@ -45,7 +45,7 @@ impl Slot {
 pub(super) struct Positions(pub BTreeMap<NodeId, (u32, u64)>);
 
 impl Positions {
-    /// Releases the WAL that these members have received from other servers.
+    /// Releases the WAL that `nodes` have received from other servers.
     pub(super) fn advance_slots(
         &self,
         nodes: &BTreeMap<NodeId, Supply>,
@@ -147,6 +147,7 @@ pub(super) fn commands(
 mod tests {
     use super::Retention::{KeepNothing, KeepWal};
     use super::*;
+    use crate::server::DesiredState;
     use crate::server::reconciler::Reconciler;
     use crate::server::reconciler::tests::{follow, standby};
 
@@ -246,6 +247,18 @@ mod tests {
             let plan = reconciler.plan(&Server { slots: slots.clone(), ..standby() });
             assert_eq!(format!("{plan:?}").contains("DropSlot"), is_dropped);
         }
+    }
+
+    #[test]
+    fn an_error_in_the_configuration_does_not_make_a_slot_keep_wal() {
+        let mut server = Server { record_lsn: STEP_BYTES, ..standby() };
+        server.slots = vec![Slot { restart_lsn: 1, ..slot("pgraft_3") }];
+        server.configuration_error = "syntax error".to_owned();
+        let mut reconciler = Reconciler::default();
+        reconciler
+            .set_desired_state(DesiredState { indirect: delayed(&[3]), ..Default::default() });
+        reconciler.set_member_position(NodeId::new(3).unwrap(), server.timeline, STEP_BYTES);
+        assert!(format!("{:?}", reconciler.plan(&server)).contains("AdvanceSlot"));
     }
 
     #[test]

@@ -19,8 +19,9 @@ const DATABASE: std::ops::Range<usize> = 80..84;
 const XMINS: std::ops::Range<usize> = 88..96;
 const RESTART_LSN: std::ops::Range<usize> = 96..104;
 
-/// Copies these slots between two directories, on which no server runs. If `to` is
-/// rewound, a slot goes back to where the replay begins, because later WAL may have been undone.
+/// Copies the permanent slots and the members' slots between two directories, on which no server
+/// runs. If `to` is rewound, a slot goes back to where the replay begins, because later WAL may
+/// have been undone.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let lsn_max = read_label(to)?.map_or(u64::MAX, |(_, [_, redo])| redo.0);
     let permanent = read_text(&from.join(LIST))?.unwrap_or_default();

@@ -12,9 +12,9 @@ const ARCHIVE_NS_MAX: u64 = 30_000_000_000;
 pub struct Arrival {
     /// The end of the standby's WAL.
     end: u64,
-    /// When that last moved, or was the end of the primary's WAL.
+    /// When `end` last moved, or was the end of the primary's WAL.
     had_all_ns: u64,
-    /// When that end last moved, was held by a delay, or was as late as an archive allows.
+    /// When `end` last moved, was held by a delay, or was as late as an archive allows.
     had_segments_ns: u64,
     /// The position of the replay, and when that last moved or waited for its delay.
     replayed: (u64, u64),

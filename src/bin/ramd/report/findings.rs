@@ -65,7 +65,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 format!("{} does not receive WAL from site {}{why}", leader.name, site.other);
             match cluster.pause && site.link.diverged {
                 true => add(&problem, "pgraftctl resume  # then ramd repairs the servers"),
-                // It connects only when it has replayed the WAL that it has.
+                // A delayed leader connects only when it has replayed the WAL that it has.
                 false if leader.roles.apply_delay_ms > Some(0) => {
                     add(&problem, &format!("{}  # or start another server", resume_replay(leader)));
                 }

@@ -83,7 +83,7 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
     let followers = Vec::from_iter(followers.filter(|it| it.id != next.id));
     let count = followers.len() as u64;
     match facts.servers.get(&next.id) {
-        // If it runs, standbys cannot be expected to reach it either.
+        // Standbys cannot be expected to reach a running server that ramd cannot reach.
         None => add(
             if needed > 0 && next.is_up() { Outage } else { Loss },
             format!("the server of {name} does not answer"),
