@@ -4,7 +4,8 @@ use crate::cluster::{PgRole, ServerReport, Source};
 use crate::primary::Observed;
 use crate::raft::NodeId;
 
-/// The time until a source is tried again. It is longer than any step of a switchover.
+/// How long a cascading standby follows the primary before it tries its source again. No step of a
+/// switchover takes longer.
 const BYPASS_NS: u64 = 30_000_000_000;
 
 #[derive(Debug, Default)]
@@ -37,7 +38,7 @@ impl Cascade {
         // An archive gets WAL only in whole segments, so its readers are behind the primary.
         let primary = now.primary().filter(|_| !members.upstream_of(source).any(restores));
         let (own, ahead) = (now.own_report(), primary.map_or(report, |it| now.report_of(it.node)));
-        // A standby connects only when it has replayed the WAL that it has.
+        // PostgreSQL starts a WAL receiver only after the replay of all local WAL.
         let holds_replay = own.is_delayed || own.impairment.is_some();
         let waits = (receives(&own, timeline) || !holds_replay || own.record_lsn >= own.wal_lsn)
             && own.pg_role == Some(PgRole::Standby)
@@ -62,7 +63,8 @@ impl Cascade {
     }
 }
 
-/// At the end of a timeline, the WAL receiver is idle until the replay has reached that point.
+/// Whether the WAL receiver runs, and is not on a timeline before `timeline`. At the end of an
+/// earlier timeline, the receiver is idle until the replay has caught up.
 fn receives(report: &ServerReport, timeline: u32) -> bool {
     report.receiving && !(1..timeline).contains(&report.timeline)
 }

@@ -18,7 +18,7 @@ fn a_server_with_more_wal_leads_a_site_whose_end_is_unknown() {
 }
 
 #[test]
-fn a_delayed_leader_gives_way_to_a_server_without_priority_that_has_its_wal() {
+fn a_delayed_leader_gives_way_to_an_equally_advanced_standby_with_priority_zero() {
     for (is_delayed, lsn, moves) in [(true, 100, true), (true, 200, false), (false, 100, false)] {
         let mut cluster = Cluster::with_primary(1);
         cluster.set_role(1, Some(PgRole::Standby));

@@ -10,7 +10,7 @@ use crate::server::{Supply, standby_name};
 
 use super::{Action, AdminCommand, Changes, SavedSetting, Server, WalSender};
 
-/// The step in which pgraft advances a slot that is not in use. Each step starts a process.
+/// An inactive slot advances only once per this many bytes, because each advance starts a process.
 const STEP_BYTES: u64 = 16 << 20;
 
 /// A physical replication slot.

@@ -150,7 +150,7 @@ fn switch_over_without_a_standby(cluster: &mut Cluster, ramd: bool) -> Result<(u
         cluster.rejoin(old, new)?;
     }
     await_streams(cluster.node(old), cluster.node(new))?;
-    // There was no majority during the rewind.
+    // Two of three nodes were down during the rewind, so the primary may need a new election.
     cluster.await_primary(SOON)?;
     cluster.node(new).session()?.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
     Ok((new, away))

@@ -16,7 +16,7 @@ pub struct Arrival {
     had_all_ns: u64,
     /// When `end` last moved, was held by a delay, or was as late as an archive allows.
     had_segments_ns: u64,
-    /// The position of the replay, and when that last moved or waited for its delay.
+    /// The replay position, and the last time that replay advanced or waited for the apply delay.
     replayed: (u64, u64),
 }
 
