@@ -19,7 +19,7 @@
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
 //! - `restore` — corrects the number and the parent of the timeline after a recovery
-//! - `summarizer` — lets the WAL summarizer pass the end of a timeline
+//! - `timeline_end` — finds the end of a timeline for the WAL summarizer and prepared transactions
 //! - `wal_segment` — the files of WAL segments
 //! - `wal_on_disk` — the end of the WAL that a delayed standby has after its start
 //! - `first_segment` — completes the first segment of a timeline that was received in part
@@ -61,8 +61,8 @@ mod shared;
 mod slots;
 mod snapshots;
 mod startup;
-mod summarizer;
 mod synchronous;
+mod timeline_end;
 mod timelines;
 mod timer;
 mod wait_events;
@@ -100,7 +100,7 @@ pub fn init() {
         recovery_commands::install();
         restore::install();
         startup::install();
-        summarizer::install();
+        timeline_end::install();
         worker::register();
     }
 }

@@ -1,6 +1,7 @@
 //! Corrects the timeline that a member begins at the end of a recovery: its number and its parent
 //! (docs/decisions/timeline-numbers.md).
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,13 @@ use crate::shmem::FenceMode;
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+static HAS_REPLAY_ENDED: AtomicBool = AtomicBool::new(false);
+
+/// In the startup process, whether the last record has been applied.
+pub(super) fn has_replay_ended() -> bool {
+    HAS_REPLAY_ENDED.load(Relaxed)
+}
+
 /// Runs in the postmaster. The startup process inherits its memory.
 pub(super) fn install() {
     // SAFETY: the first entry is that of `RM_XLOG_ID`, which has no such function of its own.
@@ -25,6 +33,7 @@ pub(super) fn install() {
 
 #[pgrx::pg_guard]
 extern "C-unwind" fn after_replay() {
+    HAS_REPLAY_ENDED.store(true, Relaxed);
     let has = |name| guc::data_directory().join(name).exists();
     let is_standby = has("standby.signal");
     if (is_standby || has("recovery.signal"))

@@ -10,7 +10,7 @@ use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::{
-    configuration, facts, receiver, sender, shared, slots, startup, summarizer, synchronous,
+    configuration, facts, receiver, sender, shared, slots, startup, synchronous, timeline_end,
     wait_events, wal_on_disk,
 };
 use crate::raft::NodeId;
@@ -217,7 +217,7 @@ impl Reconciliation {
             Action::EndWalReceiver(pid) => receiver::end(pid),
             Action::ResetTargetTimeline(wanted) => shared::worker_area().target.request(wanted),
             Action::WakeStartupProcess => {
-                summarizer::wake();
+                timeline_end::wake_summarizer();
                 // SAFETY: sets a latch in shared memory.
                 unsafe { pg_sys::WakeupRecovery() };
             }

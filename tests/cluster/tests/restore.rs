@@ -145,6 +145,46 @@ fn a_restore_skips_the_timelines_that_the_archive_lacks() {
     });
 }
 
+/// The archive has the end of timeline 1 only in the first segment of timeline 2. PostgreSQL reads
+/// the transaction `p` again at a restartpoint, and `q` at the end of the recovery.
+#[test]
+fn a_restore_finds_a_prepared_transaction_at_the_end_of_a_timeline() {
+    let postgresql = format!("max_prepared_transactions = 2\n{ARCHIVE}");
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("restore-prepared", options), |cluster| {
+        let (archive, _ramds) = (cluster.make_folder("archive")?, cluster.start_healthy("")?);
+        let backup = cluster.add_place()?;
+        let (node, mut session) = (cluster.node(1), cluster.node(1).session()?);
+        cluster.node(backup).base_backup(node)?;
+        session.run("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'p'")?;
+        session.run("CHECKPOINT")?;
+        session.run("BEGIN; INSERT INTO t VALUES (3); PREPARE TRANSACTION 'q'")?;
+        let noon = session.value("SELECT clock_timestamp()")?.unwrap_or_default();
+        session.run("INSERT INTO t VALUES (2)")?;
+        let last = session.value("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
+        let first = archive.join(format!("00000002{}", &last.unwrap_or_default()[8..]));
+        for to in ["2", "1"] {
+            node.change(&["switchover", "--to", to, "--yes"])?;
+            node.await_healthy_cluster()?;
+            cluster.node(cluster.await_primary(SOON)?).session()?.run("SELECT pg_switch_wal()")?;
+            wait_for("timeline 2 is archived", SOON, || Ok(first.exists().then_some(())))?;
+        }
+
+        node.change(&["pause"])?;
+        node.change(&["stop", "node1", "--yes"])?;
+        restore(cluster, backup, &noon, "latest")?;
+        node.change(&["start", "node1"])?;
+        await_value(node, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
+        node.session()?.run("CHECKPOINT")?;
+        node.session()?.run("SELECT pg_wal_replay_resume()")?;
+        node.await_output(&["status"], "Writes OK on node1")?;
+        node.change(&["resume"])?;
+        node.session()?.run("COMMIT PREPARED 'p'")?;
+        node.session()?.run("COMMIT PREPARED 'q'")?;
+        await_rows(cluster, "1,3")
+    });
+}
+
 /// The standbys have the history file of a primary that was lost before they got its WAL.
 #[test]
 fn standbys_leave_a_target_timeline_that_they_have_not_reached() {
