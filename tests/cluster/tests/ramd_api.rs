@@ -264,6 +264,10 @@ fn changes_need_the_token_and_explain_refusals() {
         }
         let line = "127.0.0.1 sent an invalid token";
         expect(ramds[1].log().matches(line).count() == 1, || format!("not one \"{line}\""))?;
+        // During a change of the token, this node has already removed the old one.
+        let (both, token) = (cluster.node(2).data().join("tokens"), pgraft_cluster::API_TOKEN);
+        std::fs::write(&both, format!("the-token-from-before\n{token}\n")).unwrap();
+        cluster.node(2).change(&["pause", "--dry-run", "--token-file", both.to_str().unwrap()])?;
         host_names_are_checked(&cluster.node(2).api_address())?;
         equal(node.get("/api/v1/logs")?.status, 401, "logs without the token")?;
         let logs = node.get_with("/api/v1/logs", Some(pgraft_cluster::API_TOKEN))?;

@@ -32,7 +32,8 @@ const TOKEN_HINT: &str = "Give the file in http_token_file (ramd.conf) with --to
 #[derive(Clone, Debug)]
 pub struct Client {
     urls: Vec<String>,
-    token: Option<String>,
+    /// During a change of the token there are two, and a node may know only one of them.
+    tokens: Vec<String>,
     agent: Agent,
 }
 
@@ -84,7 +85,7 @@ impl Client {
             .proxy(None)
             .build()
             .into();
-        Ok(Client { urls, token: token(connection)?, agent })
+        Ok(Client { urls, tokens: tokens(connection)?, agent })
     }
 
     /// The state of the cluster, from the node that knows most. An isolated node may not know that
@@ -152,9 +153,9 @@ impl Client {
     }
 
     pub fn get(&self, path: &str) -> Result<Answer, Failure> {
-        self.first(path, false, |url| {
+        self.first(path, false, |url, token| {
             let mut request = self.agent.get(url);
-            if let Some(token) = &self.token {
+            if let Some(token) = token {
                 request = request.header("Authorization", format!("Bearer {token}"));
             }
             request.call()
@@ -165,10 +166,10 @@ impl Client {
     pub fn post(&self, path: &str, body: &Value) -> Result<Answer, Failure> {
         let body = body.to_string();
         let timeout = self.agent.config().timeouts().global.max(Some(CHANGE_TIMEOUT_MIN));
-        self.first(path, true, |url| {
+        self.first(path, true, |url, token| {
             let request = self.agent.post(url).config().timeout_global(timeout).build();
             let mut request = request.header("Content-Type", "application/json");
-            if let Some(token) = &self.token {
+            if let Some(token) = token {
                 request = request.header("Authorization", format!("Bearer {token}"));
             }
             request.send(&body)
@@ -179,12 +180,17 @@ impl Client {
         &self,
         path: &str,
         is_change: bool,
-        send: impl Fn(&str) -> Result<Response<ureq::Body>, ureq::Error>,
+        send: impl Fn(&str, Option<&String>) -> Result<Response<ureq::Body>, ureq::Error>,
     ) -> Result<Answer, Failure> {
         let (mut errors, mut hint) = (Vec::new(), "");
         let mut unavailable = None;
         for url in &self.urls {
-            match send(&format!("{url}{path}")).map(|response| read(url, response)) {
+            let send = |token| send(&format!("{url}{path}"), token);
+            let response = match (send(self.tokens.first()), self.tokens.get(1)) {
+                (Ok(response), second @ Some(_)) if response.status() == 401 => send(second),
+                (response, _) => response,
+            };
+            match response.map(|response| read(url, response)) {
                 Ok(Ok(answer)) if answer.is_unavailable() => {
                     unavailable.get_or_insert(answer);
                 }
@@ -286,21 +292,22 @@ fn read(url: &str, mut response: Response<ureq::Body>) -> Result<Answer, String>
     Ok(Answer { url: url.to_owned(), status, body })
 }
 
-/// Reads the token from a file or the environment. All users can read arguments.
-fn token(connection: &Connection) -> Result<Option<String>, Failure> {
-    let token = match &connection.token_file {
+/// Reads the tokens from a file or the environment. All users can read arguments.
+fn tokens(connection: &Connection) -> Result<Vec<String>, Failure> {
+    let text = match &connection.token_file {
         Some(file) => Some(fs::read_to_string(file).map_err(|error| {
             let message = format!("could not read \"{}\": {error}", file.display());
             Failure::new(Exit::Usage, message)
         })?),
         None => std::env::var("PGRAFT_TOKEN").ok(),
     };
-    // During a change of the token, the file of ramd has two.
-    let token = token.and_then(|text| Some(text.trim().lines().next()?.trim().to_owned()));
-    if token.as_ref().is_some_and(|token| !token.bytes().all(|byte| byte.is_ascii_graphic())) {
+    let mut lines = text.as_deref().unwrap_or_default().trim().lines().map(str::trim);
+    let is_valid = |token: &&str| token.bytes().all(|byte| byte.is_ascii_graphic());
+    let (first, second) = (lines.next(), lines.next().filter(is_valid));
+    if first.is_some_and(|token| !is_valid(&token)) {
         return Err(Failure::new(Exit::Usage, "the token contains invalid characters"));
     }
-    Ok(token)
+    Ok(first.into_iter().chain(second).map(str::to_owned).collect())
 }
 
 #[cfg(test)]
@@ -335,7 +342,7 @@ pub mod tests {
     pub fn client(urls: Vec<String>) -> Client {
         let agent = Agent::config_builder().proxy(None);
         let agent = agent.timeout_global(Some(Duration::from_secs(60))).build().into();
-        Client { urls, token: None, agent }
+        Client { urls, tokens: Vec::new(), agent }
     }
 
     /// An isolated node may be the first one to answer.
