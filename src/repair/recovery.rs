@@ -83,7 +83,7 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
         let other = survivors.iter().find(|it| is_able(it)).filter(|_| !is_able(primary));
         let to = other.map_or(String::new(), |it| format!(" --to {}", members.of(it.node)));
         let advice = match is_able(primary) || other.is_some() {
-            true => format!("If the lost nodes have written it, add --from-archive{to}"),
+            true => format!("If the lost nodes have written it, --from-archive{to} is needed"),
             false => "Only a restored backup could replay it".to_owned(),
         };
         text += &format!("WARNING: the WAL archive has timeline {timeline}. {advice}.\n");

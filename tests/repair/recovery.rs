@@ -81,7 +81,7 @@ fn a_user_names_exactly_the_lost_members() {
 fn the_plan_names_the_server_that_can_replay_the_archive() {
     let lost = ["1", "2", "3"].map(str::to_owned);
     // The end of the WAL of node 5. Node 4 has more, and the archived timeline begins at 450.
-    for (lsn, advice) in [(400, "add --from-archive --to db5."), (460, "Only a restored backup")] {
+    for (lsn, advice) in [(400, "--from-archive --to db5 is"), (460, "Only a restored backup")] {
         let mut answers = [survivor(4), survivor(5)];
         answers[0].archived = at(3, 0, &[(1, 100), (2, 450)]);
         answers[1].position.lsn = lsn;
