@@ -20,6 +20,7 @@
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
 //! - `restore` — corrects the number and the parent of the timeline after a recovery
 //! - `timeline_end` — finds the end of a timeline for the WAL summarizer and prepared transactions
+//! - `two_phase` — keeps a recovery from losing a prepared transaction
 //! - `wal_segment` — the files of WAL segments
 //! - `wal_on_disk` — the end of the WAL that a delayed standby has after its start
 //! - `first_segment` — completes the first segment of a timeline that was received in part
@@ -65,6 +66,7 @@ mod synchronous;
 mod timeline_end;
 mod timelines;
 mod timer;
+mod two_phase;
 mod wait_events;
 mod wal_on_disk;
 mod wal_segment;
@@ -101,6 +103,7 @@ pub fn init() {
         restore::install();
         startup::install();
         timeline_end::install();
+        two_phase::install();
         worker::register();
     }
 }

@@ -1,7 +1,7 @@
 //! A former primary rejoins by the steps in docs/failover.md, and no acknowledged commit is lost
 //! unnoticed.
 
-use pgraft_cluster::check::{REPAIRED, SOON, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_value, equal, expect};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Options, Rejoined, with};
 
@@ -60,5 +60,27 @@ fn a_crashed_primary_can_rejoin_as_a_standby() {
         let verdict = ledger.compare(cluster.node(new))?;
         println!("{verdict}; failures: {:?}", ledger.failures());
         expect(verdict.is_one_history(), || verdict.to_string())
+    });
+}
+
+/// The rewind brings the file of a transaction that began after the last common checkpoint.
+#[test]
+fn a_rewound_server_keeps_a_prepared_transaction() {
+    let options = Options { postgresql: prepared_transactions(), ..Options::default() };
+    with(Cluster::form("rejoin-prepared", options), |cluster| {
+        cluster.await_streaming(1, REPAIRED)?;
+        let mut session = cluster.node(2).session()?;
+        session.run("SELECT pg_promote()")?;
+        cluster.node(1).session()?.run("CREATE TABLE lost ()")?;
+        cluster.node_mut(1).kill();
+        session.run("CREATE TABLE t (a int)")?;
+        session.run("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'p'")?;
+        session.run("CHECKPOINT")?;
+        equal(cluster.rejoin(1, 2)?, Rejoined::Rewound, "node 1")?;
+        await_value(cluster.node(1), "SELECT count(*) FROM t", "0")?;
+        let mut session = cluster.node(1).session()?;
+        session.run("SELECT pg_promote()")?;
+        session.run("COMMIT PREPARED 'p'")?;
+        await_value(cluster.node(1), "SELECT count(*) FROM t", "1")
     });
 }
