@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::fs;
+use std::path::PathBuf;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use ureq::http::Response;
 use ureq::tls::TlsConfig;
 
 use super::{Connection, Exit, Failure, context};
+use crate::api::auth::is_token;
 use crate::base::client_tls::{self, TlsFiles};
 use crate::base::threads;
 use crate::model::answer::{Envelope, Refusal};
@@ -32,8 +34,8 @@ const TOKEN_HINT: &str = "Give the file in http_token_file (ramd.conf) with --to
 #[derive(Clone, Debug)]
 pub struct Client {
     urls: Vec<String>,
-    /// During a change of the token there are two, and a node may know only one of them.
-    tokens: Vec<String>,
+    token: Option<String>,
+    token_file: Option<PathBuf>,
     agent: Agent,
 }
 
@@ -85,7 +87,12 @@ impl Client {
             .proxy(None)
             .build()
             .into();
-        Ok(Client { urls, tokens: tokens(connection)?, agent })
+        Ok(Client {
+            urls,
+            token: token(connection)?,
+            token_file: connection.token_file.clone(),
+            agent,
+        })
     }
 
     /// The state of the cluster, from the node that knows most. An isolated node may not know that
@@ -176,20 +183,29 @@ impl Client {
         })
     }
 
+    /// The last token that the file has now, if a change of the token has added one.
+    fn new_token(&self) -> Option<String> {
+        let text = fs::read_to_string(self.token_file.as_ref().filter(|it| it.is_file())?).ok()?;
+        let last = text.lines().map(str::trim).rfind(|line| is_token(line))?;
+        (self.token.as_deref() != Some(last)).then(|| last.to_owned())
+    }
+
     fn first(
         &self,
         path: &str,
         is_change: bool,
-        send: impl Fn(&str, Option<&String>) -> Result<Response<ureq::Body>, ureq::Error>,
+        send: impl Fn(&str, Option<&str>) -> Result<Response<ureq::Body>, ureq::Error>,
     ) -> Result<Answer, Failure> {
         let (mut errors, mut hint) = (Vec::new(), "");
         let mut unavailable = None;
         for url in &self.urls {
-            let send = |token| send(&format!("{url}{path}"), token);
-            let response = match (send(self.tokens.first()), self.tokens.get(1)) {
-                (Ok(response), second @ Some(_)) if response.status() == 401 => send(second),
-                (response, _) => response,
-            };
+            let target = format!("{url}{path}");
+            let mut response = send(&target, self.token.as_deref());
+            if response.as_ref().is_ok_and(|it| it.status() == 401)
+                && let Some(token) = self.new_token()
+            {
+                response = send(&target, Some(&token));
+            }
             match response.map(|response| read(url, response)) {
                 Ok(Ok(answer)) if answer.is_unavailable() => {
                     unavailable.get_or_insert(answer);
@@ -292,22 +308,21 @@ fn read(url: &str, mut response: Response<ureq::Body>) -> Result<Answer, String>
     Ok(Answer { url: url.to_owned(), status, body })
 }
 
-/// Reads the tokens from a file or the environment. All users can read arguments.
-fn tokens(connection: &Connection) -> Result<Vec<String>, Failure> {
-    let text = match &connection.token_file {
+/// Reads the token from a file or the environment. All users can read arguments.
+fn token(connection: &Connection) -> Result<Option<String>, Failure> {
+    let token = match &connection.token_file {
         Some(file) => Some(fs::read_to_string(file).map_err(|error| {
             let message = format!("could not read \"{}\": {error}", file.display());
             Failure::new(Exit::Usage, message)
         })?),
         None => std::env::var("PGRAFT_TOKEN").ok(),
     };
-    let mut lines = text.as_deref().unwrap_or_default().trim().lines().map(str::trim);
-    let is_valid = |token: &&str| token.bytes().all(|byte| byte.is_ascii_graphic());
-    let (first, second) = (lines.next(), lines.next().filter(is_valid));
-    if first.is_some_and(|token| !is_valid(&token)) {
+    // During a change of the token, the file of ramd has two.
+    let token = token.and_then(|text| Some(text.trim().lines().next()?.trim().to_owned()));
+    if token.as_ref().is_some_and(|token| !token.bytes().all(|byte| byte.is_ascii_graphic())) {
         return Err(Failure::new(Exit::Usage, "the token contains invalid characters"));
     }
-    Ok(first.into_iter().chain(second).map(str::to_owned).collect())
+    Ok(token)
 }
 
 #[cfg(test)]
@@ -342,7 +357,7 @@ pub mod tests {
     pub fn client(urls: Vec<String>) -> Client {
         let agent = Agent::config_builder().proxy(None);
         let agent = agent.timeout_global(Some(Duration::from_secs(60))).build().into();
-        Client { urls, tokens: Vec::new(), agent }
+        Client { urls, token: None, token_file: None, agent }
     }
 
     /// An isolated node may be the first one to answer.
