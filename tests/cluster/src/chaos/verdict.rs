@@ -34,8 +34,14 @@ pub fn check_loss(verdict: &Verdict, mode: Mode, may_lose: bool, has_restarts: b
 
 /// Checks the logs for messages that indicate a bug.
 pub fn check_logs(cluster: &Cluster) -> Result<()> {
-    const BUGS: [&str; 5] =
-        ["panicked", "PANIC", "was terminated by signal 11", "signal 6", "lost log entries"];
+    const BUGS: [&str; 6] = [
+        "panicked",
+        "PANIC",
+        "was terminated by signal 11",
+        "signal 6",
+        "lost log entries",
+        "could not remove file \"pg_twophase",
+    ];
     for node in cluster.nodes() {
         let log = node.log();
         // A primary without space for WAL ends like this, and its postmaster logs the abort.

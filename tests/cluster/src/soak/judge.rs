@@ -1,11 +1,13 @@
 //! What the manual promises, apart from the effects of commands.
 
+use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::layout::shell;
 use super::{Loss, Soak, fault};
 use crate::chaos::{Mode, verdict};
+use crate::check::{SOON, expect};
 use crate::clock::now_ns;
 use crate::{Result, Session, wait_for};
 
@@ -136,7 +138,26 @@ impl Soak<'_> {
         }
         self.copies = copies;
         self.servers().into_iter().try_for_each(|id| self.check_node(id))?;
+        self.check_rows().or_else(|it| fault("a standby differs from the primary", it))?;
         Ok(!found.lost.is_empty())
+    }
+
+    /// Each server has the rows that the primary had before, and none that the primary lacks later.
+    fn check_rows(&self) -> Result<()> {
+        let rows = |id| -> Result<BTreeSet<_>> {
+            let rows = self.node(id).session()?.rows("SELECT client, seq FROM written")?;
+            Ok(BTreeSet::from_iter(rows))
+        };
+        let before = wait_for("the primary answers", SOON, || rows(self.primary()).map(Some))?;
+        self.servers().into_iter().try_for_each(|id| {
+            wait_for(&format!("node {id} has the same rows"), SOON, || {
+                let (own, later) = (rows(id)?, rows(self.primary())?);
+                let (lacks, extra) =
+                    (before.difference(&own).next(), own.difference(&later).next());
+                expect(lacks.or(extra).is_none(), || format!("lacks {lacks:?}, has {extra:?}"))
+                    .map(Some)
+            })
+        })
     }
 
     fn check_node(&self, id: u32) -> Result<()> {
