@@ -237,6 +237,11 @@ impl Control {
         WalPosition { timeline, lsn, history: self.history.clone() }
     }
 
+    /// Whether the server was a primary when it ended.
+    pub fn was_primary(&self) -> bool {
+        self.needs_crash_recovery() || self.state == "shut down"
+    }
+
     /// Whether the server was a primary, and has crashed.
     pub fn needs_crash_recovery(&self) -> bool {
         matches!(self.state.as_str(), "in production" | "shutting down" | "in crash recovery")

@@ -18,6 +18,9 @@ pub const AFTER_PROMOTION: &str = "commits from after the promotion of the other
 /// Why the pages of a server must not get the control file of its source.
 pub const LACKS_CHECKSUMS: &str = "this server lacks the data checksums that its source has";
 
+/// Begins the refusal to rewind a server whose pages may have changes that no WAL names.
+pub const UNLOGGED_CHANGES: &str = "pg_rewind might not undo all changes";
+
 /// What a repair is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Goal {
@@ -100,12 +103,14 @@ pub fn check_backup(
 }
 
 /// Whether a rewind has met files that it cannot handle: a socket, a link, a file of another user,
-/// a moved database, or pages without checksums.
+/// a moved database, or pages without checksums or with unlogged changes.
 fn is_lasting(fault: &Fault) -> bool {
     let causes = ["No such device or address", "regular file", "Permission denied"];
     let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
     causes.iter().any(|cause| error.contains(cause))
-        || [COPIED_DATABASE, LACKS_CHECKSUMS].contains(&fault.message.as_str())
+        || [COPIED_DATABASE, LACKS_CHECKSUMS, UNLOGGED_CHANGES]
+            .iter()
+            .any(|cause| fault.message.starts_with(cause))
 }
 
 struct Repair<'a> {

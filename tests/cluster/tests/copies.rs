@@ -247,3 +247,29 @@ fn a_rewind_takes_missing_wal_from_the_archive() {
         follows(old, cluster.node(2))
     });
 }
+
+#[test]
+fn a_copy_brings_no_deleted_rows_back() {
+    with(with_tablespace("truncated", "summarize_wal = on"), |cluster| {
+        let mut session = cluster.node(1).session()?;
+        session.run("CREATE TABLE u TABLESPACE outside AS SELECT generate_series(1, 30000) a")?;
+        session.run("VACUUM FREEZE u")?;
+        session.run("CHECKPOINT")?;
+        follows(cluster.node(3), cluster.node(1))?;
+        cluster.node_mut(3).stop(Stop::Fast)?;
+        let (primary, node) = (cluster.node(1), cluster.node(3));
+        lose_slot(primary, 3)?;
+        session.run("DELETE FROM u WHERE a > 20000")?;
+        wait_for("the table is truncated", SOON, || {
+            session.run("VACUUM u")?;
+            Ok(session.is_true("SELECT pg_relation_size('u') < 8192 * 100")?.then_some(()))
+        })?;
+        // COPY adds more pages than it fills, where the standby still has the deleted rows.
+        session.run("COPY u FROM PROGRAM 'seq 7000'")?;
+        node.configure_ramd("create_replica_method = incremental")?;
+        let _ramd = node.start_ramd()?;
+        await_did(node, "clone", "\"ok")?;
+        await_value(node, "SELECT count(*) FROM u", "27000")?;
+        await_did(node, "copy", "truncated and extended")
+    });
+}

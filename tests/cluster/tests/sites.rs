@@ -532,6 +532,27 @@ fn a_follower_finds_all_nodes_from_one_of_each_site() {
     });
 }
 
+/// In the drill, a query marks the row of the open transaction as aborted, without WAL.
+#[test]
+fn a_drill_does_not_hide_the_rows_of_a_long_transaction() {
+    with_sites("drill-hints", alone(), |east, west| {
+        let mut open = east.first().session()?;
+        open.run("BEGIN; INSERT INTO t VALUES (1)")?;
+        east.first().session()?.run("CHECKPOINT; CREATE TABLE later ()")?;
+        await_value(west.first(), "SELECT count(*) FROM later", "0")?;
+        for site in [&*west, &*east] {
+            site.first().change(&["site", "detach", "--yes"])?;
+        }
+        west.first().change(FORCE)?;
+        west.has("")?;
+        open.run("COMMIT")?;
+        let server = east.first().pg_address();
+        west.first().change(&["site", "demote", "--follow", &server, "--force", "--yes"])?;
+        west.has("1")?;
+        await_did(west.first(), "rewind", "hint bits")
+    });
+}
+
 #[test]
 fn the_archive_of_a_drill_does_not_keep_the_site_from_following() {
     let options = Options { nodes: 2, postgresql: ARCHIVE.to_owned(), ..Options::default() };

@@ -21,7 +21,7 @@ use crate::base::program::{Program, last_part};
 use crate::base::settings::Settings;
 use crate::observe::checkpoint::with_label;
 use crate::observe::server::Server;
-use crate::observe::{configuration, control_data, primary};
+use crate::observe::{configuration, control_data, primary, unlogged_changes};
 
 pub struct Copier<'a> {
     pub daemon: &'a Daemon,
@@ -127,6 +127,8 @@ impl Copier<'_> {
             &changes,
             [format!("--incremental={}/backup_manifest", base.data.display())],
         )?;
+        let control = with_label(control_data::read_in(self.server, &base.data)?, &base.data)?;
+        unlogged_changes::check_incremental(self.daemon, source, control.redo_lsn)?;
         let moves = changes
             .tablespaces
             .iter()

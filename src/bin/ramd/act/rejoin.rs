@@ -28,6 +28,7 @@ use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
 use crate::observe::snapshot::Snapshot;
 use crate::observe::sql::{Target, query};
+use crate::observe::unlogged_changes::check_rewind;
 use crate::observe::{control_data, primary, recovery, site};
 
 /// A checkpoint may have much to write.
@@ -185,9 +186,13 @@ impl<'a> Rejoin<'a> {
                 copy_own(saved, data).and_then(|()| slots::copy(saved, data))?
             }
             Step::DiscardOwnFiles => remove_own_files(&daemon.settings)?,
-            Step::TryRewind => self.pg_rewind(&["--dry-run"]).and(restore_links(saved, data))?,
+            Step::TryRewind => {
+                // The dry run restores the WAL that the check needs from the archive.
+                self.pg_rewind(&["--dry-run"]).and(restore_links(saved, data))?;
+                check_rewind(daemon, server, self.primary()?)?;
+            }
             Step::Rewind { recovers } => {
-                saved_wal::check_rewind(daemon, server, self.primary()?)?;
+                check_rewind(daemon, server, self.primary()?)?;
                 release(data, saved)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
             }

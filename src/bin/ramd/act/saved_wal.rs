@@ -20,7 +20,7 @@ use crate::base::files::{remove_tree, rename, replace};
 use crate::observe::lost_wal::LostWal;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::waldump::{Committed, Relation, committed, copies_database};
+use crate::observe::waldump::{Committed, Relation, committed};
 use crate::observe::{control_data, primary};
 
 const DIRECTORY: &str = "saved_wal";
@@ -134,17 +134,6 @@ pub fn has_later_commits(daemon: &Daemon, server: &Server, primary: &Primary) ->
         Some(_) => result.map(|()| false),
         None if !lost.is_whole => Err(Error::RemovedWal),
         None => result.map(|()| found.transactions > 0),
-    }
-}
-
-/// Fails if the lost WAL has copied the files of a database. `pg_rewind` undoes only the changes of
-/// pages that WAL names, and these may now be in another place.
-pub fn check_rewind(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<()> {
-    let Found::Segments(lost) = find(daemon, server, primary)? else { return Ok(()) };
-    let wal = server.data().join("pg_wal");
-    match copies_database(daemon, server, &wal, &lost.segments, lost.start_lsn)? {
-        true => Err(Error::CopiedDatabase),
-        false => Ok(()),
     }
 }
 

@@ -186,6 +186,8 @@ pub enum Error {
     SourceLacksTablespace { node: u32, name: String },
     #[error("{}", pgraft::server::COPIED_DATABASE)]
     CopiedDatabase,
+    #[error("{prefix}: {0}", prefix = pgraft::repair::UNLOGGED_CHANGES)]
+    UnloggedChanges(&'static str),
     #[error("{}", pgraft::repair::LACKS_CHECKSUMS)]
     LacksChecksums,
     #[error("not enough space to save the WAL of {transactions}")]

@@ -158,7 +158,7 @@ impl Program {
         mut self,
         daemon: &Daemon,
         timeout: Duration,
-        read: fn(ChildStdout) -> T,
+        read: impl FnOnce(ChildStdout) -> T + Send + 'static,
     ) -> Result<Ended<T>> {
         let mut group =
             ProcessGroup::of(&mut self.command).map_err(Error::system("start a shell"))?;
@@ -273,7 +273,7 @@ impl Read for Progress {
 /// Reads a pipe in a thread, because a program blocks when its pipe is full.
 fn read_in_thread<P: Read + Send + 'static, T: Send + 'static>(
     pipe: Option<P>,
-    read: fn(P) -> T,
+    read: impl FnOnce(P) -> T + Send + 'static,
 ) -> Option<Receiver<T>> {
     let pipe = pipe?;
     threads::ask("ramd reader", move || read(pipe)).inspect_err(|error| log::warn!("{error}")).ok()

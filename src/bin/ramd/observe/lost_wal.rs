@@ -29,25 +29,51 @@ impl LostWal {
         segment_bytes: u64,
     ) -> Option<LostWal> {
         let fork_lsn = fork(own, theirs)?;
-        // The first segment of a timeline has a copy of what precedes it in that segment.
-        let timeline_of = |start: u64| {
-            let earlier = own.history.iter().find(|switch| start + segment_bytes <= switch.ends);
-            earlier.map_or(own.timeline, |switch| switch.timeline)
-        };
-        let files = fs::read_dir(wal).ok()?.flatten().filter_map(|file| {
-            let name = file.file_name().into_string().ok().filter(|name| is_segment_name(name))?;
-            let start = segment_start(&name[8..], segment_bytes)?;
-            let is_lost = start + segment_bytes > fork_lsn
-                && name.starts_with(&format!("{:08X}", timeline_of(start)));
-            (is_lost && first_lsn(&file.path()) == Some(start)).then_some((start, name))
-        });
-        let mut files = Vec::from_iter(files);
-        files.sort();
+        let files = segments(wal, own, fork_lsn, segment_bytes);
         let start_lsn = fork_lsn.max(files.first()?.0);
         let has_gap = files.windows(2).any(|pair| pair[0].0 + segment_bytes != pair[1].0);
         let segments = files.into_iter().map(|(_, name)| name).collect();
         Some(LostWal { fork_lsn, segments, start_lsn, is_whole: start_lsn == fork_lsn && !has_gap })
     }
+
+    /// The segments that lead to the fork without a gap, from the LSN `from` on at the earliest,
+    /// and the first LSN to read.
+    pub fn preceding(
+        &self,
+        wal: &Path,
+        own: &WalPosition,
+        from: u64,
+        segment_bytes: u64,
+    ) -> (Vec<String>, u64) {
+        let (mut names, mut first) = (Vec::new(), self.fork_lsn.next_multiple_of(segment_bytes));
+        for (start, name) in segments(wal, own, from, segment_bytes).into_iter().rev() {
+            if start + segment_bytes == first {
+                first = start;
+                names.push(name);
+            }
+        }
+        names.reverse();
+        (names, first.max(from))
+    }
+}
+
+/// The first LSNs and the names of the segments in this history from the LSN `from` on, in order.
+fn segments(wal: &Path, own: &WalPosition, from: u64, segment_bytes: u64) -> Vec<(u64, String)> {
+    // The first segment of a timeline has a copy of what precedes it in that segment.
+    let timeline_of = |start: u64| {
+        let earlier = own.history.iter().find(|switch| start + segment_bytes <= switch.ends);
+        earlier.map_or(own.timeline, |switch| switch.timeline)
+    };
+    let files = fs::read_dir(wal).into_iter().flatten().flatten().filter_map(|file| {
+        let name = file.file_name().into_string().ok().filter(|name| is_segment_name(name))?;
+        let start = segment_start(&name[8..], segment_bytes)?;
+        let is_wanted = start + segment_bytes > from
+            && name.starts_with(&format!("{:08X}", timeline_of(start)));
+        (is_wanted && first_lsn(&file.path()) == Some(start)).then_some((start, name))
+    });
+    let mut files = Vec::from_iter(files);
+    files.sort();
+    files
 }
 
 /// The LSN at which two timeline histories diverge; `None` if they do not, or if it is unknown.

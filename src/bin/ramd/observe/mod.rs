@@ -24,6 +24,7 @@ pub mod sql;
 pub mod trends;
 pub mod unarchived;
 pub mod unloaded;
+pub mod unlogged_changes;
 pub mod wal;
 pub mod waldump;
 mod writes;

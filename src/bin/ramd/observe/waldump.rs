@@ -1,5 +1,4 @@
-//! Finds the committed transactions in a range of WAL, and the tables that they changed, in the
-//! output of `pg_waldump`.
+//! Reads WAL by `pg_waldump`: its records, or its committed transactions with their tables.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{BufRead, BufReader, Read};
@@ -78,24 +77,50 @@ pub fn committed(
     (all, result)
 }
 
-/// Whether the WAL in these segments, from `start` on, moves or clones the files of a database.
-pub fn copies_database(
+/// A line of `pg_waldump`.
+pub struct Record<'a> {
+    pub lsn: u64,
+    /// The transaction that has written the record, or the prepared one that the record ends.
+    pub transaction: u32,
+    pub operation: &'a str,
+    pub text: &'a str,
+}
+
+impl Record<'_> {
+    fn parse(line: &str) -> Option<Record<'_>> {
+        let (head, text) = line.split_once(", desc: ")?;
+        let after = |name: &str| Some(head.split_once(name)?.1.split(',').next()?.trim());
+        let (operation, text) = text.split_once(' ')?;
+        // The id of a prepared transaction is in the text: "738: 2026-11-27 ...".
+        let (id, text) = match operation.ends_with("_PREPARED") {
+            true => text.split_once(": ")?,
+            false => (after("tx:")?, text),
+        };
+        let (Lsn(lsn), transaction) = (Lsn::parse(after("lsn:")?)?, id.parse().ok()?);
+        Some(Record { lsn, transaction, operation, text })
+    }
+}
+
+/// Passes each line that is a record to `add`, which returns `None` for a record that it ignores.
+fn read<T>(output: impl Read, mut state: T, add: impl Fn(&mut T, Record) -> Option<()>) -> T {
+    for line in BufReader::new(output).split(b'\n').map_while(std::result::Result::ok) {
+        Record::parse(&String::from_utf8_lossy(&line)).and_then(|record| add(&mut state, record));
+    }
+    state
+}
+
+/// Adds up the records of these resource managers in segments of `pg_wal`, from `start` on.
+pub fn fold<T: Default + Send + 'static>(
     daemon: &Daemon,
     server: &Server,
-    wal: &Path,
-    segments: &[String],
-    start: u64,
-) -> Result<bool> {
-    let find = |output| {
-        let lines = BufReader::new(output).lines().map_while(std::result::Result::ok);
-        lines.filter(|line| line.contains("CREATE_FILE_COPY")).count() > 0
-    };
-    for program in waldumps(server, wal, segments, start, &["Database"]) {
-        if program.run_with(daemon, Duration::MAX, find)?.stdout {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    (segments, start): (&[String], u64),
+    kinds: &[&str],
+    add: impl Fn(&mut T, Record) -> Option<()> + Copy + Send + 'static,
+) -> Result<T> {
+    let programs = waldumps(server, &server.data().join("pg_wal"), segments, start, kinds);
+    programs.into_iter().try_fold(T::default(), |state, program| {
+        Ok(program.run_with(daemon, Duration::MAX, move |output| read(output, state, add))?.stdout)
+    })
 }
 
 /// Returns one call of `pg_waldump` for each timeline, because it cannot read several.
@@ -142,35 +167,23 @@ impl Committed {
     }
 
     fn read(output: impl Read) -> Committed {
-        let mut committed = Committed::default();
-        for line in BufReader::new(output).split(b'\n').map_while(std::result::Result::ok) {
-            // Lines that are not records are ignored.
-            let _: Option<()> = committed.read_record(&String::from_utf8_lossy(&line));
-        }
-        committed
+        read(output, Committed::default(), Committed::add)
     }
 
-    fn read_record(&mut self, line: &str) -> Option<()> {
-        let (head, text) = line.split_once(", desc: ")?;
-        let after = |name: &str| Some(head.split_once(name)?.1.split(',').next()?.trim());
-        let transaction: u32 = after("tx:")?.parse().ok()?;
-        let (operation, text) = text.split_once(' ')?;
+    fn add(&mut self, Record { lsn, transaction, operation, text }: Record) -> Option<()> {
         match operation {
             "COMMIT" | "ABORT" | "COMMIT_PREPARED" | "ABORT_PREPARED" => {
                 let mut parts = text.split(';');
-                // The id of a prepared transaction is in the text: "738: 2026-11-27 ...".
-                let first = parts.next()?;
-                let (prepared, time) = first.split_once(": ").unwrap_or(("", first));
-                let prepared = prepared.parse().ok();
+                let time = parts.next()?;
                 let children = parts.find_map(|part| part.trim().strip_prefix("subxacts:"));
                 let children = children.unwrap_or_default().split_whitespace();
                 let ids = children.filter_map(|id| id.parse().ok());
-                let ids = ids.chain([prepared.unwrap_or(transaction)]);
+                let ids = ids.chain([transaction]);
                 let changed: Vec<_> = ids.filter_map(|id| self.open.remove(&id)).collect();
                 if operation.starts_with("COMMIT") {
                     self.transactions += 1;
                     self.last_time = time.trim().replace(" UTC", "Z").parse().ok();
-                    after("lsn:")?.clone_into(&mut self.last_lsn);
+                    self.last_lsn = format!("{:X}/{:08X}", lsn >> 32, lsn as u32);
                     for relation in changed.into_iter().flatten() {
                         insert(&mut self.relations, relation);
                     }

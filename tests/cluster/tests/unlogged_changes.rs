@@ -1,0 +1,88 @@
+//! A server is copied if `pg_rewind` would leave pages that have changed without WAL.
+
+use pgraft_cluster::check::{SOON, await_did, await_streams, await_value};
+use pgraft_cluster::{Cluster, Options, Result, wait_for, with};
+
+const COUNT: &str = "SELECT count(*) FROM t";
+
+fn form(name: &str) -> Result<Cluster> {
+    let postgresql = "max_prepared_transactions = 1".to_owned();
+    Cluster::form_with_table(name, Options { failover: true, postgresql, ..Options::default() })
+}
+
+/// A transaction inserts a row before a checkpoint. Node 3 sees its `end`, which a failover loses.
+fn lose_outcome(name: &str, prepare: &str, end: &str, seen: &str, then: &str, rows: &str) {
+    with(form(name), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let (mut open, mut other) = (cluster.node(1).session()?, cluster.node(1).session()?);
+        open.run(&format!("BEGIN; INSERT INTO t VALUES (1); {prepare}"))?;
+        other.run("CHECKPOINT")?;
+        other.run("CREATE TABLE scratch ()")?;
+        await_value(cluster.node(2), "SELECT count(*) FROM scratch", "0")?;
+        cluster.node(2).change(&["stop", "node2", "--yes"])?;
+        open.run(end)?;
+        // A standby sets hint bits only up to its minimum recovery point, which this advances.
+        other.run("DROP TABLE scratch; CREATE TABLE later ()")?;
+        await_value(cluster.node(3), "SELECT count(*) FROM later", "0")?;
+        await_value(cluster.node(3), COUNT, seen)?;
+        cluster.node(3).change(&["stop", "node3", "--yes"])?;
+        cluster.kill_node(&mut ramds[0]);
+        let (new, standby) = (cluster.node(2), cluster.node(3));
+        new.change(&["start", "node2"])?;
+        wait_for("node 2 is the primary", SOON, || {
+            new.pgraftctl(&["failover", "--to", "node2", "--yes"])?;
+            Ok(Some(new.session()?.run("CREATE TABLE IF NOT EXISTS promoted ()")?))
+        })?;
+        new.session()?.run(then)?;
+        standby.pgraftctl(&["start", "node3"])?;
+        await_value(standby, "SELECT count(*) FROM promoted", "0")?;
+        await_value(standby, COUNT, rows)?;
+        await_did(standby, "rewind", "hint bits")
+    });
+}
+
+#[test]
+fn a_standby_forgets_a_lost_commit() {
+    lose_outcome("lost-commit", "", "COMMIT", "1", "", "0");
+}
+
+#[test]
+fn a_standby_forgets_a_lost_rollback_of_a_prepared_transaction() {
+    let prepare = "PREPARE TRANSACTION 'p'";
+    lose_outcome(
+        "lost-rollback",
+        prepare,
+        "ROLLBACK PREPARED 'p'",
+        "0",
+        "COMMIT PREPARED 'p'",
+        "1",
+    );
+}
+
+#[test]
+fn a_former_primary_keeps_no_empty_pages_of_a_lost_extension() {
+    with(form("lost-truncation"), |cluster| {
+        let (mut ramds, old) = (cluster.start_healthy("")?, cluster.node(1));
+        let mut session = old.session()?;
+        session.run("BEGIN; INSERT INTO t SELECT generate_series(1, 30000); ROLLBACK")?;
+        session.run("VACUUM (TRUNCATE false) t")?;
+        session.run("CHECKPOINT")?;
+        session.run("CREATE TABLE later ()")?;
+        for id in [2, 3] {
+            await_value(cluster.node(id), "SELECT count(*) FROM later", "0")?;
+            old.change(&["stop", &format!("node{id}"), "--yes"])?;
+        }
+        // COPY adds more pages than it fills.
+        for sql in ["VACUUM t", "COPY t FROM PROGRAM 'seq 7000'", "CHECKPOINT"] {
+            session.run(sql)?;
+        }
+        cluster.kill_node(&mut ramds[0]);
+        for id in [2, 3] {
+            cluster.node(id).change(&["start", &format!("node{id}")])?;
+        }
+        let new = cluster.primary_after(1)?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        await_streams(cluster.node(1), cluster.node(new))?;
+        await_did(cluster.node(1), "rewind", "truncated and extended")
+    });
+}
