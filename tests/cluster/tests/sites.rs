@@ -553,6 +553,33 @@ fn a_drill_does_not_hide_the_rows_of_a_long_transaction() {
     });
 }
 
+/// In the drill, a query marks the index entries of the deleted rows as dead, without WAL.
+#[test]
+fn a_drill_leaves_no_dead_index_entries() {
+    with_sites("drill-index", alone(), |east, west| {
+        let mut session = east.first().session()?;
+        session
+            .run("CREATE TABLE u AS SELECT generate_series(1, 200000) a; CREATE INDEX ON u (a)")?;
+        session.run("CHECKPOINT; CREATE TABLE later ()")?;
+        await_value(west.first(), "SELECT count(*) FROM later", "0")?;
+        for site in [&*west, &*east] {
+            site.first().change(&["site", "detach", "--yes"])?;
+        }
+        west.first().change(FORCE)?;
+        let by_index = "SELECT max(a) FROM u";
+        west.write(9)?;
+        west.first().session()?.run("DELETE FROM u WHERE a > 199000")?;
+        await_value(west.first(), by_index, "199000")?;
+        let server = east.first().pg_address();
+        west.first().change(&["site", "demote", "--follow", &server, "--force", "--yes"])?;
+        west.has("")?;
+        west.first().await_healthy_cluster()?;
+        west.first().change(PROMOTE)?;
+        west.write(1)?;
+        await_value(west.first(), by_index, "200000")
+    });
+}
+
 #[test]
 fn the_archive_of_a_drill_does_not_keep_the_site_from_following() {
     let options = Options { nodes: 2, postgresql: ARCHIVE.to_owned(), ..Options::default() };
@@ -562,7 +589,8 @@ fn the_archive_of_a_drill_does_not_keep_the_site_from_following() {
             site.first().change(&["site", "detach", "--yes"])?;
         }
         west.first().change(FORCE)?;
-        west.write(9)?;
+        let mut session = west.cluster.node(west.cluster.await_primary(SOON)?).session()?;
+        session.run("CHECKPOINT; INSERT INTO t VALUES (9); DELETE FROM t")?;
         let placeholder = west.cluster.folder().join("archive/00000002.history");
         wait_for("the drill is archived", SOON, || Ok(placeholder.exists().then_some(())))?;
         // East begins the timeline of the placeholder.

@@ -1,13 +1,23 @@
-//! A server is copied if `pg_rewind` would leave pages that have changed without WAL.
+//! A repair leaves no pages that have changed without WAL.
 
 use pgraft_cluster::check::{SOON, await_did, await_streams, await_value};
-use pgraft_cluster::{Cluster, Options, Result, wait_for, with};
+use pgraft_cluster::{Cluster, Node, Options, Result, wait_for, with};
 
 const COUNT: &str = "SELECT count(*) FROM t";
 
 fn form(name: &str) -> Result<Cluster> {
     let postgresql = "max_prepared_transactions = 1".to_owned();
     Cluster::form_with_table(name, Options { failover: true, postgresql, ..Options::default() })
+}
+
+/// Starts a standby, and makes it the primary although it lacks commits.
+fn promote(node: &Node) -> Result<()> {
+    let id = node.id().to_string();
+    node.change(&["start", &id])?;
+    wait_for("the standby is promoted", SOON, || {
+        node.pgraftctl(&["failover", "--to", &id, "--yes"])?;
+        Ok(Some(node.session()?.run("SELECT pg_logical_emit_message(true, '', '')")?))
+    })
 }
 
 /// A transaction inserts a row before a checkpoint. Node 3 sees its `end`, which a failover loses.
@@ -28,11 +38,8 @@ fn lose_outcome(name: &str, prepare: &str, end: &str, seen: &str, then: &str, ro
         cluster.node(3).change(&["stop", "node3", "--yes"])?;
         cluster.kill_node(&mut ramds[0]);
         let (new, standby) = (cluster.node(2), cluster.node(3));
-        new.change(&["start", "node2"])?;
-        wait_for("node 2 is the primary", SOON, || {
-            new.pgraftctl(&["failover", "--to", "node2", "--yes"])?;
-            Ok(Some(new.session()?.run("CREATE TABLE IF NOT EXISTS promoted ()")?))
-        })?;
+        promote(new)?;
+        new.session()?.run("CREATE TABLE promoted ()")?;
         new.session()?.run(then)?;
         standby.pgraftctl(&["start", "node3"])?;
         await_value(standby, "SELECT count(*) FROM promoted", "0")?;
@@ -84,5 +91,33 @@ fn a_former_primary_keeps_no_empty_pages_of_a_lost_extension() {
         ramds[0] = cluster.node(1).start_ramd()?;
         await_streams(cluster.node(1), cluster.node(new))?;
         await_did(cluster.node(1), "rewind", "truncated and extended")
+    });
+}
+
+/// Each promotion skips to the same OID, so both tables get the same file.
+#[test]
+fn the_rows_of_a_lost_unlogged_table_do_not_appear_in_another_one() {
+    with(form("lost-unlogged"), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let (old, new) = (cluster.node(2), cluster.node(3));
+        old.change(&["switchover", "--to", "node2", "--yes"])?;
+        old.await_healthy_cluster()?;
+        old.session()?.run("CHECKPOINT; INSERT INTO t VALUES (1)")?;
+        await_value(new, COUNT, "1")?;
+        for name in ["node1", "node3"] {
+            old.change(&["stop", name, "--yes"])?;
+        }
+        let file = "SELECT pg_relation_filepath('u')";
+        old.session()?.run("CREATE UNLOGGED TABLE u AS SELECT generate_series(1, 50000)")?;
+        let lost = old.session()?.value(file)?.unwrap_or_default();
+        old.change(&["pause"])?;
+        old.change(&["stop", "node2", "--yes"])?;
+        promote(new)?;
+        new.change(&["resume"])?;
+        new.session()?.run("CREATE TABLE u (a int); COPY u FROM PROGRAM 'seq 27000'")?;
+        await_value(new, file, &lost)?;
+        old.pgraftctl(&["start", "node2"])?;
+        await_did(old, "rewind", "\"ok")?;
+        await_value(old, "SELECT count(*) FROM u", "27000")
     });
 }

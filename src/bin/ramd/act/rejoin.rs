@@ -20,7 +20,7 @@ use super::tablespaces::{Layout, check_source, remove_incomplete};
 use super::{control, slots, standby, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result};
-use crate::base::files::{is_mount_point, remove_tree};
+use crate::base::files::{is_mount_point, remove, remove_tree};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
 use crate::observe::checkpoint::missing_record;
@@ -192,7 +192,9 @@ impl<'a> Rejoin<'a> {
                 check_rewind(daemon, server, self.primary()?)?;
             }
             Step::Rewind { recovers } => {
-                check_rewind(daemon, server, self.primary()?)?;
+                let unlogged = check_rewind(daemon, server, self.primary()?)?;
+                // The next attempt finds the files of a table by its first one.
+                unlogged.iter().rev().try_for_each(|file| remove(file))?;
                 release(data, saved)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
             }

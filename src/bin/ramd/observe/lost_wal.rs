@@ -2,6 +2,7 @@
 //! the server was restored or promoted after the two had parted.
 
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 use pgraft::cluster::{Switch, WalPosition};
@@ -35,26 +36,21 @@ impl LostWal {
         let segments = files.into_iter().map(|(_, name)| name).collect();
         Some(LostWal { fork_lsn, segments, start_lsn, is_whole: start_lsn == fork_lsn && !has_gap })
     }
+}
 
-    /// The segments that lead to the fork without a gap, from the LSN `from` on at the earliest,
-    /// and the first LSN to read.
-    pub fn preceding(
-        &self,
-        wal: &Path,
-        own: &WalPosition,
-        from: u64,
-        segment_bytes: u64,
-    ) -> (Vec<String>, u64) {
-        let (mut names, mut first) = (Vec::new(), self.fork_lsn.next_multiple_of(segment_bytes));
-        for (start, name) in segments(wal, own, from, segment_bytes).into_iter().rev() {
-            if start + segment_bytes == first {
-                first = start;
-                names.push(name);
-            }
-        }
-        names.reverse();
-        (names, first.max(from))
-    }
+/// The segments from within `range` on that have no gap before its end, and the first LSN to read.
+pub fn segments_around(
+    wal: &Path,
+    own: &WalPosition,
+    range: Range<u64>,
+    segment_bytes: u64,
+) -> (Vec<String>, u64) {
+    let files = segments(wal, own, range.start, segment_bytes);
+    let mut runs = files.chunk_by(|one, next| one.0 + segment_bytes == next.0);
+    let run =
+        runs.find(|run| run[run.len() - 1].0 + segment_bytes >= range.end).unwrap_or_default();
+    let first = run.first().map_or(0, |(start, _)| *start);
+    (run.iter().map(|(_, name)| name.clone()).collect(), first.max(range.start))
 }
 
 /// The first LSNs and the names of the segments in this history from the LSN `from` on, in order.

@@ -7,6 +7,7 @@ mod arrival;
 pub mod checkpoint;
 pub mod configuration;
 pub mod control_data;
+mod hint_bits;
 pub mod in_force;
 pub mod lost_wal;
 pub mod monitor;

@@ -1,15 +1,16 @@
 //! Finds changes of pages that no WAL record names, and that a rewind or an incremental copy would
 //! therefore miss (docs/decisions/repair.md).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgraft::lsn::Lsn;
 use pgraft::repair::Primary;
 
+use super::hint_bits::Fork;
 use super::lost_wal::LostWal;
 use super::server::Server;
 use super::sql::{Target, query};
@@ -17,7 +18,6 @@ use super::waldump::{Record, fold};
 use super::{control_data, primary};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::if_exists;
 
 const PAGE_BYTES: usize = 8192;
 const EXTENDED_AGAIN: &str = "a table was truncated and extended again";
@@ -46,78 +46,50 @@ pub fn check_incremental(daemon: &Daemon, source: &Primary, since: Lsn) -> Resul
     }
 }
 
-/// Fails if the stopped server must be copied in order to follow `source`.
-pub fn check_rewind(daemon: &Daemon, server: &Server, source: &Primary) -> Result<()> {
+/// Fails if the stopped server must be copied in order to follow `source`. Otherwise returns the
+/// files to remove before the rewind: those of unlogged tables that were created after the fork.
+/// The source may use their names for other tables.
+pub fn check_rewind(daemon: &Daemon, server: &Server, source: &Primary) -> Result<Vec<PathBuf>> {
     let (own, theirs) = (control_data::read(server)?, primary::timeline(daemon, source)?);
-    let (wal, position) = (server.data().join("pg_wal"), own.position());
-    let Some(lost) = LostWal::find(&wal, &position, &theirs, own.segment_bytes) else {
-        return Ok(());
-    };
+    let data = server.data();
+    let lost = LostWal::find(&data.join("pg_wal"), &own.position(), &theirs, own.segment_bytes);
+    let Some(lost) = lost else { return Ok(Vec::new()) };
     let kinds = ["Database", "Storage", "Transaction"];
     let undone = fold(daemon, server, (&lost.segments, lost.start_lsn), &kinds, Undone::add)?;
     if undone.copies_database {
         return Err(Error::CopiedDatabase);
     }
     for (name, pages) in &undone.truncated {
-        if has_empty_page(&server.data().join(name), *pages)? {
+        if has_empty_page(&data.join(name), *pages)? {
             return Err(Error::UnloggedChanges(EXTENDED_AGAIN));
         }
     }
-
-    let (fork, before) = (lost.fork_lsn, lost.fork_lsn.saturating_sub(1));
-    // The timeline that this server has written up to the fork.
-    let written = Some(position.timeline)
-        .filter(|timeline| own.was_primary() && position.timeline_at(before) == *timeline);
-    // Only a prepared transaction can be older than that timeline.
-    let ended = [undone.oldest_prepared, undone.oldest_commit.filter(|_| written.is_none())];
-    // A promotion has aborted all transactions here, while they went on in the other history.
-    let has_aborted = theirs.timeline_at(fork) == theirs.timeline_at(before);
-    if ended == [None; 2] && !has_aborted {
-        return Ok(());
+    let fork = Fork::new(lost.fork_lsn, &theirs);
+    if (undone.has_outcome || fork.has_aborted) && fork.may_leave_hints(daemon, server, &own)? {
+        return Err(Error::UnloggedChanges("pages may have the hint bits of a lost transaction"));
     }
-    let from = if own.checkpoint_lsn.0 < fork { own.redo_lsn.0 } else { 0 };
-    let (segments, start) = lost.preceding(&wal, &position, from, own.segment_bytes);
-    let add = move |common: &mut Common, record: Record| {
-        Some(record).filter(|it| it.lsn < fork).and_then(|it| common.add(it))
-    };
-    let common =
-        fold(daemon, server, (&segments, start), &["XLOG", "Standby", "Transaction"], add)?;
-    let aborted = common.running.into_iter().filter(|id| has_aborted && !is_prepared(server, *id));
-    let mut doubtful = ended.into_iter().flatten().chain(aborted);
-    let is_wrong = match common.checkpoint {
-        Some((timeline, _)) if Some(timeline) == written => false,
-        Some((_, next_id)) => doubtful.any(|id| precedes(id, next_id)),
-        None => written.is_none(),
-    };
-    match is_wrong {
-        true => Err(Error::UnloggedChanges("rows may have the hint bits of a lost outcome")),
-        false => Ok(()),
-    }
+    Ok(undone.unlogged.iter().flat_map(|name| files_of(&data.join(name))).collect())
 }
 
-/// What the WAL after the fork has done.
+/// What the WAL after the fork has done. A table is given by its first file.
 #[derive(Default)]
 struct Undone {
     copies_database: bool,
-    /// The files of truncated tables, with the number of pages that were left.
+    /// A transaction was committed, or a prepared one was rolled back.
+    has_outcome: bool,
+    /// The truncated tables, with the number of pages that were left.
     truncated: BTreeMap<String, u64>,
-    /// The oldest transaction that was committed without being prepared.
-    oldest_commit: Option<u32>,
-    /// The oldest prepared transaction that was committed or rolled back.
-    oldest_prepared: Option<u32>,
+    /// The new unlogged tables.
+    unlogged: Vec<String>,
 }
 
 impl Undone {
     fn add(&mut self, record: Record) -> Option<()> {
-        let older = |known: Option<u32>| {
-            known.filter(|id| precedes(*id, record.transaction)).or(Some(record.transaction))
-        };
         match record.operation {
             "CREATE_FILE_COPY" => self.copies_database = true,
-            "COMMIT" => self.oldest_commit = older(self.oldest_commit),
-            "COMMIT_PREPARED" | "ABORT_PREPARED" => {
-                self.oldest_prepared = older(self.oldest_prepared)
-            }
+            "COMMIT" | "COMMIT_PREPARED" | "ABORT_PREPARED" => self.has_outcome = true,
+            // base/5/16384_init
+            "CREATE" => self.unlogged.push(record.text.strip_suffix("_init")?.to_owned()),
             // base/5/16384 to 1 blocks flags 7
             "TRUNCATE" => {
                 let (name, rest) = record.text.split_once(" to ")?;
@@ -131,48 +103,10 @@ impl Undone {
     }
 }
 
-/// The state at the end of the WAL that both servers have.
-#[derive(Default)]
-struct Common {
-    /// The timeline and the next transaction ID of the last checkpoint.
-    checkpoint: Option<(u32, u32)>,
-    /// The transactions in the last list of running ones that have not ended.
-    running: BTreeSet<u32>,
-    /// A transaction is still listed while its commit waits for a standby.
-    ended: BTreeSet<u32>,
-}
-
-impl Common {
-    fn add(&mut self, record: Record) -> Option<()> {
-        let field = |name| record.text.split_once(name)?.1.split(';').next();
-        match record.operation {
-            "RUNNING_XACTS" => {
-                let ids = field(" xacts:").unwrap_or_default().split(' ');
-                let ids = ids.filter_map(|id| id.parse().ok());
-                (self.ended, self.running) = ids.partition(|id| self.ended.contains(id));
-            }
-            "COMMIT" | "ABORT" | "COMMIT_PREPARED" | "ABORT_PREPARED" => {
-                self.running.remove(&record.transaction);
-                self.ended.insert(record.transaction);
-            }
-            "CHECKPOINT_ONLINE" | "CHECKPOINT_SHUTDOWN" => {
-                let next_id = field("; xid ")?.split_once(':')?.1;
-                self.checkpoint = field("; tli ")?.parse().ok().zip(next_id.parse().ok());
-            }
-            _ => {}
-        }
-        Some(())
-    }
-}
-
-/// Compares transaction IDs, which wrap around.
-fn precedes(id: u32, other: u32) -> bool {
-    id.wrapping_sub(other).cast_signed() < 0
-}
-
-fn is_prepared(server: &Server, id: u32) -> bool {
-    let mut files = fs::read_dir(server.data().join("pg_twophase")).into_iter().flatten().flatten();
-    files.any(|file| file.file_name().to_string_lossy().ends_with(&format!("{id:08X}")))
+/// The files of the table that begins with this one.
+fn files_of(first: &Path) -> Vec<PathBuf> {
+    let later = (1..).map(|number: u32| first.with_extension(number.to_string()));
+    [first.to_owned()].into_iter().chain(later).take_while(|path| path.exists()).collect()
 }
 
 /// Whether the table that begins with this file has a page of zeros after its first `pages`.
@@ -191,12 +125,9 @@ fn has_empty_page(first: &Path, pages: u64) -> Result<bool> {
         }
         Ok(false)
     };
-    let later = (1..).map(|number: u32| first.with_extension(number.to_string()));
-    for path in [first.to_owned()].into_iter().chain(later) {
-        match if_exists("read", &path, search(&path))? {
-            Some(true) => return Ok(true),
-            Some(false) => {}
-            None => break,
+    for path in files_of(first) {
+        if search(&path).map_err(Error::file("read", &path))? {
+            return Ok(true);
         }
     }
     Ok(false)
@@ -207,24 +138,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_that_waits_for_a_standby_is_not_running() {
-        let mut common = Common::default();
-        for (transaction, operation, text) in [
-            (7, "COMMIT", ""),
-            (0, "RUNNING_XACTS", "nextXid 11; 3 xacts: 7 8 9; 1 subxacts: 10"),
-            (0, "CHECKPOINT_ONLINE", "redo 0/1; tli 3; prev tli 2; xid 1:11; oldest xid 4 in DB 1"),
-            (9, "ABORT", ""),
-        ] {
-            common.add(Record { lsn: 0, transaction, operation, text });
-        }
-        assert_eq!((common.checkpoint, common.running), (Some((3, 11)), [8].into()));
-    }
-
-    #[test]
     fn empty_pages_count_only_after_the_truncation() {
         let directory = tempfile::tempdir().unwrap();
         for (name, pages) in [("9", [1, 1]), ("9.1", [0, 1])] {
-            fs::write(directory.path().join(name), pages.map(|it| [it; PAGE_BYTES]).concat())
+            std::fs::write(directory.path().join(name), pages.map(|it| [it; PAGE_BYTES]).concat())
                 .unwrap();
         }
         let found = [0, 2, 3, 9].map(|at| has_empty_page(&directory.path().join("9"), at).unwrap());
