@@ -34,7 +34,7 @@ impl Status {
     pub(super) fn publish<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
-        has_diverged: bool,
+        (has_diverged, requested_timeline): (bool, u32),
         admission: Admission,
         pace: Pace,
         primary_lsn: u64,
@@ -64,7 +64,14 @@ impl Status {
                 self.announced_epoch.take_if(|epoch| *epoch != view.epoch);
             }
             let was_announced = self.announced_epoch == Some(view.epoch);
-            cx.fx.publish(&View { was_announced, admission, pace, primary_lsn, ..view });
+            cx.fx.publish(&View {
+                was_announced,
+                admission,
+                pace,
+                primary_lsn,
+                requested_timeline,
+                ..view
+            });
         }
     }
 }
@@ -164,6 +171,7 @@ fn view<E: Effects>(
         leaving: cx.cluster.primary.and_then(|it| cx.report_of(it.node)).map_or(0, |it| it.leaving),
         was_announced: false,
         admission: Admission::Open,
+        requested_timeline: 0,
         pace: Pace::default(),
         primary_lsn: 0,
         branch_lsns: cx.cluster.members.keys().map(branch_lsn).collect(),

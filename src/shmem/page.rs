@@ -134,6 +134,7 @@ pub struct StatusPage {
     replay_ms: [AtomicU32; MEMBERS_MAX],
     primary_lsn: AtomicU64,
     branch_lsns: [AtomicU64; MEMBERS_MAX],
+    requested_timeline: AtomicU32,
 }
 
 /// The offset of each field.
@@ -252,6 +253,7 @@ impl StatusPage {
             self.problems.set(&view.problems);
             self.site.set(&view.site);
             self.epoch.set(&view.epoch);
+            self.requested_timeline.set(&view.requested_timeline);
             self.brake.set(&view.pace.brake);
             self.failover_ms.set(&view.pace.failover_ms);
             self.max_loss_ms.set(&view.max_loss_ms);
@@ -352,6 +354,7 @@ impl StatusPage {
                 leaving: self.leaving.get(),
                 was_announced: self.was_announced.get(),
                 admission: self.admission(),
+                requested_timeline: self.requested_timeline.get(),
                 pace: Pace { failover_ms: self.failover_ms.get(), brake: self.brake() },
                 max_loss_ms: self.max_loss_ms.get(),
                 replay_ms: self.replay_ms.iter().take(standings as usize).map(Cell::get).collect(),

@@ -164,6 +164,8 @@ pub struct View {
     pub primary_lsn: u64,
     /// For each of `standings`, where the history of the primary leaves its timeline; 0 nowhere.
     pub branch_lsns: Vec<u64>,
+    /// The timeline that the standby has last tried to stream; 0 none.
+    pub requested_timeline: u32,
 }
 
 impl View {

@@ -410,12 +410,12 @@ impl<E: Effects> EventLoop<E> {
     fn publish(&mut self) {
         self.failover.show_fence(&mut self.cx);
         let (connections, snapshots) = (&self.connections, &self.snapshots);
-        let has_diverged = self.failover.has_diverged(&self.cx);
+        let standby = (self.failover.has_diverged(&self.cx), self.failover.requested_timeline());
         let admission = self.failover.admission(&self.cx);
         let (epoch, lsn) = self.failover.primary_wal();
         let (pace, lsn) =
             (self.failover.pace, if epoch == self.cx.cluster.epoch() { lsn } else { 0 });
-        self.status.publish(&mut self.cx, has_diverged, admission, pace, lsn, |cx| {
+        self.status.publish(&mut self.cx, standby, admission, pace, lsn, |cx| {
             let problems = [cx.problem(), connections.problem(), snapshots.problem()];
             Problems {
                 no_primary: self.failover.no_primary(cx),

@@ -565,6 +565,10 @@ impl Failover {
         self.own_server.blocker = blocker;
     }
 
+    pub(super) fn requested_timeline(&self) -> u32 {
+        self.own_server.blocker.requested_timeline
+    }
+
     /// Whether this node's server, a standby, has WAL that is not in the primary's history.
     pub(super) fn has_diverged<E: Effects>(&self, cx: &Context<E>) -> bool {
         let ServerReport { pg_role, timeline, record_lsn, .. } = cx.report;

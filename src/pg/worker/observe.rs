@@ -122,6 +122,7 @@ fn recovery(role: Option<PgRole>, has_reached_end_of_wal: bool) -> Recovery {
         // SAFETY: reads a flag in shared memory under its spinlock.
         is_promoting: unsafe { pg_sys::PromoteIsTriggered() },
         replayed_timeline: facts::replayed().1,
+        requested_timeline: facts::received().1,
         unreplayed_bytes: facts::unreplayed_bytes(),
         has_diverged: facts::has_diverged(),
         ends_within_record: SegmentEnd::find().is_some(),

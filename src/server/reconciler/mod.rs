@@ -188,6 +188,8 @@ pub struct Blocker {
     pub is_final: bool,
     /// The standby has WAL that is not in the primary's history.
     pub has_diverged: bool,
+    /// [`Recovery::requested_timeline`]
+    pub requested_timeline: u32,
     /// Sentences about what is wrong, but does not keep the server from its role.
     pub warnings: Vec<String>,
 }
@@ -740,6 +742,7 @@ impl Reconciler {
             text: self.problem(server, blocker),
             is_final: !blocker.is_empty(),
             has_diverged: to_do.has_diverged,
+            requested_timeline: server.recovery.requested_timeline,
             warnings: to_do.warnings.clone(),
         };
         if blocker != self.reported_blocker {

@@ -117,6 +117,8 @@ pub struct Recovery {
     pub is_promoting: bool,
     /// The timeline of the last replayed record.
     pub replayed_timeline: u32,
+    /// The timeline that the standby has last tried to stream, which its source may lack; 0 none.
+    pub requested_timeline: u32,
     /// The startup process works: it waits neither for WAL, nor for a query or a delay.
     pub is_replaying: bool,
     /// It waits for a query.

@@ -71,6 +71,7 @@ fn view_of(n: u64) -> View {
         replay_ms: Vec::new(),
         primary_lsn: 0,
         branch_lsns: Vec::new(),
+        requested_timeline: 0,
         admission: Default::default(),
         record_lsn: 9,
         standbys_needed: Some(n),

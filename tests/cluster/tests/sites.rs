@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use pgraft_cluster::api::Api;
 use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{SOON, await_did, await_value, await_version, equal, expect};
-use pgraft_cluster::check::{await_trouble, lock_catalog, others, pause_sender};
+use pgraft_cluster::check::{await_log, await_trouble, lock_catalog, others, pause_sender};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{
     Cluster, Failure, Node, Options, Pgbouncer, Process, Ramd, Result, repetitions, wait_for, with,
@@ -511,6 +511,27 @@ fn after_a_drill_the_site_follows_the_next_timeline_and_can_be_promoted() {
         west.first().change(PROMOTE)?;
         west.write(3)?;
         west.has("1 2 3")
+    });
+}
+
+/// The server has the history file of a drill, but none of its WAL.
+#[test]
+fn a_site_gives_up_a_target_timeline_that_the_other_one_lacks() {
+    let postgresql = "update_process_title = off".to_owned();
+    with_sites("drill-target", Options { postgresql, ..alone() }, |east, west| {
+        let node = west.first();
+        node.change(&["site", "detach", "--yes"])?;
+        await_value(node, "SHOW primary_conninfo", "")?;
+        let has_ended = "SELECT pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn() \
+                         AND NOT EXISTS (TABLE pg_stat_wal_receiver)";
+        await_value(node, has_ended, "t")?;
+        let end = node.session()?.value("SELECT pg_last_wal_replay_lsn()")?.unwrap_or_default();
+        let history = node.data().join("pg_wal/00000002.history");
+        node.account.write_file(&history, &format!("1\t{end}\tdrill\n"))?;
+        await_log(node, "new target timeline is 2")?;
+        node.change(&["site", "demote", "--follow", &east.first().pg_address(), "--yes"])?;
+        east.write(1)?;
+        west.has("1")
     });
 }
 

@@ -70,7 +70,7 @@ impl Startup {
         let (timeline, segment) = Startup::parse(&title, segment_bytes).or_else(|| {
             let page = page.filter(|page| page.record_lsn != 0)?;
             let segment = page.record_lsn - page.record_lsn.checked_rem(segment_bytes)?;
-            Some((page.presence(page.node_id)?.timeline, segment))
+            Some((page.presence(page.node_id)?.timeline.max(page.requested_timeline), segment))
         })?;
         let restoring = processes.iter().any(|pid| parent(*pid) == Some(startup));
         Some(Startup { timeline, segment, restoring })
