@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 use pgraft::backoff::Backoff;
 use pgraft::cluster::PgRole;
 use pgraft::repair::Stage;
+use pgraft::timeline_history::of_file_name;
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::{if_exists, remove, rename, replace, sync_dir};
 use crate::base::program::Program;
 use crate::base::threads;
-use crate::observe::archive::program;
+use crate::observe::archive::{hides, program};
 use crate::observe::configuration;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
@@ -196,8 +197,11 @@ fn archive(daemon: &Daemon) -> Result<()> {
         let is_taken = (is_dispensable(&kept, &name) || is_superseded(daemon, &kept, &name))
             && statistics(daemon, "last_archived_time > last_failed_time").as_deref() == Some("t");
         // The primary has skipped the timeline of this server, and archives a placeholder for it.
-        let is_replaced =
-            !is_dispensable(&kept, &name) && is_dispensable(&settings.data.join("pg_wal"), &name);
+        // A rewind brings that placeholder to `pg_wal`, but a copy does not.
+        let is_hidden = |timeline| hides(daemon, &Server::new(daemon), timeline);
+        let is_replaced = !is_dispensable(&kept, &name)
+            && (is_dispensable(&settings.data.join("pg_wal"), &name)
+                || of_file_name(&name).is_some_and(is_hidden));
         match program(daemon, &command, &path, &name).may_finish().run(daemon) {
             Err(error) if !is_taken && !is_replaced && !is_archived(daemon, &path, &name) => {
                 result = result.and(Err(Error::NotArchived(format!("{name}: {error}"))));
