@@ -93,7 +93,9 @@ struct Hints {
     ended: BTreeSet<u32>,
     /// A promoted server has not completed its first checkpoint.
     is_just_promoted: bool,
-    has_deleted: bool,
+    /// The transactions that have deleted rows before the fork, and have not ended there.
+    deleting: BTreeSet<u32>,
+    has_lost_deletion: bool,
     has_lost_commit: bool,
 }
 
@@ -108,6 +110,10 @@ impl Hints {
                 self.running = ids.filter(|id| !self.ended.contains(id)).collect();
             }
             "COMMIT" | "ABORT" | "COMMIT_PREPARED" | "ABORT_PREPARED" if !is_lost => {
+                let children = field(record, "subxacts:").unwrap_or_default().split(' ');
+                for id in children.filter_map(|id| id.parse().ok()).chain([record.transaction]) {
+                    self.deleting.remove(&id);
+                }
                 self.running.remove(&record.transaction);
                 self.ended.extend(Some(record.transaction).filter(is_old));
             }
@@ -115,13 +121,17 @@ impl Hints {
                 self.may_be_wrong |= is_old(&record.transaction);
                 self.has_lost_commit = true;
             }
-            "DELETE" | "UPDATE" | "UPDATE+INIT" => self.has_deleted = true,
+            "DELETE" | "UPDATE" | "UPDATE+INIT" => match is_lost {
+                true => self.has_lost_deletion = true,
+                false => _ = self.deleting.insert(record.transaction),
+            },
             "END_OF_RECOVERY" => self.is_just_promoted = true,
             "CHECKPOINT_ONLINE" | "CHECKPOINT_SHUTDOWN" => self.is_just_promoted = false,
             _ => {}
         }
+        let has_deleted = self.has_lost_deletion || !self.deleting.is_empty();
         // Only a primary marks the index entries of deleted rows as dead.
-        self.may_be_wrong |= self.is_just_promoted && self.has_deleted && self.has_lost_commit;
+        self.may_be_wrong |= self.is_just_promoted && has_deleted && self.has_lost_commit;
     }
 }
 
@@ -155,6 +165,7 @@ mod tests {
             ("", "9 COMMIT", true),
             ("", "4294967295 ABORT_PREPARED", true),
             ("0 END_OF_RECOVERY, 10 DELETE", "10 COMMIT", true),
+            ("11 DELETE, 10 COMMIT subxacts: 11", "0 END_OF_RECOVERY, 12 COMMIT", false),
             ("0 END_OF_RECOVERY", "10 DELETE", false),
             ("", "0 END_OF_RECOVERY, 10 HOT_UPDATE, 10 COMMIT", false),
             ("", "0 END_OF_RECOVERY, 0 CHECKPOINT_ONLINE, 10 DELETE, 10 COMMIT", false),
