@@ -1,4 +1,4 @@
-//! Lets PostgreSQL read the end of a timeline again after its replay.
+//! Finds the file with the last WAL of a timeline when PostgreSQL reads replayed WAL again.
 //!
 //! After a rewind, or with WAL from the archive, a server may have that end only in the first
 //! segment of the next timeline. Recovery knows that, but two other readers do not:
@@ -39,7 +39,7 @@ pub(super) fn wake_summarizer() {
 }
 
 unsafe extern "C-unwind" fn open(path: *const c_char, flags: c_int, mode: libc::mode_t) -> c_int {
-    // SAFETY: both paths are strings.
+    // SAFETY: both paths are null-terminated.
     unsafe {
         let is_read = flags & libc::O_ACCMODE == libc::O_RDONLY;
         let later = if is_read { substitute(CStr::from_ptr(path)) } else { None };

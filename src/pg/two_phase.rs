@@ -22,7 +22,7 @@ pub(super) fn install() {
 }
 
 unsafe extern "C-unwind" fn unlink(path: *const c_char) -> c_int {
-    // SAFETY: a variable of this process. Both paths are strings.
+    // SAFETY: only this process uses its `MyBackendType`. Both paths are null-terminated.
     unsafe {
         let is_startup = pg_sys::MyBackendType == pg_sys::BackendType::B_STARTUP;
         let meant = if is_startup { in_next_epoch(CStr::from_ptr(path)) } else { None };

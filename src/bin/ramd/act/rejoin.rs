@@ -187,13 +187,13 @@ impl<'a> Rejoin<'a> {
             }
             Step::DiscardOwnFiles => remove_own_files(&daemon.settings)?,
             Step::TryRewind => {
-                // The dry run restores the WAL that the check needs from the archive.
+                // The dry run fetches missing WAL from the archive, which `check_rewind` reads.
                 self.pg_rewind(&["--dry-run"]).and(restore_links(saved, data))?;
                 check_rewind(daemon, server, self.primary()?)?;
             }
             Step::Rewind { recovers } => {
                 let unlogged = check_rewind(daemon, server, self.primary()?)?;
-                // The next attempt finds the files of a table by its first one.
+                // A table's first file is removed last, so that a later attempt finds the rest.
                 unlogged.iter().rev().try_for_each(|file| remove(file))?;
                 release(data, saved)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;

@@ -48,7 +48,7 @@ impl Fork {
 
         let (segments, start) = wal_from(checkpoint.redo_lsn);
         let mut kinds = vec!["XLOG", "Standby", "Transaction"];
-        // These many records matter only after a promotion.
+        // Heap records are numerous, and matter only after a promotion.
         kinds.extend((checkpoint.timeline != position.timeline).then_some("Heap"));
         let add = move |hints: &mut Hints, record: Record| {
             hints.add(&record, record.lsn >= fork, checkpoint.next_id);
@@ -64,7 +64,7 @@ impl Fork {
 struct Checkpoint {
     redo_lsn: u64,
     timeline: u32,
-    /// No transaction from this one on has written before the checkpoint.
+    /// The first transaction ID that was not yet assigned when the checkpoint began.
     next_id: u32,
 }
 
@@ -83,13 +83,13 @@ fn field<'a>(record: &Record<'a>, name: &str) -> Option<&'a str> {
     record.text.split_once(name)?.1.split(';').next()
 }
 
-/// What has happened since the checkpoint.
+/// The events since the last common checkpoint that can lead to wrong hint bits.
 #[derive(Default)]
 struct Hints {
     may_be_wrong: bool,
     /// The transactions from before the checkpoint that have not ended before the fork.
     running: BTreeSet<u32>,
-    /// Those that have. A transaction is listed as running while its commit waits for a standby.
+    /// Old transactions that have ended. WAL lists one as running while it waits for a standby.
     ended: BTreeSet<u32>,
     /// A promoted server has not completed its first checkpoint.
     is_just_promoted: bool,

@@ -53,7 +53,7 @@ pub fn segments_around(
     (run.iter().map(|(_, name)| name.clone()).collect(), first.max(range.start))
 }
 
-/// The first LSNs and the names of the segments in this history from the LSN `from` on, in order.
+/// The start LSN and name of each segment in the history `own` that ends after `from`, sorted.
 fn segments(wal: &Path, own: &WalPosition, from: u64, segment_bytes: u64) -> Vec<(u64, String)> {
     // The first segment of a timeline has a copy of what precedes it in that segment.
     let timeline_of = |start: u64| {
