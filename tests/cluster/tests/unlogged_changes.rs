@@ -66,9 +66,9 @@ fn a_standby_forgets_a_lost_rollback_of_a_prepared_transaction() {
     );
 }
 
-#[test]
-fn a_former_primary_keeps_no_empty_pages_of_a_lost_extension() {
-    with(form("lost-truncation"), |cluster| {
+/// A failover loses a truncation and an extension. `at_last` runs on the former primary.
+fn lose_extension(cluster: Result<Cluster>, at_last: fn(&Node) -> Result<()>) {
+    with(cluster, |cluster| {
         let (mut ramds, old) = (cluster.start_healthy("")?, cluster.node(1));
         let mut session = old.session()?;
         session.run("BEGIN; INSERT INTO t SELECT generate_series(1, 30000); ROLLBACK")?;
@@ -83,6 +83,7 @@ fn a_former_primary_keeps_no_empty_pages_of_a_lost_extension() {
         for sql in ["VACUUM t", "COPY t FROM PROGRAM 'seq 7000'", "CHECKPOINT"] {
             session.run(sql)?;
         }
+        at_last(old)?;
         cluster.kill_node(&mut ramds[0]);
         for id in [2, 3] {
             cluster.node(id).change(&["start", &format!("node{id}")])?;
@@ -92,6 +93,28 @@ fn a_former_primary_keeps_no_empty_pages_of_a_lost_extension() {
         await_streams(cluster.node(1), cluster.node(new))?;
         await_did(cluster.node(1), "rewind", "truncated and extended")
     });
+}
+
+#[test]
+fn a_former_primary_keeps_no_empty_pages_of_a_lost_extension() {
+    lose_extension(form("lost-truncation"), |_| Ok(()));
+}
+
+#[test]
+fn lost_wal_that_is_only_in_the_archive_is_checked_too() {
+    let postgresql = "archive_mode = on\narchive_command = 'cp %p ../%f'\n\
+                      restore_command = 'cp ../%f %p'"
+        .to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    let remove_segment = |old: &Node| {
+        let mut session = old.session()?;
+        let segment = session.value("SELECT pg_walfile_name(pg_switch_wal())")?.unwrap();
+        await_value(old, "SELECT last_archived_wal FROM pg_stat_archiver", &segment)?;
+        session.run("CHECKPOINT")?;
+        std::fs::remove_file(old.data().join("pg_wal").join(segment)).unwrap();
+        Ok(())
+    };
+    lose_extension(Cluster::form_with_table("lost-archived", options), remove_segment);
 }
 
 /// Each promotion skips to the same OID, so both tables get the same file.

@@ -53,6 +53,20 @@ pub fn segments_around(
     (run.iter().map(|(_, name)| name.clone()).collect(), first.max(range.start))
 }
 
+/// The segments from the start of `removable` on, or `None` if one in that range is missing.
+/// A server removes only WAL before its last checkpoint.
+pub fn all_segments(
+    wal: &Path,
+    own: &WalPosition,
+    removable: Range<u64>,
+    segment_bytes: u64,
+) -> Option<Vec<String>> {
+    match segments_around(wal, own, removable.clone(), segment_bytes) {
+        (segments, start) if start == removable.start && !segments.is_empty() => Some(segments),
+        _ => removable.is_empty().then(Vec::new),
+    }
+}
+
 /// The start LSN and name of each segment in the history `own` that ends after `from`, sorted.
 fn segments(wal: &Path, own: &WalPosition, from: u64, segment_bytes: u64) -> Vec<(u64, String)> {
     // The first segment of a timeline has a copy of what precedes it in that segment.
@@ -73,7 +87,7 @@ fn segments(wal: &Path, own: &WalPosition, from: u64, segment_bytes: u64) -> Vec
 }
 
 /// The LSN at which two timeline histories diverge; `None` if they do not, or if it is unknown.
-fn fork(own: &WalPosition, theirs: &WalPosition) -> Option<u64> {
+pub fn fork(own: &WalPosition, theirs: &WalPosition) -> Option<u64> {
     // The history file of a timeline may be missing.
     if own.history.is_empty() {
         return theirs.history.iter().find(|it| it.timeline == own.timeline).map(|it| it.ends);
@@ -101,8 +115,7 @@ mod tests {
     /// A timeline, and the ends of its ancestors.
     type History = (u32, &'static [(u32, u64)]);
 
-    #[test]
-    fn the_segments_of_all_timelines_from_the_fork_on_are_lost() {
+    fn pg_wal() -> tempfile::TempDir {
         let wal = tempfile::tempdir().unwrap();
         // Segments have 100 bytes. The seventh one of timeline 1 is kept for reuse.
         let files = [(1, 3, 3), (1, 4, 4), (1, 5, 5), (1, 6, 6), (1, 7, 2), (3, 6, 6), (4, 8, 8)];
@@ -110,6 +123,29 @@ mod tests {
             let page = [[0; 8], (begins * 100_u64).to_ne_bytes()].concat();
             fs::write(wal.path().join(format!("{timeline:08X}{number:016X}")), page).unwrap();
         }
+        wal
+    }
+
+    #[test]
+    fn removed_wal_differs_from_wal_that_was_never_written() {
+        let history = vec![Switch { timeline: 1, ends: 800 }];
+        let (wal, own) = (pg_wal(), WalPosition { timeline: 4, lsn: 0, history });
+        for (fork, checkpoint, segments) in [
+            (505, 300, Some(2)),
+            (505, 650, Some(2)),
+            (205, 650, None),
+            (505, 850, None),
+            (900, 850, Some(0)),
+            (900, 950, None),
+        ] {
+            let found = all_segments(wal.path(), &own, fork..checkpoint, 100);
+            assert_eq!(found.map(|it| it.len()), segments, "{fork} and {checkpoint}");
+        }
+    }
+
+    #[test]
+    fn the_segments_of_all_timelines_from_the_fork_on_are_lost() {
+        let wal = pg_wal();
         // The own history and that of the primary; the timeline of each segment, the first LSN, and
         // whether that is all.
         let cases: [(History, History, _); 9] = [

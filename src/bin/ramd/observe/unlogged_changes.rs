@@ -11,7 +11,7 @@ use pgraft::lsn::Lsn;
 use pgraft::repair::Primary;
 
 use super::hint_bits::Fork;
-use super::lost_wal::LostWal;
+use super::lost_wal::{self, all_segments};
 use super::server::Server;
 use super::sql::{Target, query};
 use super::waldump::{Record, fold};
@@ -51,11 +51,16 @@ pub fn check_incremental(daemon: &Daemon, source: &Primary, since: Lsn) -> Resul
 /// The source may use their names for other tables.
 pub fn check_rewind(daemon: &Daemon, server: &Server, source: &Primary) -> Result<Vec<PathBuf>> {
     let (own, theirs) = (control_data::read(server)?, primary::timeline(daemon, source)?);
-    let data = server.data();
-    let lost = LostWal::find(&data.join("pg_wal"), &own.position(), &theirs, own.segment_bytes);
-    let Some(lost) = lost else { return Ok(Vec::new()) };
+    let (data, position) = (server.data(), own.position());
+    let Some(fork_lsn) = lost_wal::fork(&position, &theirs) else { return Ok(Vec::new()) };
+    let removable = fork_lsn..own.redo_lsn.0;
+    let segments = all_segments(&data.join("pg_wal"), &position, removable, own.segment_bytes)
+        .ok_or(Error::UnloggedChanges("a part of the lost WAL is no longer in pg_wal"))?;
+    if segments.is_empty() {
+        return Ok(Vec::new());
+    }
     let kinds = ["Database", "Storage", "Transaction"];
-    let undone = fold(daemon, server, (&lost.segments, lost.start_lsn), &kinds, Undone::add)?;
+    let undone = fold(daemon, server, (&segments, fork_lsn), &kinds, Undone::add)?;
     if undone.copies_database {
         return Err(Error::CopiedDatabase);
     }
@@ -64,7 +69,7 @@ pub fn check_rewind(daemon: &Daemon, server: &Server, source: &Primary) -> Resul
             return Err(Error::UnloggedChanges(EXTENDED_AGAIN));
         }
     }
-    let fork = Fork::new(lost.fork_lsn, &theirs);
+    let fork = Fork::new(fork_lsn, &theirs);
     if (undone.has_outcome || fork.has_aborted) && fork.may_leave_hints(daemon, server, &own)? {
         return Err(Error::UnloggedChanges("pages may have the hint bits of a lost transaction"));
     }

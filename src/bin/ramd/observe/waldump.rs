@@ -12,7 +12,7 @@ use super::server::Server;
 use super::wal::{first_lsn, is_segment_name, segment_start};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::program::Program;
+use crate::base::program::{Ended, Program};
 
 /// The repair of the server waits for `pg_waldump`.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,17 +64,22 @@ pub fn committed(
     let result = programs.into_iter().try_for_each(|program| {
         let mut ended = program.run_with(daemon, TIMEOUT, Committed::read)?;
         all.append(std::mem::take(&mut ended.stdout));
-        let is_complete =
-            ended.status.success() || END_OF_WAL.iter().any(|text| ended.stderr.contains(text));
         match ended.timed_out {
             true => {
                 Err(Error::ProgramTimeout { program: "pg_waldump", seconds: TIMEOUT.as_secs() })
             }
-            false if is_complete => Ok(()),
-            false => Err(ended.error()),
+            false => complete_output(ended).map(drop),
         }
     });
     (all, result)
+}
+
+/// Fails unless `pg_waldump` has reached the end of the WAL.
+fn complete_output<T>(ended: Ended<T>) -> Result<T> {
+    match ended.status.success() || END_OF_WAL.iter().any(|text| ended.stderr.contains(text)) {
+        true => Ok(ended.stdout),
+        false => Err(ended.error()),
+    }
 }
 
 /// A line of `pg_waldump`.
@@ -119,7 +124,8 @@ pub fn fold<T: Default + Send + 'static>(
 ) -> Result<T> {
     let programs = waldumps(server, &server.data().join("pg_wal"), segments, start, kinds);
     programs.into_iter().try_fold(T::default(), |state, program| {
-        Ok(program.run_with(daemon, Duration::MAX, move |output| read(output, state, add))?.stdout)
+        let ended = program.run_with(daemon, Duration::MAX, move |output| read(output, state, add));
+        complete_output(ended?)
     })
 }
 
