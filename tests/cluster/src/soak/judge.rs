@@ -131,7 +131,10 @@ impl Soak<'_> {
         }
         verdict::check_logs(self.cluster).or_else(|it| fault("a server has crashed", it))?;
         let copies = self.servers().iter().map(|id| self.node(*id).ramd_did("clone", "")).sum();
-        let may_rewind = !self.story.has("socket-in-data-directory");
+        // See "When a rewind is not enough" in ramd.md.
+        let has_hints = self.story.has("updated-keys")
+            && self.servers().iter().any(|id| self.node(*id).ramd_did("rewind", "hint bits") > 0);
+        let may_rewind = !self.story.has("socket-in-data-directory") && !has_hints;
         if copies > self.copies && may_rewind && self.round.steps == 1 && !self.round.replaces_data
         {
             return fault("a server was copied without need", "see the history of ramd");
