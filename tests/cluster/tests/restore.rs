@@ -87,6 +87,30 @@ fn a_cluster_can_be_restored_to_an_earlier_time() {
 }
 
 #[test]
+fn status_says_that_the_target_of_a_restore_is_beyond_the_archive() {
+    // The recovery waits at the end of the archive until the file `hold` is gone.
+    let postgresql = format!(
+        "{ARCHIVE}\nrestore_command = 'cp ../../archive/%f %p || \
+         {{ while test -e ../../hold -a %p = pg_wal/RECOVERYXLOG; do sleep 0.1; done; exit 1; }}'"
+    );
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("restore-beyond", options), |cluster| {
+        cluster.make_folder("archive")?;
+        let (_ramds, backup) = (cluster.start_healthy("")?, cluster.add_place()?);
+        let node = cluster.node(1);
+        cluster.node(backup).base_backup(node)?;
+        node.session()?.run("INSERT INTO t SELECT generate_series(1, 50000)")?;
+        node.change(&["pause"])?;
+        node.change(&["stop", "node1", "--yes"])?;
+        restore(cluster, backup, "2999-01-01", "current")?;
+        let hold = cluster.make_folder("hold")?;
+        node.change(&["start", "node1"])?;
+        fs::remove_dir(hold).unwrap();
+        node.await_output(&["status"], "recovery ended before configured recovery").map(drop)
+    });
+}
+
+#[test]
 fn a_restore_skips_the_timelines_that_the_archive_lacks() {
     let postgresql = ARCHIVE.replacen("while test", "test -e ../../full && exit 1; while test", 1);
     let options = Options { failover: true, postgresql, ..Options::default() };

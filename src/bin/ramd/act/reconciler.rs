@@ -243,6 +243,9 @@ impl Reconciler {
         self.clean_up(&snapshot);
         if snapshot.orders.paused && snapshot.page.is_err() {
             self.check_pause();
+            if snapshot.server.state == ServerState::Stopped {
+                self.report_replay_error();
+            }
         }
         if let Err(error) = settings::publish_login(&self.daemon) {
             log::debug!("{error}");
@@ -289,20 +292,25 @@ impl Reconciler {
     }
 
     /// Reports why the replay has ended the server, which may be long after a successful start.
-    /// A former primary needs a repair in any case, so it does not wait for an administrator.
-    fn examine_replay(&mut self, snapshot: &Snapshot) {
+    fn report_replay_error(&self) -> Option<String> {
         let Settings { data, server_log, .. } = &*self.daemon.settings;
-        let Some(error) = server_log::replay_error(data, server_log) else { return };
+        let error = server_log::replay_error(data, server_log)?;
+        if self.daemon.activity().last_error.is_empty() {
+            self.daemon.set_last_error::<()>(&Err(Error::ReplayFailed(error.clone())));
+        }
+        Some(error)
+    }
+
+    /// A former primary whose replay fails needs a repair in any case, so it does not wait for an
+    /// administrator.
+    fn examine_replay(&mut self, snapshot: &Snapshot) {
+        let Some(error) = self.report_replay_error() else { return };
         let was_primary = self.last_method == Some(Method::Rewind)
             || self.server.is_standby().is_ok_and(|is_standby| !is_standby);
         let is_hopeless = was_primary && !error.contains("No space left");
-        let error = Error::ReplayFailed(error);
         if is_hopeless && matches!(self.find_primary(snapshot), Some(Ok(_))) {
             self.next_search = None;
-            self.unusable_data = Some(error.to_string());
-        }
-        if self.daemon.activity().last_error.is_empty() {
-            self.daemon.set_last_error::<()>(&Err(error));
+            self.unusable_data = Some(Error::ReplayFailed(error).to_string());
         }
     }
 
