@@ -85,12 +85,9 @@ fn lose_extension(cluster: Result<Cluster>, at_last: fn(&Node) -> Result<()>) {
         }
         at_last(old)?;
         cluster.kill_node(&mut ramds[0]);
-        for id in [2, 3] {
-            cluster.node(id).change(&["start", &format!("node{id}")])?;
-        }
-        let new = cluster.primary_after(1)?;
+        promote(cluster.node(2))?;
         ramds[0] = cluster.node(1).start_ramd()?;
-        await_streams(cluster.node(1), cluster.node(new))?;
+        await_streams(cluster.node(1), cluster.node(2))?;
         await_did(cluster.node(1), "rewind", "truncated and extended")
     });
 }
