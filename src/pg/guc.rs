@@ -24,6 +24,7 @@ static CONFIG_FILE: GucSetting<Option<CString>> =
 static COMMAND_TIMEOUT: GucSetting<i32> = GucSetting::<i32>::new(COMMAND_TIMEOUT_MS);
 static FENCE: GucSetting<bool> = GucSetting::<bool>::new(true);
 static FENCE_WAIT: GucSetting<i32> = GucSetting::<i32>::new(FENCE_WAIT_MS);
+static HOLD_SUBSCRIPTIONS: GucSetting<bool> = GucSetting::<bool>::new(false);
 
 /// Defines the settings. Must run once, while PostgreSQL preloads libraries.
 pub(super) fn define() {
@@ -63,6 +64,14 @@ pub(super) fn define() {
         GucContext::Userset,
         GucFlags::UNIT_MS,
     );
+    GucRegistry::define_bool_guc(
+        c"pgraft.hold_subscriptions",
+        c"Prevents the workers of subscriptions from connecting to their publishers.",
+        c"The promotion of a detached site turns it on, because the other site may still run.",
+        &HOLD_SUBSCRIPTIONS,
+        GucContext::Sighup,
+        GucFlags::default(),
+    );
     // PostgreSQL refuses unknown settings with this prefix from now on.
     // SAFETY: the name is a constant, and this is the main thread.
     unsafe { pg_sys::MarkGUCPrefixReserved(c"pgraft".as_ptr()) };
@@ -87,6 +96,11 @@ pub(super) fn fence() -> bool {
 /// `pgraft.fence_wait`.
 pub(super) fn fence_wait() -> Duration {
     Duration::from_millis(FENCE_WAIT.get().max(0) as u64)
+}
+
+/// `pgraft.hold_subscriptions`.
+pub(super) fn hold_subscriptions() -> bool {
+    HOLD_SUBSCRIPTIONS.get()
 }
 
 /// The data directory of PostgreSQL.

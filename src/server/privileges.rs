@@ -21,11 +21,11 @@ const TUNING: &str = "\
     timing_clock_source track_* update_process_title wal_compression wal_decode_buffer_size \
     wal_init_zero wal_keep_size wal_level wal_log_hints wal_receiver_* wal_recycle \
     wal_retrieve_retry_interval wal_summary_keep_time wal_sync_method wal_writer_* *_buffers";
-/// The same for the modules that come with PostgreSQL.
+/// The same for pgraft and the modules that come with PostgreSQL.
 const TUNING_OF_MODULES: &str = "\
     auth_delay.milliseconds auto_explain.* pg_prewarm.* pg_stat_statements.* pg_trgm.* \
     plpgsql.check_asserts plpgsql.extra_* plpgsql.print_strict_params \
-    postgres_fdw.application_name";
+    postgres_fdw.application_name pgraft.hold_subscriptions";
 
 /// Boolean settings that protect the server, each with its safe value.
 const CHECKS: [(&str, bool); 7] = [

@@ -34,6 +34,7 @@ fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
         replayed_unix_ms: None,
         kept_lsn: None,
         has_logical_slots: false,
+        shares_subscriptions: false,
         has_failed_disk: false,
         roles: Roles::default(),
     }
@@ -65,6 +66,7 @@ fn world(case: &mut Case) -> Vec<SiteView> {
     if case.has("second_forked") {
         (west.timeline, west.history) = (12, vec![end]);
     }
+    west.shares_subscriptions = case.has("subscribes");
     west.roles.priority = u32::from(!case.has("no_candidate"));
     second.roles.delay_ms = u32::from(case.has("second_delayed"));
     second.is_standby &= !case.has("second_not_demoted");
@@ -106,6 +108,7 @@ fn describe(step: &Step, gives_up: bool) -> String {
         Step::Compare(servers) => format!("Compare {}", hosts(servers)),
         Step::Checkpoint(server) => format!("Checkpoint {}", server.host()),
         Step::Inherit(server) => format!("Inherit {}", server.host()),
+        Step::HoldSubscriptions | Step::ReleaseSubscriptions => format!("{step:?}"),
         Step::Report(text) => format!("Report {text}"),
         Step::Set(server, site, primary) => {
             let Site { role, generation, other, streams, end, .. } = &**site;
@@ -142,6 +145,7 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
         let decide = if case.has("dry_run") { site::plan } else { site::next };
         let (mut world, facts) =
             (world(case), Facts { servers: servers("west"), unix_ms: 1000, ..Facts::default() });
+        let facts = Facts { holds_subscriptions: case.has("held"), ..facts };
         let has_own_wal = world[0].site.end != Some(NO_WAL);
         result(repair::run(
             facts,

@@ -5,6 +5,9 @@
 //! committed. But all reports pass one function, which pgraft wraps: a report waits until this
 //! server may commit, and enough standbys have all WAL that it has flushed. So does the
 //! command that drops the slot from which a table has caught up.
+//!
+//! In a drill, two sites have the same subscription, and each change goes to only one of them. So
+//! `pgraft.hold_subscriptions` keeps the workers from connecting.
 
 use std::ffi::{CStr, c_char, c_int};
 use std::ptr;
@@ -49,6 +52,7 @@ pub(super) fn after_transaction() {
         if is_worker() && WRAPPED.is_null() && !pg_sys::WalReceiverFunctions.is_null() {
             WRAPPED = pg_sys::WalReceiverFunctions;
             let own = pg_sys::WalReceiverFunctionsType {
+                walrcv_connect: Some(connect),
                 walrcv_send: Some(send),
                 walrcv_exec: Some(exec),
                 ..*WRAPPED
@@ -70,6 +74,26 @@ unsafe extern "C-unwind" fn send(to: *mut pg_sys::WalReceiverConn, data: *const 
         }
         if let Some(send) = (*WRAPPED).walrcv_send {
             send(to, data, n);
+        }
+    }
+}
+
+unsafe extern "C-unwind" fn connect(
+    conninfo: *const c_char,
+    replication: bool,
+    logical: bool,
+    needs_password: bool,
+    name: *const c_char,
+    error: *mut *mut c_char,
+) -> *mut pg_sys::WalReceiverConn {
+    // SAFETY: PostgreSQL's function gets the arguments unchanged. Callers only read the message.
+    unsafe {
+        match (*WRAPPED).walrcv_connect.filter(|_| !guc::hold_subscriptions()) {
+            Some(connect) => connect(conninfo, replication, logical, needs_password, name, error),
+            None => {
+                *error = c"pgraft.hold_subscriptions is on".as_ptr().cast_mut();
+                ptr::null_mut()
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The steps of a change of the sites that has passed its checks.
 
-use super::{Next, REPEAT, SiteChange, SiteView, Sites, Step, Until};
+use super::{HELD, Next, REPEAT, SiteChange, SiteView, Sites, Step, Until};
 use crate::bugs::{self, Bug};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{Site, SiteRole};
@@ -60,6 +60,9 @@ impl Sites {
         };
         facts.set(own, site.with_role(role))?;
         let now = facts.wait(&own.servers, Until::Demoted)?;
+        if facts.holds_subscriptions {
+            facts.run(Step::ReleaseSubscriptions)?;
+        }
         if force && other.as_ref().is_ok_and(|other| !other.site.follows()) {
             facts.set(&now, Site { end: Some(NO_WAL), ..now.site.with_role(SiteRole::Standby) })?;
         }
@@ -83,6 +86,7 @@ impl Sites {
         if may_lack_commits && !force {
             return refuse(format!("site {} has lost its last primary", own.name), REPEAT);
         }
+        let held = self.hold_subscriptions()?;
         let servers = other.as_ref().map_or(&own.site.servers, |other| &other.servers).clone();
         let claim = Site { servers, ..own.site.with_role(SiteRole::Promoting) };
         self.facts.set(&own, claim.clone())?;
@@ -91,7 +95,22 @@ impl Sites {
             // The first failure says more, and the command can be repeated.
             let _ = caught(self.facts.set(&own, claim.with_role(SiteRole::Standby)))?;
         }
-        Ok(promoted?)
+        Ok(promoted? + &held)
+    }
+
+    /// Returns a warning. A failure does not prevent the promotion, which may end an outage.
+    fn hold_subscriptions(&mut self) -> Next<String> {
+        if !self.own.shares_subscriptions {
+            return Ok(String::new());
+        }
+        Ok(match caught(self.facts.run(Step::HoldSubscriptions))? {
+            Ok(()) => HELD.to_owned(),
+            Err(fault) => format!(
+                "; WARNING: if the other site runs, disable the subscriptions here at once, \
+                 because they could not be held: {}",
+                fault.message
+            ),
+        })
     }
 
     /// Demotes the other site, once this one is near it.

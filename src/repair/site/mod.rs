@@ -19,6 +19,8 @@ type Next<T> = super::Next<T, Step>;
 const REPEAT: &str = "See `pgraftctl site status` at both sites, and repeat the command.";
 const REPEAT_OR_FORCE: &str = "See `pgraftctl site status` at both sites, and repeat the command. \
     If it fails again while all servers are running, add --force to give up the missing WAL.";
+const HELD: &str = "; WARNING: subscriptions are held here, because the other site may run them: \
+    if it does not, run `pgraftctl config unset pgraft.hold_subscriptions`";
 
 /// What a user requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +78,8 @@ pub struct SiteView {
     pub kept_lsn: Option<Lsn>,
     /// Whether it has logical replication slots.
     pub has_logical_slots: bool,
+    /// Whether its site is detached, and may have subscriptions that the other site runs, too.
+    pub shares_subscriptions: bool,
     /// Whether its data directory or a tablespace has failed, so that it would not start again.
     pub has_failed_disk: bool,
     /// The roles of its node that concern a promotion.
@@ -165,6 +169,8 @@ pub struct Facts {
     pub lag_bytes: Option<u64>,
     /// The settings in which the sites differed when both last answered.
     pub last_differences: Vec<String>,
+    /// Whether the log of this site has the setting `pgraft.hold_subscriptions`.
+    pub holds_subscriptions: bool,
     /// For [`Step::Ask`] and [`Step::Await`].
     pub views: Answers<SiteView>,
     /// For [`Step::Prove`].
@@ -193,6 +199,10 @@ pub enum Step {
     Set(Address, Box<Site>, Option<(u32, u32)>),
     /// Copy the settings of this server's site, unless this site has some.
     Inherit(Address),
+    /// Turn `pgraft.hold_subscriptions` on at this site, and wait until its servers have that.
+    HoldSubscriptions,
+    /// Remove that setting.
+    ReleaseSubscriptions,
     /// Tell the user.
     Report(String),
 }

@@ -1,6 +1,6 @@
 //! What a change of the sites would do, or why it is refused.
 
-use super::{Next, SiteChange, SiteView, Sites, Step};
+use super::{HELD, Next, SiteChange, SiteView, Sites, Step};
 use crate::calendar::iso8601;
 use crate::cluster::{SiteRole, Switch};
 use crate::repair::{Known, refuse};
@@ -174,7 +174,8 @@ impl Sites {
             loss += &format!("; WARNING: {warning}");
         }
         if force {
-            Ok(format!("promote site {name} although {why}; {loss}"))
+            let held = if self.own.shares_subscriptions { HELD } else { "" };
+            Ok(format!("promote site {name} although {why}; {loss}{held}"))
         } else {
             let answers = self.other.as_ref().is_ok_and(|other| other.leads);
             let hint = if self.without_end().is_some() {

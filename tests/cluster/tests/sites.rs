@@ -602,6 +602,43 @@ fn a_drill_leaves_no_dead_index_entries() {
 }
 
 #[test]
+fn a_drill_takes_no_rows_from_the_subscription_of_the_other_site() {
+    let postgresql = "wal_level = logical".to_owned();
+    let outside = Options { preload: false, postgresql, ..alone() };
+    with_sites("drill-rows", Options { nodes: 2, ..Options::default() }, |east, west| {
+        let mut outside = Cluster::prepare("drill-rows", outside)?;
+        outside.start_all()?;
+        let (mut publisher, mut own) = (outside.node(1).session()?, east.first().session()?);
+        publisher.run("CREATE TABLE t AS SELECT 1 a; CREATE PUBLICATION p FOR TABLE t")?;
+        own.run(&format!(
+            "CREATE SUBSCRIPTION s CONNECTION '{}' PUBLICATION p WITH (disable_on_error)",
+            outside.conninfo()
+        ))?;
+        await_value(west.first(), "SELECT srsubstate FROM pg_subscription_rel", "r")?;
+        for site in [&*west, &*east] {
+            site.first().change(&["site", "detach", "--yes"])?;
+        }
+        west.first().change(FORCE)?;
+        own.run("ALTER SUBSCRIPTION s DISABLE")?;
+        await_value(outside.node(1), "SELECT bool_or(active) FROM pg_replication_slots", "f")?;
+        publisher.run("INSERT INTO t VALUES (2)")?;
+        // PostgreSQL starts a worker every five seconds.
+        std::thread::sleep(Duration::from_secs(7));
+        own.run("ALTER SUBSCRIPTION s ENABLE")?;
+        east.has("1 2")?;
+        west.first().await_output(&["doctor"], "config unset pgraft.hold_subscriptions")?;
+        west.first().change(&["config", "unset", "pgraft.hold_subscriptions", "--dry-run"])?;
+        let server = east.first().pg_address();
+        west.first().change(&["site", "demote", "--follow", &server, "--force", "--yes"])?;
+        west.has("1 2")?;
+        west.first().await_healthy_cluster()?;
+        west.first().change(PROMOTE)?;
+        publisher.run("INSERT INTO t VALUES (3)")?;
+        west.has("1 2 3")
+    });
+}
+
+#[test]
 fn the_archive_of_a_drill_does_not_keep_the_site_from_following() {
     let options = Options { nodes: 2, postgresql: ARCHIVE.to_owned(), ..Options::default() };
     with_sites("drill-archive", options, |east, west| {

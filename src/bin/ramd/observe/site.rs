@@ -70,7 +70,7 @@ pub fn has_other_server(daemon: &Daemon) -> bool {
     servers.is_empty() || ask(daemon, &servers).is_ok()
 }
 
-/// [`ask`], with what the server tells about timelines.
+/// [`ask`], with what the server tells about timelines and subscriptions.
 pub fn ask_with_history(daemon: &Daemon, servers: &[Address]) -> Result<SiteView> {
     let view = ask(daemon, servers)?;
     let history = primary::history(daemon, &view.address, view.timeline).unwrap_or_default();
@@ -82,7 +82,12 @@ pub fn ask_with_history(daemon: &Daemon, servers: &[Address]) -> Result<SiteView
         rows => first_value(rows.map_err(Error::query(&view.address))?),
     };
     let last_timeline = last.and_then(|text| text.parse().ok()).unwrap_or(0);
-    Ok(SiteView { history, last_timeline, ..view })
+    // Without an answer, there may be subscriptions.
+    let enabled = "SELECT 1 FROM pg_subscription WHERE subenabled LIMIT 1";
+    let shares_subscriptions = view.site.follows()
+        && view.site.other.is_empty()
+        && !query(&target, enabled, daemon.settings.probe_timeout).is_ok_and(|it| it.is_empty());
+    Ok(SiteView { history, last_timeline, shares_subscriptions, ..view })
 }
 
 /// The servers of the site that has this one, once it has proven that it has the same data as this
@@ -171,6 +176,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         replayed_unix_ms: replayed.parse().ok(),
         kept_lsn: kept.parse().ok().map(Lsn),
         has_logical_slots: *logical == "t",
+        shares_subscriptions: false,
         has_failed_disk: error.contains(Impairment::DiskFailed.name()),
         roles: Roles {
             priority: priority.parse().unwrap_or(0),

@@ -274,6 +274,7 @@ impl World {
             replayed_unix_ms: None,
             kept_lsn: None,
             has_logical_slots: false,
+            shares_subscriptions: false,
             has_failed_disk: false,
             roles: Roles::default(),
         }

@@ -1,5 +1,6 @@
 //! Executes the changes of the two sites. [`pgraft::repair::site`] chooses their steps.
 
+mod subscriptions;
 pub mod watch;
 mod without_login;
 
@@ -60,6 +61,7 @@ fn attempt(
         trusted,
         lag_bytes,
         last_differences,
+        holds_subscriptions: subscriptions::are_held(daemon),
         ..Facts::default()
     };
     let ask = |servers: &[Address]| {
@@ -90,6 +92,8 @@ fn attempt(
                 common(daemon, &server).and_then(|values| inherit(daemon, values))
             }
             Step::Inherit(_) => Ok(()),
+            Step::HoldSubscriptions => subscriptions::hold(daemon, &own.addresses),
+            Step::ReleaseSubscriptions => subscriptions::release(daemon),
             Step::Report(text) => {
                 report(text);
                 Ok(())

@@ -56,6 +56,7 @@ pub fn view(daemon: &Daemon, servers: &[Address]) -> Option<SiteView> {
         replayed_unix_ms: None,
         kept_lsn: None,
         has_logical_slots: false,
+        shares_subscriptions: false,
         has_failed_disk: false,
         roles: page.standing(member.id)?.roles.clone(),
     })
