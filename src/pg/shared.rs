@@ -67,6 +67,8 @@ pub(super) struct WorkerArea {
     pub(super) braked: AtomicU32,
     /// [`crate::cluster::ServerReport::unawaited_lsn`]
     pub(super) unawaited_lsn: AtomicU64,
+    /// Since when commits have not passed the fence, if this server is no standby; otherwise 0.
+    pub(super) fenced_since_ns: AtomicU64,
     /// How recent this server is, for `pgraft.read`.
     pub(super) freshness: Freshness,
     /// The WAL senders that serve members.

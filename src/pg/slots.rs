@@ -103,12 +103,15 @@ fn signal_waiting(events: &[u32], signal: i32) {
     }
 }
 
-/// Ends the WAL senders that stream to others than members.
-pub(super) fn end_consumers() {
+/// Ends the WAL senders that stream to others than members. A physical one must have sent the WAL
+/// up to `sent_lsn`.
+pub(super) fn end_consumers(sent_lsn: u64) {
     use pg_sys::WalSndState::{WALSNDSTATE_CATCHUP, WALSNDSTATE_STREAMING};
     for sender in senders() {
         let streams = [WALSNDSTATE_CATCHUP, WALSNDSTATE_STREAMING].contains(&sender.state);
-        if streams && users_of_members().all(|pid| pid != sender.pid) {
+        let is_done = sender.kind == pg_sys::ReplicationKind::REPLICATION_KIND_LOGICAL
+            || sender.sentPtr >= sent_lsn;
+        if streams && is_done && users_of_members().all(|pid| pid != sender.pid) {
             send(sender.pid, libc::SIGTERM);
         }
     }

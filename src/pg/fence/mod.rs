@@ -25,6 +25,7 @@
 //! - `refusal` — errors, details and hints
 //! - `utility` — the hook for utility statements
 //! - `session` — read-only sessions on a former primary
+//! - `stranded` — clients of a primary that is cut off
 //! - `standbys` — the wait for standbys
 //! - `subscription` — the same before a subscription reports to its publisher
 //! - `foreign` — the check before commits on other servers
@@ -43,6 +44,7 @@ mod recovery;
 mod refusal;
 mod session;
 mod standbys;
+mod stranded;
 mod subscription;
 mod utility;
 mod wait;
@@ -53,6 +55,7 @@ pub(super) use admission::{
 pub(super) use label::{Label, allow_start, before_backup};
 pub(super) use marker::{Marker, has_left, mode_at_start};
 pub(super) use recovery::{forget_standby, is_marked_standby, keep_standby, mark_standby};
+pub(super) use stranded::Stranding;
 
 use std::ffi::c_void;
 use std::ptr;

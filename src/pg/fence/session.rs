@@ -14,7 +14,7 @@ use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys};
 use crate::pg::{sender, shared};
 use crate::shmem::FenceMode;
 
-use super::{admission, refusal};
+use super::{admission, refusal, stranded};
 
 /// The level ERROR as a number in C.
 const ERROR: c_int = PgLogLevel::ERROR as c_int;
@@ -74,7 +74,7 @@ extern "C-unwind" fn begin_session() {
     }
     let closed = |shared: &&crate::shmem::Shared| shared.page().fence().mode == FenceMode::Closed;
     if shared::get().filter(closed).is_none() {
-        return;
+        return stranded::begin_session();
     }
     // A standby is read-only without this setting, and may become the primary during the session.
     // SAFETY: the first call reads a flag in shared memory. The second sets a boolean without

@@ -52,6 +52,7 @@ use crate::shmem::{FenceMode, Limiter, RequestServer, Shared};
 use crate::storage::Claim;
 use crate::sys;
 
+use super::fence::Stranding;
 use super::{facts, memory, shared};
 use reconcile::Reconciliation;
 use release::Release;
@@ -187,6 +188,7 @@ struct Worker {
     release: Option<Release>,
     /// The sessions that a former primary has yet to end.
     idle_sessions: IdleSessions,
+    stranding: Stranding,
     /// The HTTP server for metrics.
     endpoint: Endpoint,
     /// The data directory has the marker of a member, or needs none.
@@ -229,6 +231,7 @@ impl Worker {
             reconciliation: Reconciliation::default(),
             release: None,
             idle_sessions: IdleSessions::default(),
+            stranding: Stranding::default(),
             endpoint: Endpoint::new(shared.page()),
             marked: false,
             broken: false,
@@ -263,6 +266,7 @@ impl Worker {
         self.reconcile();
         self.release.take_if(|release| release.run());
         self.idle_sessions.end_some();
+        self.stranding.run();
         self.keep_endpoint();
         self.warn_of_expiry();
         !self.broken
@@ -358,6 +362,7 @@ impl Worker {
             self.reconciliation.due_ns(),
             self.release.as_ref().map(Release::due_ns),
             self.idle_sessions.due_ns(),
+            self.stranding.due_ns(),
             self.endpoint.due_ns(),
             self.expiry.due_ns(),
         ];

@@ -204,7 +204,7 @@ impl Reconciliation {
             Action::WakeSlotSync => slots::wake_synchronization(),
             Action::EndSlotSync => slots::end_waiting_synchronization(),
             Action::EndConsumers { branch_lsn } => {
-                slots::end_consumers();
+                slots::end_consumers(0);
                 // PostgreSQL may have dropped a slot. Otherwise, the next plan repeats this.
                 let _ = sender::note_deposition(branch_lsn);
             }

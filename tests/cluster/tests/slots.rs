@@ -161,6 +161,42 @@ fn a_consumer_waits_for_a_standby_until_that_counts_as_lost() {
 }
 
 #[test]
+fn clients_and_consumers_leave_a_primary_that_is_cut_off() {
+    let postgresql = LOGICAL.to_owned();
+    let options = Options { failover: true, network: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("slots-cut", options), |cluster| {
+        cluster.node(1).session()?.run("CREATE PUBLICATION changes FOR TABLE t")?;
+        let connector = Connector::start(cluster)?;
+        await_ready(cluster, 1, &[2, 3], "1", || Ok(()))?;
+        cluster.isolate(1)?;
+        let new = cluster.node(cluster.primary_after(1)?);
+        wait_for("libpq finds the new primary", SOON, || {
+            let mut psql = new.account.command(new.postgres_program("psql"));
+            let port = psql.args(["-XAtc", "SHOW port", &cluster.conninfo()]).output().unwrap();
+            Ok((port.stdout == format!("{}\n", new.place.pg_port).as_bytes()).then_some(()))
+        })?;
+        await_all(&connector, write(new)?)
+    });
+}
+
+#[test]
+fn a_session_that_has_begun_without_a_majority_can_write_later() {
+    with(formed("slots-alone", "", ""), |cluster| {
+        const SHOWN: &str = "SELECT current_setting('transaction_read_only')::bool";
+        [2, 3].into_iter().try_for_each(|id| cluster.node_mut(id).stop(Stop::Fast))?;
+        let mut session = wait_for("new sessions look read-only", SOON, || {
+            let mut session = cluster.node(1).session()?;
+            Ok(session.is_true(SHOWN)?.then_some(session))
+        })?;
+        session.run("SET pgraft.fence = off; INSERT INTO t VALUES (1)")?;
+        session.run("RESET pgraft.fence")?;
+        cluster.node_mut(2).start()?;
+        wait_for("the lease is back", SOON, || Ok((!session.is_true(SHOWN)?).then_some(())))?;
+        Ok(session.run("INSERT INTO t VALUES (2)")?)
+    });
+}
+
+#[test]
 fn a_former_primary_replaces_its_slot_by_a_copy_and_drops_that_when_delayed() {
     with(formed("slots-former", "", LOGICAL), |cluster| {
         cluster.node(1).session()?.run(

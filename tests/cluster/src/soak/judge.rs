@@ -13,6 +13,7 @@ use crate::{Result, Session, wait_for};
 
 /// `status` and settings may be wrong while pgraft waits for a server that hangs.
 const WRONG_AT_MOST: Duration = Duration::from_secs(15);
+const LOOKS_WRITABLE: &str = "SELECT NOT current_setting('transaction_read_only')::bool";
 /// A client reads its clock at most so long after its commit.
 const CLIENTS_LATE_MS: f64 = 300.0;
 /// The settings from the files, without those that pgraft manages.
@@ -70,8 +71,16 @@ impl Soak<'_> {
                 }
                 _ => true,
             };
-            if is_right {
+            // Clients that have a list of hosts take the first one that looks writable.
+            let attracts = |id: &u32| {
+                writer.is_some_and(|writer| writer != *id)
+                    && self.answer(*id, "", LOOKS_WRITABLE.to_owned()) == Some(true)
+            };
+            let decoy = site.iter().copied().filter(|id| !self.gone.contains(id)).find(attracts);
+            if is_right && decoy.is_none() {
                 break;
+            } else if is_right && began.elapsed() > WRONG_AT_MOST {
+                return fault("a server looks writable, but is not", format!("node {decoy:?}"));
             } else if began.elapsed() > WRONG_AT_MOST {
                 let what = format!("clients write on {writer:?}, and node {at} says:\n{status}");
                 return fault("the first line of status is wrong", what);
@@ -80,33 +89,28 @@ impl Soak<'_> {
         Ok(())
     }
 
+    /// The result of a query in a new session, if it comes within a second.
+    fn answer(&self, id: u32, options: &'static str, sql: String) -> Option<bool> {
+        let place = self.node(id).place.clone();
+        let (sender, answer) = std::sync::mpsc::channel();
+        // The server may be stopped.
+        std::thread::spawn(move || {
+            let mut session =
+                Session::connect_at(&place.host, place.pg_port, "postgres", "postgres").ok()?;
+            session.run(options).ok()?;
+            sender.send(session.is_true(&sql).ok()?).ok()
+        });
+        answer.recv_timeout(Duration::from_secs(1)).ok()
+    }
+
     /// Reads the last commit on each server with `pgraft.read`, whatever has failed.
     pub(super) fn check_reads(&self) -> Result<()> {
         const OPTIONS: &str = "SET pgraft.read_timeout = 200; SET pgraft.read = latest";
         // A drill and a recovery make a second cluster on purpose.
         let is_one = self.round.drill.is_none() && self.round.loss != Loss::Any;
         let Some(ack) = self.ledger().last().filter(|_| is_one) else { return Ok(()) };
-        let read = |id| {
-            let place = self.node(id).place.clone();
-            let (sender, answer) = std::sync::mpsc::channel();
-            // The server may be stopped.
-            std::thread::spawn(move || {
-                let mut session =
-                    Session::connect_at(&place.host, place.pg_port, "postgres", "postgres").ok()?;
-                session.run(OPTIONS).ok()?;
-                sender
-                    .send(
-                        session
-                            .is_true(&format!(
-                                "SELECT {:?} IN (SELECT client, seq FROM written)",
-                                ack.key
-                            ))
-                            .ok()?,
-                    )
-                    .ok()
-            });
-            answer.recv_timeout(Duration::from_secs(1)).ok()
-        };
+        let sql = format!("SELECT {:?} IN (SELECT client, seq FROM written)", ack.key);
+        let read = |id| self.answer(id, OPTIONS, sql.clone());
         // A failover may have lost the commit, but then its server cannot return it either.
         let is_stale = |id: &u32| read(*id) == Some(false) && read(ack.node) == Some(true);
         match self.site(ack.node).into_iter().filter(|id| !self.gone.contains(id)).find(is_stale) {
