@@ -497,10 +497,8 @@ fn describe(before: &Page, now: &Page, own: u32) -> Vec<String> {
         let state = if now.paused { "paused" } else { "resumed" };
         steps.push(format!("automatic failover is {state}"));
     }
-    let is_promoted = |page: &Page| {
-        page.member(now.primary_id).and_then(|it| it.pg_role) == Some(PgRole::Primary)
-    };
-    if is_promoted(now) && !is_promoted(before) {
+    let role = |page: &Page| page.member(now.primary_id).and_then(|it| it.pg_role);
+    if (role(before), role(now)) == (Some(PgRole::Standby), Some(PgRole::Primary)) {
         steps.push(format!("the server of node {} is promoted", now.primary_id));
     }
     steps

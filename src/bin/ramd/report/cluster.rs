@@ -98,6 +98,9 @@ impl Cluster {
         merged.followers.dedup_by(|one, other| one.name == other.name);
         for member in &mut merged.members {
             if let Some(own) = views.iter().find(|view| view.reported_by.node_id == member.id) {
+                // The best view may be that of a node that is cut off from this member.
+                member.timeline =
+                    own.member(member.id).and_then(|it| it.timeline).or(member.timeline);
                 member.update(&own.reported_by, merged.primary_id, merged.synchronous_mode);
                 member.reaches_other_site =
                     own.site.as_ref().is_some_and(|site| site.link.other_role.is_some());
@@ -115,6 +118,12 @@ impl Cluster {
             streaming.for_each(|member| member.state = State::Running);
         }
         let primary = views.iter().find(|view| Some(view.reported_by.node_id) == merged.primary_id);
+        let standbys = merged.members.iter().filter(|member| !member.is_primary());
+        let mut own =
+            standbys.map(|it| views.iter().find(|view| view.reported_by.node_id == it.id));
+        if own.all(|view| view.is_some_and(Cluster::needs_vote_of_primary)) {
+            merged.failover_estimate_ms = None;
+        }
         merged.lacks_named_standbys =
             primary.is_some_and(|it| it.reported_by.postgres.lacks_named_standbys);
         let waivers = primary.map(|view| view.reported_by.postgres.waivers.clone());
@@ -156,6 +165,16 @@ impl Cluster {
             .then(|| Upgrade { version: latest.to_string(), waits_for })
     }
 
+    /// Whether the node with this view is connected to no majority without the primary.
+    fn needs_vote_of_primary(&self) -> bool {
+        let others = self.voters().filter(|it| !it.is_primary() && it.reachable != Some(false));
+        others.count() <= self.voters().count() / 2
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().chain(&self.witnesses).filter(|member| member.voter == Some(true))
+    }
+
     /// Orders views by what they are worth.
     fn rank(&self) -> (bool, bool, u64, bool) {
         let pgraft = &self.reported_by.pgraft;
@@ -171,9 +190,8 @@ impl Cluster {
     /// Why no server can commit while that of this node is down, if that is so.
     pub fn cost_of_stopping(&self, id: u32) -> Option<&'static str> {
         let member = self.member(id).filter(|member| member.is_up() && self.members.len() > 1)?;
-        let voters =
-            || self.members.iter().chain(&self.witnesses).filter(|other| other.voter == Some(true));
-        let votes = voters()
+        let votes = self
+            .voters()
             .filter(|other| other.reachable == Some(true) && (other.id != id || member.keeps_vote));
         let has_commits =
             |other: &&Member| other.is_primary() || other.confirms_commits == Some(true);
@@ -191,7 +209,7 @@ impl Cluster {
         let is_named = primary.filter(|_| !self.is_standby_site()).is_some_and(|primary| {
             lacks_named(self, primary, Some(id)) && !lacks_named(self, primary, None)
         });
-        if votes.count() <= voters().count() / 2 {
+        if votes.count() <= self.voters().count() / 2 {
             Some("this ends the majority, so no server accepts writes until it is back")
         } else if is_named
             || self.is_strict && has_commits(&member) && Some(copies) <= self.standbys_needed
@@ -374,6 +392,23 @@ mod tests {
         });
         let merged = Cluster::seen_by(&standby()).merge(vec![from(Cluster::seen_by(&status))]);
         assert_eq!(merged.verdict.text, "Writes OK on node1");
+    }
+
+    #[test]
+    fn each_standby_tells_its_timeline_and_whom_it_reaches() {
+        for is_cut in [false, true] {
+            let of_standby = |id: u32| {
+                let mut view = Cluster::seen_by(&standby());
+                (view.reported_by.node_id, view.reported_by.postgres.streaming) = (id, false);
+                view.members[id as usize - 1].timeline = Some(9);
+                view.members[4 - id as usize].reachable = Some(!is_cut);
+                from(view)
+            };
+            let own = Cluster { failover_estimate_ms: Some(300), ..Cluster::seen_by(&primary()) };
+            let merged = own.merge(vec![of_standby(2), of_standby(3)]);
+            assert_eq!(merged.failover_estimate_ms.is_none(), is_cut);
+            assert_eq!(merged.members[1].timeline, Some(9));
+        }
     }
 
     #[test]

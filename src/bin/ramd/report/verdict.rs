@@ -86,7 +86,12 @@ fn why_commits_wait(
     primary: &Member,
 ) -> Option<(String, String)> {
     let name = &primary.name;
-    let stops = |it: &&String| *it == STUCK || NO_ROLES.contains(&it.as_str());
+    // pgraft does not see the progress of a standby that is cut off only from Raft.
+    let is_unseen = |it: &Member| {
+        (it.state, it.reachable, it.confirms_commits) == (State::Streaming, Some(false), Some(true))
+    };
+    let may_be_stuck = primary.awaited_lsn.is_some() || !cluster.members.iter().any(is_unseen);
+    let stops = |it: &&String| (*it == STUCK && may_be_stuck) || NO_ROLES.contains(&it.as_str());
     if let Some(standby) = awaited_standby(cluster, pgraft, primary) {
         let mut why = format!("commits on {name} wait for a standby");
         let is_excluded = |it: &&Member| it.is_standby() && !confirms(it, primary, false);
@@ -523,6 +528,21 @@ mod tests {
         cluster.members[2].confirms_commits = Some(false);
         cluster.members[2].roles.synchronous = Some(false);
         assert!(verdict(&cluster, "").1.contains("the roles of db3"));
+    }
+
+    #[test]
+    fn a_standby_that_is_cut_off_only_from_raft_may_confirm_commits() {
+        let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+        cluster.members[1].confirms_commits = Some(true);
+        let pgraft = Pgraft { server_problems: vec![STUCK.to_owned()], ..Pgraft::default() };
+        for (reachable, awaited_lsn, writes) in
+            [(true, None, Writes::None), (false, None, Writes::Ok), (false, Some(1), Writes::None)]
+        {
+            cluster.members[0].accepts_writes = Some(true);
+            cluster.members[0].awaited_lsn = awaited_lsn;
+            cluster.members[1].reachable = Some(reachable);
+            assert_eq!(Verdict::of(&cluster, &pgraft).writes, writes);
+        }
     }
 
     #[test]
