@@ -1,5 +1,6 @@
 //! Executes the changes of the two sites. [`pgraft::repair::site`] chooses their steps.
 
+mod addresses;
 mod subscriptions;
 pub mod watch;
 mod without_login;

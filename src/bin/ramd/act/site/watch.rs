@@ -5,12 +5,13 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use pgraft::cluster::site::{GENERATION_FILE, SERVERS_MAX, SITE_SLOT};
+use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
 use pgraft::cluster::{Address, PgRole, Site, SiteRole, Version};
 use pgraft::lsn::Lsn;
 use pgraft::repair::site::{SiteView, end_after_following};
 use pgraft::timeline_history::of_file_name;
 
+use super::addresses::Addresses;
 use crate::act::{control, site};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -21,7 +22,7 @@ use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::settings;
-use crate::observe::site::{ask_other, reachable};
+use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 
 /// The slot advances by segments of the default size.
@@ -37,6 +38,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let (daemon, monitor, mut lag) = (daemon.clone(), monitor.clone(), Lag::default());
     let run = move || {
         let (mut differences, mut compare_at) = (Vec::new(), Instant::now());
+        let mut addresses = Addresses::default();
         while !daemon.is_exiting() {
             let asked = SystemTime::now();
             let (other, snapshot) = (check(&daemon), monitor.latest());
@@ -50,6 +52,9 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 let other = other.ok().filter(|other| other.leads && other.is_named);
                 let own =
                     page.member(page.node_id).and_then(|m| Address::parse(&m.pg_address).ok());
+                let members =
+                    page.members.iter().filter_map(|m| Address::parse(&m.pg_address).ok());
+                addresses.observe(own.clone(), members.collect());
                 if let Some((own, other)) = own.zip(other.as_ref())
                     && page.site.follows()
                     && Instant::now() >= compare_at
@@ -73,7 +78,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 link.lag_seconds = link.lag_seconds.or(replay_age.filter(|_| page.site.follows()));
                 if let Some(other) = other
                     .filter(|other| page.leader == page.node_id && page.site.other == other.name)
-                    && let Err(error) = maintain(&daemon, page, &other)
+                    && let Err(error) = maintain(&daemon, page, &other, &addresses)
                 {
                     log::debug!("{error}");
                 }
@@ -124,27 +129,11 @@ fn remove_later_histories(data: &Path, timeline: u32, asked: SystemTime) -> Resu
     Ok(())
 }
 
-/// Tells the other site where this leader is, if all addresses that it has are outdated. Otherwise
-/// that site would not learn of a promotion here. From the leader, it learns the other addresses.
-fn announce(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
-    let known = &other.site.servers;
-    let address_of =
-        |id| Some(reachable(Address::parse(&page.member(id)?.pg_address).ok()?, known.first()?));
-    let is_known =
-        page.members.iter().filter_map(|it| address_of(it.id)).any(|it| known.contains(&it));
-    let Some(own) = address_of(page.node_id).filter(|_| !is_known) else { return Ok(()) };
-    // The known addresses stay first, because this site may be only a copy of the real one.
-    let servers = known.iter().take(SERVERS_MAX - 1).cloned().chain([own]).collect();
-    site::set(
-        daemon,
-        &other.address,
-        &Site { servers, ..other.site.with_role(other.site.role) },
-        None,
-    )
-}
-
-fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
-    announce(daemon, page, other)?;
+fn maintain(daemon: &Daemon, page: &Page, other: &SiteView, addresses: &Addresses) -> Result<()> {
+    if let Some(servers) = addresses.correct(&other.site.servers) {
+        let corrected = Site { servers, ..other.site.with_role(other.site.role) };
+        site::set(daemon, &other.address, &corrected, None)?;
+    }
     let site = &page.site;
     // A change would disturb a move of the role.
     if !matches!(
