@@ -7,7 +7,7 @@ use crate::numbered::numbered;
 pub const SERVERS_MAX: usize = 7;
 /// The slot that keeps WAL for the other site, and the `application_name` of its leader.
 pub const SITE_SLOT: &str = "pgraft_site";
-/// The setting that keeps the subscriptions of a detached site from their publishers.
+/// The setting that keeps the subscriptions of a copy from their publishers.
 pub const HOLD_SUBSCRIPTIONS: &str = "pgraft.hold_subscriptions";
 /// The file in a data directory in which ramd notes a later generation of the other site.
 pub const GENERATION_FILE: &str = "pgraft.generation";

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pgrx::pg_sys;
 
+use super::subscription;
 use crate::cluster::PgRole;
 use crate::cluster::site::SITE_SLOT;
 use crate::pg::{facts, guc, shared, slots};
@@ -62,6 +63,15 @@ fn is_stranded() -> bool {
         _ => shared::worker_area().fenced_since_ns.load(Relaxed),
     };
     since_ns != 0 && now_ns.saturating_sub(since_ns) >= STRANDED_AFTER_NS
+}
+
+/// Ends this worker of a subscription if the server is stranded, so that the next primary can use
+/// its slot on the publisher. An error would disable a subscription with `disable_on_error`.
+#[pgrx::pg_guard]
+pub(super) extern "C-unwind" fn end_worker() {
+    if subscription::is_worker() && is_stranded() {
+        pgrx::FATAL!("pgraft: ending the subscription worker, because this node has no lease");
+    }
 }
 
 /// Makes a session that begins on a stranded server show that it is read-only, until that ends.

@@ -19,7 +19,7 @@ use crate::pg::synchronous::Reached;
 use crate::pg::{facts, guc, latch, shared};
 use crate::shmem::Verdict;
 
-use super::refusal;
+use super::{refusal, stranded};
 
 /// The pause between two checks doubles within these limits.
 const PAUSE_NS_MIN: u64 = 1_000_000;
@@ -86,6 +86,7 @@ unsafe extern "C-unwind" fn connect(
     name: *const c_char,
     error: *mut *mut c_char,
 ) -> *mut pg_sys::WalReceiverConn {
+    stranded::end_worker();
     // SAFETY: PostgreSQL's function gets the arguments unchanged. Callers only read the message.
     unsafe {
         match (*WRAPPED).walrcv_connect.filter(|_| !guc::hold_subscriptions()) {
@@ -150,6 +151,7 @@ fn await_standbys() {
             _ if has_standbys => return,
             _ => {}
         }
+        stranded::end_worker();
         latch::wait(pause_ns, pg_sys::WaitEventIPC::WAIT_EVENT_SYNC_REP);
         pause_ns = PAUSE_NS_MAX.min(2 * pause_ns);
     }

@@ -9,7 +9,7 @@ use crate::pg::{guc, latch};
 use crate::shmem::{Shared, Verdict};
 use crate::sys;
 
-use super::{commit, refusal, subscription};
+use super::{commit, refusal, stranded, subscription};
 
 /// The pause between two checks if the time of the next lease is unknown. A lease takes much longer
 /// to come back, and a hundred waiting backends use a few percent of a core.
@@ -37,6 +37,7 @@ pub(super) fn wait_to_pass(shared: &'static Shared, mut verdict: Verdict) {
             Verdict::Wait { from_ns } => from_ns,
         };
         commit::end();
+        stranded::end_worker();
         let now_ns = sys::now_boottime_ns();
         if now_ns >= deadline_ns {
             refusal::raise_no_lease(shared);

@@ -86,7 +86,7 @@ impl Sites {
         if may_lack_commits && !force {
             return refuse(format!("site {} has lost its last primary", own.name), REPEAT);
         }
-        let held = self.hold_subscriptions()?;
+        let held = self.prepare_subscriptions()?;
         let servers = other.as_ref().map_or(&own.site.servers, |other| &other.servers).clone();
         let claim = Site { servers, ..own.site.with_role(SiteRole::Promoting) };
         self.facts.set(&own, claim.clone())?;
@@ -98,9 +98,13 @@ impl Sites {
         Ok(promoted? + &held)
     }
 
-    /// Returns a warning. A failure does not prevent the promotion, which may end an outage.
-    fn hold_subscriptions(&mut self) -> Next<String> {
-        if !self.own.shares_subscriptions {
+    /// Holds the subscriptions of a detached site. A paired one may still hold them after a drill.
+    /// Returns a warning: a failure does not prevent the promotion, which may end an outage.
+    fn prepare_subscriptions(&mut self) -> Next<String> {
+        if self.facts.holds_subscriptions && !self.own.site.other.is_empty() {
+            let released = caught(self.facts.run(Step::ReleaseSubscriptions))?;
+            return Ok(released.map_or(HELD, |()| "").to_owned());
+        } else if !self.own.shares_subscriptions {
             return Ok(String::new());
         }
         Ok(match caught(self.facts.run(Step::HoldSubscriptions))? {

@@ -157,8 +157,36 @@ fn a_lost_lease_does_not_disable_a_subscription() {
         source.run("INSERT INTO t VALUES (1)")?;
         // Longer than pgraft.fence_wait.
         sleep(Duration::from_millis(2500));
+        // Another primary would need the slot.
+        await_value(other.node(1), "SELECT active FROM pg_replication_slots", "f")?;
         worker.resume();
         await_value(primary, "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
+fn a_backup_that_is_used_alone_holds_its_subscriptions() {
+    with(formed("others-alone", ""), |cluster| {
+        let ((other, conninfo), id) = (other_server("others-alone")?, cluster.add_place()?);
+        let (mut own, mut source) = (cluster.node(1).session()?, other.node(1).session()?);
+        source.run("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")?;
+        own.run(&format!(
+            "CREATE SUBSCRIPTION s CONNECTION '{conninfo}' PUBLICATION p WITH (copy_data = false)"
+        ))?;
+        cluster.node(id).base_backup(cluster.node(1))?;
+        let data = cluster.node(id).data().display().to_string();
+        cluster.node(1).change(&["leave", "--pgdata", &data, "--yes"])?;
+        cluster.node(id).configure(true, SETTINGS)?;
+        cluster.node_mut(id).start()?;
+        let copy = cluster.node(id);
+        copy.session()?.run("SELECT pg_promote()")?;
+        await_log(copy, "pgraft.hold_subscriptions is on")?;
+        own.run("ALTER SUBSCRIPTION s DISABLE")?;
+        await_value(other.node(1), "SELECT active FROM pg_replication_slots", "f")?;
+        source.run("INSERT INTO t VALUES (1)")?;
+        copy.session()?.run("ALTER SYSTEM RESET pgraft.hold_subscriptions")?;
+        copy.session()?.run("SELECT pg_reload_conf()")?;
+        await_value(copy, "SELECT count(*) FROM t", "1")
     });
 }
 

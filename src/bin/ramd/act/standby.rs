@@ -91,7 +91,7 @@ pub fn demote(daemon: &Daemon) -> Result<()> {
 }
 
 /// Changes `postgresql.auto.conf`. Its other lines may have any encoding.
-fn alter<'a>(
+pub fn alter<'a>(
     dir: &Path,
     values: impl IntoIterator<Item = (&'a str, Option<String>)>,
 ) -> Result<()> {

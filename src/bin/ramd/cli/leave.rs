@@ -1,7 +1,7 @@
 //! `pgraftctl leave`: makes a member's server, or a restored backup, a plain server. A file in its
 //! data directory tells pgraft, which removes its settings and slots ([`pgraft::server::release`]).
 
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -10,7 +10,9 @@ use clap::Args;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgraft::cluster::StateCopy;
+use pgraft::cluster::site::HOLD_SUBSCRIPTIONS;
 use pgraft::config::Config;
+use pgraft::server::auto_conf;
 use pgraft::server::release::LEFT_FILE;
 
 use super::change::{confirm, dry_run, execute};
@@ -19,6 +21,7 @@ use super::context::{RAMD_CONF, with_ramd_conf};
 use super::init::systemd;
 use super::servers::POLL_INTERVAL;
 use super::{Exit, Failure, How, print};
+use crate::act::standby::alter;
 use crate::base::error::Error;
 use crate::base::files::replace;
 use crate::base::lock::{LockFile, lock_data_directory};
@@ -80,6 +83,12 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
             notice!("{what}");
         }
     }
+    let holds = !data.join(LEFT_FILE).exists()
+        && may_have_subscriptions(&data)
+        && !settings.as_ref().is_some_and(|settings| options.is_writer(settings));
+    if holds {
+        what += "; its subscriptions are held";
+    }
     if let Some((client, change)) = &removal {
         let would = dry_run(client, change)?.data::<DryRun>()?.would;
         let warnings = would.split("; WARNING: ").skip(1).map(|it| format!("; WARNING: {it}"));
@@ -98,11 +107,19 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if let Some(settings) = &settings {
         stop_ramd(settings, &ramd_conf)?;
     }
-    release(&server)?;
+    let hold = |value| if holds { hold_subscriptions(&data, value) } else { Ok(()) };
+    hold(Some("on"))?;
+    release(&server).or_else(|failure| hold(None).and(Err(failure)))?;
     print(
         "The server belongs to no cluster. Check that it does not write to the \
          cluster's archive.\n",
     );
+    if holds {
+        print(&format!(
+            "Its subscriptions are held. If no other server runs them, run ALTER SYSTEM RESET \
+             {HOLD_SUBSCRIPTIONS}, and reload the configuration.\n"
+        ));
+    }
     if settings.is_none() {
         print("If it was a member, run `pgraftctl remove` in its cluster.\n");
     }
@@ -114,7 +131,30 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     Ok(Exit::Success)
 }
 
+/// The server may be down, so this looks at the file of `pg_subscription`.
+fn may_have_subscriptions(data: &Path) -> bool {
+    !data.join("global/6100").metadata().is_ok_and(|file| file.len() == 0)
+}
+
+/// Two servers with the same subscription would each get a part of its changes.
+fn hold_subscriptions(data: &Path, value: Option<&str>) -> Result<(), Failure> {
+    alter(data, [(HOLD_SUBSCRIPTIONS, value.map(str::to_owned))])?;
+    give_to_owner(data, &data.join(auto_conf::FILE))
+}
+
+fn give_to_owner(data: &Path, file: &Path) -> Result<(), Failure> {
+    let owner = data.metadata().map_err(Error::file("read", data))?;
+    Ok(lchown(file, Some(owner.uid()), Some(owner.gid())).map_err(Error::file("write", file))?)
+}
+
 impl Options {
+    /// Whether the server of this node accepts the writes of its cluster.
+    fn is_writer(&self, settings: &Settings) -> bool {
+        let cluster = Client::new(&self.how.connection).and_then(|client| client.cluster());
+        let writer = cluster.ok().and_then(|cluster| cluster.verdict.node_id);
+        Config::load(&settings.pgraft_config).is_ok_and(|own| writer == Some(own.node_id.get()))
+    }
+
     /// The request that removes this node, if it is one of several members.
     fn removal(&self, settings: &Settings) -> Result<Option<(Client, Change)>, Failure> {
         let own = Config::load(&settings.pgraft_config).map_err(refused)?.node_id.get();
@@ -167,10 +207,9 @@ fn stop_ramd(settings: &Settings, ramd_conf: &Path) -> Result<(), Failure> {
 /// pgraft removes the file while its node is a member, and may not know of the removal yet.
 fn release(server: &Server) -> Result<(), Failure> {
     let (data, path) = (server.data(), server.data().join(LEFT_FILE));
-    let owner = data.metadata().map_err(Error::file("read", data))?;
     wait("pgraft does not release the server, which may still be a member", || {
         replace(&path, "")?;
-        chown(&path, Some(owner.uid()), Some(owner.gid())).map_err(Error::file("write", &path))?;
+        give_to_owner(data, &path)?;
         let Some(postmaster) = server.postmaster() else { return Ok(true) };
         kill(Pid::from_raw(postmaster.pid), Signal::SIGHUP).map_err(refused)?;
         sleep(POLL_INTERVAL);
