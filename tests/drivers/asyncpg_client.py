@@ -23,7 +23,9 @@ async def connect(*_, **options):
         tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 2)
         tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
         tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 3000)
-        return connection
+        if await connection.fetchval("SHOW transaction_read_only") == "off":
+            return connection
+        connection.terminate()
     raise ConnectionError("no server accepts writes")
 
 

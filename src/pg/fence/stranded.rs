@@ -88,6 +88,8 @@ pub(super) fn begin_session() {
         // private to this process.
         unsafe {
             let record = pg_sys::find_option(name.as_ptr(), false, false, pg_sys::PGERROR as _);
+            // PgBouncer would repeat a reported value to later clients. Without one, libpq asks.
+            (*record).flags &= !(pg_sys::GUC_REPORT as i32);
             #[cfg(not(feature = "pg19"))]
             let setting = record.cast::<pg_sys::config_bool>();
             #[cfg(feature = "pg19")]

@@ -8,7 +8,7 @@ use pgraft_cluster::check::{
 };
 use pgraft_cluster::consumers::{Connector, Running};
 use pgraft_cluster::{
-    Cluster, Node, Options, Result, Stop, holds_for, repetitions, wait_for, with,
+    Cluster, Node, Options, Pgbouncer, Result, Stop, holds_for, repetitions, wait_for, with,
 };
 
 const LOGICAL: &str = "wal_level = logical\nhot_standby_feedback = on\n";
@@ -160,6 +160,14 @@ fn a_consumer_waits_for_a_standby_until_that_counts_as_lost() {
     });
 }
 
+fn await_found(primary: &Node, conninfo: &str) -> Result<()> {
+    wait_for("libpq finds the primary", SOON, || {
+        let mut psql = primary.account.command(primary.postgres_program("psql"));
+        let port = psql.args(["-XAtc", "SHOW port", conninfo]).output().unwrap().stdout;
+        Ok((port == format!("{}\n", primary.place.pg_port).as_bytes()).then_some(()))
+    })
+}
+
 #[test]
 fn clients_and_consumers_leave_a_primary_that_is_cut_off() {
     let postgresql = LOGICAL.to_owned();
@@ -170,18 +178,14 @@ fn clients_and_consumers_leave_a_primary_that_is_cut_off() {
         await_ready(cluster, 1, &[2, 3], "1", || Ok(()))?;
         cluster.isolate(1)?;
         let new = cluster.node(cluster.primary_after(1)?);
-        wait_for("libpq finds the new primary", SOON, || {
-            let mut psql = new.account.command(new.postgres_program("psql"));
-            let port = psql.args(["-XAtc", "SHOW port", &cluster.conninfo()]).output().unwrap();
-            Ok((port.stdout == format!("{}\n", new.place.pg_port).as_bytes()).then_some(()))
-        })?;
+        await_found(new, &cluster.conninfo())?;
         await_all(&connector, write(new)?)
     });
 }
 
 #[test]
 fn a_session_that_has_begun_without_a_majority_can_write_later() {
-    with(formed("slots-alone", "", ""), |cluster| {
+    with(formed("slots-alone", "auto_failover_enabled = false", ""), |cluster| {
         const SHOWN: &str = "SELECT current_setting('transaction_read_only')::bool";
         [2, 3].into_iter().try_for_each(|id| cluster.node_mut(id).stop(Stop::Fast))?;
         let mut session = wait_for("new sessions look read-only", SOON, || {
@@ -190,9 +194,13 @@ fn a_session_that_has_begun_without_a_majority_can_write_later() {
         })?;
         session.run("SET pgraft.fence = off; INSERT INTO t VALUES (1)")?;
         session.run("RESET pgraft.fence")?;
+        let pool = Pgbouncer::start(cluster, 0, "")?;
+        pool.session("postgres")?.run(SHOWN)?;
         cluster.node_mut(2).start()?;
         wait_for("the lease is back", SOON, || Ok((!session.is_true(SHOWN)?).then_some(())))?;
-        Ok(session.run("INSERT INTO t VALUES (2)")?)
+        session.run("INSERT INTO t VALUES (2)")?;
+        let pooled = format!("postgresql://postgres@127.0.0.1:{}", pool.port);
+        await_found(cluster.node(1), &format!("{pooled}?target_session_attrs=read-write"))
     });
 }
 
