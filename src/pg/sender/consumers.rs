@@ -87,9 +87,10 @@ pub(super) extern "C-unwind" fn start() {
     if data.failover && start_lsn > data.confirmed_flush {
         await_lease();
     }
-    let (name, timeline, is_copy) = (slots::name(&data), facts::flushed().1, slots::is_copy(&data));
-    // Only a slot that was copied from another server is older than a promotion.
-    let mut history = timelines::history(timeline).filter(|_| is_copy).unwrap_or_default();
+    let (name, timeline) = (slots::name(&data), facts::flushed().1);
+    // The original slot outlasts a promotion if a recovery gives its server a new timeline.
+    let is_guarded = data.failover || slots::is_copy(&data);
+    let mut history = timelines::history(timeline).filter(|_| is_guarded).unwrap_or_default();
     let deposed = deposed_on(timeline);
     let ends = read(&name, &deposed);
     history.extend((ends != 0).then_some(Switch { timeline, ends }));
@@ -101,7 +102,7 @@ pub(super) extern "C-unwind" fn start() {
     let switch = timeline_history::switch_behind(&history, &slot, start_lsn);
     let written = match switch {
         Some(_) if !was_refused => write(&slot.name, REFUSED_LSN, start_lsn),
-        None if is_copy && started_on != timeline => {
+        None if is_guarded && started_on != timeline => {
             note_consumer(&slot.name, timeline).map(|()| shared::worker_area().senders.announce())
         }
         _ => Ok(()),

@@ -47,7 +47,11 @@ impl Consumers {
         // Only on the same timeline do positions mean the same.
         let heard = self.heard.drain(..).filter(|(_, other, _)| *other == timeline);
         heard.flat_map(|(.., slots)| slots).for_each(|other| adopt(other, server, to_do));
-        let usable = || server.logical.slots.iter().filter(|slot| slot.is_usable && slot.is_copy);
+        let usable = || {
+            let usable = server.logical.slots.iter().filter(|slot| slot.is_usable);
+            // After a recovery, the primary may have the original slot on a later timeline.
+            usable.filter(|slot| slot.is_copy || (server.is_primary() && slot.started_on > 1))
+        };
         let started: Vec<u32> = usable().map(|slot| slot.started_on).collect();
         if started.is_empty() || (!is_due && self.told == started) {
             return;

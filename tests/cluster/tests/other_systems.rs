@@ -266,6 +266,22 @@ fn set_back(subscriber: &Node) -> Result<()> {
     Ok(session.run("ALTER SUBSCRIPTION s ENABLE")?)
 }
 
+/// Without that note, the next primary would refuse a subscriber that is ahead of its slot.
+#[test]
+fn standbys_learn_that_a_subscriber_has_started_on_the_timeline_of_a_recovery() {
+    with(formed("others-recover", ""), |cluster| {
+        let (mut ramds, (other, _)) = (cluster.start_healthy("")?, other_server("others-recover")?);
+        subscribe(cluster, &mut other.node(1).session()?, &[2])?;
+        ramds[1..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        let (primary, standby) = (cluster.node(1), cluster.node(2));
+        primary.await_output(&["recover"], "add --give-up")?;
+        primary.change(&["recover", "--give-up", "2,3", "--yes"])?;
+        ramds[1] = standby.start_ramd()?;
+        primary.change(&["join", "2", &standby.raft_address(), "--yes"])?;
+        await_value(standby, "SELECT pg_read_file('pg_replslot/s/pgraft.timeline')::int > 1", "t")
+    });
+}
+
 #[test]
 fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
     const ROWS: &str = "SELECT count(*) FROM t WHERE a > 1000";
