@@ -68,7 +68,8 @@ const SQL: &str = "\
     UNION ALL \
     SELECT format('subscription %I receives no changes', subname), \
       CASE current_setting('pgraft.hold_subscriptions', true) WHEN 'on' THEN \
-        'Unless another site runs it, run pgraftctl config unset pgraft.hold_subscriptions.' \
+        'Unless another site runs it, run pgraftctl config unset pgraft.hold_subscriptions, or \
+         reset that setting by ALTER SYSTEM.' \
       ELSE 'See the log of the server, and max_logical_replication_workers.' END \
     FROM pg_subscription s WHERE subenabled AND NOT pg_is_in_recovery() AND NOT EXISTS \
       (SELECT FROM pg_stat_subscription WHERE subid = s.oid AND received_lsn IS NOT NULL) \

@@ -83,11 +83,11 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
             notice!("{what}");
         }
     }
+    // Even a server without subscriptions may get some from WAL that it has yet to replay.
     let holds = !data.join(LEFT_FILE).exists()
-        && may_have_subscriptions(&data)
         && !settings.as_ref().is_some_and(|settings| options.is_writer(settings));
     if holds {
-        what += "; its subscriptions are held";
+        what += "; any subscriptions are held";
     }
     if let Some((client, change)) = &removal {
         let would = dry_run(client, change)?.data::<DryRun>()?.would;
@@ -116,7 +116,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     );
     if holds {
         print(&format!(
-            "Its subscriptions are held. If no other server runs them, run ALTER SYSTEM RESET \
+            "Any subscriptions are held. If no other server runs them, run ALTER SYSTEM RESET \
              {HOLD_SUBSCRIPTIONS}, and reload the configuration.\n"
         ));
     }
@@ -126,14 +126,12 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if server.is_standby().unwrap_or(false) {
         print("It is a standby. To let it accept writes, run SELECT pg_promote().\n");
     } else if settings.is_some() {
-        print("It accepts writes. Remove it from the hosts of the cluster's clients.\n");
+        print("It accepts writes.\n");
+    }
+    if settings.is_some() {
+        print("Remove it from the hosts of the cluster's clients.\n");
     }
     Ok(Exit::Success)
-}
-
-/// The server may be down, so this looks at the file of `pg_subscription`.
-fn may_have_subscriptions(data: &Path) -> bool {
-    !data.join("global/6100").metadata().is_ok_and(|file| file.len() == 0)
 }
 
 /// Two servers with the same subscription would each get a part of its changes.
