@@ -6,8 +6,8 @@ use super::records::own_record;
 use crate::bugs::{self, Bug};
 use crate::cluster::recovery::timeline_after;
 use crate::cluster::{
-    Answer, ClusterState, Done, Failure, FailureKind, PgRole, Recovery, Site, SiteRole, StateCopy,
-    Survivor, Uuid, WalPosition,
+    Answer, ClusterState, Done, Failure, FailureKind, PgRole, Recovery, SKIPPED_TERMS, Site,
+    SiteRole, StateCopy, Survivor, Uuid, WalPosition,
 };
 use crate::node::ToMain;
 use crate::node::context::{Context, command_of};
@@ -17,9 +17,7 @@ use crate::raft::{EntryId, HardState, LogIndex, Membership, NodeId, SnapshotMeta
 use crate::storage::StorageError;
 use crate::wire;
 
-/// The lost nodes may have had further terms and entries. Clients of the store use both as numbers
-/// that never fall.
-const SKIPPED_TERMS: u64 = 1000;
+/// Like [`SKIPPED_TERMS`].
 const SKIPPED_ENTRIES: u64 = 1_000_000;
 
 /// A request for a recovery that waits for the end of all leases.

@@ -1,8 +1,8 @@
 //! Which addresses the other site should have of this one. It learns them from the first leader
 //! that it finds, so this site corrects them only if it would find none, or the wrong one.
 
-use pgraft::cluster::Address;
 use pgraft::cluster::site::SERVERS_MAX;
+use pgraft::cluster::{Address, SKIPPED_TERMS};
 
 use crate::observe::site::reachable;
 
@@ -10,21 +10,25 @@ use crate::observe::site::reachable;
 pub struct Addresses {
     own: Option<Address>,
     members: Vec<Address>,
-    /// The last servers that have ceased to be members while this one has had its address.
-    former: Vec<Address>,
+    term: u64,
+    /// The last servers that a recovery has given up while this one has had its address.
+    given_up: Vec<Address>,
 }
 
 impl Addresses {
-    pub fn observe(&mut self, own: Option<Address>, members: Vec<Address>) {
+    pub fn observe(&mut self, own: Option<Address>, members: Vec<Address>, term: u64) {
         // The node has not read its log yet.
         if own.is_none() {
             return;
         }
-        self.former.splice(..0, self.members.drain(..));
+        // A removal does not count: the nodes that were given up may have removed the survivor.
+        if term >= self.term + SKIPPED_TERMS {
+            self.given_up.splice(..0, self.members.drain(..));
+        }
         // With a new address, this site may be only a copy of the real one.
-        self.former.retain(|server| own == self.own && !members.contains(server));
-        self.former.truncate(SERVERS_MAX);
-        (self.own, self.members) = (own, members);
+        self.given_up.retain(|server| own == self.own && !members.contains(server));
+        self.given_up.truncate(SERVERS_MAX);
+        (self.own, self.members, self.term) = (own, members, term);
     }
 
     /// On the leader: the addresses that the other site needs instead of the `known` ones.
@@ -35,7 +39,7 @@ impl Addresses {
         };
         // Nodes that a recovery has given up may still run, and have a leader of their own.
         let mut servers = known.to_vec();
-        servers.retain(|server| !is_among(&self.former, server));
+        servers.retain(|server| !is_among(&self.given_up, server));
         if !servers.iter().any(|server| is_among(&self.members, server)) {
             // The known addresses stay first, in case this site is a copy.
             servers.truncate(SERVERS_MAX - 1);
@@ -54,17 +58,21 @@ mod tests {
         let list = |hosts: &str| {
             Vec::from_iter(hosts.split(' ').map(|host| Address::new(host, 5432).unwrap()))
         };
-        // The members at several times, each with this server first.
+        // The members at several times, each with this server first. A semicolon is a recovery.
         for (times, known, expected) in [
             ("b a c, b a c d", "a b c", None),
-            ("c a b, c, c d", "a b c", Some("c")),
+            ("c a b; c, c d", "a b c", Some("c")),
+            ("c a b; c", "a b", Some("c")),
             ("a b c", "c d", None),
-            ("c a b, c, x", "a b c", Some("a b c x")),
-            ("c a b, x", "a b c x", None),
+            ("a b c, a b", "c", Some("c a")),
+            ("c a b; c, x", "a b c", Some("a b c x")),
+            ("c a b; x", "a b c x", None),
         ] {
             let mut addresses = Addresses::default();
-            for members in times.split(", ").map(list) {
-                addresses.observe(members.first().cloned(), members);
+            for (number, times) in (0..).zip(times.split("; ")) {
+                for members in times.split(", ").map(list) {
+                    addresses.observe(members.first().cloned(), members, number * SKIPPED_TERMS);
+                }
             }
             assert_eq!(addresses.correct(&list(known)), expected.map(list), "{times}");
         }

@@ -54,7 +54,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                     page.member(page.node_id).and_then(|m| Address::parse(&m.pg_address).ok());
                 let members =
                     page.members.iter().filter_map(|m| Address::parse(&m.pg_address).ok());
-                addresses.observe(own.clone(), members.collect());
+                addresses.observe(own.clone(), members.collect(), page.term);
                 if let Some((own, other)) = own.zip(other.as_ref())
                     && page.site.follows()
                     && Instant::now() >= compare_at
