@@ -1,7 +1,6 @@
 //! `pgraftctl leave`: makes a member's server, or a restored backup, a plain server. A file in its
 //! data directory tells pgraft, which removes its settings and slots ([`pgraft::server::release`]).
 
-use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -12,12 +11,12 @@ use nix::unistd::Pid;
 use pgraft::cluster::StateCopy;
 use pgraft::cluster::site::HOLD_SUBSCRIPTIONS;
 use pgraft::config::Config;
-use pgraft::server::auto_conf;
 use pgraft::server::release::LEFT_FILE;
 
 use super::change::{confirm, dry_run, execute};
 use super::client::Client;
 use super::context::{RAMD_CONF, with_ramd_conf};
+use super::init::access::as_owner_of;
 use super::init::systemd;
 use super::servers::POLL_INTERVAL;
 use super::{Exit, Failure, How, print};
@@ -107,9 +106,15 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if let Some(settings) = &settings {
         stop_ramd(settings, &ramd_conf)?;
     }
-    let hold = |value| if holds { hold_subscriptions(&data, value) } else { Ok(()) };
-    hold(Some("on"))?;
-    release(&server).or_else(|failure| hold(None).and(Err(failure)))?;
+    if holds {
+        hold_subscriptions(&data, Some("on"))?;
+    }
+    let released = release(&server);
+    if holds && !data.join(LEFT_FILE).exists() {
+        // pgraft has refused, and the server remains a member.
+        hold_subscriptions(&data, None)?;
+    }
+    released?;
     print(
         "The server belongs to no cluster. Check that it does not write to the \
          cluster's archive.\n",
@@ -136,13 +141,11 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
 
 /// Two servers with the same subscription would each get a part of its changes.
 fn hold_subscriptions(data: &Path, value: Option<&str>) -> Result<(), Failure> {
-    alter(data, [(HOLD_SUBSCRIPTIONS, value.map(str::to_owned))])?;
-    give_to_owner(data, &data.join(auto_conf::FILE))
+    as_owner(data, || alter(data, [(HOLD_SUBSCRIPTIONS, value.map(str::to_owned))]))
 }
 
-fn give_to_owner(data: &Path, file: &Path) -> Result<(), Failure> {
-    let owner = data.metadata().map_err(Error::file("read", data))?;
-    Ok(lchown(file, Some(owner.uid()), Some(owner.gid())).map_err(Error::file("write", file))?)
+fn as_owner(data: &Path, write: impl FnOnce() -> Result<(), Error>) -> Result<(), Failure> {
+    Ok(as_owner_of(data, || Ok(write())).map_err(Error::file("write", data))??)
 }
 
 impl Options {
@@ -206,8 +209,7 @@ fn stop_ramd(settings: &Settings, ramd_conf: &Path) -> Result<(), Failure> {
 fn release(server: &Server) -> Result<(), Failure> {
     let (data, path) = (server.data(), server.data().join(LEFT_FILE));
     wait("pgraft does not release the server, which may still be a member", || {
-        replace(&path, "")?;
-        give_to_owner(data, &path)?;
+        as_owner(data, || replace(&path, ""))?;
         let Some(postmaster) = server.postmaster() else { return Ok(true) };
         kill(Pid::from_raw(postmaster.pid), Signal::SIGHUP).map_err(refused)?;
         sleep(POLL_INTERVAL);

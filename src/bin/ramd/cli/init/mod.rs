@@ -14,7 +14,7 @@
 //! - `systemd`, `sandbox` — the units
 //! - `witness`, `witness_service` — the same for `pgraft-witness init`
 
-mod access;
+pub(super) mod access;
 mod checks;
 mod cluster;
 mod contents;
