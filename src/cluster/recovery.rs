@@ -8,8 +8,8 @@ use crate::raft::{NodeId, Term};
 
 /// The beginning of the error of a node that was given up.
 pub const RECOVERED_WITHOUT: &str = "the cluster was recovered without this node";
-/// The lost nodes may have had further terms. Clients of the store use terms and indexes as numbers
-/// that never fall.
+/// How far a recovery advances the Raft term. The lost nodes may have reached later terms, and
+/// clients of the key/value store rely on terms and indexes never decreasing.
 pub const SKIPPED_TERMS: u64 = 1000;
 /// The lost nodes may have named further primaries, and epochs must not repeat.
 const SKIPPED_EPOCHS: u64 = 1000;

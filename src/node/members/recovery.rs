@@ -17,7 +17,7 @@ use crate::raft::{EntryId, HardState, LogIndex, Membership, NodeId, SnapshotMeta
 use crate::storage::StorageError;
 use crate::wire;
 
-/// Like [`SKIPPED_TERMS`].
+/// How far a recovery advances the log index, for the same reason as [`SKIPPED_TERMS`].
 const SKIPPED_ENTRIES: u64 = 1_000_000;
 
 /// A request for a recovery that waits for the end of all leases.

@@ -15,7 +15,7 @@ use crate::shmem::FenceMode;
 
 /// Longer than an election.
 const STRANDED_AFTER_NS: u64 = 2_000_000_000;
-/// Longer, because some consumers do not connect again by themselves.
+/// Consumers of WAL are ended late, because some do not connect again by themselves.
 const END_CONSUMERS_AFTER_NS: u64 = 10_000_000_000;
 const CHECK_EVERY_NS: u64 = 1_000_000_000;
 

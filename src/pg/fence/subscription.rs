@@ -7,7 +7,7 @@
 //! command that drops the slot from which a table has caught up.
 //!
 //! In a drill, two sites have the same subscription, and each change goes to only one of them. So
-//! `pgraft.hold_subscriptions` keeps the workers from connecting.
+//! `pgraft.hold_subscriptions` keeps the tested site's workers from connecting to the publisher.
 
 use std::ffi::{CStr, c_char, c_int};
 use std::ptr;

@@ -98,7 +98,7 @@ impl Sites {
         Ok(promoted? + &held)
     }
 
-    /// Holds the subscriptions of a detached site. A paired one may still hold them after a drill.
+    /// Holds the subscriptions of a detached site. At a paired site, ends a hold left by a drill.
     /// Returns a warning: a failure does not prevent the promotion, which may end an outage.
     fn prepare_subscriptions(&mut self) -> Next<String> {
         if self.facts.holds_subscriptions && !self.own.site.other.is_empty() {

@@ -199,9 +199,9 @@ pub enum Step {
     Set(Address, Box<Site>, Option<(u32, u32)>),
     /// Copy the settings of this server's site, unless this site has some.
     Inherit(Address),
-    /// Turn `pgraft.hold_subscriptions` on at this site, and wait until its servers have that.
+    /// Turn `pgraft.hold_subscriptions` on at this site, and wait until its servers apply it.
     HoldSubscriptions,
-    /// Remove that setting.
+    /// Remove `pgraft.hold_subscriptions` from the settings of this site.
     ReleaseSubscriptions,
     /// Tell the user.
     Report(String),

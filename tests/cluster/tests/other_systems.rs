@@ -266,7 +266,7 @@ fn set_back(subscriber: &Node) -> Result<()> {
     Ok(session.run("ALTER SUBSCRIPTION s ENABLE")?)
 }
 
-/// Without that note, the next primary would refuse a subscriber that is ahead of its slot.
+/// Without `pgraft.timeline`, a new primary refuses a subscriber that is ahead of its slot.
 #[test]
 fn standbys_learn_that_a_subscriber_has_started_on_the_timeline_of_a_recovery() {
     with(formed("others-recover", ""), |cluster| {

@@ -88,7 +88,7 @@ fn a_cluster_can_be_restored_to_an_earlier_time() {
 
 #[test]
 fn status_says_that_the_target_of_a_restore_is_beyond_the_archive() {
-    // The recovery waits at the end of the archive until the file `hold` is gone.
+    // The recovery waits at the end of the archive until the directory `hold` is removed.
     let postgresql = format!(
         "{ARCHIVE}\nrestore_command = 'cp ../../archive/%f %p || \
          {{ while test -e ../../hold -a %p = pg_wal/RECOVERYXLOG; do sleep 0.1; done; exit 1; }}'"

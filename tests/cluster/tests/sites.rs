@@ -622,7 +622,7 @@ fn a_drill_takes_no_rows_from_the_subscription_of_the_other_site() {
         own.run("ALTER SUBSCRIPTION s DISABLE")?;
         await_value(outside.node(1), "SELECT bool_or(active) FROM pg_replication_slots", "f")?;
         publisher.run("INSERT INTO t VALUES (2)")?;
-        // PostgreSQL starts a worker every five seconds.
+        // Give west time to take the free slot. Its apply worker tries every five seconds.
         std::thread::sleep(Duration::from_secs(7));
         own.run("ALTER SUBSCRIPTION s ENABLE")?;
         east.has("1 2")?;

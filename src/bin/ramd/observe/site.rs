@@ -82,7 +82,7 @@ pub fn ask_with_history(daemon: &Daemon, servers: &[Address]) -> Result<SiteView
         rows => first_value(rows.map_err(Error::query(&view.address))?),
     };
     let last_timeline = last.and_then(|text| text.parse().ok()).unwrap_or(0);
-    // Without an answer, there may be subscriptions.
+    // If the query fails, assume that there are subscriptions.
     let enabled = "SELECT 1 FROM pg_subscription WHERE subenabled LIMIT 1";
     let shares_subscriptions = view.site.follows()
         && view.site.other.is_empty()

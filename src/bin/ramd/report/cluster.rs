@@ -165,7 +165,7 @@ impl Cluster {
             .then(|| Upgrade { version: latest.to_string(), waits_for })
     }
 
-    /// Whether the node with this view is connected to no majority without the primary.
+    /// Whether the node with this view needs the primary in order to reach a majority.
     fn needs_vote_of_primary(&self) -> bool {
         let others = self.voters().filter(|it| !it.is_primary() && it.reachable != Some(false));
         others.count() <= self.voters().count() / 2

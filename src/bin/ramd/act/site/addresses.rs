@@ -11,7 +11,7 @@ pub struct Addresses {
     own: Option<Address>,
     members: Vec<Address>,
     term: u64,
-    /// The last servers that a recovery has given up while this one has had its address.
+    /// The servers that `pgraftctl recover` has given up since this server's address last changed.
     given_up: Vec<Address>,
 }
 
@@ -21,11 +21,12 @@ impl Addresses {
         if own.is_none() {
             return;
         }
-        // A removal does not count: the nodes that were given up may have removed the survivor.
+        // A jump of the term shows a recovery. An ordinary removal does not count, because the
+        // nodes that were given up may have removed the survivor.
         if term >= self.term + SKIPPED_TERMS {
             self.given_up.splice(..0, self.members.drain(..));
         }
-        // With a new address, this site may be only a copy of the real one.
+        // A server with a new address may be a test copy, which must not displace the real site.
         self.given_up.retain(|server| own == self.own && !members.contains(server));
         self.given_up.truncate(SERVERS_MAX);
         (self.own, self.members, self.term) = (own, members, term);
