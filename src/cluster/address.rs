@@ -4,6 +4,7 @@ use std::fmt;
 
 /// A network address. The host is a name or an IP address; names are resolved when connecting.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize))]
 pub struct Address {
     host: String,
     port: u16,

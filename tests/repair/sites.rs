@@ -145,7 +145,8 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
         let decide = if case.has("dry_run") { site::plan } else { site::next };
         let (mut world, facts) =
             (world(case), Facts { servers: servers("west"), unix_ms: 1000, ..Facts::default() });
-        let facts = Facts { holds_subscriptions: case.has("held"), ..facts };
+        let (holds_subscriptions, is_replaced) = (case.has("held"), case.has("replaced"));
+        let facts = Facts { holds_subscriptions, is_replaced, ..facts };
         let has_own_wal = world[0].site.end != Some(NO_WAL);
         result(repair::run(
             facts,

@@ -21,6 +21,9 @@ const REPEAT_OR_FORCE: &str = "See `pgraftctl site status` at both sites, and re
     If it fails again while all servers are running, add --force to give up the missing WAL.";
 const HELD: &str = "; WARNING: subscriptions are held here, because the other site may run them: \
     if it does not, run `pgraftctl config unset pgraft.hold_subscriptions`";
+/// The advice for a cluster whose place at the other site another one has taken.
+pub const PAIR_AGAIN: &str = "If this cluster was given up or is a copy, stop it. Otherwise run \
+    `pgraftctl site demote --follow HOST:PORT` at the standby site";
 
 /// What a user requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +93,12 @@ impl SiteView {
     /// Whether this is the site `other`, and names the site `own` as its other one.
     pub fn is_paired(&self, own: &str, other: &str) -> bool {
         self.name == other && self.site.other == own
+    }
+
+    /// The message for a cluster that has the name of this site's partner, but not its addresses.
+    pub fn has_another_partner(&self) -> String {
+        let (name, other, servers) = (&self.name, &self.site.other, self.site.server_list());
+        format!("site {name} is paired with another cluster named {other}, at {servers}")
     }
 
     /// The generation that deposes the site `own`, if this one was promoted later. If both were
@@ -171,6 +180,8 @@ pub struct Facts {
     pub last_differences: Vec<String>,
     /// Whether the log of this site has the setting `pgraft.hold_subscriptions`.
     pub holds_subscriptions: bool,
+    /// Whether the other site is paired with another cluster that has the name of this one.
+    pub is_replaced: bool,
     /// For [`Step::Ask`] and [`Step::Await`].
     pub views: Answers<SiteView>,
     /// For [`Step::Prove`].
@@ -319,6 +330,13 @@ impl Sites {
                 if is_stranger { Err(refusal.into()) } else { Ok(view) }
             })
         };
+        // Nodes that were given up, or a copy for tests, must not change the other site.
+        if let (SiteChange::Promote { .. } | SiteChange::Demote { follow: None, .. }, Ok(other)) =
+            (change, &other)
+            && facts.is_replaced
+        {
+            return refuse(other.has_another_partner(), &format!("{PAIR_AGAIN}."));
+        }
         // A site that answers during an election is not lost.
         if let Some(view) = other.as_ref().ok().filter(|view| !Until::Named.holds(view)) {
             other = facts.views.to(Step::Await(view.servers.clone(), Until::Named))?.or(other);

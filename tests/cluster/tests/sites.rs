@@ -1,5 +1,7 @@
 //! A cluster that follows another one (docs/operations/second-site.md).
 
+mod site_addresses;
+
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::api::Api;
@@ -118,40 +120,6 @@ fn a_manual_promotion_is_ignored_at_both_sites() {
         west.first().change(PROMOTE)?;
         west.write(2)?;
         east.has("1 2")
-    });
-}
-
-#[test]
-fn each_site_corrects_its_address_at_the_other_one() {
-    with_sites("moved", alone(), |east, west| {
-        for (own, other) in [(east.first(), west.first()), (west.first(), east.first())] {
-            let former = other.pg_address().replace("127.0.0.1", "127.0.0.2");
-            let sql = format!(
-                "SELECT pgraft_set_site(role, serial + 1, generation, other_site, '{former}', \
-                 true, 0, 0) FROM pgraft_get_site()"
-            );
-            await_value(own, &sql, "t")?;
-            await_value(own, "SELECT other_servers FROM pgraft_get_site()", &other.pg_address())?;
-        }
-        east.write(1)?;
-        west.has("1")
-    });
-}
-
-#[test]
-fn a_site_finds_a_primary_that_has_joined_the_other_one_recently() {
-    with_sites("newcomer", Options { nodes: 2, ..Options::default() }, |east, west| {
-        let leader = west.cluster.node(west.leader()?);
-        let [primary, standby] = [1, 2].map(|id| east.cluster.node(id).pg_address());
-        let sql = format!(
-            "SELECT pgraft_set_site(role, serial + 1, generation, other_site, '{standby}', true, \
-             0, 0) FROM pgraft_get_site()"
-        );
-        await_value(leader, &sql, "t")?;
-        let servers = format!("{primary},{standby}");
-        await_value(leader, "SELECT other_servers FROM pgraft_get_site()", &servers)?;
-        east.write(1)?;
-        west.has("1")
     });
 }
 

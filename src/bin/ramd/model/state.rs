@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use pgraft::cluster::{SettingValues, Site};
+use pgraft::cluster::{Address, SettingValues, Site};
 use pgraft::repair::Progress;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,7 @@ pub struct State {
     pub settings_changed_at: u64,
     /// What the log said about the sites then.
     pub site: KnownSite,
+    pub site_addresses: SiteAddresses,
     /// The PostgreSQL address of a member while this node joins its cluster (`--join`).
     pub joining: Option<String>,
     /// Where PostgreSQL's programs were last found. The server's own record, `postmaster.opts`, is
@@ -80,6 +81,20 @@ impl From<&Site> for KnownSite {
             servers: site.server_list(),
         }
     }
+}
+
+/// What decides whether this server may change the addresses that the other site has of this one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteAddresses {
+    /// The servers of this site, and a recent Raft term.
+    pub members: Vec<Address>,
+    pub term: u64,
+    /// The servers that recoveries have given up, and the address of this one at the last recovery.
+    pub given_up: Vec<Address>,
+    pub recovered_as: Option<Address>,
+    /// The last address of this server that the other site has had since then.
+    pub listed_as: Option<Address>,
 }
 
 /// Enough of a member to connect to it.

@@ -1,57 +1,73 @@
-//! Which addresses the other site should have of this one. It learns them from the first leader
-//! that it finds, so this site corrects them only if it would find none, or the wrong one.
+//! Which addresses the other site should have of this one. It trusts the first leader that it finds
+//! at them. Several clusters may answer to the name of this site: the real one, nodes that a
+//! recovery has given up, and a restored copy for tests. So a server adds its address to that list
+//! only once, and only the survivor of a recovery takes addresses out.
 
 use pgraft::cluster::site::SERVERS_MAX;
-use pgraft::cluster::{Address, SKIPPED_TERMS};
+use pgraft::cluster::{Address, SKIPPED_TERMS, Site};
 
+use crate::model::state::SiteAddresses;
 use crate::observe::site::reachable;
 
-#[derive(Default)]
-pub struct Addresses {
-    own: Option<Address>,
-    members: Vec<Address>,
-    term: u64,
-    /// The servers that `pgraftctl recover` has given up since this server's address last changed.
-    given_up: Vec<Address>,
+/// What the other site's list of addresses means for this cluster.
+#[derive(Debug, PartialEq)]
+pub enum Listing {
+    /// It leads to this cluster.
+    Correct,
+    /// It should be this one instead.
+    Outdated(Vec<Address>),
+    /// It leads to another cluster, which has taken the place of this one.
+    Replaced,
 }
 
-impl Addresses {
-    pub fn observe(&mut self, own: Option<Address>, members: Vec<Address>, term: u64) {
-        // The node has not read its log yet.
-        if own.is_none() {
-            return;
-        }
+impl SiteAddresses {
+    pub fn observe(&mut self, own: &Address, members: Vec<Address>, term: u64) {
         // A jump of the term shows a recovery. An ordinary removal does not count, because the
         // nodes that were given up may have removed the survivor.
-        if term >= self.term + SKIPPED_TERMS {
-            self.given_up.splice(..0, self.members.drain(..));
+        if term >= self.term + SKIPPED_TERMS / 2 {
+            // A server with a new address may be a copy, which must not displace the real site.
+            if self.members.contains(own) {
+                self.given_up.splice(..0, self.members.drain(..));
+                self.recovered_as = Some(own.clone());
+            }
+            self.listed_as = None;
         }
-        // A server with a new address may be a test copy, which must not displace the real site.
-        self.given_up.retain(|server| own == self.own && !members.contains(server));
+        // Do not write the state file at each election, which a failure of its disk may cause.
+        if term >= self.term + SKIPPED_TERMS / 10 {
+            self.term = term;
+        }
+        self.given_up.retain(|server| !members.contains(server));
         self.given_up.truncate(SERVERS_MAX);
-        (self.own, self.members, self.term) = (own, members, term);
+        self.members = members;
     }
 
-    /// On the leader: the addresses that the other site needs instead of the `known` ones.
-    pub fn correct(&self, known: &[Address]) -> Option<Vec<Address>> {
-        let (own, first) = (self.own.clone()?, known.first()?);
-        let is_among = |servers: &[Address], known: &Address| {
-            servers.iter().any(|server| reachable(server.clone(), first) == *known)
-        };
-        // Nodes that a recovery has given up may still run, and have a leader of their own.
-        let mut servers = known.to_vec();
-        servers.retain(|server| !is_among(&self.given_up, server));
-        if !servers.iter().any(|server| is_among(&self.members, server)) {
-            // The known addresses stay first, in case this site is a copy.
-            servers.truncate(SERVERS_MAX - 1);
-            servers.push(reachable(own, first));
+    /// Judges the list in the log of the `other` site. `site` is from the log of this one.
+    pub fn judge(&mut self, own: &Address, site: &Site, other: &Site) -> Listing {
+        let Some(first) = other.servers.first() else { return Listing::Correct };
+        let named = |server: &Address| reachable(server.clone(), first);
+        let is_listed = |server: &Address| other.servers.contains(&named(server));
+        if is_listed(own) {
+            self.listed_as = Some(own.clone());
         }
-        (servers != known).then_some(servers)
+        // The other site stops its writes only if it finds the one that was promoted later.
+        let supersedes = !site.follows() && !other.follows() && site.generation > other.generation;
+        if self.recovered_as.as_ref() == Some(own) && self.given_up.iter().any(is_listed) {
+            Listing::Outdated(self.members.iter().take(SERVERS_MAX).map(named).collect())
+        } else if self.members.iter().any(is_listed) {
+            Listing::Correct
+        } else if self.listed_as.as_ref() != Some(own) || supersedes {
+            // The known addresses stay first, in case this cluster is a copy.
+            let known = other.servers.iter().take(SERVERS_MAX - 1).cloned();
+            Listing::Outdated(known.chain([named(own)]).collect())
+        } else {
+            Listing::Replaced
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Listing::*;
     use super::*;
 
     #[test]
@@ -59,23 +75,38 @@ mod tests {
         let list = |hosts: &str| {
             Vec::from_iter(hosts.split(' ').map(|host| Address::new(host, 5432).unwrap()))
         };
-        // The members at several times, each with this server first. A semicolon is a recovery.
-        for (times, known, expected) in [
-            ("b a c, b a c d", "a b c", None),
-            ("c a b; c, c d", "a b c", Some("c")),
-            ("c a b; c", "a b", Some("c")),
-            ("a b c", "c d", None),
-            ("a b c, a b", "c", Some("c a")),
-            ("c a b; c, x", "a b c", Some("a b c x")),
-            ("c a b; x", "a b c x", None),
+        // The members at several times, each with this server first; a semicolon is a recovery.
+        // Then the lists of the other site at several times, and the generation of this one.
+        for (times, known, generation, expected) in [
+            ("b a c, b a c d", "a b c", 0, Correct),
+            ("a b c", "c d", 0, Correct),
+            // The survivor. The given-up nodes may have removed it, and added others.
+            ("c a b; c, c d", "a b c", 0, Outdated(list("c d"))),
+            ("c a b; c", "c, d a b", 0, Outdated(list("c"))),
+            ("c a b; c, c a, c", "c a", 0, Correct),
+            // A given-up node, without and with a forced promotion.
+            ("a b c, a b", "a b c, c", 0, Replaced),
+            ("a b c, a b", "a b c, c", 1, Outdated(list("c a"))),
+            // A restore or a move. The other site drops the address if the real site answers.
+            ("c a b; c, x", "a b c", 0, Outdated(list("a b c x"))),
+            ("c a b; x", "a b c x", 0, Correct),
+            ("c a b; x", "a b c x, a b c", 0, Replaced),
         ] {
-            let mut addresses = Addresses::default();
+            let mut addresses = SiteAddresses::default();
             for (number, times) in (0..).zip(times.split("; ")) {
                 for members in times.split(", ").map(list) {
-                    addresses.observe(members.first().cloned(), members, number * SKIPPED_TERMS);
+                    addresses.observe(&members[0].clone(), members, number * SKIPPED_TERMS);
+                    // ramd restarts.
+                    let stored = serde_json::to_value(addresses).unwrap();
+                    addresses = serde_json::from_value(stored).unwrap();
                 }
             }
-            assert_eq!(addresses.correct(&list(known)), expected.map(list), "{times}");
+            let (own, site) =
+                (addresses.members[0].clone(), Site { generation, ..Site::default() });
+            let mut listings = Vec::from_iter(known.split(", ").map(|known| {
+                addresses.judge(&own, &site, &Site { servers: list(known), ..Site::default() })
+            }));
+            assert_eq!(listings.pop(), Some(expected), "{times}");
         }
     }
 }

@@ -54,7 +54,8 @@ fn attempt(
     decide: impl Fn(&Facts) -> Next<String, Step>,
     report: &dyn Fn(String),
 ) -> (Result<String>, bool) {
-    let SiteLink { lag_bytes, differences: last_differences, .. } = daemon.site_link().clone();
+    let SiteLink { lag_bytes, differences: last_differences, is_replaced, .. } =
+        daemon.site_link().clone();
     let (servers, trusted) = (own.addresses.clone(), daemon.settings.follow.clone());
     let facts = Facts {
         servers,
@@ -62,6 +63,7 @@ fn attempt(
         trusted,
         lag_bytes,
         last_differences,
+        is_replaced,
         holds_subscriptions: subscriptions::are_held(daemon),
         ..Facts::default()
     };

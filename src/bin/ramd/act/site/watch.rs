@@ -8,16 +8,17 @@ use std::time::{Duration, Instant, SystemTime};
 use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
 use pgraft::cluster::{Address, PgRole, Site, SiteRole, Version};
 use pgraft::lsn::Lsn;
-use pgraft::repair::site::{SiteView, end_after_following};
+use pgraft::repair::site::{PAIR_AGAIN, SiteView, end_after_following};
 use pgraft::timeline_history::of_file_name;
 
-use super::addresses::Addresses;
+use super::addresses::Listing;
 use crate::act::{control, site};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::{files, threads};
 use crate::model::cluster::SiteLink;
 use crate::model::event::Occurrence;
+use crate::model::state::SiteAddresses;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
@@ -38,7 +39,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let (daemon, monitor, mut lag) = (daemon.clone(), monitor.clone(), Lag::default());
     let run = move || {
         let (mut differences, mut compare_at) = (Vec::new(), Instant::now());
-        let mut addresses = Addresses::default();
+        let mut addresses = daemon.state.get().site_addresses;
         while !daemon.is_exiting() {
             let asked = SystemTime::now();
             let (other, snapshot) = (check(&daemon), monitor.latest());
@@ -49,12 +50,17 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 Err(error) => link.error = error.to_string(),
             }
             if let Ok(page) = &snapshot.page {
-                let other = other.ok().filter(|other| other.leads && other.is_named);
+                let other = other.ok().filter(|other| other.leads);
                 let own =
                     page.member(page.node_id).and_then(|m| Address::parse(&m.pg_address).ok());
-                let members =
-                    page.members.iter().filter_map(|m| Address::parse(&m.pg_address).ok());
-                addresses.observe(own.clone(), members.collect(), page.term);
+                if let Some(own) = own.as_ref().filter(|_| !page.site.other.is_empty())
+                    && !keep_listed(&daemon, page, own, other.as_ref(), &mut addresses)
+                    && let Some(other) = &other
+                {
+                    link.is_replaced = true;
+                    link.error = format!("{}. {PAIR_AGAIN}", other.has_another_partner());
+                }
+                let other = other.filter(|other| other.is_named && !link.is_replaced);
                 if let Some((own, other)) = own.zip(other.as_ref())
                     && page.site.follows()
                     && Instant::now() >= compare_at
@@ -78,7 +84,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 link.lag_seconds = link.lag_seconds.or(replay_age.filter(|_| page.site.follows()));
                 if let Some(other) = other
                     .filter(|other| page.leader == page.node_id && page.site.other == other.name)
-                    && let Err(error) = maintain(&daemon, page, &other, &addresses)
+                    && let Err(error) = maintain(&daemon, page, &other)
                 {
                     log::debug!("{error}");
                 }
@@ -129,11 +135,35 @@ fn remove_later_histories(data: &Path, timeline: u32, asked: SystemTime) -> Resu
     Ok(())
 }
 
-fn maintain(daemon: &Daemon, page: &Page, other: &SiteView, addresses: &Addresses) -> Result<()> {
-    if let Some(servers) = addresses.correct(&other.site.servers) {
-        let corrected = Site { servers, ..other.site.with_role(other.site.role) };
-        site::set(daemon, &other.address, &corrected, None)?;
+/// On the leader, corrects the addresses that the other site has of this one. Returns false if
+/// another cluster has taken the place of this one there.
+fn keep_listed(
+    daemon: &Daemon,
+    page: &Page,
+    own: &Address,
+    other: Option<&SiteView>,
+    addresses: &mut SiteAddresses,
+) -> bool {
+    let members = page.members.iter().filter_map(|it| Address::parse(&it.pg_address).ok());
+    addresses.observe(own, members.collect(), page.term);
+    let other = other.filter(|other| other.name == page.site.other && page.is_current());
+    let listing = other.map(|other| addresses.judge(own, &page.site, &other.site));
+    if let (Some(Listing::Outdated(servers)), Some(other)) = (&listing, other)
+        && page.leader == page.node_id
+    {
+        let corrected = Site { servers: servers.clone(), ..other.site.with_role(other.site.role) };
+        match site::set(daemon, &other.address, &corrected, None) {
+            Ok(()) => addresses.listed_as = Some(own.clone()),
+            Err(error) => log::debug!("{error}"),
+        }
     }
+    if let Err(error) = daemon.state.update(|state| state.site_addresses = addresses.clone()) {
+        log::debug!("{error}");
+    }
+    listing != Some(Listing::Replaced)
+}
+
+fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {
     let site = &page.site;
     // A change would disturb a move of the role.
     if !matches!(
