@@ -56,7 +56,8 @@ pub fn view(daemon: &Daemon, servers: &[Address]) -> Option<SiteView> {
         replayed_unix_ms: None,
         kept_lsn: None,
         has_logical_slots: false,
-        shares_subscriptions: false,
+        // Without a login, assume that there are subscriptions.
+        shares_subscriptions: page.site.other.is_empty(),
         has_failed_disk: false,
         roles: page.standing(member.id)?.roles.clone(),
     })
