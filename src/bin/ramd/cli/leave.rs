@@ -140,7 +140,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
 }
 
 /// Two servers with the same subscription would each get a part of its changes.
-fn hold_subscriptions(data: &Path, value: Option<&str>) -> Result<(), Failure> {
+pub fn hold_subscriptions(data: &Path, value: Option<&str>) -> Result<(), Failure> {
     as_owner(data, || alter(data, [(HOLD_SUBSCRIPTIONS, value.map(str::to_owned))]))
 }
 

@@ -4,6 +4,8 @@
 use std::net::{IpAddr, TcpListener, ToSocketAddrs};
 use std::path::Path;
 
+use pgraft::cluster::settings::slot_names;
+use pgraft::cluster::site::HOLD_SUBSCRIPTIONS;
 use pgraft::server::release::names_members;
 use pgraft::sys::libpq::Connection;
 
@@ -62,6 +64,32 @@ pub fn server(
         return Err(refused(
             "synchronous_standby_names is set, but the names of the standbys will change",
             "Remove the setting. synchronous_mode in pgraft.conf replaces it.",
+        ));
+    }
+    if facts.is_held_back {
+        return Err(refused(
+            "this standby has not replayed the creation of the cluster yet",
+            "Repeat the command after recovery_min_apply_delay, or resume the replay.",
+        ));
+    }
+    let lists = [facts.setting("synchronized_standby_slots"), &cluster.synchronized_standby_slots];
+    if let Some(slot) = facts.former_slot()
+        && lists.into_iter().flat_map(slot_names).any(|name| name.eq_ignore_ascii_case(slot))
+    {
+        return Err(refused(
+            format!("synchronized_standby_slots names the slot \"{slot}\", which will be dropped"),
+            "Subscribers would wait for it forever. On each server, remove the slots of all future \
+             members from the setting with ALTER SYSTEM, and reload. pgraft adds their new slots.",
+        ));
+    }
+    // The hold of `pgraftctl leave` ends here, because it would apply to only some of the members.
+    if method == Method::Create && facts.subscribes && facts.setting(HOLD_SUBSCRIPTIONS) == "on" {
+        return Err(refused(
+            "this server has subscriptions that are held",
+            format!(
+                "If another server runs them, disable them here. Otherwise, run ALTER SYSTEM RESET \
+                 {HOLD_SUBSCRIPTIONS}, and reload the configuration."
+            ),
         ));
     }
     Ok(())

@@ -31,6 +31,7 @@ pub struct Cluster {
     pub tablespaces: Vec<PathBuf>,
     /// Whether a copy of the data directory contains `postgresql.conf`.
     pub has_config_in_data: bool,
+    pub synchronized_standby_slots: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -51,6 +52,7 @@ const SQL: &str = "\
         'name', name, 'voter', voter)) FROM pgraft_get_nodes()) AS members, \
       starts_with(current_setting('config_file'), current_setting('data_directory') || '/') \
         AS has_config_in_data, \
+      current_setting('synchronized_standby_slots') AS synchronized_standby_slots, \
       (SELECT json_object_agg(name, setting::int) FROM pg_settings WHERE name IN \
         ('max_connections', 'max_worker_processes', 'max_wal_senders', \
         'max_prepared_transactions', 'max_locks_per_transaction')) AS limits, \

@@ -21,6 +21,7 @@ use crate::base::clock::unix_ms;
 use crate::base::error::Error;
 use crate::base::settings::beside;
 use crate::cli::Failure;
+use crate::cli::leave::hold_subscriptions;
 
 pub struct Plan {
     server: Server,
@@ -218,7 +219,11 @@ impl Plan {
         if self.method == Method::Copy {
             self.set_database_aside()?;
         }
-        crate::base::files::remove(&self.server.data.join(LEFT_FILE))?;
+        let left = self.server.data.join(LEFT_FILE);
+        if left.exists() {
+            hold_subscriptions(&self.server.data, None)?;
+            crate::base::files::remove(&left)?;
+        }
         // From now on, the server counts as configured.
         files::pgraft_conf(&self.node)?.apply()
     }

@@ -124,6 +124,10 @@ pub struct Facts {
     pub in_recovery: bool,
     /// Whether the extension is installed.
     pub has_pgraft: bool,
+    /// Whether its replay is delayed or paused, and has not reached `CREATE EXTENSION pgraft`.
+    pub is_held_back: bool,
+    /// Whether any subscription is enabled.
+    pub subscribes: bool,
     pub config_file: PathBuf,
     pub hba_file: PathBuf,
     pub libraries: String,
@@ -143,6 +147,11 @@ const FACTS: &str = "\
       (SELECT system_identifier FROM pg_control_system()), \
       pg_is_in_recovery() AS in_recovery, \
       EXISTS (SELECT FROM pg_available_extensions WHERE name = 'pgraft') AS has_pgraft, \
+      CASE WHEN pg_is_in_recovery() \
+        AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'pgraft') \
+        THEN pg_is_wal_replay_paused() OR current_setting('recovery_min_apply_delay') <> '0' \
+        ELSE false END AS is_held_back, \
+      EXISTS (SELECT FROM pg_subscription WHERE subenabled) AS subscribes, \
       current_setting('config_file') AS config_file, \
       current_setting('hba_file') AS hba_file, \
       current_setting('shared_preload_libraries') AS libraries, \
@@ -160,6 +169,12 @@ const FACTS: &str = "\
 impl Facts {
     pub fn read(server: &mut Connection) -> Result<Facts, QueryError> {
         json(server, FACTS)
+    }
+
+    /// The slot that this standby uses, unless it is one of pgraft.
+    pub fn former_slot(&self) -> Option<&str> {
+        let name = self.primary_slot_name.as_str();
+        (self.in_recovery && !name.is_empty() && !name.starts_with("pgraft_")).then_some(name)
     }
 
     /// The value of a setting; empty if this version has none with that name.
@@ -214,8 +229,8 @@ pub fn method(
                     "this server has the data of the cluster's primary, but is not a standby:{}",
                     list(&found)
                 ),
-                "Make it a standby, or create an empty database with initdb, which a copy \
-                 replaces.",
+                "Create an empty database with initdb, which a copy replaces. Do not just make it \
+                 a standby, because it has WAL of its own.",
             )),
             found => Err(own_data(&found)),
         },

@@ -142,9 +142,7 @@ pub struct FormerSlot {
 
 impl FormerSlot {
     pub fn new(facts: &Facts, join: Option<JoinString>) -> Option<FormerSlot> {
-        let name = facts.primary_slot_name.clone();
-        let is_former = !name.is_empty() && !name.starts_with("pgraft_");
-        join.filter(|_| is_former).map(|join| FormerSlot { name, join })
+        Some(FormerSlot { name: facts.former_slot()?.to_owned(), join: join? })
     }
 
     /// Removes it from the primary, where it would keep WAL until the disk is full, as soon as the
