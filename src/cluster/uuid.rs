@@ -16,11 +16,17 @@ impl Uuid {
     }
 
     /// The UUID of a cluster that is recovered at this time, in milliseconds since 1970.
-    pub fn of_recovery(unix_ms: u64, random: [u8; 16]) -> Uuid {
+    pub fn of_recovery(unix_ms: u64, lineage: u64, random: [u8; 16]) -> Uuid {
         let Uuid(mut bytes) = Uuid::from_random(random);
         bytes[..6].copy_from_slice(&unix_ms.to_be_bytes()[2..]);
         bytes[6] |= 0x70;
+        bytes[11..].copy_from_slice(&lineage.to_be_bytes()[3..]);
         Uuid(bytes)
+    }
+
+    /// The random number that tells clusters of the same name apart. A recovery keeps it.
+    pub fn lineage(&self) -> u64 {
+        self.0[11..].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 
     /// The time at which the cluster with this UUID was recovered; 0 if it never was.

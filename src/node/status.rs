@@ -172,6 +172,7 @@ fn view<E: Effects>(
         was_announced: false,
         admission: Admission::Open,
         requested_timeline: 0,
+        lineage: cx.cluster.uuid.map_or(0, |uuid| uuid.lineage()),
         pace: Pace::default(),
         primary_lsn: 0,
         branch_lsns: cx.cluster.members.keys().map(branch_lsn).collect(),

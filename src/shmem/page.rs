@@ -135,6 +135,7 @@ pub struct StatusPage {
     primary_lsn: AtomicU64,
     branch_lsns: [AtomicU64; MEMBERS_MAX],
     requested_timeline: AtomicU32,
+    lineage: AtomicU64,
 }
 
 /// The offset of each field.
@@ -254,6 +255,7 @@ impl StatusPage {
             self.site.set(&view.site);
             self.epoch.set(&view.epoch);
             self.requested_timeline.set(&view.requested_timeline);
+            self.lineage.set(&view.lineage);
             self.brake.set(&view.pace.brake);
             self.failover_ms.set(&view.pace.failover_ms);
             self.max_loss_ms.set(&view.max_loss_ms);
@@ -355,6 +357,7 @@ impl StatusPage {
                 was_announced: self.was_announced.get(),
                 admission: self.admission(),
                 requested_timeline: self.requested_timeline.get(),
+                lineage: self.lineage.get(),
                 pace: Pace { failover_ms: self.failover_ms.get(), brake: self.brake() },
                 max_loss_ms: self.max_loss_ms.get(),
                 replay_ms: self.replay_ms.iter().take(standings as usize).map(Cell::get).collect(),

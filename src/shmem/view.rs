@@ -166,6 +166,8 @@ pub struct View {
     pub branch_lsns: Vec<u64>,
     /// The timeline that the standby has last tried to stream; 0 none.
     pub requested_timeline: u32,
+    /// [`crate::cluster::Uuid::lineage`] of the cluster; 0 unknown.
+    pub lineage: u64,
 }
 
 impl View {

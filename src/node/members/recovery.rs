@@ -180,7 +180,8 @@ impl Pending {
         // The later recovery counts, also if the clock of this machine is behind.
         let before_ms = state.uuid.map_or(0, |uuid| uuid.recovered_ms());
         let unix_ms = (cx.fx.unix_us().unsigned_abs() / 1000).max(before_ms + 1);
-        let uuid = Uuid::of_recovery(unix_ms, cx.fx.random_bytes());
+        let lineage = state.uuid.map_or(0, |uuid| uuid.lineage());
+        let uuid = Uuid::of_recovery(unix_ms, lineage, cx.fx.random_bytes());
         let founder = own_record(cx).expect("a node that listens has an address");
         state.recover(uuid, founder, give_up, (primary, timeline));
 

@@ -72,6 +72,7 @@ fn view_of(n: u64) -> View {
         primary_lsn: 0,
         branch_lsns: Vec::new(),
         requested_timeline: 0,
+        lineage: 7,
         admission: Default::default(),
         record_lsn: 9,
         standbys_needed: Some(n),

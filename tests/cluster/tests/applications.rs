@@ -361,3 +361,22 @@ fn a_restart_of_the_primary_does_not_wait_for_a_standby_that_hangs() {
         restarted.and(expect(began.elapsed().as_secs() < 40, || format!("{:?}", began.elapsed())))
     });
 }
+
+#[test]
+fn the_follower_keeps_to_its_cluster_through_a_recovery_and_ignores_one_of_the_same_name() {
+    with(formed("pool-namesake", "", false), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let pool = Pgbouncer::start_following(cluster, 0, "")?;
+        let alone = Options { nodes: 1, failover: true, ..Options::default() };
+        let other = Cluster::form("pool-namesake-other", alone)?;
+        let _ramd = other.start_healthy("")?;
+        let nodes = cluster.nodes().iter().chain(other.nodes());
+        pool.set_up(&Vec::from_iter(nodes.map(|node| node.api_url())))?;
+        ramds[..2].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        cluster.node(3).await_output(&["recover"], "add --give-up")?;
+        cluster.node(3).change(&["recover", "--give-up", "1,2", "--yes"])?;
+        wait_for("a write", SOON, || Ok(Some(pool.session("postgres")?.run(INSERT)?)))?;
+        let astray = format!(", port {}", other.node(1).place.pg_port);
+        expect(!pool.log().contains(&astray), || pool.log())
+    });
+}

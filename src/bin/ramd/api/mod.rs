@@ -139,7 +139,7 @@ impl Api {
         let own_events = self.daemon.history.latest(COUNT_DEFAULT).into_iter();
         let mut events: Vec<NodeEvent> = own_events.map(|event| (own_id, event)).collect();
         for (url, answer) in self.ask_all::<Envelope<Events>>(&own, &path, peers::WAIT_MAX) {
-            let node = others.iter().find(|(other, _)| *other == url);
+            let node = others.iter().find(|(other, view)| *other == url && view.is_same(&own));
             let node = node.map(|(_, view)| view.reported_by.node_id).filter(|id| *id != own_id);
             let theirs = answer.data.events.into_iter().map(|timed| timed.event.with_value());
             events.extend(theirs.filter_map(|event| Some((node?, event))));

@@ -128,7 +128,7 @@ impl Client {
             let errors = errors.into_iter().filter_map(Result::err).map(|error| error.to_string());
             return Err(Failure::new(Exit::NoAnswer, Vec::from_iter(errors).join("\n")));
         }
-        answers.into_iter().collect()
+        answers.into_iter().collect::<Result<_, _>>().map(without_namesakes)
     }
 
     /// A client of all nodes that answer. The given ones come first. A ramd that hangs would take a
@@ -227,6 +227,19 @@ impl Client {
             || Failure::new(Exit::NoAnswer, format!("no ramd answers: {}", errors.join("; ")));
         unavailable.ok_or_else(|| no_answer().hint(hint))
     }
+}
+
+/// Of clusters with one name, keeps the one with the most answers, or else the most members.
+/// The machine of a former member may have formed a cluster of its own.
+fn without_namesakes(mut answers: Vec<(String, Cluster)>) -> Vec<(String, Cluster)> {
+    let all =
+        Vec::from_iter(answers.iter().map(|(_, it)| it.clone()).filter(|it| it.lineage.0 != 0));
+    let weight = |of: &&Cluster| (all.iter().filter(|it| it.is_same(of)).count(), of.members.len());
+    answers.retain(|(_, answer)| {
+        let chosen = all.iter().rev().filter(|it| it.scope == answer.scope).max_by_key(weight);
+        chosen.is_none_or(|chosen| chosen.is_same(answer))
+    });
+    answers
 }
 
 fn best(answers: Vec<(String, Cluster)>) -> Cluster {
@@ -368,6 +381,15 @@ pub mod tests {
         };
         let urls = vec![node(false, 9), node(true, 6), node(true, 7)];
         assert_eq!(client(urls).cluster().unwrap().term, Some(7));
+    }
+
+    #[test]
+    fn another_cluster_of_the_same_name_does_not_count() {
+        let node = |lineage: u64, term: u64, members: usize| {
+            let members = vec![json!({}); members];
+            answers(vec![json!({ "lineage": lineage, "term": term, "members": members })])
+        };
+        assert_eq!(client(vec![node(2, 9, 1), node(1, 6, 3)]).cluster().unwrap().term, Some(6));
     }
 
     #[test]

@@ -32,8 +32,9 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     logging::start(LevelFilter::Info);
     let client =
         Client::new(&Connection { timeout: TIMEOUT_SECONDS, ..options.connection.clone() })?;
-    let cluster = client.answers()?.swap_remove(0).1.scope;
-    let mut watcher = Watcher::start(&client.with_members()?, cluster, None)?;
+    let cluster = client.answers()?.swap_remove(0).1;
+    let mut watcher =
+        Watcher::start(&client.with_members()?, (cluster.scope, cluster.lineage), None)?;
     let (mut last, mut count, began) = (None, 0, Instant::now());
     while options.count != Some(count) {
         let watch = watcher.next(Duration::from_secs(TIMEOUT_SECONDS));

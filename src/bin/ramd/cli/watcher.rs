@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use super::Failure;
 use super::client::Client;
 use crate::base::threads::{self, lock};
+use crate::model::cluster::Lineage;
 use crate::model::watch::{State, Watch};
 
 /// The time limit for each answer in seconds. A node answers after one second at the latest.
@@ -14,7 +15,7 @@ pub const TIMEOUT_SECONDS: u64 = 2;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval of requests while the clients are being paused.
 const PAUSING_INTERVAL: Duration = Duration::from_millis(20);
-/// Longer than an answer can be on its way. A cluster that is set up anew begins with epoch 1.
+/// Longer than an answer can be on its way. A recovered cluster may have a lower epoch.
 const REMEMBERED: Duration = Duration::from_secs(5);
 /// If the primary has crashed, the other nodes say so within this time.
 const DOUBT: Duration = Duration::from_millis(200);
@@ -41,6 +42,7 @@ pub struct Watcher {
     shared: Shared,
     /// The site whose server has last accepted writes.
     cluster: String,
+    lineage: Lineage,
     /// The latest generation and epoch there, and when a node has last confirmed them.
     latest: ((u64, u64), Instant),
 }
@@ -49,7 +51,7 @@ impl Watcher {
     /// With the name of a `follower`, each switchover waits for [`Watcher::confirm_pause`].
     pub fn start(
         client: &Client,
-        cluster: String,
+        (cluster, lineage): (String, Lineage),
         follower: Option<&str>,
     ) -> Result<Watcher, Failure> {
         let shared = Shared::default();
@@ -59,7 +61,7 @@ impl Watcher {
                 (client.only(url), shared.clone(), follower.map(str::to_owned));
             threads::spawn("pgraftctl", move || poll(&node, at, &shared, name.as_deref()))?;
         }
-        Ok(Watcher { shared, cluster, latest: ((0, 0), Instant::now()) })
+        Ok(Watcher { shared, cluster, lineage, latest: ((0, 0), Instant::now()) })
     }
 
     /// The present state, after the next answer or the timeout.
@@ -68,7 +70,8 @@ impl Watcher {
         drop(changed.wait_timeout_while(lock(news), timeout, |news| news.is_read));
         let mut news = lock(news);
         (news.is_read, news.read) = (true, Some(Instant::now()));
-        let Some(best) = Watch::best(news.answers.iter().flatten(), &self.cluster) else {
+        let answers = news.answers.iter().flatten();
+        let Some(best) = Watch::best(answers, &self.cluster, self.lineage) else {
             return Watch::default();
         };
         let (position, (latest, confirmed)) = ((best.generation, best.epoch), self.latest);
@@ -79,6 +82,7 @@ impl Watcher {
         }
         if is_same_site || best.state == State::Ready {
             (self.cluster, self.latest) = (best.cluster.clone(), (position, Instant::now()));
+            self.lineage = best.lineage;
         }
         best.clone()
     }

@@ -15,6 +15,7 @@ use super::watch::Follower;
 pub struct Cluster {
     /// `raft_cluster_id`.
     pub scope: String,
+    pub lineage: Lineage,
     /// Whether clients can write, and what to do if not.
     pub verdict: Verdict,
     /// Everything else that is wrong.
@@ -66,7 +67,23 @@ pub struct Cluster {
     pub reported_by: Reporter,
 }
 
+/// Tells clusters of the same name apart ([`pgraft::cluster::Uuid::lineage`]). 0 is unknown: the
+/// node is no member yet, or has pgraft 1.2.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage(pub u64);
+
+impl Lineage {
+    pub fn contradicts(self, other: Lineage) -> bool {
+        self != other && self.0 != 0 && other.0 != 0
+    }
+}
+
 impl Cluster {
+    /// Whether this answer and the other one may describe the same cluster.
+    pub fn is_same(&self, other: &Cluster) -> bool {
+        self.scope == other.scope && !self.lineage.contradicts(other.lineage)
+    }
+
     /// Whether commits wait for a standby. In a cluster of version 1.0 and in a standby site, the
     /// log does not record that, so the value of `synchronous_mode` is used.
     pub fn is_synchronous(&self) -> bool {

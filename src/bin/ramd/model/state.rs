@@ -6,6 +6,8 @@ use pgraft::cluster::{Address, SettingValues, Site};
 use pgraft::repair::Progress;
 use serde::{Deserialize, Serialize};
 
+use super::cluster::Lineage;
+
 /// The content of the file. Unknown fields are ignored, missing ones have their defaults, so that
 /// other versions of ramd can read it. The aliases are names from before pgraft 1.0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +22,8 @@ pub struct State {
     pub stopped_by_user: bool,
     /// The members when the status page was last read.
     pub members: Vec<KnownMember>,
+    /// That of their cluster.
+    pub lineage: Lineage,
     /// Whether the cluster had a witness beside them.
     pub has_witness: bool,
     /// The keys of `pgraft.conf` that the log set then, and its last change of any setting.

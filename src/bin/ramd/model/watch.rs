@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::cluster::Lineage;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Watch {
@@ -14,6 +16,7 @@ pub struct Watch {
     pub cluster: String,
     /// The same of the other site; empty if there is none.
     pub other_site: String,
+    pub lineage: Lineage,
     pub is_standby_site: bool,
     /// Rises when the writes move to another site.
     pub generation: u64,

@@ -27,6 +27,7 @@ use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::base::threads;
+use crate::model::cluster::Lineage;
 use crate::model::event::Occurrence;
 use crate::model::reporter::{Disk, NOT_PROBED};
 use crate::model::state::KnownMember;
@@ -226,6 +227,7 @@ impl Observer {
             },
             no_load_balance: state.no_load_balance,
             known_members: state.members,
+            lineage: state.lineage,
             scheduled: state.scheduled,
             primary_wal: primary_wal(any_page, &server, previous.primary_wal),
             unarchived_wal: self.unarchived_wal(page.as_ref().ok()),
@@ -264,7 +266,7 @@ impl Observer {
             })
             .collect();
         let saved = self.daemon.state.update(|state| {
-            state.members = members;
+            (state.members, state.lineage) = (members, Lineage(page.lineage));
             state.has_witness = page.members.iter().any(|member| page.is_witness(member.id));
             // An old part of the log must not end a pause.
             state.paused = page.paused || (state.paused && !page.is_current());

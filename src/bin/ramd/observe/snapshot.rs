@@ -8,6 +8,7 @@ use nix::sys::statvfs::statvfs;
 use pgraft::repair::policy::{Orders, ServerState};
 
 use super::page::{Page, PageError};
+use crate::model::cluster::Lineage;
 use crate::model::named_standbys::NamedStandbys;
 use crate::model::reporter::Disk;
 use crate::model::state::{KnownMember, Scheduled};
@@ -29,6 +30,7 @@ pub struct Snapshot {
     pub node_id: u32,
     pub node_name: String,
     pub cluster_id: String,
+    pub lineage: Lineage,
     pub page: Result<Page, PageError>,
     pub server: ServerStatus,
     /// While the status page is unknown, `paused` is its last value, because a user may have paused
@@ -66,6 +68,7 @@ impl Default for Snapshot {
             node_id: 0,
             node_name: String::new(),
             cluster_id: String::new(),
+            lineage: Lineage::default(),
             page: Err(PageError::NotRead),
             server: ServerStatus::default(),
             orders: Orders::default(),

@@ -48,6 +48,7 @@ impl Cluster {
         }
         Cluster {
             scope: snapshot.cluster_id.clone(),
+            lineage: snapshot.lineage,
             members,
             witnesses,
             pause: page.map_or(snapshot.orders.paused, |page| page.paused),
@@ -76,7 +77,7 @@ impl Cluster {
     /// knows best about its own server. The members and the primary are those of the node that
     /// knows most of the Raft log.
     pub fn merge(self, others: Vec<(String, Cluster)>) -> Cluster {
-        let others = others.into_iter().filter(|(_, other)| other.scope == self.scope);
+        let others = others.into_iter().filter(|(_, other)| other.is_same(&self));
         let (urls, mut views): (Vec<_>, Vec<_>) =
             others.map(|(url, view)| ((view.reported_by.node_id, url), view)).unzip();
         let reported_by = self.reported_by.clone();
@@ -363,10 +364,12 @@ mod tests {
 
     #[test]
     fn the_view_of_another_cluster_is_ignored() {
-        let mut other = Cluster::seen_by(&primary());
-        other.scope = "another".to_owned();
-        let merged = stopped(standby()).merge(vec![from(other)]);
-        assert_eq!((merged.members.len(), merged.primary_id), (1, None));
+        for (scope, lineage) in [("another", 1), ("ram_cluster", 2)] {
+            let (mut own, mut other) = (stopped(standby()), Cluster::seen_by(&primary()));
+            (own.lineage.0, other.lineage.0, other.scope) = (1, lineage, scope.to_owned());
+            let merged = own.merge(vec![from(other)]);
+            assert_eq!((merged.members.len(), merged.primary_id), (1, None));
+        }
     }
 
     /// Its Raft directory was lost, or `pgraft_stop()` was called. Its server still streams.

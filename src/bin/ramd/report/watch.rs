@@ -3,6 +3,7 @@
 use pgraft::cluster::{Address, Impairment, PgRole};
 use pgraft::shmem::{FenceMode, MemberView};
 
+use crate::model::cluster::Lineage;
 use crate::model::watch::{Server, State, Watch};
 use crate::observe::page::Page;
 
@@ -20,8 +21,11 @@ impl Watch {
     pub fn best<'a>(
         answers: impl Iterator<Item = &'a Watch> + Clone,
         cluster: &str,
+        lineage: Lineage,
     ) -> Option<&'a Watch> {
-        let known = answers.filter(|it| it.state != State::Unknown);
+        // The machine of a former member may have formed a cluster with the same name.
+        let is_namesake = |it: &Watch| it.cluster == cluster && it.lineage.contradicts(lineage);
+        let known = answers.filter(|it| it.state != State::Unknown && !is_namesake(it));
         // The primary knows best whether it accepts writes.
         let rank = |it: &&Watch| (it.generation, it.epoch, it.is_of_primary(), it.state);
         let own = known.clone().filter(|it| it.cluster == cluster).max_by_key(rank);
@@ -69,6 +73,7 @@ fn seen_on(page: &Page, now_ns: u64) -> Watch {
         primary: primary.and_then(server),
         standbys: page.members.iter().filter(serves_reads).filter_map(server).collect(),
         cluster: page.cluster_id.clone(),
+        lineage: Lineage(page.lineage),
         other_site: page.site.other.clone(),
         is_standby_site: page.site.follows(),
         generation: page.site.generation,
@@ -96,8 +101,8 @@ mod tests {
     }
 
     fn best(answers: &[Watch]) -> Option<u32> {
-        let found = Watch::best(answers.iter(), "east");
-        assert_eq!(found, Watch::best(answers.iter().rev(), "east"));
+        let found = Watch::best(answers.iter(), "east", Lineage(1));
+        assert_eq!(found, Watch::best(answers.iter().rev(), "east", Lineage(1)));
         found.map(|it| it.node_id)
     }
 
@@ -109,6 +114,13 @@ mod tests {
         assert_eq!(best(&[answer(2, 1, 1, NoPrimary), answer(3, 1, 1, Ready)]), Some(3));
         assert_eq!(best(&[answer(2, 1, 1, Leaving), answer(3, 1, 1, Ready)]), Some(2));
         assert_eq!(best(&[answer(1, 1, 1, Unknown)]), None);
+    }
+
+    #[test]
+    fn another_cluster_of_the_same_name_never_counts() {
+        let namesake = Watch { lineage: Lineage(2), ..answer(1, 9, 1, Ready) };
+        assert_eq!(best(&[namesake.clone(), answer(2, 1, 3, NoPrimary)]), Some(2));
+        assert_eq!(best(&[namesake]), None);
     }
 
     #[test]

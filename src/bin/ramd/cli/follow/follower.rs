@@ -117,7 +117,7 @@ impl Follower {
                 && self.outage.is_some_and(|(since, _)| since.elapsed() >= PAUSE_MAX);
             if is_left || is_unknown {
                 outcome = Err(Failure::refused("no node of the followed site knows a primary")
-                    .hint("To follow another site, repeat --set-up with its --url."));
+                    .hint("To follow another site or cluster, repeat --set-up with its --url."));
             }
             let is_pausing = watch.state == State::Leaving && matches!(outcome, Ok(false));
             if watch.state == State::Leaving && !is_pausing {

@@ -83,7 +83,7 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
         |text: &[u8]| fs::write(&files.ini, text).map_err(Error::file("write", &files.ini));
     let outcome = own(&files.directory)
         .and_then(|()| write(&files.databases, &databases))
-        .and_then(|()| write(&files.context, context_text(&urls, &given)?.as_bytes()))
+        .and_then(|()| write(&files.context, context_text(&urls, &given, &watch)?.as_bytes()))
         .and_then(|()| write_ini(&with_include(&former, files, names)))
         .map_err(Failure::from)
         .and_then(|()| try_once(files));
@@ -154,7 +154,7 @@ fn databases(files: &Files, names: &[String], watch: &Watch) -> Result<Vec<u8>, 
     let mut text =
         files::read(&files.databases)?.unwrap_or_else(|| format!("{HEAD}[databases]\n").into());
     if ini::cluster(&text).is_none() {
-        text.splice(..0, ini::cluster_line(&watch.cluster).into_bytes());
+        text.splice(..0, ini::cluster_line(watch).into_bytes());
     }
     for name in names {
         for own in [name.clone(), format!("{name}{OF_STANDBYS}")] {
@@ -199,8 +199,10 @@ fn with_include(former: &[u8], files: &Files, names: &[String]) -> Vec<u8> {
     text
 }
 
-fn context_text(urls: &[String], given: &Connection) -> Result<String, Error> {
-    let mut text = format!("url = {}\n", serde_json::json!(urls.join(", ")));
+fn context_text(urls: &[String], given: &Connection, watch: &Watch) -> Result<String, Error> {
+    // A change of this file makes a running follower read the name of its cluster again.
+    let mut text = format!("# lineage {}\n", watch.lineage.0);
+    text += &format!("url = {}\n", serde_json::json!(urls.join(", ")));
     for (key, file) in [
         ("ca_file", &given.ca_file),
         ("cert_file", &given.cert_file),
