@@ -415,7 +415,7 @@ fn removed_machines_leave_or_join_again_in_quorum_mode() -> Result<()> {
 }
 
 #[test]
-fn an_adopted_standby_keeps_nothing_that_would_stop_logical_replication() -> Result<()> {
+fn a_standby_is_adopted_only_if_it_can_follow_and_stops_no_logical_replication() -> Result<()> {
     let machines = Machines::start(2)?;
     let [db1, db2] = [1, 2].map(|id| machines.db(id));
     db1.as_owner(START_SERVER)?;
@@ -432,43 +432,28 @@ fn an_adopted_standby_keeps_nothing_that_would_stop_logical_replication() -> Res
     };
     db1.sql("postgres", "SELECT pg_create_physical_replication_slot('idle')")?;
     list("old, idle")?;
-    db2.sql("postgres", "SELECT pg_wal_replay_pause()")?;
+    let delay = |time: &str| {
+        let sql = format!("ALTER SYSTEM SET recovery_min_apply_delay = '{time}'");
+        db2.sql("postgres", &format!("{sql}; SELECT pg_reload_conf()"))
+    };
+    delay("1h")?;
     let join = format!("pgraftctl init --yes --join {}", db1.init()?);
-    db2.refuses("root", &join, "has not replayed the creation of the cluster")?;
-    db2.sql("postgres", "SELECT pg_wal_replay_resume()")?;
     db2.refuses("root", &join, "names the slot \"old\"")?;
     db1.refuses("root", "pgraftctl doctor", "wait for slot idle")?;
     list("")?;
+    db2.refuses("root", &join, "has not replayed the creation of the cluster")?;
+    delay("0")?;
     db2.as_root(&join)?;
 
-    db2.as_root("pgraftctl leave -y; rm -r /etc/pgraft/pgraft.conf /var/lib/pgraft/*")?;
+    let leave = "pgraftctl leave -y; rm -r /etc/pgraft/pgraft.conf /var/lib/pgraft/*";
+    db2.as_root(leave)?;
     db2.await_true("postgres", "SELECT current_setting('pgraft.hold_subscriptions')::bool")?;
     db2.as_root(&join)?;
-    equal(&*db2.sql("postgres", "SHOW pgraft.hold_subscriptions")?, "off", "the hold")
-}
+    equal(&*db2.sql("postgres", "SHOW pgraft.hold_subscriptions")?, "off", "the hold")?;
 
-#[test]
-fn a_server_that_has_written_a_timeline_of_the_same_number_is_copied() -> Result<()> {
-    let machines = Machines::start(3)?;
-    let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
-    [db1, db2, db3].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
-    let join = format!("pgraftctl init --yes --join {}", db1.init()?);
-    db2.as_root(&join)?;
-    db3.as_root(&join)?;
-    db3.as_root("pgraftctl leave -y; rm -r /etc/pgraft/pgraft.conf /var/lib/pgraft/*")?;
-    db3.sql("postgres", "SELECT pg_promote(); CREATE TABLE own ()")?;
-    wait_for("a switchover", TIMEOUT, || db1.as_root("pgraftctl switchover -y").map(Some))?;
-    // One long record covers the end of the other server's WAL.
-    db2.sql("postgres", "SELECT pg_logical_emit_message(true, '', repeat('x', 2000000))")?;
-    // A `restore_command` would replace the history file in this way.
-    let file = "$PGDATA/pg_wal/00000002.history";
-    let history = db2.as_owner(&format!("cat {file}"))?;
-    db3.as_owner(&format!(
-        "pg_ctl stop; echo '{history}' >{file}; touch $PGDATA/standby.signal
-        pg_ctl start --log=/var/lib/shop/log"
-    ))?;
-    db3.as_root(&join.replace("db1:", "db2:"))?;
-    db3.await_true("postgres", "SELECT to_regclass('own') IS NULL")
+    db2.as_root(leave)?;
+    db2.as_owner("pg_ctl promote; touch $PGDATA/standby.signal; pg_ctl restart -l $PGDATA.log")?;
+    db2.refuses("root", &join, "has WAL of its own")
 }
 
 /// The first node does not know its address until another node connects.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use pgraft::cluster::settings::slot_names;
 use pgraft::cluster::site::HOLD_SUBSCRIPTIONS;
-use pgraft::server::release::names_members;
+use pgraft::server::release::{LEFT_FILE, names_members};
 use pgraft::sys::libpq::Connection;
 
 use super::cluster::Cluster;
@@ -66,10 +66,13 @@ pub fn server(
             "Remove the setting. synchronous_mode in pgraft.conf replaces it.",
         ));
     }
-    if facts.is_held_back {
+    // Its timeline may have the number of the primary's, and `restore_command` replaces the history
+    // file that would show the difference. A failover could then choose it.
+    if method == Method::Adopt && !facts.streams && has_run_alone(&server.data) {
         return Err(refused(
-            "this standby has not replayed the creation of the cluster yet",
-            "Repeat the command after recovery_min_apply_delay, or resume the replay.",
+            "this server has left a cluster and has been a primary since, so it has WAL of its own",
+            "Create an empty database with initdb, which a copy replaces. If it is a new standby \
+             of such a server, wait until it streams.",
         ));
     }
     let lists = [facts.setting("synchronized_standby_slots"), &cluster.synchronized_standby_slots];
@@ -93,6 +96,12 @@ pub fn server(
         ));
     }
     Ok(())
+}
+
+/// Whether this standby has become one only after `pgraftctl leave`.
+fn has_run_alone(data: &Path) -> bool {
+    let modified = |name: &str| data.join(name).metadata().and_then(|it| it.modified()).ok();
+    modified(LEFT_FILE).is_some_and(|left| modified("standby.signal").is_none_or(|at| at > left))
 }
 
 /// Checks that pgraft and ramd, which run as the user of the server, can use their directories.

@@ -124,8 +124,8 @@ pub struct Facts {
     pub in_recovery: bool,
     /// Whether the extension is installed.
     pub has_pgraft: bool,
-    /// Whether its replay is delayed or paused, and has not reached `CREATE EXTENSION pgraft`.
-    pub is_held_back: bool,
+    /// Whether its WAL receiver has streamed for some seconds.
+    pub streams: bool,
     /// Whether any subscription is enabled.
     pub subscribes: bool,
     pub config_file: PathBuf,
@@ -147,10 +147,8 @@ const FACTS: &str = "\
       (SELECT system_identifier FROM pg_control_system()), \
       pg_is_in_recovery() AS in_recovery, \
       EXISTS (SELECT FROM pg_available_extensions WHERE name = 'pgraft') AS has_pgraft, \
-      CASE WHEN pg_is_in_recovery() \
-        AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'pgraft') \
-        THEN pg_is_wal_replay_paused() OR current_setting('recovery_min_apply_delay') <> '0' \
-        ELSE false END AS is_held_back, \
+      EXISTS (SELECT FROM pg_stat_wal_receiver JOIN pg_stat_activity USING (pid) \
+        WHERE status = 'streaming' AND backend_start < now() - interval '2 s') AS streams, \
       EXISTS (SELECT FROM pg_subscription WHERE subenabled) AS subscribes, \
       current_setting('config_file') AS config_file, \
       current_setting('hba_file') AS hba_file, \

@@ -42,6 +42,11 @@ const IS_MEMBER: &str = "\
     WHERE s.state = 'member' AND (pg_is_in_recovery() OR NOT s.fenced) AND (n.voter \
       OR EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming') \
         AND pg_postmaster_start_time() < now() - interval '20 s')";
+/// Whether a standby has the extension. No row means that it is worth waiting for.
+const HAS_EXTENSION: &str = "\
+    SELECT count(*) > 0 FROM pg_extension WHERE extname = 'pgraft' HAVING count(*) > 0 \
+      OR current_setting('recovery_min_apply_delay')::interval > '1 min' \
+      AND EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay')";
 const REMOVED_ID: &str = "SELECT node_id FROM pgraft_status() WHERE state = 'removed'";
 
 fn load() -> Result<(Settings, Config), Failure> {
@@ -83,14 +88,19 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
     let (settings, config) = load()?;
     let data = settings.data.as_path();
     let mut progress = Progress::new(&settings, Ramd::start(&settings)?);
+    // A repetition of the command no longer knows the slot.
+    let with_slot = |failure: Failure| match &former_slot {
+        Some(slot) => failure.and(&format!("When it has joined, drop its slot \"{}\".", slot.name)),
+        None => failure,
+    };
     if settings.follow.is_some() {
         progress.wait(data, "SELECT role FROM pgraft_get_site() WHERE serial > 1")?;
     } else if settings.join.is_none() {
-        create_or_adopt(&mut progress, &settings, &config)?;
+        create_or_adopt(&mut progress, &settings, &config).map_err(with_slot)?;
     } else if is_new {
         notice!("ramd copies the primary. This continues if you interrupt the command.");
     }
-    progress.wait(data, IS_MEMBER)?;
+    progress.wait(data, IS_MEMBER).map_err(with_slot)?;
     if let Some(slot) = former_slot {
         slot.remove(config.node_id.get());
     }
@@ -120,7 +130,16 @@ fn create_or_adopt(
     let data = settings.data.as_path();
     if progress.wait(data, "SELECT pg_is_in_recovery()")? == "t" {
         // The extension comes from the primary.
-        progress.wait(data, "SELECT extname FROM pg_extension WHERE extname = 'pgraft'")?;
+        if progress.wait(data, HAS_EXTENSION)? == "f" {
+            return Err(refused(
+                "this delayed standby has not replayed the creation of the cluster yet",
+                format!(
+                    "Run `{}` here when recovery_min_apply_delay has passed. Until then, the \
+                     cluster reports this node as unreachable.",
+                    init_command()
+                ),
+            ));
+        }
     } else if query(data, REMOVED_ID).ok().flatten().is_none() {
         let password = literal(Some(&read_password(settings, config)?));
         query(data, &ROLE.replace("'{password}'", &password))?;
@@ -155,14 +174,16 @@ impl FormerSlot {
         );
         for _ in 0..SLOT_ATTEMPTS_MAX {
             let Ok(mut member) = cluster::connect(&self.join) else { break };
-            let remaining =
-                member.query(&sql).and_then(|_| member.query(&format!("SELECT {slot}")));
-            if remaining.is_ok_and(|rows| rows.is_empty()) {
+            if member.query(&sql).is_ok_and(|dropped| !dropped.is_empty()) {
                 return;
+            }
+            // The standby has streamed from another server.
+            if member.query(&format!("SELECT {slot}")).is_ok_and(|rows| rows.is_empty()) {
+                break;
             }
             sleep(POLL_INTERVAL);
         }
-        notice!("Remove the replication slot \"{}\" from the primary.", self.name);
+        notice!("Remove the replication slot \"{}\" from the server that has it.", self.name);
     }
 }
 
