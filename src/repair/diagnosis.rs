@@ -12,6 +12,8 @@ pub struct Recovery {
     /// The timeline of the last replayed record; 0 if unknown. That of `replayed` may be one that
     /// recovery only tries to reach.
     pub record_timeline: u32,
+    /// The end of that record, as pgraft reports it; 0 if unknown.
+    pub record_lsn: u64,
     /// The beginning of the segment that it replays or needs next, if that is known.
     pub segment: Option<Lsn>,
     /// pgraft reports that it cannot follow. It knows this also of a standby that receives the
@@ -62,7 +64,9 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         }
         // An incomplete record begins before the end of the replayed WAL.
         Lsn(own.lsn).max(recovery.segment.unwrap_or_default())
-    } else if recovery.is_ready && recovery.cannot_follow {
+    } else if recovery.is_ready
+        && (recovery.cannot_follow || has_passed_fork(&mut facts, recovery)?)
+    {
         return has_other_wal(Goal::Standby);
     } else {
         let Some(segment) = recovery.segment else {
@@ -89,6 +93,14 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         return healthy("the primary has the WAL that it needs");
     }
     Ok(Diagnosis::Needs(Goal::Copy, format!("{primary} has removed the WAL from {needed} on")))
+}
+
+/// Whether the replay has stopped beyond the point where the primary has left its timeline. pgraft
+/// does not report that in a standby site.
+fn has_passed_fork(facts: &mut Facts, recovery: &Recovery) -> Next<bool> {
+    let Recovery { record_timeline, record_lsn, is_stuck, .. } = *recovery;
+    let is_passed = |end: &Switch| end.timeline == record_timeline && record_lsn > end.ends;
+    Ok(is_stuck && record_lsn != 0 && facts.primary_timeline()??.history.iter().any(is_passed))
 }
 
 /// After a failed start: why no start can make a standby of this data directory, if that is so.

@@ -175,6 +175,7 @@ fn diagnoses_ask_the_questions_in_their_script() {
         let recovery = Recovery {
             replayed: case.value("replayed").map(|kind| control(&kind).position()),
             record_timeline: case.value("record_timeline").map_or(0, |it| it.parse().unwrap()),
+            record_lsn: case.value("record_lsn").map_or(0, |it| it.parse().unwrap()),
             segment: case.has("segment").then_some(Lsn(0x40)),
             cannot_follow: case.has("cannot_follow"),
             is_ready: case.has("ready"),

@@ -805,3 +805,16 @@ fn a_site_is_promoted_although_the_lost_primary_has_locked_a_catalog() {
         west.has("1 2")
     });
 }
+
+#[test]
+fn a_site_is_rewound_although_the_wal_that_a_failover_has_lost_locks_a_catalog() {
+    with_sites("locked-lost", Options::default(), |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        let _senders = [pause_sender(east.first(), 2)?, pause_sender(east.first(), 3)?];
+        let _lock = lock_catalog(east.first(), west.cluster.nodes())?;
+        east.kill(1);
+        east.write(2)?;
+        wait_for("the site follows again", 4 * SOON, || west.has("1 2").map(Some))
+    });
+}

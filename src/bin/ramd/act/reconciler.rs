@@ -581,6 +581,7 @@ impl Reconciler {
             record_timeline: page
                 .and_then(|it| it.presence(it.node_id))
                 .map_or(0, |it| it.timeline),
+            record_lsn: page.map_or(0, |page| page.record_lsn),
             segment: segment.map(Lsn),
             cannot_follow: page.is_some_and(Page::cannot_follow),
             is_ready: snapshot.server.is_ready,

@@ -1,6 +1,7 @@
 //! Asks the servers of either site what their log says about both. ramd has the same role there,
 //! because both sites have the same data.
 
+use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::mpsc::channel;
 
 use pgraft::cluster::site::SERVERS_MAX;
@@ -19,6 +20,8 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError, UNDEFINED_FUNCTION};
 use crate::base::threads;
 use crate::model::state::KnownSite;
+
+const TOO_MANY_CONNECTIONS: &str = "53300";
 
 /// The lease is checked before the state is read, so the state has every completed change.
 const SQL: &str = "\
@@ -67,7 +70,22 @@ pub fn has_other_server(daemon: &Daemon) -> bool {
     let members = daemon.state.get().members.into_iter();
     let others = members.filter(|member| member.id != daemon.pgraft.node_id.get());
     let servers = Vec::from_iter(others.filter_map(|it| Address::parse(&it.pg_address).ok()));
-    servers.is_empty() || ask(daemon, &servers).is_ok()
+    servers.is_empty()
+        || ask(daemon, &servers).is_ok()
+        || servers.iter().any(|server| is_locked(daemon, server))
+}
+
+/// Whether the server takes connections, but its logins hang. A lock on a catalog that a lost
+/// primary has held causes that. Such a server has whole data, and can be promoted.
+fn is_locked(daemon: &Daemon, server: &Address) -> bool {
+    let timeout = daemon.settings.probe_timeout;
+    let mut sockets = (server.host(), server.port()).to_socket_addrs().into_iter().flatten();
+    sockets.any(|socket| TcpStream::connect_timeout(&socket, timeout).is_ok())
+        && match query(&Target::member(daemon, server), "SELECT 1", timeout) {
+            Ok(_) | Err(SqlError::Timeout) => true,
+            Err(SqlError::Server { sqlstate, .. }) => sqlstate == TOO_MANY_CONNECTIONS,
+            Err(_) => false,
+        }
 }
 
 /// [`ask`], with what the server tells about timelines and subscriptions.

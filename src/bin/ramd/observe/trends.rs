@@ -59,9 +59,13 @@ impl Trends {
         let page = snapshot.page.as_ref().ok();
         // The WAL receiver of a standby that the primary refuses runs for a moment at a time.
         let was_lost = self.not_following_since.is_some();
+        // It also runs if the standby has passed the end of its timeline. The log of a standby site
+        // does not know that end, so there each standby without logins is examined.
         let is_lost_by_page = |page: &Page| {
             (info.is_none() && snapshot.server.is_ready && page.pg_role == Some(PgRole::Standby))
-                && (was_lost || page.replication != Some(Replication::Receiving))
+                && (was_lost
+                    || page.site.follows()
+                    || page.replication != Some(Replication::Receiving))
         };
         let is_lost = info.is_some_and(is_lost) || page.is_some_and(is_lost_by_page);
         self.not_following_since = since(self.not_following_since, is_lost);

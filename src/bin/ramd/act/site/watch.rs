@@ -84,6 +84,8 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 link.lag_seconds = link.lag_seconds.or(replay_age.filter(|_| page.site.follows()));
                 if let Some(other) = other
                     .filter(|other| page.leader == page.node_id && page.site.other == other.name)
+                    // A login that hangs would stop this thread for long.
+                    && snapshot.server.info.is_some()
                     && let Err(error) = maintain(&daemon, page, &other)
                 {
                     log::debug!("{error}");
