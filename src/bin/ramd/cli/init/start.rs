@@ -10,6 +10,7 @@ use std::time::Duration;
 use pgraft::cluster::Address;
 use pgraft::config::Config;
 
+use super::cluster::Cluster;
 use super::join_string::JoinString;
 use super::secrets::{Secrets, read_password};
 use super::server::{Facts, Server};
@@ -72,6 +73,23 @@ pub fn check_cluster(join: &JoinString, site: Option<&str>) -> Result<(), Failur
         ));
     }
     let has_joined = settings.data.join("pgraft.member").exists();
+    // A node that a recovery has given up still counts as a member of its former cluster.
+    if has_joined
+        && site.is_none()
+        && let Ok(named) = cluster::connect(join).and_then(|mut it| Cluster::read(&mut it))
+        && let Some(own) = &config.advertise_address
+        && named.member_at(&own.to_string()).is_none()
+    {
+        return Err(refused(
+            format!("this node was removed from the cluster of {}, or never added", join.member),
+            format!(
+                "To add it, run `pgraftctl join {} {own}` there. If it knows none of the \
+                 present members, run `pgraftctl leave` here instead, and begin with an empty \
+                 database.",
+                config.node_id
+            ),
+        ));
+    }
     if let Some(former) = settings.join.filter(|it| *it != join.member && !has_joined) {
         notice!(
             "ramd joins through {former}. If that server is lost, set join = {} in {}, and restart \
