@@ -183,6 +183,13 @@ impl Pending {
         let lineage = state.uuid.map_or(0, |uuid| uuid.lineage());
         let uuid = Uuid::of_recovery(unix_ms, lineage, cx.fx.random_bytes());
         let founder = own_record(cx).expect("a node that listens has an address");
+        // A restored copy must not appear with the address of its original, even for a moment.
+        if cx.config.advertise_address.is_some()
+            && let Some(member) = state.members.get_mut(&own)
+        {
+            member.raft_address = founder.raft_address.clone();
+            member.pg_address = founder.pg_address.clone().or(member.pg_address.take());
+        }
         state.recover(uuid, founder, give_up, (primary, timeline));
 
         let learners = state.members.keys().copied().filter(|node| *node != own).collect();

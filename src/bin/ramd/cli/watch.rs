@@ -13,7 +13,7 @@ use super::watcher::{TIMEOUT_SECONDS, Watcher};
 use super::{Connection, Exit, Failure, print};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::logging;
-use crate::model::watch::{State, Watch};
+use crate::model::watch::{Followed, State, Watch};
 
 #[derive(Args, Debug)]
 pub struct Options {
@@ -33,8 +33,8 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     let client =
         Client::new(&Connection { timeout: TIMEOUT_SECONDS, ..options.connection.clone() })?;
     let cluster = client.answers()?.swap_remove(0).1;
-    let mut watcher =
-        Watcher::start(&client.with_members()?, (cluster.scope, cluster.lineage), None)?;
+    let cluster = Followed { name: cluster.scope, lineage: cluster.lineage, ..Followed::default() };
+    let mut watcher = Watcher::start(&client.with_members()?, cluster, None)?;
     let (mut last, mut count, began) = (None, 0, Instant::now());
     while options.count != Some(count) {
         let watch = watcher.next(Duration::from_secs(TIMEOUT_SECONDS));

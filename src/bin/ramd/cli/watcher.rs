@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use super::Failure;
 use super::client::Client;
 use crate::base::threads::{self, lock};
-use crate::model::cluster::Lineage;
-use crate::model::watch::{State, Watch};
+use crate::model::watch::{Followed, State, Watch};
 
 /// The time limit for each answer in seconds. A node answers after one second at the latest.
 pub const TIMEOUT_SECONDS: u64 = 2;
@@ -41,8 +40,7 @@ type Shared = Arc<(Mutex<News>, Condvar)>;
 pub struct Watcher {
     shared: Shared,
     /// The site whose server has last accepted writes.
-    cluster: String,
-    lineage: Lineage,
+    cluster: Followed,
     /// The latest generation and epoch there, and when a node has last confirmed them.
     latest: ((u64, u64), Instant),
 }
@@ -51,7 +49,7 @@ impl Watcher {
     /// With the name of a `follower`, each switchover waits for [`Watcher::confirm_pause`].
     pub fn start(
         client: &Client,
-        (cluster, lineage): (String, Lineage),
+        cluster: Followed,
         follower: Option<&str>,
     ) -> Result<Watcher, Failure> {
         let shared = Shared::default();
@@ -61,7 +59,7 @@ impl Watcher {
                 (client.only(url), shared.clone(), follower.map(str::to_owned));
             threads::spawn("pgraftctl", move || poll(&node, at, &shared, name.as_deref()))?;
         }
-        Ok(Watcher { shared, cluster, lineage, latest: ((0, 0), Instant::now()) })
+        Ok(Watcher { shared, cluster, latest: ((0, 0), Instant::now()) })
     }
 
     /// The present state, after the next answer or the timeout.
@@ -70,19 +68,20 @@ impl Watcher {
         drop(changed.wait_timeout_while(lock(news), timeout, |news| news.is_read));
         let mut news = lock(news);
         (news.is_read, news.read) = (true, Some(Instant::now()));
-        let answers = news.answers.iter().flatten();
-        let Some(best) = Watch::best(answers, &self.cluster, self.lineage) else {
+        let Some(best) = Watch::best(news.answers.iter().flatten(), &self.cluster) else {
             return Watch::default();
         };
         let (position, (latest, confirmed)) = ((best.generation, best.epoch), self.latest);
-        let is_same_site = best.cluster == self.cluster;
+        let is_same_site = best.cluster == self.cluster.name;
         let is_old = if is_same_site { position < latest } else { position.0 < latest.0 };
         if is_old && confirmed.elapsed() < REMEMBERED {
             return Watch::default();
         }
         if is_same_site || best.state == State::Ready {
-            (self.cluster, self.latest) = (best.cluster.clone(), (position, Instant::now()));
-            self.lineage = best.lineage;
+            self.latest = (position, Instant::now());
+        }
+        if best.state == State::Ready {
+            self.cluster = Followed::of(best);
         }
         best.clone()
     }

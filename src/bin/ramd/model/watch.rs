@@ -12,6 +12,8 @@ pub struct Watch {
     pub primary: Option<Server>,
     /// Those to which load balancers may send queries.
     pub standbys: Vec<Server>,
+    /// The addresses of all servers.
+    pub servers: Vec<String>,
     /// `raft_cluster_id`.
     pub cluster: String,
     /// The same of the other site; empty if there is none.
@@ -28,6 +30,17 @@ pub struct Watch {
     pub node_id: u32,
     /// The parameter `since` of the next request.
     pub version: String,
+}
+
+/// The cluster to which clients belong, from its last [`Watch`] with a primary that was ready.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Followed {
+    pub name: String,
+    pub lineage: Lineage,
+    /// 0 if there has been no such answer.
+    pub epoch: u64,
+    pub servers: Vec<String>,
 }
 
 /// In the order in which the answers of standbys count.

@@ -1,10 +1,10 @@
 //! Where clients should connect: as one node sees it, and from the answers of several.
 
-use pgraft::cluster::{Address, Impairment, PgRole};
+use pgraft::cluster::{Address, Impairment, PgRole, SKIPPED_EPOCHS};
 use pgraft::shmem::{FenceMode, MemberView};
 
 use crate::model::cluster::Lineage;
-use crate::model::watch::{Server, State, Watch};
+use crate::model::watch::{Followed, Server, State, Watch};
 use crate::observe::page::Page;
 
 impl Watch {
@@ -16,16 +16,14 @@ impl Watch {
         Watch { version: format!("{:08x}", crc32c::crc32c(&json)), ..watch }
     }
 
-    /// The answer that counts for the clients of `cluster`. The writes may have moved to its other
+    /// The answer that counts for the clients of a cluster. The writes may have moved to its other
     /// site, unless one of the two has detached itself.
     pub fn best<'a>(
         answers: impl Iterator<Item = &'a Watch> + Clone,
-        cluster: &str,
-        lineage: Lineage,
+        followed: &Followed,
     ) -> Option<&'a Watch> {
-        // The machine of a former member may have formed a cluster with the same name.
-        let is_namesake = |it: &Watch| it.cluster == cluster && it.lineage.contradicts(lineage);
-        let known = answers.filter(|it| it.state != State::Unknown && !is_namesake(it));
+        let cluster = followed.name.as_str();
+        let known = answers.filter(|it| it.state != State::Unknown && !followed.has_namesake(it));
         // The primary knows best whether it accepts writes.
         let rank = |it: &&Watch| (it.generation, it.epoch, it.is_of_primary(), it.state);
         let own = known.clone().filter(|it| it.cluster == cluster).max_by_key(rank);
@@ -36,6 +34,27 @@ impl Watch {
 
     pub fn is_of_primary(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| primary.id == self.node_id)
+    }
+}
+
+impl Followed {
+    pub fn of(watch: &Watch) -> Followed {
+        let Watch { cluster: name, lineage, epoch, servers, .. } = watch.clone();
+        Followed { name, lineage, epoch, servers }
+    }
+
+    /// Whether the answer comes from another cluster with the name of this one.
+    fn has_namesake(&self, answer: &Watch) -> bool {
+        let address = answer.primary.as_ref().and_then(|it| Address::new(&it.host, it.port).ok());
+        let is_member = address.is_some_and(|it| self.servers.contains(&it.to_string()));
+        // A recovery skips epochs. One on a machine that was no member may be a copy for tests.
+        let is_given_up = self.epoch.saturating_sub(answer.epoch) > SKIPPED_EPOCHS / 2;
+        let is_recovered =
+            self.epoch != 0 && answer.epoch.saturating_sub(self.epoch) > SKIPPED_EPOCHS / 2;
+        answer.cluster == self.name
+            && (answer.lineage.contradicts(self.lineage)
+                || is_given_up
+                || (is_recovered && !is_member))
     }
 }
 
@@ -68,8 +87,10 @@ fn seen_on(page: &Page, now_ns: u64) -> Watch {
         () if has_lease => State::Ready,
         () => State::None,
     };
+    let addresses = page.members.iter().map(|member| member.pg_address.clone());
     Watch {
         state,
+        servers: addresses.filter(|address| !address.is_empty()).collect(),
         primary: primary.and_then(server),
         standbys: page.members.iter().filter(serves_reads).filter_map(server).collect(),
         cluster: page.cluster_id.clone(),
@@ -101,8 +122,9 @@ mod tests {
     }
 
     fn best(answers: &[Watch]) -> Option<u32> {
-        let found = Watch::best(answers.iter(), "east", Lineage(1));
-        assert_eq!(found, Watch::best(answers.iter().rev(), "east", Lineage(1)));
+        let east = Followed { name: "east".into(), ..Followed::default() };
+        let found = Watch::best(answers.iter(), &east);
+        assert_eq!(found, Watch::best(answers.iter().rev(), &east));
         found.map(|it| it.node_id)
     }
 
@@ -118,9 +140,19 @@ mod tests {
 
     #[test]
     fn another_cluster_of_the_same_name_never_counts() {
-        let namesake = Watch { lineage: Lineage(2), ..answer(1, 9, 1, Ready) };
-        assert_eq!(best(&[namesake.clone(), answer(2, 1, 3, NoPrimary)]), Some(2));
-        assert_eq!(best(&[namesake]), None);
+        let (name, servers) = ("east".into(), vec!["db1:5432".into(), "db2:5432".into()]);
+        let followed = Followed { name, lineage: Lineage(1), epoch: 1005, servers };
+        for (what, lineage, epoch, host, counts) in [
+            ("a new member", 1, 1006, "db3", true),
+            ("a survivor", 1, 2003, "db2", true),
+            ("a new cluster", 2, 1006, "db2", false),
+            ("nodes that were given up", 1, 6, "db1", false),
+            ("a restored copy", 1, 2003, "db3", false),
+        ] {
+            let primary = Some(Server { host: host.into(), port: 5432, ..Server::default() });
+            let answer = Watch { lineage: Lineage(lineage), primary, ..answer(1, epoch, 1, Ready) };
+            assert_eq!(Watch::best([answer].iter(), &followed).is_some(), counts, "{what}");
+        }
     }
 
     #[test]

@@ -4,12 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use crate::base::error::{Error, Result};
-use crate::model::cluster::Lineage;
-use crate::model::watch::{Server, Watch};
+use crate::model::watch::{Followed, Server, Watch};
 
 /// The end of the name of a database that leads to the standbys.
 pub const OF_STANDBYS: &str = "_ro";
-/// The comment with the name and the lineage of the site whose servers the file has.
+/// The comment that describes the site whose servers the file has.
 const CLUSTER: &str = "; cluster: ";
 /// As in PgBouncer.
 const INCLUDES_MAX: usize = 10;
@@ -127,15 +126,12 @@ pub fn writable(bytes: &[u8]) -> Vec<String> {
 }
 
 pub fn cluster_line(watch: &Watch) -> String {
-    format!("{CLUSTER}{} #{}\n", watch.cluster.replace(char::is_control, " "), watch.lineage.0)
+    format!("{CLUSTER}{}\n", serde_json::to_string(&Followed::of(watch)).unwrap_or_default())
 }
 
-pub fn cluster(bytes: &[u8]) -> Option<(String, Lineage)> {
-    lines(bytes).find_map(|(line, _)| {
-        let text = str::from_utf8(line).ok()?.strip_prefix(CLUSTER)?.trim();
-        let (name, lineage) = text.rsplit_once(" #").unwrap_or((text, "0"));
-        Some((name.to_owned(), Lineage(lineage.parse().ok()?)))
-    })
+pub fn cluster(bytes: &[u8]) -> Option<Followed> {
+    let json = lines(bytes).find_map(|(line, _)| line.strip_prefix(CLUSTER.as_bytes()))?;
+    serde_json::from_slice(json).ok()
 }
 
 /// The file with the servers of `watch` for all databases. `None`: it has no valid primary.
@@ -176,7 +172,7 @@ mod tests {
             |&(host, port): &(&str, u16)| Server { host: host.into(), port, ..Server::default() };
         let (primary, standbys) =
             (Some(server(&("db2", 5432))), standbys.iter().map(server).collect());
-        Watch { primary, standbys, cluster: "west".into(), lineage: Lineage(7), ..Watch::default() }
+        Watch { primary, standbys, cluster: "west".into(), ..Watch::default() }
     }
 
     #[test]
@@ -184,7 +180,8 @@ mod tests {
         let old = b"; cluster: east\n# caf\xe9 = 1\r\n[databases]\r\n\
             app = pool_size=9 host = db1 connect_query='SET a = ''host=\xe9\xa0 x''' port=1\r\n\
             * = host=db1\n'my app_ro' =\n[users]\nbob = pool_mode=session";
-        let new = b"; cluster: west #7\n# caf\xe9 = 1\r\n[databases]\r\n\
+        let new = b"; cluster: {\"name\":\"west\",\"lineage\":0,\"epoch\":0,\"servers\":[]}\n\
+            # caf\xe9 = 1\r\n[databases]\r\n\
             app = host=db2 port=5432 pool_size=9 connect_query='SET a = ''host=\xe9\xa0 x'''\n\
             * = host=db1\n'my app_ro' = host=db1,::1 port=7\n[users]\nbob = pool_mode=session";
         let watch = watch(&[("db1", 7), ("db3", 8), ("::1", 7), ("a\nb", 7)]);
@@ -192,7 +189,7 @@ mod tests {
         assert_eq!(changed.escape_ascii().to_string(), new.escape_ascii().to_string());
         assert_eq!(Vec::from_iter(routes.iter().map(|it| &it.name)), ["app", "my app_ro"]);
         assert_eq!(redirect(new, &watch).unwrap().0, new);
-        assert_eq!(cluster(new).unwrap(), ("west".to_owned(), Lineage(7)));
+        assert_eq!(cluster(new).unwrap(), Followed::of(&watch));
     }
 
     #[test]

@@ -200,8 +200,8 @@ fn with_include(former: &[u8], files: &Files, names: &[String]) -> Vec<u8> {
 }
 
 fn context_text(urls: &[String], given: &Connection, watch: &Watch) -> Result<String, Error> {
-    // A change of this file makes a running follower read the name of its cluster again.
-    let mut text = format!("# lineage {}\n", watch.lineage.0);
+    // A change of this file makes a running follower read again which cluster it follows.
+    let mut text = format!("# Set up in lineage {}, epoch {}.\n", watch.lineage.0, watch.epoch);
     text += &format!("url = {}\n", serde_json::json!(urls.join(", ")));
     for (key, file) in [
         ("ca_file", &given.ca_file),
