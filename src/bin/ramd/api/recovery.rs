@@ -147,7 +147,9 @@ fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
         ));
     }
     let mut survivor = Survivor::of(daemon.pgraft.node_id, &state_in(data, &daemon.pgraft));
-    if let Some(server) = status.server().ok().filter(|_| !data.join("recovery.signal").exists()) {
+    // The backup of a standby has both files, and PostgreSQL then ignores the first one.
+    let restores = data.join("recovery.signal").exists() && !data.join("standby.signal").exists();
+    if let Some(server) = status.server().ok().filter(|_| !restores) {
         // The control file has the timeline of the last restartpoint, which may be older.
         let replayed = Startup::timeline(&Server::new(daemon));
         let (timeline, lsn) = (server.timeline.max(replayed), server.lsn.max(server.received_lsn));
