@@ -200,6 +200,13 @@ impl<E: Effects> Context<E> {
         members.find(|member| member.raft_address == *address).map(|member| member.id)
     }
 
+    /// Whether a member has this Raft address in the latest state that this node knows.
+    pub(super) fn has_latest_member_at(&self, address: &Address) -> bool {
+        let is_behind = self.cluster.applied < self.recorded.applied;
+        let members = if is_behind { &self.recorded.members } else { self.known_members() };
+        members.values().any(|member| member.raft_address == *address)
+    }
+
     /// The last report on the server of `node`, if it is connected.
     pub(super) fn report_of(&self, node: NodeId) -> Option<ServerReport> {
         match node == self.identity.node {

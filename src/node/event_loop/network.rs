@@ -99,7 +99,9 @@ impl<E: Effects> EventLoop<E> {
             log::warn!("this node was removed from cluster \"{}\"", cx.config.cluster_id);
             (cx.removed, self.removed_ns) = (true, cx.fx.now_ns());
         }
-        if matches!(refusal, Refusal::Superseded | Refusal::Rejoin) && !cx.is_unformed() {
+        // `raft_peer_addresses` may name a removed machine, on which a recovery is being rehearsed.
+        let is_given_up = refusal == Refusal::Superseded && cx.has_latest_member_at(&address);
+        if (is_given_up || refusal == Refusal::Rejoin) && !cx.is_unformed() {
             return match recovery::supersede(cx, refusal == Refusal::Rejoin) {
                 Ok(()) if refusal == Refusal::Rejoin => self.restart(),
                 Ok(()) => {}

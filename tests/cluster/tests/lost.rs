@@ -299,6 +299,26 @@ fn a_restored_backup_becomes_a_cluster_with_the_former_settings() {
 }
 
 #[test]
+fn a_recovery_on_a_removed_machine_does_not_stop_the_cluster() {
+    with(Cluster::form_with_table("lost-rehearsal", options(3, "")), |cluster| {
+        cluster.node_mut(3).kill();
+        run(cluster.node(1), "SELECT pgraft_remove_node(3)")?;
+        await_value(cluster.node(2), "SELECT count(*) FROM pgraft_get_nodes()", "2")?;
+        cluster.kill_together(&[1, 2]);
+        cluster.node_mut(3).start()?;
+        wait_for("the recovery", SOON, || {
+            run(cluster.node(3), "SELECT pgraft_recover('{1,2}')").map(Some)
+        })?;
+        // Without a majority, it dials all of its `raft_peer_addresses`.
+        cluster.node_mut(1).start()?;
+        pgraft_cluster::check::await_log(cluster.node(1), "the cluster was recovered")?;
+        cluster.node_mut(3).kill();
+        cluster.node_mut(2).start()?;
+        run(cluster.node(cluster.await_primary(SOON)?), INSERT)
+    });
+}
+
+#[test]
 fn a_cluster_without_ramd_is_recovered_by_sql() {
     with(Cluster::form_with_table("lost-sql", options(5, "")), |cluster| {
         let recover = "SELECT pgraft_recover('{1,2,3}')";
