@@ -29,7 +29,7 @@ pub use address::Address;
 pub use durability::{Demand, Rule, Step};
 pub use members::{Member, Members, Runner};
 pub use problems::{NoPrimary, Problems, Remedy};
-pub use recovery::{Recovery, SKIPPED_EPOCHS, SKIPPED_TERMS, StateCopy, Survivor};
+pub use recovery::{Recovery, SKIPPED_TERMS, StateCopy, Survivor};
 pub use request::{
     AdminRequest, Answer, Done, Failure, FailureKind, Found, LeaderRequest, NodeRequest, Query,
     Read, Request,

@@ -12,7 +12,7 @@ pub const RECOVERED_WITHOUT: &str = "the cluster was recovered without this node
 /// clients of the key/value store rely on terms and indexes never decreasing.
 pub const SKIPPED_TERMS: u64 = 1000;
 /// The lost nodes may have named further primaries, and epochs must not repeat.
-pub const SKIPPED_EPOCHS: u64 = 1000;
+const SKIPPED_EPOCHS: u64 = 1000;
 
 /// What a user requests.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

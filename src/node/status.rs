@@ -173,6 +173,7 @@ fn view<E: Effects>(
         admission: Admission::Open,
         requested_timeline: 0,
         lineage: cx.cluster.uuid.map_or(0, |uuid| uuid.lineage()),
+        recovered_ms: cx.cluster.uuid.map_or(0, |uuid| uuid.recovered_ms()),
         pace: Pace::default(),
         primary_lsn: 0,
         branch_lsns: cx.cluster.members.keys().map(branch_lsn).collect(),

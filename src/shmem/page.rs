@@ -136,6 +136,7 @@ pub struct StatusPage {
     branch_lsns: [AtomicU64; MEMBERS_MAX],
     requested_timeline: AtomicU32,
     lineage: AtomicU64,
+    recovered_ms: AtomicU64,
 }
 
 /// The offset of each field.
@@ -256,6 +257,7 @@ impl StatusPage {
             self.epoch.set(&view.epoch);
             self.requested_timeline.set(&view.requested_timeline);
             self.lineage.set(&view.lineage);
+            self.recovered_ms.set(&view.recovered_ms);
             self.brake.set(&view.pace.brake);
             self.failover_ms.set(&view.pace.failover_ms);
             self.max_loss_ms.set(&view.max_loss_ms);
@@ -358,6 +360,7 @@ impl StatusPage {
                 admission: self.admission(),
                 requested_timeline: self.requested_timeline.get(),
                 lineage: self.lineage.get(),
+                recovered_ms: self.recovered_ms.get(),
                 pace: Pace { failover_ms: self.failover_ms.get(), brake: self.brake() },
                 max_loss_ms: self.max_loss_ms.get(),
                 replay_ms: self.replay_ms.iter().take(standings as usize).map(Cell::get).collect(),

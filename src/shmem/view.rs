@@ -168,6 +168,8 @@ pub struct View {
     pub requested_timeline: u32,
     /// [`crate::cluster::Uuid::lineage`] of the cluster; 0 unknown.
     pub lineage: u64,
+    /// [`crate::cluster::Uuid::recovered_ms`] of the cluster.
+    pub recovered_ms: u64,
 }
 
 impl View {

@@ -92,13 +92,13 @@ const SQL: &str = "\
     WHERE pg_is_in_recovery() AND current_setting('hot_standby_feedback')::bool \
       AND current_setting('recovery_min_apply_delay') <> '0' \
     UNION ALL \
-    SELECT format('consumers of failover slots wait for slot %I, which is missing or not in use', \
+    SELECT format('on a primary, failover slots wait for slot %I, which is missing or idle', \
         name), \
       'Start its client, or remove it from synchronized_standby_slots with ALTER SYSTEM.' \
     FROM regexp_split_to_table(lower(current_setting('synchronized_standby_slots')), '[, \"]') \
       name \
-    WHERE name !~ '^(pgraft_|$)' AND NOT pg_is_in_recovery() \
-      AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = name AND active) \
+    WHERE name !~ '^(pgraft_|$)' AND NOT EXISTS (SELECT FROM pg_replication_slots \
+      WHERE slot_name = name AND (active OR pg_is_in_recovery())) \
     UNION ALL \
     SELECT format('a failover would lose logical slot %I', slot_name), \
       'Start its consumer. The copy is ready once that has advanced.' \

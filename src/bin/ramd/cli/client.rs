@@ -1,5 +1,6 @@
 //! Sends requests to the first of several nodes that can answer them.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
 use std::path::PathBuf;
@@ -128,7 +129,8 @@ impl Client {
             let errors = errors.into_iter().filter_map(Result::err).map(|error| error.to_string());
             return Err(Failure::new(Exit::NoAnswer, Vec::from_iter(errors).join("\n")));
         }
-        answers.into_iter().collect::<Result<_, _>>().map(without_namesakes)
+        let answers = without_namesakes(answers.into_iter().collect::<Result<_, _>>()?);
+        check_recoveries(&answers).map(|()| answers)
     }
 
     /// A client of all nodes that answer. The given ones come first. A ramd that hangs would take a
@@ -240,6 +242,26 @@ fn without_namesakes(mut answers: Vec<(String, Cluster)>) -> Vec<(String, Cluste
         chosen.is_none_or(|chosen| chosen.is_same(answer))
     });
     answers
+}
+
+/// Fails if a cluster answers together with one that was recovered from it on other machines. Only
+/// the user knows whether that is a copy for tests or its successor.
+fn check_recoveries(answers: &[(String, Cluster)]) -> Result<(), Failure> {
+    let servers = |of: &Cluster| {
+        BTreeSet::from_iter(of.members.iter().filter_map(|it| it.host.clone().zip(it.port)))
+    };
+    for (url, recovered) in answers {
+        let is_former = |it: &Cluster| {
+            (it.is_same(recovered) && it.recovered_unix_ms < recovered.recovered_unix_ms)
+                && (!servers(it).is_empty() && servers(it).is_disjoint(&servers(recovered)))
+        };
+        if let Some((other, _)) = answers.iter().find(|(_, it)| is_former(it)) {
+            let message = format!("{url} belongs to a cluster that was recovered without {other}");
+            return Err(Failure::refused(message)
+                .hint("Give the URLs of only one of the two, with --url or in pgraftctl.conf."));
+        }
+    }
+    Ok(())
 }
 
 fn best(answers: Vec<(String, Cluster)>) -> Cluster {
@@ -390,6 +412,16 @@ pub mod tests {
             answers(vec![json!({ "lineage": lineage, "term": term, "members": members })])
         };
         assert_eq!(client(vec![node(2, 9, 1), node(1, 6, 3)]).cluster().unwrap().term, Some(6));
+    }
+
+    #[test]
+    fn a_recovery_on_a_machine_that_was_no_member_needs_a_choice() {
+        let node = |recovered: u64, host: &str| {
+            let members = [json!({ "host": host, "port": 5432 })];
+            answers(vec![json!({ "recovered_unix_ms": recovered, "members": members })])
+        };
+        assert!(client(vec![node(0, "db1"), node(5, "db1")]).cluster().is_ok());
+        assert!(client(vec![node(0, "db1"), node(5, "db2")]).cluster().is_err());
     }
 
     #[test]

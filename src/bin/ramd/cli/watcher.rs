@@ -73,8 +73,7 @@ impl Watcher {
         };
         let (position, (latest, confirmed)) = ((best.generation, best.epoch), self.latest);
         let is_same_site = best.cluster == self.cluster.name;
-        let is_old = if is_same_site { position < latest } else { position.0 < latest.0 };
-        if is_old && confirmed.elapsed() < REMEMBERED {
+        if is_same_site && position < latest && confirmed.elapsed() < REMEMBERED {
             return Watch::default();
         }
         if is_same_site || best.state == State::Ready {

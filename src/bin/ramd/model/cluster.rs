@@ -16,6 +16,8 @@ pub struct Cluster {
     /// `raft_cluster_id`.
     pub scope: String,
     pub lineage: Lineage,
+    /// The time of the last `pgraftctl recover`; 0 if there was none, or if it is unknown.
+    pub recovered_unix_ms: u64,
     /// Whether clients can write, and what to do if not.
     pub verdict: Verdict,
     /// Everything else that is wrong.

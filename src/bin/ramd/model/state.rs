@@ -91,9 +91,9 @@ impl From<&Site> for KnownSite {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SiteAddresses {
-    /// The servers of this site, and a recent Raft term.
+    /// The servers of this site, and the time of its last recovery.
     pub members: Vec<Address>,
-    pub term: u64,
+    pub recovered_unix_ms: u64,
     /// The servers that recoveries have given up, and the address of this one at the last recovery.
     pub given_up: Vec<Address>,
     pub recovered_as: Option<Address>,

@@ -19,6 +19,8 @@ pub struct Watch {
     /// The same of the other site; empty if there is none.
     pub other_site: String,
     pub lineage: Lineage,
+    /// The time of the last `pgraftctl recover`; 0 if there was none.
+    pub recovered_unix_ms: u64,
     pub is_standby_site: bool,
     /// Rises when the writes move to another site.
     pub generation: u64,
@@ -38,8 +40,9 @@ pub struct Watch {
 pub struct Followed {
     pub name: String,
     pub lineage: Lineage,
-    /// 0 if there has been no such answer.
-    pub epoch: u64,
+    pub recovered_unix_ms: u64,
+    pub generation: u64,
+    /// Empty if there has been no such answer.
     pub servers: Vec<String>,
 }
 

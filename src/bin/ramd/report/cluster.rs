@@ -49,6 +49,7 @@ impl Cluster {
         Cluster {
             scope: snapshot.cluster_id.clone(),
             lineage: snapshot.lineage,
+            recovered_unix_ms: page.map_or(0, |page| page.recovered_ms),
             members,
             witnesses,
             pause: page.map_or(snapshot.orders.paused, |page| page.paused),

@@ -1,6 +1,8 @@
 //! Where clients should connect: as one node sees it, and from the answers of several.
 
-use pgraft::cluster::{Address, Impairment, PgRole, SKIPPED_EPOCHS};
+use std::cmp::Ordering;
+
+use pgraft::cluster::{Address, Impairment, PgRole};
 use pgraft::shmem::{FenceMode, MemberView};
 
 use crate::model::cluster::Lineage;
@@ -23,9 +25,11 @@ impl Watch {
         followed: &Followed,
     ) -> Option<&'a Watch> {
         let cluster = followed.name.as_str();
-        let known = answers.filter(|it| it.state != State::Unknown && !followed.has_namesake(it));
+        let known = answers.filter(|it| it.state != State::Unknown && followed.accepts(it));
         // The primary knows best whether it accepts writes.
-        let rank = |it: &&Watch| (it.generation, it.epoch, it.is_of_primary(), it.state);
+        let rank = |it: &&Watch| {
+            (it.generation, it.recovered_unix_ms, it.epoch, it.is_of_primary(), it.state)
+        };
         let own = known.clone().filter(|it| it.cluster == cluster).max_by_key(rank);
         let is_paired = |it: &&Watch| own.is_none_or(|own| own.other_site == it.cluster);
         let other = known.filter(|it| it.other_site == cluster).filter(is_paired).max_by_key(rank);
@@ -39,22 +43,26 @@ impl Watch {
 
 impl Followed {
     pub fn of(watch: &Watch) -> Followed {
-        let Watch { cluster: name, lineage, epoch, servers, .. } = watch.clone();
-        Followed { name, lineage, epoch, servers }
+        let Watch { cluster: name, lineage, recovered_unix_ms, generation, servers, .. } =
+            watch.clone();
+        Followed { name, lineage, recovered_unix_ms, generation, servers }
     }
 
-    /// Whether the answer comes from another cluster with the name of this one.
-    fn has_namesake(&self, answer: &Watch) -> bool {
+    /// Whether the answer may concern these clients. Those of a deposed site, of nodes that were
+    /// given up, and of another cluster with the same name do not, although they may accept writes.
+    fn accepts(&self, answer: &Watch) -> bool {
+        if answer.cluster != self.name {
+            return answer.generation >= self.generation;
+        }
         let address = answer.primary.as_ref().and_then(|it| Address::new(&it.host, it.port).ok());
-        let is_member = address.is_some_and(|it| self.servers.contains(&it.to_string()));
-        // A recovery skips epochs. One on a machine that was no member may be a copy for tests.
-        let is_given_up = self.epoch.saturating_sub(answer.epoch) > SKIPPED_EPOCHS / 2;
-        let is_recovered =
-            self.epoch != 0 && answer.epoch.saturating_sub(self.epoch) > SKIPPED_EPOCHS / 2;
-        answer.cluster == self.name
-            && (answer.lineage.contradicts(self.lineage)
-                || is_given_up
-                || (is_recovered && !is_member))
+        let was_member = address.is_some_and(|it| self.servers.contains(&it.to_string()));
+        !answer.lineage.contradicts(self.lineage)
+            && match answer.recovered_unix_ms.cmp(&self.recovered_unix_ms) {
+                Ordering::Less => false,
+                Ordering::Equal => true,
+                // A recovery on another machine may be that of a copy for tests.
+                Ordering::Greater => was_member || self.servers.is_empty(),
+            }
     }
 }
 
@@ -95,6 +103,7 @@ fn seen_on(page: &Page, now_ns: u64) -> Watch {
         standbys: page.members.iter().filter(serves_reads).filter_map(server).collect(),
         cluster: page.cluster_id.clone(),
         lineage: Lineage(page.lineage),
+        recovered_unix_ms: page.recovered_ms,
         other_site: page.site.other.clone(),
         is_standby_site: page.site.follows(),
         generation: page.site.generation,
@@ -141,18 +150,27 @@ mod tests {
     #[test]
     fn another_cluster_of_the_same_name_never_counts() {
         let (name, servers) = ("east".into(), vec!["db1:5432".into(), "db2:5432".into()]);
-        let followed = Followed { name, lineage: Lineage(1), epoch: 1005, servers };
-        for (what, lineage, epoch, host, counts) in [
-            ("a new member", 1, 1006, "db3", true),
-            ("a survivor", 1, 2003, "db2", true),
-            ("a new cluster", 2, 1006, "db2", false),
-            ("nodes that were given up", 1, 6, "db1", false),
-            ("a restored copy", 1, 2003, "db3", false),
+        let followed =
+            Followed { name, lineage: Lineage(1), recovered_unix_ms: 5, generation: 0, servers };
+        for (what, lineage, recovered_unix_ms, host, counts) in [
+            ("a new member", 1, 5, "db3", true),
+            ("a survivor", 1, 6, "db2", true),
+            ("a new cluster", 2, 5, "db2", false),
+            ("nodes that were given up", 1, 0, "db1", false),
+            ("a restored copy", 1, 6, "db3", false),
         ] {
             let primary = Some(Server { host: host.into(), port: 5432, ..Server::default() });
-            let answer = Watch { lineage: Lineage(lineage), primary, ..answer(1, epoch, 1, Ready) };
+            let lineage = Lineage(lineage);
+            let answer = Watch { lineage, recovered_unix_ms, primary, ..answer(1, 1, 1, Ready) };
             assert_eq!(Watch::best([answer].iter(), &followed).is_some(), counts, "{what}");
         }
+    }
+
+    #[test]
+    fn a_deposed_site_does_not_count_while_the_promoted_one_is_silent() {
+        let west = Followed { name: "west".into(), generation: 1, ..Followed::default() };
+        let east = Watch { other_site: "west".into(), ..answer(1, 9, 1, Ready) };
+        assert_eq!(Watch::best([east].iter(), &west), None);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! only once, and only the survivor of a recovery takes addresses out.
 
 use pgraft::cluster::site::SERVERS_MAX;
-use pgraft::cluster::{Address, SKIPPED_TERMS, Site};
+use pgraft::cluster::{Address, Site};
 
 use crate::model::state::SiteAddresses;
 use crate::observe::site::reachable;
@@ -21,20 +21,15 @@ pub enum Listing {
 }
 
 impl SiteAddresses {
-    pub fn observe(&mut self, own: &Address, members: Vec<Address>, term: u64) {
-        // A jump of the term shows a recovery. An ordinary removal does not count, because the
-        // nodes that were given up may have removed the survivor.
-        if term >= self.term + SKIPPED_TERMS / 2 {
+    pub fn observe(&mut self, own: &Address, members: Vec<Address>, recovered_unix_ms: u64) {
+        // An ordinary removal does not count, because given-up nodes may have removed the survivor.
+        if recovered_unix_ms > self.recovered_unix_ms {
             // A server with a new address may be a copy, which must not displace the real site.
             if self.members.contains(own) {
                 self.given_up.splice(..0, self.members.drain(..));
                 self.recovered_as = Some(own.clone());
             }
-            self.listed_as = None;
-        }
-        // Do not write the state file at each election, which a failure of its disk may cause.
-        if term >= self.term + SKIPPED_TERMS / 10 {
-            self.term = term;
+            (self.listed_as, self.recovered_unix_ms) = (None, recovered_unix_ms);
         }
         self.given_up.retain(|server| !members.contains(server));
         self.given_up.truncate(SERVERS_MAX);
@@ -95,7 +90,7 @@ mod tests {
             let mut addresses = SiteAddresses::default();
             for (number, times) in (0..).zip(times.split("; ")) {
                 for members in times.split(", ").map(list) {
-                    addresses.observe(&members[0].clone(), members, number * SKIPPED_TERMS);
+                    addresses.observe(&members[0].clone(), members, number);
                     // ramd restarts.
                     let stored = serde_json::to_value(addresses).unwrap();
                     addresses = serde_json::from_value(stored).unwrap();

@@ -147,7 +147,7 @@ fn keep_listed(
     addresses: &mut SiteAddresses,
 ) -> bool {
     let members = page.members.iter().filter_map(|it| Address::parse(&it.pg_address).ok());
-    addresses.observe(own, members.collect(), page.term);
+    addresses.observe(own, members.collect(), page.recovered_ms);
     let other = other.filter(|other| other.name == page.site.other && page.is_current());
     let listing = other.map(|other| addresses.judge(own, &page.site, &other.site));
     if let (Some(Listing::Outdated(servers)), Some(other)) = (&listing, other)

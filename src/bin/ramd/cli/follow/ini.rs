@@ -180,7 +180,8 @@ mod tests {
         let old = b"; cluster: east\n# caf\xe9 = 1\r\n[databases]\r\n\
             app = pool_size=9 host = db1 connect_query='SET a = ''host=\xe9\xa0 x''' port=1\r\n\
             * = host=db1\n'my app_ro' =\n[users]\nbob = pool_mode=session";
-        let new = b"; cluster: {\"name\":\"west\",\"lineage\":0,\"epoch\":0,\"servers\":[]}\n\
+        let new = b"; cluster: {\"name\":\"west\",\"lineage\":0,\"recovered_unix_ms\":0,\
+            \"generation\":0,\"servers\":[]}\n\
             # caf\xe9 = 1\r\n[databases]\r\n\
             app = host=db2 port=5432 pool_size=9 connect_query='SET a = ''host=\xe9\xa0 x'''\n\
             * = host=db1\n'my app_ro' = host=db1,::1 port=7\n[users]\nbob = pool_mode=session";

@@ -9,6 +9,7 @@ use std::process::Command;
 use super::Files;
 use super::console::Console;
 use super::ini::{self, Entry, OF_STANDBYS};
+use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::Error;
 use crate::base::files;
 use crate::cli::client::Client;
@@ -83,7 +84,7 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
         |text: &[u8]| fs::write(&files.ini, text).map_err(Error::file("write", &files.ini));
     let outcome = own(&files.directory)
         .and_then(|()| write(&files.databases, &databases))
-        .and_then(|()| write(&files.context, context_text(&urls, &given, &watch)?.as_bytes()))
+        .and_then(|()| write(&files.context, context_text(&urls, &given)?.as_bytes()))
         .and_then(|()| write_ini(&with_include(&former, files, names)))
         .map_err(Failure::from)
         .and_then(|()| try_once(files));
@@ -199,9 +200,9 @@ fn with_include(former: &[u8], files: &Files, names: &[String]) -> Vec<u8> {
     text
 }
 
-fn context_text(urls: &[String], given: &Connection, watch: &Watch) -> Result<String, Error> {
+fn context_text(urls: &[String], given: &Connection) -> Result<String, Error> {
     // A change of this file makes a running follower read again which cluster it follows.
-    let mut text = format!("# Set up in lineage {}, epoch {}.\n", watch.lineage.0, watch.epoch);
+    let mut text = format!("# Set up at {}.\n", iso8601(unix_ms()));
     text += &format!("url = {}\n", serde_json::json!(urls.join(", ")));
     for (key, file) in [
         ("ca_file", &given.ca_file),
