@@ -141,7 +141,7 @@ fn lost_members(best: &Survivor, survivors: &[&Survivor]) -> Known<BTreeSet<u32>
     let answers = |node: &u32| survivors.iter().any(|it| it.node == *node);
     let silent = BTreeSet::from_iter(best.members.keys().copied().filter(|node| !answers(node)));
     if let Some(node) = silent.intersection(&heard).find(|node| !best.witnesses.contains(node)) {
-        let message = format!("{} answers, but its ramd does not", members.of(*node));
+        let message = format!("{} answers, but its ramd was not asked", members.of(*node));
         return refuse(message, "Start ramd there, or give its address with --url.");
     }
     let has_vote =

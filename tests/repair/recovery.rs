@@ -43,7 +43,7 @@ fn the_latest_log_founds_the_cluster_and_the_most_wal_is_promoted() {
         // The founder of an interrupted recovery.
         (|it| (it.recovered_ms, it.voters, it.has_log) = (7, [4, 5].into(), true), Ok((4, 4))),
         (|it| it.has_quorum = true, Err("a majority of the nodes answers")),
-        (|it| it.heard = [2].into(), Err("db2 answers, but its ramd does not")),
+        (|it| it.heard = [2].into(), Err("db2 answers, but its ramd was not asked")),
         (|it| it.position.timeline = 0, Err("it is not known yet how much WAL the server of db4")),
         (|it| it.is_replaying = true, Err("it is not known yet")),
         (

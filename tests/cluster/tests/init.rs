@@ -13,6 +13,7 @@ use pgraft_cluster::{Account, Failure, Install, PortBlock, Result, wait_for};
 const INSTALL: &str = include_str!("../../../docs/operations/install.md");
 const WITNESS: &str = include_str!("../../../docs/operations/witness.md");
 const TIMEOUT: Duration = Duration::from_secs(60);
+const END_RAMD: &str = "pid=$(cat $PGDATA.ramd/ramd.lock); kill $pid; tail --pid=$pid -f /dev/null";
 
 /// The first process of a machine. The machine changes /etc and /var/lib in its own memory, and an
 /// empty /run hides systemd. The kernel ends all processes when standard input closes.
@@ -376,8 +377,6 @@ fn a_server_joins_while_a_copied_one_is_the_primary() -> Result<()> {
 
 #[test]
 fn removed_machines_leave_or_join_again_in_quorum_mode() -> Result<()> {
-    const END_RAMD: &str =
-        "pid=$(cat $PGDATA.ramd/ramd.lock); kill $pid; tail --pid=$pid -f /dev/null";
     let machines = Machines::start(3)?;
     let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
     [db1, db2, db3].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
@@ -454,6 +453,23 @@ fn a_standby_is_adopted_only_if_it_can_follow_and_stops_no_logical_replication()
     db2.as_root(leave)?;
     db2.as_owner("pg_ctl promote; touch $PGDATA/standby.signal; pg_ctl restart -l $PGDATA.log")?;
     db2.refuses("root", &join, "has WAL of its own")
+}
+
+#[test]
+fn a_restored_server_does_not_give_up_a_member_that_answers() -> Result<()> {
+    let machines = Machines::start(2)?;
+    let [db1, db2] = [1, 2].map(|id| machines.db(id));
+    [db1, db2].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
+    db2.as_root(&format!("pgraftctl init --yes --join {}", db1.init()?))?;
+    // "db2" in hexadecimal digits
+    wait_for("the copy of the state", TIMEOUT, || {
+        db1.as_root("grep -q 646232 $PGDATA/pgraft.state").map(Some)
+    })?;
+    db1.as_root(END_RAMD)?;
+    db1.as_owner("pg_ctl stop; rm -r /var/lib/pgraft/* $PGDATA.ramd; ramd --daemonize")?;
+    wait_for("the refusal", TIMEOUT, || {
+        db1.refuses("root", "pgraftctl recover --give-up db2 --dry-run", "--url").map(Some)
+    })
 }
 
 /// The first node does not know its address until another node connects.

@@ -99,6 +99,9 @@ struct Api {
     not_primary_since: Mutex<Option<Instant>>,
 }
 
+/// What a ramd knows by itself, for the other ramds.
+const VIEW_PATH: &str = "/api/v1/view";
+
 impl Api {
     /// What this node knows by itself.
     fn own_view(&self) -> Cluster {
@@ -107,10 +110,9 @@ impl Api {
 
     /// What this node and the others know, with the URL of each node that answers.
     fn views(&self) -> (Cluster, Vec<(String, Cluster)>) {
-        const PATH: &str = "/api/v1/view";
         let mut own = self.own_view();
-        let others = self.ask_all(&own, PATH, peers::WAIT_MAX);
-        own.reported_by.tls_refusals = self.peers.refusals(PATH);
+        let others = self.ask_all(&own, VIEW_PATH, peers::WAIT_MAX);
+        own.reported_by.tls_refusals = self.peers.refusals(VIEW_PATH);
         (own, others)
     }
 

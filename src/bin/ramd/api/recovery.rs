@@ -14,12 +14,13 @@ use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteView;
 use pgraft::storage::Identity;
 
-use super::Api;
 use super::changes::{SQL_TIMEOUT, api_error, send_command};
 use super::operations::{Outcome, Running};
+use super::{Api, VIEW_PATH, peers};
 use crate::base::threads;
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
 use crate::model::change::Command;
+use crate::model::cluster::{Cluster, Lineage};
 use crate::model::named_standbys::NamedStandbys;
 use crate::model::state::KnownSite;
 use crate::observe::probe::OWN_NAMES;
@@ -51,6 +52,9 @@ fn ask_pgraft(api: &Api) -> Option<Survivor> {
 /// Changes nothing, so a node without its log may have to do without pgraft.
 pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     let mut survivor = ask_pgraft(api).map_or_else(|| without_pgraft(api), Ok)?;
+    if !survivor.has_log {
+        survivor.heard.extend(answering_members(api));
+    }
     if let Some(other) = other_site(api, &survivor) {
         // Any server of that site except its leader may have missed its promotion.
         survivor.other_site_follows = other.leads && other.site.role == SiteRole::Standby;
@@ -89,6 +93,20 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     let archived = archive::later_timelines(daemon, &server, timeline).into_iter().rfind(is_real);
     survivor.archived = archived.unwrap_or_default();
     Ok(survivor)
+}
+
+/// The other members in the data directory's copy of the state whose ramd answers. After a restore,
+/// nothing else names them, and they refuse the Raft connections of this node.
+fn answering_members(api: &Api) -> Vec<u32> {
+    let config = &api.daemon.pgraft;
+    let state = state_in(&api.daemon.settings.data, config).state;
+    let lineage = Lineage(state.uuid.map_or(0, |uuid| uuid.lineage()));
+    let own = Cluster { scope: config.cluster_id.clone(), lineage, ..Cluster::default() };
+    let hosts = state.members.values().filter_map(|it| Some(it.pg_address.as_ref()?.host()));
+    let answers = api.peers.ask(hosts, VIEW_PATH, peers::WAIT_MAX).into_iter();
+    let views = answers.filter_map(|(_, json)| serde_json::from_value::<Cluster>(json).ok());
+    let nodes = views.filter(|view| view.is_same(&own)).map(|view| view.reported_by.node_id);
+    nodes.filter(|node| *node != config.node_id.get()).collect()
 }
 
 /// The state file of ramd may be lost with the log, so the `survivor` tells where the site is.
