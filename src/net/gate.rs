@@ -29,7 +29,7 @@ struct Rules {
     /// Nodes that were removed and not added again.
     removed: BTreeSet<NodeId>,
     /// The established links in both directions.
-    live: BTreeMap<ConnId, (NodeId, Uuid)>,
+    live: BTreeMap<ConnId, Hello>,
 }
 
 impl Gate {
@@ -84,7 +84,7 @@ impl Gate {
     pub fn enter(self: &Arc<Self>, hello: &Hello, conn: ConnId) -> Result<Pass, Refusal> {
         let mut rules = lock(&self.rules);
         rules.judge(hello)?;
-        rules.live.insert(conn, (hello.node, hello.directory));
+        rules.live.insert(conn, hello.clone());
         Ok(Pass { gate: self.clone(), conn })
     }
 }
@@ -126,8 +126,10 @@ impl Rules {
         if self.removed.contains(&hello.node) && !knows_more {
             return Err(Refusal::Removed);
         }
-        let another = |(node, directory): &(NodeId, Uuid)| {
-            *node == hello.node && *directory != hello.directory
+        // A clone of a machine has its directory, and would pass for a member that has moved.
+        let another = |live: &Hello| {
+            live.node == hello.node
+                && (live.directory != hello.directory || live.raft_address != hello.raft_address)
         };
         if self.live.values().any(another) {
             return Err(Refusal::DuplicateNode);
@@ -180,7 +182,9 @@ pub(super) fn why_refused(refusal: Refusal, hello: &Hello, local: &Hello) -> Str
             format!("its raft_node_id {node} is this node's own")
         }
         Refusal::DuplicateNode => {
-            format!("another server is connected as node {node}, with another raft_data_dir")
+            format!(
+                "another server is connected as node {node}, with another raft_data_dir or address"
+            )
         }
         Refusal::WrongDirectory => format!(
             "its raft_data_dir is not the one that joined as node {node}; remove the node and add \
@@ -336,13 +340,16 @@ mod tests {
     }
 
     #[test]
-    fn a_connected_node_id_with_another_directory_is_a_duplicate() {
+    fn a_connected_node_id_with_another_directory_or_address_is_a_duplicate() {
         let gate = gate();
         let conn = gate.next_conn();
         let pass = gate.enter(&hello(4, 4), conn).unwrap();
         assert_eq!(gate.judge(&hello(4, 5)), Err(Refusal::DuplicateNode));
         assert_eq!(gate.judge(&hello(4, 4)), Ok(()), "the same directory is not a duplicate");
+        let clone = Hello { raft_address: Address::new("db5", 7400).ok(), ..hello(4, 4) };
+        assert_eq!(gate.judge(&clone), Err(Refusal::DuplicateNode));
         drop(pass);
+        assert_eq!(gate.judge(&clone), Ok(()), "the node has moved");
         assert_eq!(gate.judge(&hello(4, 5)), Ok(()));
     }
 

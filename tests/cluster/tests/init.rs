@@ -456,7 +456,7 @@ fn a_standby_is_adopted_only_if_it_can_follow_and_stops_no_logical_replication()
 }
 
 #[test]
-fn a_restored_server_does_not_give_up_a_member_that_answers() -> Result<()> {
+fn a_clone_or_a_restored_server_does_not_give_up_a_member_that_answers() -> Result<()> {
     let machines = Machines::start(2)?;
     let [db1, db2] = [1, 2].map(|id| machines.db(id));
     [db1, db2].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
@@ -465,6 +465,11 @@ fn a_restored_server_does_not_give_up_a_member_that_answers() -> Result<()> {
     wait_for("the copy of the state", TIMEOUT, || {
         db1.as_root("grep -q 646232 $PGDATA/pgraft.state").map(Some)
     })?;
+    // A clone of db2 must not remove it.
+    let id = |id: u32| format!("sed -i '/^raft_node_id/s/=.*/= {id}/' /etc/pgraft/pgraft.conf");
+    db1.as_root(&id(2))?;
+    db1.refuses("root", "pgraftctl leave --dry-run", "runs at db2, which is not this machine")?;
+    db1.as_root(&id(1))?;
     db1.as_root(END_RAMD)?;
     db1.as_owner("pg_ctl stop; rm -r /var/lib/pgraft/* $PGDATA.ramd; ramd --daemonize")?;
     wait_for("the refusal", TIMEOUT, || {

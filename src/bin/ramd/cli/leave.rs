@@ -1,6 +1,7 @@
 //! `pgraftctl leave`: makes a member's server, or a restored backup, a plain server. A file in its
 //! data directory tells pgraft, which removes its settings and slots ([`pgraft::server::release`]).
 
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -27,6 +28,7 @@ use crate::base::lock::{LockFile, lock_data_directory};
 use crate::base::settings::Settings;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, NodeName};
+use crate::model::cluster::Cluster;
 use crate::observe::server::Server;
 use crate::observe::unarchived;
 
@@ -38,7 +40,8 @@ pub struct Options {
     /// The data directory of a restored backup. Default: that of this machine's ramd.
     #[arg(short = 'D', long, value_name = "DIRECTORY")]
     pgdata: Option<PathBuf>,
-    /// Also if no majority answers, so that the node cannot be removed from its cluster.
+    /// Also if no majority answers, or on a clone of a member's machine. The node is then not
+    /// removed from its cluster.
     #[arg(long, conflicts_with = "pgdata")]
     force: bool,
     #[command(flatten)]
@@ -148,12 +151,20 @@ fn as_owner(data: &Path, write: impl FnOnce() -> Result<(), Error>) -> Result<()
     Ok(as_owner_of(data, || Ok(write())).map_err(Error::file("write", data))??)
 }
 
+/// The host of a running member, unless it is an address of this machine.
+fn runs_elsewhere(cluster: &Cluster, node: u32) -> Option<&str> {
+    let host = cluster.member(node).filter(|member| member.is_up())?.host.as_deref()?;
+    UdpSocket::bind((host, 0)).is_err().then_some(host)
+}
+
 impl Options {
     /// Whether the server of this node accepts the writes of its cluster.
     fn is_writer(&self, settings: &Settings) -> bool {
         let cluster = Client::new(&self.how.connection).and_then(|client| client.cluster());
-        let writer = cluster.ok().and_then(|cluster| cluster.verdict.node_id);
-        Config::load(&settings.pgraft_config).is_ok_and(|own| writer == Some(own.node_id.get()))
+        let own = Config::load(&settings.pgraft_config).map(|own| own.node_id.get());
+        cluster.ok().zip(own.ok()).is_some_and(|(cluster, own)| {
+            cluster.verdict.node_id == Some(own) && runs_elsewhere(&cluster, own).is_none()
+        })
     }
 
     /// The request that removes this node, if it is one of several members.
@@ -173,6 +184,13 @@ impl Options {
                 ));
             }
         };
+        if let Some(host) = runs_elsewhere(&cluster, own) {
+            let refusal = refused(format!("node {own} runs at {host}, which is not this machine"));
+            return self.force.then_some(None).ok_or(refusal.hint(
+                "On a clone, add --force, which does not change the cluster. Behind address \
+                 translation, first run `pgraftctl remove`.",
+            ));
+        }
         if cluster.member(own).is_none() || cluster.members.len() + cluster.witnesses.len() == 1 {
             return Ok(None);
         }
