@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod net;
 pub mod node;
 pub mod numbered;
+pub mod older_copy;
 pub mod postgresql_conf;
 pub mod primary;
 pub mod queue;

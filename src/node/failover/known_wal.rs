@@ -103,7 +103,10 @@ impl KnownWal {
         };
         self.known.is_incomplete = matches!(self.own, OwnWal::Incomplete { .. });
         if self.own == OwnWal::Complete {
-            (self.known.own_timeline, self.known.own_lsn) = (timeline, record_lsn);
+            // A primary reports no record at first, and later one that may not be flushed yet.
+            let is_on_disk = !is_primary || (1..=report.wal_lsn).contains(&record_lsn);
+            let lsn = if is_on_disk { record_lsn } else { report.wal_lsn };
+            (self.known.own_timeline, self.known.own_lsn) = (timeline, lsn);
         }
     }
 

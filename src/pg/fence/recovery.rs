@@ -10,13 +10,17 @@ use pgrx::pg_sys::{self, DBState};
 
 use super::label::control_state;
 use super::marker::{Marker, has_left, is_member_by_directory};
-use crate::pg::{guc, report};
+use crate::cluster::WalPositions;
+use crate::config::Config;
+use crate::older_copy::WalFiles;
+use crate::pg::{facts, guc, report};
 use crate::storage::{StorageError, remove_file, replace_file};
 
 const SIGNAL: &str = "standby.signal";
 const MARK: &str = "pgraft.standby";
 
-/// Runs before each recovery. Ends the postmaster if this standby has written WAL.
+/// Runs before each recovery. Ends the postmaster if this standby has written WAL. Makes a standby
+/// of a primary that is an older copy.
 pub(in crate::pg) fn keep_standby() {
     // SAFETY: set when the process starts. It is false in single-user mode.
     if !unsafe { pg_sys::IsPostmasterEnvironment } || has_left() {
@@ -32,6 +36,11 @@ pub(in crate::pg) fn keep_standby() {
             Some(DBState::DB_IN_ARCHIVE_RECOVERY) if has(MARK) => restore_signal(),
             None | Some(DBState::DB_IN_ARCHIVE_RECOVERY) => {}
             Some(_) if has(SIGNAL) && has(MARK) => report::fail_with_own_wal(),
+            Some(_) if !has(SIGNAL) && is_older_copy() == Some(true) => start_as_standby(
+                "pgraft: this data directory lacks WAL that the server has written",
+                "The server starts as a standby. To go back to an earlier state, use \
+                 \"recovery.signal\".",
+            ),
             Some(_) => {}
         }
     }
@@ -39,10 +48,27 @@ pub(in crate::pg) fn keep_standby() {
 
 fn restore_signal() {
     if !has(SIGNAL) {
-        create(SIGNAL).unwrap_or_else(|error| pgrx::error!("pgraft: {error}"));
         let detail = "Only the cluster promotes its standbys.";
-        report::warn("pgraft: created file \"standby.signal\" again", detail);
+        start_as_standby("pgraft: created file \"standby.signal\" again", detail);
     }
+}
+
+fn start_as_standby(message: &'static str, detail: &str) {
+    create(SIGNAL).unwrap_or_else(|error| pgrx::error!("pgraft: {error}"));
+    report::warn(message, detail);
+}
+
+/// Compares the WAL with what `raft_data_dir` remembers. `None` if that is unknown.
+fn is_older_copy() -> Option<bool> {
+    let known = WalPositions::load(&Config::load(&guc::config_file()).ok()?.data_dir)?;
+    let control = facts::control_file()?;
+    let files = WalFiles {
+        directory: &guc::data_directory().join("pg_wal"),
+        segment_bytes: control.xlog_seg_size.into(),
+        page_bytes: control.xlog_blcksz.into(),
+        checkpoint_lsn: control.checkPoint,
+    };
+    Some(files.end_before(known.own_timeline, known.own_lsn))
 }
 
 /// Creates `pgraft.standby`. The server must be a member in standby mode.

@@ -87,6 +87,48 @@ fn a_cluster_can_be_restored_to_an_earlier_time() {
 }
 
 #[test]
+fn a_snapshot_of_the_primary_undoes_commits_only_with_recovery_signal() {
+    let postgresql = "restore_command = 'false'".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("restore-snapshot", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        for (row, is_wanted) in [(1, false), (2, true)] {
+            let node = cluster.node(cluster.await_primary(SOON)?);
+            let while_stopped = |script: &str| {
+                let id = node.id().to_string();
+                node.change(&["pause"])?;
+                node.change(&["stop", &id, "--yes"])?;
+                let mut shell = node.account.command("sh");
+                let status = shell.args(["-ec", script]).arg(node.data()).status();
+                expect(status.is_ok_and(|it| it.success()), || script.to_owned())?;
+                node.change(&["start", &id])?;
+                if node.data().join("standby.signal").exists() {
+                    wait_for("a failover", SOON, || node.change(&["failover", "--yes"]).map(Some))?;
+                }
+                wait_for("the end of the pause", SOON, || node.change(&["resume"]).map(Some))?;
+                node.await_healthy_cluster()
+            };
+            while_stopped("cp -a $0 $0.snapshot")?;
+            let mut session = node.session()?;
+            session.run("SELECT pg_logical_emit_message(true, '', repeat('x', 50000))")?;
+            session.run(&format!("INSERT INTO t VALUES ({row})"))?;
+            let needed = session.value("SELECT pg_current_wal_lsn() - '0/0' - 10000")?;
+            let needed: u64 = needed.unwrap().parse().unwrap();
+            wait_for("the node has stored the position", SOON, || {
+                let text = fs::read_to_string(node.raft().join("wal")).unwrap_or_default();
+                let value = text.lines().find_map(|line| line.strip_prefix("own_lsn"));
+                let lsn = value.and_then(|it| it.trim_matches([' ', '=']).parse::<u64>().ok());
+                Ok(lsn.filter(|lsn| *lsn > needed))
+            })?;
+            let signal = if is_wanted { "touch $0/recovery.signal" } else { "" };
+            while_stopped(&format!("rm -r $0; mv $0.snapshot $0; {signal}"))?;
+            await_rows(cluster, "1")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn status_says_that_the_target_of_a_restore_is_beyond_the_archive() {
     // The recovery waits at the end of the archive until the directory `hold` is removed.
     let postgresql = format!(

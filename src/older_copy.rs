@@ -1,0 +1,76 @@
+//! Recognizes a primary whose data directory was replaced by an older copy, such as a snapshot. It
+//! would write other WAL at positions that its standbys and the archive already have, on the same
+//! timeline. No rewind can undo that.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+/// The directory `pg_wal` of a server that does not run.
+#[derive(Clone, Copy, Debug)]
+pub struct WalFiles<'a> {
+    /// Its path.
+    pub directory: &'a Path,
+    /// The size of a segment.
+    pub segment_bytes: u64,
+    /// The size of a page.
+    pub page_bytes: u64,
+    /// The LSN of the last checkpoint.
+    pub checkpoint_lsn: u64,
+}
+
+impl WalFiles<'_> {
+    /// Whether the files end before a position that the server has flushed earlier. Only whole
+    /// pages count, because a crash may cut the last record.
+    pub fn end_before(&self, timeline: u32, lsn: u64) -> bool {
+        let entries = fs::read_dir(self.directory).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let is_segment = |it: &String| it.len() == 24 && it.bytes().all(|b| b.is_ascii_hexdigit());
+        let names = Vec::from_iter(names.filter(is_segment));
+        // A restore begins a later timeline, and may have less WAL on purpose.
+        let is_restored = names.iter().any(|name| name[..8] > *format!("{timeline:08X}"));
+        // After a switch, the rest of a segment has no pages.
+        let back = if lsn.is_multiple_of(self.segment_bytes) { self.segment_bytes } else { 1 };
+        let last = lsn.saturating_sub(back);
+        // Without its checkpoint, the server does not start anyway.
+        (last > self.checkpoint_lsn && !is_restored)
+            && (self.has_page(&names, self.checkpoint_lsn) && !self.has_page(&names, last))
+    }
+
+    /// Each page has its own LSN in the bytes 8 to 15. That of a recycled segment is older.
+    fn has_page(&self, names: &[String], lsn: u64) -> bool {
+        let page = lsn - lsn % self.page_bytes;
+        let number = format!("{:08X}{:08X}", page >> 32, (page & 0xffff_ffff) / self.segment_bytes);
+        names.iter().filter(|name| name.ends_with(&number)).any(|name| {
+            let (file, mut found) = (File::open(self.directory.join(name)), [0; 8]);
+            file.and_then(|it| it.read_exact_at(&mut found, page % self.segment_bytes + 8)).is_ok()
+                && u64::from_ne_bytes(found) == page
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_page_after_the_checkpoint_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        // Segment 1 on timeline 2 has two new pages, and two from its former use.
+        let pages = [64_u64, 80, 32, 48].map(|lsn| [[0; 8], lsn.to_ne_bytes()].concat());
+        fs::write(dir.path().join("000000020000000000000001"), pages.concat()).unwrap();
+        let directory = dir.path();
+        let files = WalFiles { directory, segment_bytes: 64, page_bytes: 16, checkpoint_lsn: 70 };
+        for (what, timeline, lsn, is_older) in [
+            ("nothing is known", 0, 0, false),
+            ("before the checkpoint", 2, 10, false),
+            ("the end of the last page", 2, 96, false),
+            ("a switch of the segment", 2, 128, false),
+            ("before a restore", 1, 999, false),
+            ("a recycled page", 2, 97, true),
+            ("a missing segment", 3, 130, true),
+        ] {
+            assert_eq!(files.end_before(timeline, lsn), is_older, "{what}");
+        }
+    }
+}
