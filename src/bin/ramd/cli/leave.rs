@@ -151,9 +151,9 @@ fn as_owner(data: &Path, write: impl FnOnce() -> Result<(), Error>) -> Result<()
     Ok(as_owner_of(data, || Ok(write())).map_err(Error::file("write", data))??)
 }
 
-/// The host of a running member, unless it is an address of this machine.
+/// The host of a member, unless it is an address of this machine.
 fn runs_elsewhere(cluster: &Cluster, node: u32) -> Option<&str> {
-    let host = cluster.member(node).filter(|member| member.is_up())?.host.as_deref()?;
+    let host = cluster.member(node)?.host.as_deref()?;
     UdpSocket::bind((host, 0)).is_err().then_some(host)
 }
 
