@@ -126,7 +126,7 @@ impl Rules {
         if self.removed.contains(&hello.node) && !knows_more {
             return Err(Refusal::Removed);
         }
-        // A clone of a machine has its directory, and would pass for a member that has moved.
+        // A clone of a member's machine has the same directory UUID, so the address is compared.
         let another = |live: &Hello| {
             live.node == hello.node
                 && (live.directory != hello.directory || live.raft_address != hello.raft_address)

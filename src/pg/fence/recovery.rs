@@ -19,8 +19,8 @@ use crate::storage::{StorageError, remove_file, replace_file};
 const SIGNAL: &str = "standby.signal";
 const MARK: &str = "pgraft.standby";
 
-/// Runs before each recovery. Ends the postmaster if this standby has written WAL. Makes a standby
-/// of a primary that is an older copy.
+/// Runs before each recovery. Ends the postmaster if this standby has written WAL. A primary whose
+/// data directory was replaced by an older snapshot is started as a standby.
 pub(in crate::pg) fn keep_standby() {
     // SAFETY: set when the process starts. It is false in single-user mode.
     if !unsafe { pg_sys::IsPostmasterEnvironment } || has_left() {

@@ -21,7 +21,7 @@ const REPEAT_OR_FORCE: &str = "See `pgraftctl site status` at both sites, and re
     If it fails again while all servers are running, add --force to give up the missing WAL.";
 const HELD: &str = "; WARNING: subscriptions are held here, because the other site may run them: \
     if it does not, run `pgraftctl config unset pgraft.hold_subscriptions`";
-/// The advice for a cluster whose place at the other site another one has taken.
+/// The advice if the other site is paired with another cluster that has the name of this one.
 pub const PAIR_AGAIN: &str = "If this cluster was given up or is a copy, stop it. Otherwise run \
     `pgraftctl site demote --follow HOST:PORT` at the standby site";
 
@@ -96,7 +96,7 @@ impl SiteView {
     }
 
     /// The message for a cluster that has the name of this site's partner, but not its addresses.
-    pub fn has_another_partner(&self) -> String {
+    pub fn describe_pairing(&self) -> String {
         let (name, other, servers) = (&self.name, &self.site.other, self.site.server_list());
         format!("site {name} is paired with another cluster named {other}, at {servers}")
     }
@@ -335,7 +335,7 @@ impl Sites {
             (change, &other)
             && facts.is_replaced
         {
-            return refuse(other.has_another_partner(), &format!("{PAIR_AGAIN}."));
+            return refuse(other.describe_pairing(), &format!("{PAIR_AGAIN}."));
         }
         // A site that answers during an election is not lost.
         if let Some(view) = other.as_ref().ok().filter(|view| !Until::Named.holds(view)) {

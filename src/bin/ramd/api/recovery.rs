@@ -95,8 +95,8 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     Ok(survivor)
 }
 
-/// The other members in the data directory's copy of the state whose ramd answers. After a restore,
-/// nothing else names them, and they refuse the Raft connections of this node.
+/// Returns the other members whose ramd answers. Their addresses are read from `pgraft.state`,
+/// because a restored server has neither a Raft log nor ramd's state file.
 fn answering_members(api: &Api) -> Vec<u32> {
     let config = &api.daemon.pgraft;
     let state = state_in(&api.daemon.settings.data, config).state;
@@ -165,7 +165,7 @@ fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
         ));
     }
     let mut survivor = Survivor::of(daemon.pgraft.node_id, &state_in(data, &daemon.pgraft));
-    // The backup of a standby has both files, and PostgreSQL then ignores the first one.
+    // A restored standby can have both signal files. `standby.signal` then takes precedence.
     let restores = data.join("recovery.signal").exists() && !data.join("standby.signal").exists();
     if let Some(server) = status.server().ok().filter(|_| !restores) {
         // The control file has the timeline of the last restartpoint, which may be older.

@@ -231,7 +231,8 @@ impl Client {
     }
 }
 
-/// Of clusters with one name, keeps the one with the most answers, or else the most members.
+/// If several clusters have the same name, keeps only the answers of the cluster from which most
+/// nodes have answered. In a tie, the cluster with more members is kept.
 /// The machine of a former member may have formed a cluster of its own.
 fn without_namesakes(mut answers: Vec<(String, Cluster)>) -> Vec<(String, Cluster)> {
     let all =
@@ -244,8 +245,8 @@ fn without_namesakes(mut answers: Vec<(String, Cluster)>) -> Vec<(String, Cluste
     answers
 }
 
-/// Fails if a cluster answers together with one that was recovered from it on other machines. Only
-/// the user knows whether that is a copy for tests or its successor.
+/// Fails if the answers come from both a cluster and a recovery of it on other machines. The
+/// recovered cluster may be a test copy or the replacement, so the user has to choose.
 fn check_recoveries(answers: &[(String, Cluster)]) -> Result<(), Failure> {
     let servers = |of: &Cluster| {
         BTreeSet::from_iter(of.members.iter().filter_map(|it| it.host.clone().zip(it.port)))

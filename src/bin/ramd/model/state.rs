@@ -22,7 +22,7 @@ pub struct State {
     pub stopped_by_user: bool,
     /// The members when the status page was last read.
     pub members: Vec<KnownMember>,
-    /// That of their cluster.
+    /// The lineage of the cluster at that time.
     pub lineage: Lineage,
     /// Whether the cluster had a witness beside them.
     pub has_witness: bool,
@@ -91,13 +91,15 @@ impl From<&Site> for KnownSite {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SiteAddresses {
-    /// The servers of this site, and the time of its last recovery.
+    /// The servers of this site.
     pub members: Vec<Address>,
+    /// The time of the last `pgraftctl recover` at this site; 0 if there was none.
     pub recovered_unix_ms: u64,
-    /// The servers that recoveries have given up, and the address of this one at the last recovery.
+    /// The servers that `pgraftctl recover` has given up.
     pub given_up: Vec<Address>,
+    /// The address that this server had when they were given up.
     pub recovered_as: Option<Address>,
-    /// The last address of this server that the other site has had since then.
+    /// The latest address of this server that the other site has listed since the last recovery.
     pub listed_as: Option<Address>,
 }
 

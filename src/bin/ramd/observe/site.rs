@@ -76,7 +76,7 @@ pub fn has_other_server(daemon: &Daemon) -> bool {
 }
 
 /// Whether the server takes connections, but its logins hang. A lock on a catalog that a lost
-/// primary has held causes that. Such a server has whole data, and can be promoted.
+/// primary has held causes that. Its data is then assumed to be intact.
 fn is_locked(daemon: &Daemon, server: &Address) -> bool {
     let timeout = daemon.settings.probe_timeout;
     let mut sockets = (server.host(), server.port()).to_socket_addrs().into_iter().flatten();

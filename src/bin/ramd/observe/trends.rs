@@ -59,8 +59,8 @@ impl Trends {
         let page = snapshot.page.as_ref().ok();
         // The WAL receiver of a standby that the primary refuses runs for a moment at a time.
         let was_lost = self.not_following_since.is_some();
-        // It also runs if the standby has passed the end of its timeline. The log of a standby site
-        // does not know that end, so there each standby without logins is examined.
+        // In a standby site, the status page does not show that a standby has diverged. So each
+        // standby there is examined if ramd cannot log in.
         let is_lost_by_page = |page: &Page| {
             (info.is_none() && snapshot.server.is_ready && page.pg_role == Some(PgRole::Standby))
                 && (was_lost

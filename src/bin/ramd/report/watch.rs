@@ -18,8 +18,8 @@ impl Watch {
         Watch { version: format!("{:08x}", crc32c::crc32c(&json)), ..watch }
     }
 
-    /// The answer that counts for the clients of a cluster. The writes may have moved to its other
-    /// site, unless one of the two has detached itself.
+    /// Chooses the answer that determines where clients connect. It may come from the other site,
+    /// unless one of the sites has been detached.
     pub fn best<'a>(
         answers: impl Iterator<Item = &'a Watch> + Clone,
         followed: &Followed,
@@ -48,8 +48,8 @@ impl Followed {
         Followed { name, lineage, recovered_unix_ms, generation, servers }
     }
 
-    /// Whether the answer may concern these clients. Those of a deposed site, of nodes that were
-    /// given up, and of another cluster with the same name do not, although they may accept writes.
+    /// Whether clients may be redirected according to this answer. Returns false if it comes from
+    /// a former primary site, from nodes that were given up, or from another cluster of this name.
     fn accepts(&self, answer: &Watch) -> bool {
         if answer.cluster != self.name {
             return answer.generation >= self.generation;

@@ -58,7 +58,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                     && let Some(other) = &other
                 {
                     link.is_replaced = true;
-                    link.error = format!("{}. {PAIR_AGAIN}", other.has_another_partner());
+                    link.error = format!("{}. {PAIR_AGAIN}", other.describe_pairing());
                 }
                 let other = other.filter(|other| other.is_named && !link.is_replaced);
                 if let Some((own, other)) = own.zip(other.as_ref())

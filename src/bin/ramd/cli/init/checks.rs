@@ -85,7 +85,7 @@ pub fn server(
              members from the setting with ALTER SYSTEM, and reload. pgraft adds their new slots.",
         ));
     }
-    // The hold of `pgraftctl leave` ends here, because it would apply to only some of the members.
+    // This command resets `pgraft.hold_subscriptions`, which would start the subscriptions.
     if method == Method::Create && facts.subscribes && facts.setting(HOLD_SUBSCRIPTIONS) == "on" {
         return Err(refused(
             "this server has subscriptions that are held",
@@ -98,7 +98,8 @@ pub fn server(
     Ok(())
 }
 
-/// Whether this standby has become one only after `pgraftctl leave`.
+/// Whether the server has been a primary since `pgraftctl leave`. A promotion removes
+/// `standby.signal`, so the file is newer than `pgraft.left` in that case.
 fn has_run_alone(data: &Path) -> bool {
     let modified = |name: &str| data.join(name).metadata().and_then(|it| it.modified()).ok();
     modified(LEFT_FILE).is_some_and(|left| modified("standby.signal").is_none_or(|at| at > left))

@@ -43,7 +43,7 @@ const IS_MEMBER: &str = "\
     WHERE s.state = 'member' AND (pg_is_in_recovery() OR NOT s.fenced) AND (n.voter \
       OR EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming') \
         AND pg_postmaster_start_time() < now() - interval '20 s')";
-/// Whether a standby has the extension. No row means that it is worth waiting for.
+/// Whether a standby has the extension. Returns no row while it may still arrive soon.
 const HAS_EXTENSION: &str = "\
     SELECT count(*) > 0 FROM pg_extension WHERE extname = 'pgraft' HAVING count(*) > 0 \
       OR current_setting('recovery_min_apply_delay')::interval > '1 min' \
@@ -106,7 +106,7 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
     let (settings, config) = load()?;
     let data = settings.data.as_path();
     let mut progress = Progress::new(&settings, Ramd::start(&settings)?);
-    // A repetition of the command no longer knows the slot.
+    // If the command is run again, it cannot find the former slot, so the user must drop it.
     let with_slot = |failure: Failure| match &former_slot {
         Some(slot) => failure.and(&format!("When it has joined, drop its slot \"{}\".", slot.name)),
         None => failure,
