@@ -16,7 +16,7 @@ fn each_site_corrects_its_address_at_the_other_one() {
         ])?)?;
         let address = moved(node.pg_address());
         own.start(1)?;
-        await_value(other.first(), LISTED, &address)?;
+        await_value(other.cluster.node(1), LISTED, &address)?;
         // The sessions of this test use the former address.
         own.kill(1);
         own.cluster.node(1).configure(true, "listen_addresses = '127.0.0.1, 127.0.0.2'")?;

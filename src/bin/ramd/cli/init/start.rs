@@ -80,13 +80,13 @@ pub fn check_cluster(join: &JoinString, site: Option<&str>) -> Result<(), Failur
         && let Some(own) = &config.advertise_address
         && named.member_at(&own.to_string()).is_none()
     {
+        let id = config.node_id;
         return Err(refused(
-            format!("this node was removed from the cluster of {}, or never added", join.member),
+            format!("node {id} was removed from the cluster of {}, or never added", join.member),
             format!(
-                "To add it, run `pgraftctl join {} {own}` there. If it knows none of the \
+                "To add it, run `pgraftctl join {id} {own}` there. If it knows none of the \
                  present members, run `pgraftctl leave` here instead, and begin with an empty \
-                 database.",
-                config.node_id
+                 database."
             ),
         ));
     }
