@@ -107,6 +107,8 @@ pub enum ToMain {
     FlushLastCommit,
     /// `base` or a tablespace has lost its tables.
     LostTables,
+    /// This primary has flushed its WAL up to there, unless it was rolled back since.
+    RequireWal(u64),
     /// This is a former primary now, which ends its idle sessions.
     EndSessions,
     /// The new desired state of the server.

@@ -123,7 +123,8 @@ pub(super) fn fail_with_copied_label() {
 
 /// FATAL: a standby has run as a primary without a promotion.
 pub(super) fn fail_with_own_wal() {
-    let detail = "It has run without file \"standby.signal\", so it cannot follow the primary.";
+    let detail = "It has run without file \"standby.signal\", or as an older snapshot of the \
+                  primary, so it cannot follow the primary.";
     let hint = "Replace its data by a new copy, for example with \"pgraftctl reinit\".";
     let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
     let report = ErrorReport::new(code, OWN_WAL, "pgraft").set_detail(detail).set_hint(hint);

@@ -245,6 +245,11 @@ impl Controller {
         self.memories.insert(node, positions);
     }
 
+    /// What a member has last said that it remembers.
+    pub fn memory_of(&self, node: NodeId) -> Option<&WalPositions> {
+        self.memories.get(&node)
+    }
+
     /// The farthest WAL position that the primary of `epoch` reported to this process.
     pub fn heard_lsn(&self, epoch: u64) -> u64 {
         if self.epoch == epoch { self.heard_lsn } else { 0 }

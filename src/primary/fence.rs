@@ -62,7 +62,7 @@ pub struct FenceInput {
     pub leads: bool,
     /// Whether this leader is handing over leadership.
     pub transferring: bool,
-    /// Whether new commits have to wait for the end of a switchover.
+    /// Whether new commits have to wait for the end of a switchover, or for a check of the WAL.
     pub holds_commits: bool,
     /// The leader's lease; `(0, 0)` if it has none.
     pub lease: (u64, u64),

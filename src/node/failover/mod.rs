@@ -21,7 +21,7 @@ use crate::cluster::{
 use crate::primary::goal::{self, Goal};
 use crate::primary::{
     Action, Admission, Controller, Event, FenceInput, Health, NodeStatus, Observed, Operation,
-    Outcome, Pace, Replacement, Settings, Started, fence,
+    Outcome, Pace, Replacement, Settings, Started, fence, missing_wal,
 };
 use crate::raft::{EntryId, LogIndex, NodeId, ProposeError, RoleKind, Term};
 use crate::server::reconciler::Blocker;
@@ -436,6 +436,19 @@ impl Failover {
             cx.broadcast(&self.report_packet(cx));
             self.remember_wal(cx);
         }
+        if let Some(lsn) = self.missing_wal(cx) {
+            cx.fx.to_main(ToMain::RequireWal(lsn));
+        }
+    }
+
+    /// See [`missing_wal`]. A server whose commits have passed in this term stays the primary.
+    fn missing_wal<E: Effects>(&self, cx: &Context<E>) -> Option<u64> {
+        let is_held = self.opened != Some((cx.raft.term(), cx.cluster.epoch()))
+            && cx.fx.fence_mode() != FenceMode::Off;
+        let named = cx.cluster.primary.filter(|it| it.node == cx.identity.node && is_held)?;
+        let standbys = cx.peers.iter().filter(|(_, it)| it.report.pg_role != Some(PgRole::Primary));
+        let memories = standbys.filter_map(|(node, _)| self.controller.memory_of(node));
+        missing_wal(named, &cx.report, memories)
     }
 
     /// A member reports what it remembers.
@@ -682,7 +695,7 @@ impl Failover {
             primary: cx.cluster.primary,
             leads: cx.leads_knowingly(),
             transferring: cx.raft.transferring().is_some(),
-            holds_commits: self.controller.holds_commits(),
+            holds_commits: self.controller.holds_commits() || self.missing_wal(cx).is_some(),
             lease: cx.lease.window(),
             pg_role: cx.report.pg_role,
             timeline: cx.report.timeline,

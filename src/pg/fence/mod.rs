@@ -54,7 +54,9 @@ pub(super) use admission::{
 };
 pub(super) use label::{Label, allow_start, before_backup};
 pub(super) use marker::{Marker, has_left, mode_at_start};
-pub(super) use recovery::{forget_standby, is_marked_standby, keep_standby, mark_standby};
+pub(super) use recovery::{
+    forget_standby, is_marked_standby, keep_standby, mark_standby, require_wal,
+};
 pub(super) use stranded::Stranding;
 
 use std::ffi::c_void;

@@ -10,8 +10,9 @@ use pgrx::pg_sys::{self, DBState};
 
 use super::label::control_state;
 use super::marker::{Marker, has_left, is_member_by_directory};
-use crate::cluster::WalPositions;
+use crate::cluster::{PgRole, WalPositions};
 use crate::config::Config;
+use crate::lsn::Lsn;
 use crate::older_copy::WalFiles;
 use crate::pg::{facts, guc, report};
 use crate::storage::{StorageError, remove_file, replace_file};
@@ -71,7 +72,24 @@ fn is_older_copy() -> Option<bool> {
     Some(files.end_before(known.own_timeline, known.own_lsn))
 }
 
-/// Creates `pgraft.standby`. The server must be a member in standby mode.
+/// Shuts this primary down if its WAL ends before `lsn`. It may have written other WAL than its
+/// standbys have, so it does not start again, like a standby that has run without its signal file.
+pub(in crate::pg) fn require_wal(lsn: u64) {
+    // SAFETY: reads shared memory under a spinlock. Recovery has ended.
+    if facts::role() != Some(PgRole::Primary) || unsafe { pg_sys::GetXLogInsertRecPtr() } >= lsn {
+        return;
+    }
+    mark_standby();
+    let detail = format!(
+        "A standby has replayed it up to {}. The machine may be a snapshot or a clone.",
+        Lsn(lsn)
+    );
+    start_as_standby("pgraft: shutting down, because this server has lost WAL", &detail);
+    // SAFETY: the pid is valid, because this process exits when the postmaster does.
+    unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGQUIT) };
+}
+
+/// Creates `pgraft.standby`. The server must be a member, and must not write WAL any more.
 pub(in crate::pg) fn mark_standby() {
     if !has(MARK)
         && let Err(error) = create(MARK)

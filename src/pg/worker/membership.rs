@@ -64,7 +64,8 @@ impl Worker {
         let Some(core) = self.shared.page().consensus() else { return };
         let role = facts::role();
         // A crash just after the promotion leaves the file.
-        if role == Some(PgRole::Primary) && self.reconciliation.wants_primary() {
+        let is_promoted = role == Some(PgRole::Primary) && !facts::has_standby_signal();
+        if is_promoted && self.reconciliation.wants_primary() {
             fence::forget_standby();
         }
         let needed = match core.state {

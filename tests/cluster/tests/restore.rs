@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{SOON, await_log, await_value, expect};
-use pgraft_cluster::{Cluster, Failure, Options, Result, Status, holds_for, wait_for, with};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Status, holds_for, wait_for, with};
 
 const ROWS: &str = "SELECT string_agg(a::text, ',' ORDER BY a) FROM t";
 
@@ -86,6 +86,23 @@ fn a_cluster_can_be_restored_to_an_earlier_time() {
     });
 }
 
+/// Writes some pages of WAL and a row. Returns a position in these pages.
+fn write_pages(node: &Node, row: u32) -> Result<u64> {
+    let mut session = node.session()?;
+    session.run("SELECT pg_logical_emit_message(true, '', repeat('x', 50000))")?;
+    session.run(&format!("INSERT INTO t VALUES ({row})"))?;
+    Ok(session.value("SELECT pg_current_wal_lsn() - '0/0' - 10000")?.unwrap().parse().unwrap())
+}
+
+fn await_stored(node: &Node, position: &str, needed: u64) -> Result<u64> {
+    wait_for(&format!("node {} has stored {position}", node.id()), SOON, || {
+        let text = fs::read_to_string(node.raft().join("wal")).unwrap_or_default();
+        let value = text.lines().find_map(|line| line.strip_prefix(position));
+        let lsn = value.and_then(|it| it.trim_matches([' ', '=']).parse::<u64>().ok());
+        Ok(lsn.filter(|lsn| *lsn > needed))
+    })
+}
+
 #[test]
 fn a_snapshot_of_the_primary_undoes_commits_only_with_recovery_signal() {
     let postgresql = "restore_command = 'false'".to_owned();
@@ -109,20 +126,56 @@ fn a_snapshot_of_the_primary_undoes_commits_only_with_recovery_signal() {
                 node.await_healthy_cluster()
             };
             while_stopped("cp -a $0 $0.snapshot")?;
-            let mut session = node.session()?;
-            session.run("SELECT pg_logical_emit_message(true, '', repeat('x', 50000))")?;
-            session.run(&format!("INSERT INTO t VALUES ({row})"))?;
-            let needed = session.value("SELECT pg_current_wal_lsn() - '0/0' - 10000")?;
-            let needed: u64 = needed.unwrap().parse().unwrap();
-            wait_for("the node has stored the position", SOON, || {
-                let text = fs::read_to_string(node.raft().join("wal")).unwrap_or_default();
-                let value = text.lines().find_map(|line| line.strip_prefix("own_lsn"));
-                let lsn = value.and_then(|it| it.trim_matches([' ', '=']).parse::<u64>().ok());
-                Ok(lsn.filter(|lsn| *lsn > needed))
-            })?;
+            await_stored(node, "own_lsn", write_pages(node, row)?)?;
             let signal = if is_wanted { "touch $0/recovery.signal" } else { "" };
             while_stopped(&format!("rm -r $0; mv $0.snapshot $0; {signal}"))?;
             await_rows(cluster, "1")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_snapshot_of_the_whole_machine_of_the_primary_undoes_no_commits() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("restore-machine", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        for (row, rows, is_replaced) in [(1, "1", false), (2, "1,2", true)] {
+            let id = cluster.await_primary(SOON)?;
+            let (ramd, other) = (&mut ramds[id as usize - 1], id % 3 + 1);
+            let for_disks = |node: &Node, script: &str| {
+                let mut shell = node.account.command("sh");
+                shell.args(["-ec", &format!("for d; do {script}; done"), "sh"]);
+                let status = shell.arg(node.data()).arg(node.raft()).status();
+                expect(status.is_ok_and(|it| it.success()), || script.to_owned())
+            };
+            let node = cluster.node(id);
+            node.change(&["pause"])?;
+            node.change(&["stop", &id.to_string(), "--yes"])?;
+            for_disks(node, "cp -a $d $d.snapshot")?;
+            node.change(&["start", &id.to_string()])?;
+            cluster.await_primary(SOON)?;
+            let needed = write_pages(node, row)?;
+            await_stored(cluster.node(other), "own_lsn", needed)?;
+            await_stored(cluster.node(other), "primary_lsn", needed)?;
+            cluster.kill_node(ramd);
+            let (node, other) = (cluster.node(id), cluster.node(other));
+            for_disks(node, "rm -r $d; mv $d.snapshot $d")?;
+            if !is_replaced {
+                *ramd = node.start_ramd()?;
+                wait_for("the server is shut down", SOON, || {
+                    node.pgraftctl(&["start", &id.to_string()])?;
+                    Ok(node.data().join("standby.signal").exists().then_some(()))
+                })?;
+            }
+            wait_for("a failover", SOON, || other.change(&["failover", "--yes"]).map(Some))?;
+            wait_for("the end of the pause", SOON, || other.change(&["resume"]).map(Some))?;
+            if is_replaced {
+                *ramd = node.start_ramd()?;
+            }
+            other.await_healthy_cluster()?;
+            await_rows(cluster, rows)?;
+            expect(node.ramd_did("clone", "") > 0, || "the server was not copied".to_owned())?;
         }
         Ok(())
     });

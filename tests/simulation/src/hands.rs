@@ -494,6 +494,7 @@ impl Effects for Hands {
             | ToMain::WantFlush(_)
             | ToMain::FlushLastCommit
             | ToMain::LostTables
+            | ToMain::RequireWal(_)
             | ToMain::EndSessions
             | ToMain::DesiredState(_) => Deed::Main(Box::new(message)),
             ToMain::Panicked(text) => panic!("a thread panicked: {text}"),

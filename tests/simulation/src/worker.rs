@@ -86,7 +86,7 @@ impl World {
     /// The main thread wakes.
     pub(crate) fn run_main(&mut self, host: u32) {
         let now_ns = self.now_ns;
-        let is_stopped = self.pg(host).stopped;
+        let (is_stopped, end) = (self.pg(host).stopped, self.pg(host).wal.len() as u64);
         let Some(up) = self.up_mut(host).filter(|up| up.main.wakes_ns == Some(now_ns)) else {
             return;
         };
@@ -105,6 +105,7 @@ impl World {
                 ToMain::MemberPosition(..) => {}
                 ToMain::Heard(from, message) => up.main.reconciler.hear(from, message),
                 ToMain::WantFlush(request) => flush = Some(request),
+                ToMain::RequireWal(lsn) => assert!(lsn <= end, "no machine is rolled back"),
                 ToMain::EndSessions => {}
                 other => panic!("not a message for the main thread: {other:?}"),
             }
