@@ -13,6 +13,7 @@ use pgraft::server::DIVERGED;
 use pgraft::shmem::{
     Fence, FenceMode, MemberView, NodeState, Replication, StatusPage, SysvReader, View,
 };
+use pgraft::storage::Identity;
 use pgraft::sys::now_boottime_ns;
 
 use super::server::works_in;
@@ -139,6 +140,8 @@ pub enum PageError {
     NotRead,
     #[error("{0}")]
     Inaccessible(String),
+    #[error("raft_data_dir is empty (if it was lost, see docs/operations/lost.md)")]
+    NotInitialized,
     #[error("the server has another version of pgraft")]
     OtherVersion,
     #[error(
@@ -183,6 +186,7 @@ struct Owner {
 pub struct PageReader {
     key: i32,
     owner: Owner,
+    raft_directory: PathBuf,
     segment: Option<SysvReader>,
 }
 
@@ -194,7 +198,7 @@ impl PageReader {
             data: settings.data.clone(),
         };
         let key = settings.shmem_key.unwrap_or(pgraft.shmem_key);
-        PageReader { key, owner, segment: None }
+        PageReader { key, owner, raft_directory: pgraft.data_dir.clone(), segment: None }
     }
 
     /// Reads the page, which takes microseconds.
@@ -207,7 +211,10 @@ impl PageReader {
         }
         self.segment = None;
         let segment = SysvReader::attach(self.key);
-        let segment = segment.map_err(|error| PageError::Inaccessible(error.to_string()))?;
+        let segment = segment.map_err(|error| match Identity::load(&self.raft_directory) {
+            Ok(None) => PageError::NotInitialized,
+            _ => PageError::Inaccessible(error.to_string()),
+        })?;
         self.check_user(&segment)?;
         let page = self.read_from(&segment);
         self.segment = Some(segment);
@@ -293,14 +300,15 @@ mod tests {
         use std::os::unix::fs::chown;
 
         let key = 0x6100_0000 | own_pid() & 0x00ff_ffff;
-        let published = SysvPage::publish_at(key).unwrap();
-        published.page().open(own_pid(), 1_000_000_000);
-        published.page().beat(now_boottime_ns());
         let dir = tempfile::tempdir().unwrap();
         let read = |data: &Path| {
             let owner = Owner { node_id: 1, cluster_id: "shop".into(), data: data.to_owned() };
-            PageReader { key, owner, segment: None }.read()
+            PageReader { key, owner, raft_directory: data.to_owned(), segment: None }.read()
         };
+        assert_eq!(read(dir.path()), Err(PageError::NotInitialized));
+        let published = SysvPage::publish_at(key).unwrap();
+        published.page().open(own_pid(), 1_000_000_000);
+        published.page().beat(now_boottime_ns());
         assert_eq!(read(dir.path()), Err(PageError::OtherServer { key, pid: own_pid() }));
         // Only root can change the owner of a directory. Other users have one that belongs to root.
         let foreign = match effective_uid() {
