@@ -32,6 +32,7 @@ pub mod tcp;
 pub mod text;
 pub mod timeline_history;
 pub mod tls;
+pub mod wal_files;
 pub mod wire;
 
 #[cfg(feature = "postgres")]

@@ -2,9 +2,10 @@
 //! would write other WAL at positions that its standbys and the archive already have, on the same
 //! timeline. No rewind can undo that.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::fs;
 use std::path::Path;
+
+use crate::wal_files::{is_segment_name, page_lsn, segment_of};
 
 /// The directory `pg_wal` of a server that does not run.
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +26,7 @@ impl WalFiles<'_> {
     pub fn end_before(&self, timeline: u32, lsn: u64) -> bool {
         let entries = fs::read_dir(self.directory).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        let is_segment = |it: &String| it.len() == 24 && it.bytes().all(|b| b.is_ascii_hexdigit());
-        let names = Vec::from_iter(names.filter(is_segment));
+        let names = Vec::from_iter(names.filter(|name| is_segment_name(name)));
         // A restore begins a later timeline, and may have less WAL on purpose.
         let is_restored = names.iter().any(|name| name[..8] > *format!("{timeline:08X}"));
         // After a switch, the rest of a segment has no pages.
@@ -37,15 +37,12 @@ impl WalFiles<'_> {
             && (self.has_page(&names, self.checkpoint_lsn) && !self.has_page(&names, last))
     }
 
-    /// Each page has its own LSN in the bytes 8 to 15. That of a recycled segment is older.
+    /// The pages of a recycled segment have earlier LSNs.
     fn has_page(&self, names: &[String], lsn: u64) -> bool {
         let page = lsn - lsn % self.page_bytes;
-        let number = format!("{:08X}{:08X}", page >> 32, (page & 0xffff_ffff) / self.segment_bytes);
-        names.iter().filter(|name| name.ends_with(&number)).any(|name| {
-            let (file, mut found) = (File::open(self.directory.join(name)), [0; 8]);
-            file.and_then(|it| it.read_exact_at(&mut found, page % self.segment_bytes + 8)).is_ok()
-                && u64::from_ne_bytes(found) == page
-        })
+        let (number, offset) = (segment_of(page, self.segment_bytes), page % self.segment_bytes);
+        let mut segments = names.iter().filter(|name| name.ends_with(&number));
+        segments.any(|name| page_lsn(&self.directory.join(name), offset) == Some(page))
     }
 }
 

@@ -10,6 +10,7 @@ use pgrx::pg_sys;
 
 use super::{facts, guc};
 use crate::sys;
+use crate::wal_files::{is_segment_name, segment_of};
 
 /// The length of a segment.
 pub(super) fn bytes() -> u64 {
@@ -23,17 +24,14 @@ fn folder() -> PathBuf {
 
 /// The segment of this timeline that holds this position.
 pub(super) fn path(timeline: u32, lsn: u64) -> PathBuf {
-    let segments_per_log = (1 << 32) / bytes();
-    let number = lsn / bytes();
-    let (log, segment) = (number / segments_per_log, number % segments_per_log);
-    folder().join(format!("{timeline:08X}{log:08X}{segment:08X}"))
+    folder().join(format!("{timeline:08X}{}", segment_of(lsn, bytes())))
 }
 
 /// The timelines of which there are segments.
 pub(super) fn timelines() -> BTreeSet<u32> {
     let files = folder().read_dir().into_iter().flatten().flatten();
     let names = files.filter_map(|file| file.file_name().into_string().ok());
-    let segments = names.filter(|name| name.len() == 24);
+    let segments = names.filter(|name| is_segment_name(name));
     segments.filter_map(|name| u32::from_str_radix(name.get(..8)?, 16).ok()).collect()
 }
 

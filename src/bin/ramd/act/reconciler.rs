@@ -16,6 +16,7 @@ use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decid
 use pgraft::repair::{self, Goal, Method, Outcome, Primary, Shutdown, Stage};
 use pgraft::server::{COPIED_DATABASE, LOST_FILES, OWN_WAL};
 use pgraft::sys::now_boottime_ns;
+use pgraft::wal_files::history_of;
 
 use super::commands::Request;
 use super::rejoin::{self, Rejoin};
@@ -36,7 +37,6 @@ use crate::observe::server::Server;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
 use crate::observe::unarchived::first_needed;
-use crate::observe::wal::history_of;
 use crate::observe::{control_data, server_log};
 
 /// The time limit for asking one member whether automatic failover is paused.

@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use pgraft::cluster::WalPosition;
 use pgraft::repair::has_diverged;
 use pgraft::timeline_history;
+use pgraft::wal_files::{history_of, is_segment_name};
 
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
-use crate::observe::wal::{history_of, is_segment_name};
 use crate::observe::{archive, configuration, control_data};
 
 const APPLY_DELAY: &str = "recovery_min_apply_delay";

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access};
 use pgraft::node::host::tables::with_tables;
 use pgraft::repair::Primary;
+use pgraft::wal_files::is_segment_name;
 
 use super::own_files::create_dir;
 use crate::base::clock::unix_ms;
@@ -20,7 +21,6 @@ use crate::base::files::{entries, read, remove, remove_tree, rename};
 use crate::base::settings::beside;
 use crate::base::state_file::StateFile;
 use crate::observe::primary;
-use crate::observe::wal::is_segment_name;
 
 const PREFIX: &str = "ramd-node";
 

@@ -15,6 +15,7 @@ use pgraft::backoff::Backoff;
 use pgraft::cluster::PgRole;
 use pgraft::repair::Stage;
 use pgraft::timeline_history::of_file_name;
+use pgraft::wal_files::{history_of, is_segment_name, segment_start};
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -27,7 +28,6 @@ use crate::observe::page::PageReader;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
 use crate::observe::unarchived::{STATUS, directory, is_dispensable, waiting};
-use crate::observe::wal::{history_of, is_segment_name, segment_start};
 
 /// The maximum time to wait for a running `archive_command` before an immediate shutdown or the
 /// exit of ramd. Killing the command could leave an incomplete file in the archive.

@@ -13,6 +13,7 @@ use pgraft::repair::policy::ServerState;
 use pgraft::server::{DIVERGED, auto_conf};
 use pgraft::size;
 use pgraft::tls::{self, Identity};
+use pgraft::wal_files::segment_start;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -29,7 +30,6 @@ use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::wal::segment_start;
 use crate::observe::{abandoned, archive, configuration, next_start, unarchived, unloaded};
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::findings::misleads_restore;

@@ -13,6 +13,7 @@ use pgraft::node::host::local;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteView;
 use pgraft::storage::Identity;
+use pgraft::wal_files::history_of;
 
 use super::changes::{SQL_TIMEOUT, api_error, send_command};
 use super::operations::{Outcome, Running};
@@ -28,7 +29,6 @@ use crate::observe::recovery::{Startup, local_value, waits_for_wal};
 use crate::observe::server::Server;
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
-use crate::observe::wal::history_of;
 use crate::observe::{archive, waldump};
 use crate::report::plan::RecoveryPart;
 use crate::report::status::Status;

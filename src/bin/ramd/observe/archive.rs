@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use pgraft::cluster::{Switch, WalPosition};
 use pgraft::timeline_history;
+use pgraft::wal_files::{history_of, segment_of};
 
 use super::server::Server;
-use super::wal::{history_of, segment_of};
 use super::{configuration, control_data};
 use crate::base::daemon::Daemon;
 use crate::base::files::{read_text, remove};

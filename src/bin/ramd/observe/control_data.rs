@@ -5,9 +5,9 @@ use std::path::Path;
 
 use pgraft::lsn::Lsn;
 use pgraft::repair::Control;
+use pgraft::wal_files::history_of;
 
 use super::server::Server;
-use super::wal::history_of;
 use crate::base::error::{Error, Result};
 use crate::base::program::Program;
 

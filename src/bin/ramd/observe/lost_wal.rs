@@ -6,8 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use pgraft::cluster::{Switch, WalPosition};
-
-use super::wal::{first_lsn, is_segment_name, segment_start};
+use pgraft::wal_files::{first_lsn, is_segment_name, segment_start};
 
 #[derive(Debug)]
 pub struct LostWal {

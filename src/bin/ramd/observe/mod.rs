@@ -26,6 +26,5 @@ pub mod trends;
 pub mod unarchived;
 pub mod unloaded;
 pub mod unlogged_changes;
-pub mod wal;
 pub mod waldump;
 mod writes;

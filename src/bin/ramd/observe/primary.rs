@@ -14,6 +14,7 @@ use pgraft::numbered::Numbered;
 use pgraft::repair::{Primary, trusts_leader};
 use pgraft::shmem::NodeState;
 use pgraft::timeline_history;
+use pgraft::wal_files::segment_of;
 
 use super::control_data;
 use super::recovery::Startup;
@@ -21,7 +22,6 @@ use super::server::Server;
 use super::site::ask_other;
 use super::snapshot::Snapshot;
 use super::sql::{Client, Row, Target, first_value, query};
-use super::wal::segment_of;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result, SqlError};
 

@@ -6,12 +6,12 @@ use std::path::Path;
 use pgraft::lsn::Lsn;
 use pgraft::server::settings::STANDBY_LIMITS;
 use pgraft::sys::parent;
+use pgraft::wal_files::{first_lsn, is_segment_name, segment_start};
 
 use super::control_data;
 use super::page::Page;
 use super::server::Server;
 use super::sql::{Target, first_value, query};
-use super::wal::{first_lsn, is_segment_name, segment_start};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pgraft::lsn::Lsn;
+use pgraft::wal_files::{first_lsn, is_segment_name, segment_start};
 
 use super::server::Server;
-use super::wal::{first_lsn, is_segment_name, segment_start};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::program::{Ended, Program};

@@ -7,9 +7,9 @@ use std::time::UNIX_EPOCH;
 
 use pgraft::cluster::PgRole;
 use pgraft::shmem::FenceMode;
+use pgraft::wal_files::is_segment_name;
 
 use super::page::Page;
-use super::wal::is_segment_name;
 
 /// Snapshots are too far apart to measure shorter times.
 const RECORDED_MS_MIN: u64 = 600;

@@ -11,13 +11,13 @@ use pgraft::raft::NodeId;
 use pgraft::repair::site::SiteView;
 use pgraft::shmem::MemberView;
 use pgraft::sys::now_boottime_ns;
+use pgraft::wal_files::history_of;
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::observe::control_data;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
-use crate::observe::wal::history_of;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 

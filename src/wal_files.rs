@@ -1,11 +1,11 @@
-//! WAL positions (LSNs), segment names, and timelines.
+//! The files in `pg_wal`: names and pages of segments, and timeline histories.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use pgraft::cluster::Switch;
-use pgraft::timeline_history;
+use crate::cluster::Switch;
+use crate::timeline_history;
 
 /// A WAL page begins with magic number, flags, timeline, and its LSN.
 const PAGE_HEADER_BYTES: usize = 16;
@@ -32,8 +32,13 @@ pub fn segment_start(segment: &str, segment_bytes: u64) -> Option<u64> {
 /// The LSN in the first page of a segment file. It differs from the file's name if PostgreSQL has
 /// renamed an old segment for later use.
 pub fn first_lsn(path: &Path) -> Option<u64> {
+    page_lsn(path, 0)
+}
+
+/// The LSN in the page at this offset of a segment file.
+pub fn page_lsn(path: &Path, offset: u64) -> Option<u64> {
     let mut header = [0; PAGE_HEADER_BYTES];
-    File::open(path).ok()?.read_exact(&mut header).ok()?;
+    File::open(path).ok()?.read_exact_at(&mut header, offset).ok()?;
     header.last_chunk::<8>().map(|lsn| u64::from_ne_bytes(*lsn))
 }
 
