@@ -39,7 +39,22 @@ pub fn first_lsn(path: &Path) -> Option<u64> {
 pub fn page_lsn(path: &Path, offset: u64) -> Option<u64> {
     let mut header = [0; PAGE_HEADER_BYTES];
     File::open(path).ok()?.read_exact_at(&mut header, offset).ok()?;
-    header.last_chunk::<8>().map(|lsn| u64::from_ne_bytes(*lsn))
+    header_lsn(&header)
+}
+
+/// The LSN in the header of a page.
+pub fn header_lsn(page: &[u8]) -> Option<u64> {
+    page.get(..PAGE_HEADER_BYTES)?.last_chunk().map(|lsn| u64::from_ne_bytes(*lsn))
+}
+
+/// The name and the first LSN of the last segment in this directory that is in use.
+pub fn last_segment(wal: &Path) -> Option<(String, u64)> {
+    let segments = fs::read_dir(wal).ok()?.flatten().filter_map(|file| {
+        let name = file.file_name().into_string().ok().filter(|name| is_segment_name(name))?;
+        let start = segment_start(&name[8..], file.metadata().ok()?.len().max(1))?;
+        (first_lsn(&file.path()) == Some(start)).then_some((name, start))
+    });
+    segments.max()
 }
 
 /// The history of a timeline in a data directory; empty if it has none that can be read.

@@ -135,47 +135,82 @@ fn a_snapshot_of_the_primary_undoes_commits_only_with_recovery_signal() {
     });
 }
 
+const SNAPSHOT: &str = "cp -a $d $d.snapshot";
+const REVERT: &str = "rm -r $d; mv $d.snapshot $d";
+
+/// Runs a script for the data directory and for `raft_data_dir`.
+fn for_disks(node: &Node, script: &str) -> Result<()> {
+    let mut shell = node.account.command("sh");
+    shell.args(["-ec", &format!("for d; do {script}; done"), "sh"]);
+    let status = shell.arg(node.data()).arg(node.raft()).status();
+    expect(status.is_ok_and(|it| it.success()), || script.to_owned())
+}
+
+#[test]
+fn snapshots_of_all_machines_go_on_with_the_archived_wal() {
+    let options = Options { failover: true, postgresql: ARCHIVE.to_owned(), ..Options::default() };
+    with(Cluster::form_with_table("restore-machines", options), |cluster| {
+        cluster.make_folder("archive")?;
+        let mut ramds = cluster.start_healthy("")?;
+        for (row, script) in [(1, SNAPSHOT), (2, REVERT)] {
+            ramds.iter_mut().rev().for_each(|ramd| cluster.kill_node(ramd));
+            for node in cluster.nodes() {
+                // Unlike a snapshot, a copy of this file has another identity.
+                for_disks(node, &format!("rm -f $d/backup_label; {script}"))?;
+            }
+            ramds = cluster.nodes().iter().map(Node::start_ramd).collect::<Result<_>>()?;
+            let node = cluster.node(cluster.await_primary(SOON)?);
+            write_pages(node, row)?;
+            let last = node.session()?.value("SELECT pg_walfile_name(pg_switch_wal())")?.unwrap();
+            await_value(node, "SELECT last_archived_wal FROM pg_stat_archiver", &last)?;
+        }
+        await_rows(cluster, "1,2")
+    });
+}
+
+/// With an archive, each shutdown begins a segment, so the WAL of both histories ends at the fork.
 #[test]
 fn a_snapshot_of_the_whole_machine_of_the_primary_undoes_no_commits() {
-    let options = Options { failover: true, ..Options::default() };
+    let postgresql = "archive_mode = on\narchive_command = 'true'".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
     with(Cluster::form_with_table("restore-machine", options), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
         for (row, rows, is_replaced) in [(1, "1", false), (2, "1,2", true)] {
             let id = cluster.await_primary(SOON)?;
             let (ramd, other) = (&mut ramds[id as usize - 1], id % 3 + 1);
-            let for_disks = |node: &Node, script: &str| {
-                let mut shell = node.account.command("sh");
-                shell.args(["-ec", &format!("for d; do {script}; done"), "sh"]);
-                let status = shell.arg(node.data()).arg(node.raft()).status();
-                expect(status.is_ok_and(|it| it.success()), || script.to_owned())
-            };
             let node = cluster.node(id);
             node.change(&["pause"])?;
             node.change(&["stop", &id.to_string(), "--yes"])?;
-            for_disks(node, "cp -a $d $d.snapshot")?;
+            for_disks(node, SNAPSHOT)?;
             node.change(&["start", &id.to_string()])?;
             cluster.await_primary(SOON)?;
             let needed = write_pages(node, row)?;
             await_stored(cluster.node(other), "own_lsn", needed)?;
             await_stored(cluster.node(other), "primary_lsn", needed)?;
+            node.change(&["stop", &id.to_string(), "--yes"])?;
             cluster.kill_node(ramd);
             let (node, other) = (cluster.node(id), cluster.node(other));
-            for_disks(node, "rm -r $d; mv $d.snapshot $d")?;
+            // The log stays. Otherwise the leader would sometimes notice, and exclude the node.
+            for_disks(node, &format!("cp $d.snapshot/wal $d 2>&- || {{ {REVERT}; }}"))?;
             if !is_replaced {
                 *ramd = node.start_ramd()?;
-                wait_for("the server is shut down", SOON, || {
+                wait_for("status advises a failover", SOON, || {
                     node.pgraftctl(&["start", &id.to_string()])?;
-                    Ok(node.data().join("standby.signal").exists().then_some(()))
+                    let (_, text) = node.pgraftctl(&["status"])?;
+                    let has_failed = text.contains("has written WAL of its own");
+                    Ok((has_failed && text.contains("-> pgraftctl failover")).then_some(()))
                 })?;
             }
             wait_for("a failover", SOON, || other.change(&["failover", "--yes"]).map(Some))?;
             wait_for("the end of the pause", SOON, || other.change(&["resume"]).map(Some))?;
             if is_replaced {
                 *ramd = node.start_ramd()?;
+                wait_for("a start", SOON, || node.change(&["start", &id.to_string()]).map(Some))?;
             }
             other.await_healthy_cluster()?;
             await_rows(cluster, rows)?;
-            expect(node.ramd_did("clone", "") > 0, || "the server was not copied".to_owned())?;
+            let is_refused = !is_replaced || node.ramd_did("rewind", "older snapshot") > 0;
+            expect(is_refused, || "the rewind was not refused".to_owned())?;
         }
         Ok(())
     });

@@ -23,7 +23,7 @@ use crate::observe::configuration::loads_pgraft;
 use crate::observe::page::Page;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
 use crate::observe::sql::{Target, first_value, query};
-use crate::observe::{control_data, next_start, server_log};
+use crate::observe::{control_data, next_start, rollback, server_log};
 
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The processes of a killed postmaster end by themselves, unless they are stopped.
@@ -67,11 +67,28 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
         // This site goes on if the other one does not answer.
         let _ = site::watch::check(daemon);
     }
+    demote_if_behind_archive(daemon, server)?;
     let started = launch(daemon, server);
     let Err(Error::StartFailed { reason, .. }) = &started else { return started };
     let again = || end_orphans(daemon, server).and_then(|()| launch(daemon, server));
     let other = settings::start_with_other_values(daemon, server, reason, again);
     other.inspect_err(|error| log::warn!("{error}")).ok().flatten().map_or(started, Ok)
+}
+
+/// If all machines were rolled back, no node knows of the later WAL. The standbys would restore it,
+/// while the primary writes other WAL at the same positions.
+fn demote_if_behind_archive(daemon: &Daemon, server: &Server) -> Result<()> {
+    let has = |name| server.data().join(name).exists();
+    if is_member(daemon)
+        && !(has("standby.signal") || has("recovery.signal"))
+        && let Ok(own) = control_data::read(server)
+        && own.was_primary()
+        && rollback::is_behind_archive(daemon, server, &own)
+    {
+        log::warn!("starting as a standby, because the archive has later WAL of this server");
+        files::replace(&server.data().join("standby.signal"), "")?;
+    }
+    Ok(())
 }
 
 fn launch(daemon: &Daemon, server: &Server) -> Result<String> {

@@ -18,8 +18,8 @@ use crate::base::program::{Program, last_part};
 
 /// This file exists while pgraft has turned `restore_command` off.
 pub const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
-/// A start does not wait longer for a history file.
-const HISTORY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A start does not wait longer for a file.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A command may succeed for any name.
 const TIMELINES_MAX: usize = 100;
 
@@ -78,7 +78,7 @@ fn own_restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
 /// its program. A standby that streams runs it only when its primary is lost.
 pub fn is_broken(daemon: &Daemon, server: &Server) -> bool {
     let outcome = restore_command(daemon, server)
-        .and_then(|it| restore(daemon, &it, &timeline_history::file_name(u32::MAX)));
+        .and_then(|it| restore(daemon, &it, &timeline_history::file_name(u32::MAX), |_| ()));
     outcome.is_some_and(|(status, _)| status.code().is_none_or(|code| code > 125))
 }
 
@@ -89,7 +89,8 @@ pub fn ends_with(daemon: &Daemon, server: &Server, timeline: u32, replayed: Rang
     let Ok(bytes) = control_data::read(server).map(|it| it.segment_bytes) else { return false };
     let is_missing = |lsn| {
         let name = format!("{timeline:08X}{}", segment_of(lsn, bytes));
-        restore(daemon, &command, &name).is_some_and(|it| matches!(it.0.code(), Some(1..=125)))
+        restore(daemon, &command, &name, |_| ())
+            .is_some_and(|it| matches!(it.0.code(), Some(1..=125)))
     };
     // The server has the whole segment in which it has replayed a record of this timeline.
     (!replayed.is_empty() || is_missing(replayed.end))
@@ -103,26 +104,42 @@ pub fn lacks_end_program(daemon: &Daemon, server: &Server) -> bool {
     let is_plain = |word: &&str| word.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
     command.unwrap_or_default().split_whitespace().next().filter(is_plain).is_some_and(|name| {
         let search = program(daemon, &format!("command -v -- {name}"), Path::new(""), "");
-        search.run_with(daemon, HISTORY_TIMEOUT, last_part).is_ok_and(|it| !it.status.success())
+        search.run_with(daemon, RESTORE_TIMEOUT, last_part).is_ok_and(|it| !it.status.success())
     })
 }
 
 fn history_file(daemon: &Daemon, command: &str, timeline: u32) -> Option<String> {
-    restore(daemon, command, &timeline_history::file_name(timeline))
+    restore(daemon, command, &timeline_history::file_name(timeline), |it| read_text(it).ok()?)
         .filter(|(status, _)| status.success())?
         .1
         .filter(|text| text.ends_with('\n'))
 }
 
-/// Restores a file, and returns its text if it has one. `None` if the command does not end in time.
-fn restore(daemon: &Daemon, command: &str, name: &str) -> Option<(ExitStatus, Option<String>)> {
+/// What `read` finds in an archived file. `None` if the file cannot be restored in time.
+pub fn examine<T>(
+    daemon: &Daemon,
+    server: &Server,
+    name: &str,
+    read: impl FnOnce(&Path) -> Option<T>,
+) -> Option<T> {
+    let command = own_restore_command(daemon, server)?;
+    restore(daemon, &command, name, read).filter(|(status, _)| status.success())?.1
+}
+
+/// Restores a file, and reads it. `None` if the command does not end in time.
+fn restore<T>(
+    daemon: &Daemon,
+    command: &str,
+    name: &str,
+    read: impl FnOnce(&Path) -> T,
+) -> Option<(ExitStatus, T)> {
     static PATH_IN_USE: Mutex<()> = Mutex::new(());
     let _held = PATH_IN_USE.lock();
     let path = daemon.settings.state.join("restored.history");
     remove(&path).ok()?;
     let program = program(daemon, command, &path, name);
-    let ended = program.run_with(daemon, HISTORY_TIMEOUT, last_part).ok()?;
-    (!ended.timed_out).then(|| (ended.status, read_text(&path).ok().flatten()))
+    let ended = program.run_with(daemon, RESTORE_TIMEOUT, last_part).ok()?;
+    (!ended.timed_out).then(|| (ended.status, read(&path)))
 }
 
 /// Replaces `%p`, `%f` and `%%`. PostgreSQL's `%p` is relative, so a command may say `$PGDATA/%p`.

@@ -16,6 +16,7 @@ pub mod page;
 pub mod primary;
 pub mod probe;
 pub mod recovery;
+pub mod rollback;
 pub mod server;
 pub mod server_log;
 pub mod settings;

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgraft::lsn::Lsn;
-use pgraft::older_copy::WalFiles;
-use pgraft::repair::{Control, Primary};
+use pgraft::repair::Primary;
 
 use super::hint_bits::Fork;
 use super::lost_wal::{self, all_segments};
+use super::rollback::{differs_before_fork, ends_before_fork};
 use super::server::Server;
 use super::sql::{Target, query};
 use super::waldump::{Record, fold};
@@ -21,8 +21,6 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 
 const PAGE_BYTES: usize = 8192;
-/// The record of a checkpoint, with the header of a segment.
-const CHECKPOINT_BYTES_MAX: u64 = 200;
 const EXTENDED_AGAIN: &str = "a table was truncated and extended again";
 /// The summaries have a row for each changed page.
 const SUMMARIES_TIMEOUT: Duration = Duration::from_secs(600);
@@ -56,7 +54,10 @@ pub fn check_rewind(daemon: &Daemon, server: &Server, source: &Primary) -> Resul
     let (own, theirs) = (control_data::read(server)?, primary::timeline(daemon, source)?);
     let (data, position) = (server.data(), own.position());
     let Some(fork_lsn) = lost_wal::fork(&position, &theirs) else { return Ok(Vec::new()) };
-    if is_older_copy(data, &own, fork_lsn) {
+    if own.was_primary()
+        && (ends_before_fork(data, &own, fork_lsn)
+            || differs_before_fork(daemon, source, [&position, &theirs], fork_lsn)?)
+    {
         return Err(Error::UnloggedChanges(
             "an older snapshot of this server has run as a primary",
         ));
@@ -82,21 +83,6 @@ pub fn check_rewind(daemon: &Daemon, server: &Server, source: &Primary) -> Resul
         return Err(Error::UnloggedChanges("pages may have the hint bits of a lost transaction"));
     }
     Ok(undone.unlogged.iter().flat_map(|name| files_of(&data.join(name))).collect())
-}
-
-/// Whether a former primary has less WAL than it has sent to its successor. It has then left the
-/// common history before the fork, at an unknown position.
-fn is_older_copy(data: &Path, own: &Control, fork_lsn: u64) -> bool {
-    let files = WalFiles {
-        directory: &data.join("pg_wal"),
-        segment_bytes: own.segment_bytes,
-        page_bytes: PAGE_BYTES as u64,
-        checkpoint_lsn: own.checkpoint_lsn.0,
-    };
-    match own.needs_crash_recovery() {
-        true => own.segment_bytes != 0 && files.end_before(own.timeline, fork_lsn),
-        false => own.was_primary() && files.checkpoint_lsn + CHECKPOINT_BYTES_MAX < fork_lsn,
-    }
 }
 
 /// What the WAL after the fork has done. A table is given by its first file.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pgraft::lsn::Lsn;
-use pgraft::wal_files::{first_lsn, is_segment_name, segment_start};
+use pgraft::wal_files::last_segment;
 
 use super::server::Server;
 use crate::base::daemon::Daemon;
@@ -151,12 +151,7 @@ fn waldumps(
 /// A position in `pg_wal` after which no commit begins, if the last segment is on this timeline.
 pub fn last_commit(daemon: &Daemon, server: &Server, timeline: u32) -> Option<u64> {
     let wal = server.data().join("pg_wal");
-    let segments = std::fs::read_dir(&wal).ok()?.flatten().filter_map(|file| {
-        let name = file.file_name().into_string().ok().filter(|name| is_segment_name(name))?;
-        let start = segment_start(&name[8..], file.metadata().ok()?.len().max(1))?;
-        (first_lsn(&file.path()) == Some(start)).then_some((name, start))
-    });
-    let last = segments.max().filter(|(name, _)| name.starts_with(&format!("{timeline:08X}")));
+    let last = last_segment(&wal).filter(|(name, _)| name.starts_with(&format!("{timeline:08X}")));
     let (name, start) = last?;
     let (found, result) = committed(daemon, server, &wal, &[name], start);
     result.ok().map(|()| Lsn::parse(&found.last_lsn).map_or(start, |Lsn(lsn)| lsn))

@@ -3,6 +3,7 @@
 use pgraft::cluster::Impairment;
 use pgraft::cluster::ranking::Occasion;
 use pgraft::primary::goal::{NO_ROLES, STUCK};
+use pgraft::server::OWN_WAL;
 use pgraft::server::reconciler::not_vouched;
 use pgraft::shmem::NodeState;
 
@@ -351,6 +352,8 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
             findings::command(primary)
         }
         _ if is_all_down && stopped.is_some() => start(),
+        // It was rolled back, and never starts again.
+        (true, ..) if primary.reason.contains(OWN_WAL) && next.is_some() => failover.clone(),
         (true, State::Stopped, _) | (_, State::Stopped, Help::Start) => findings::command(primary),
         // A stopped standby may have the commits that a failover would lose.
         (false, _, Help::Start) if stopped.is_some() => start(),
