@@ -43,8 +43,11 @@ impl Stranding {
         self.end_at_ns.get_or_insert(now_ns + END_CONSUMERS_AFTER_NS);
     }
 
+    /// Also during recovery: without consensus, nothing wakes the worker when that ends.
     pub(in crate::pg) fn due_ns(&self) -> Option<u64> {
-        self.end_at_ns.map(|_| crate::sys::now_boottime_ns() + CHECK_EVERY_NS)
+        let is_closed = shared::get()?.page().is_fenced(shared::lease_time_ns());
+        (is_closed || self.end_at_ns.is_some())
+            .then(|| crate::sys::now_boottime_ns() + CHECK_EVERY_NS)
     }
 }
 

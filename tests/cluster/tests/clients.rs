@@ -174,3 +174,21 @@ fn connections_to_a_silent_primary_end() {
         Ok(())
     });
 }
+
+#[test]
+fn clients_skip_a_former_primary_that_has_lost_its_raft_directory() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("clients-no-log", options), |cluster| {
+        let old = cluster.settled_primary(SOON)?;
+        // Crash recovery must last longer than the start of the worker.
+        cluster.node(old).session()?.run("CREATE TABLE t AS SELECT generate_series(1, 300000)")?;
+        cluster.await_streaming(old, REPAIRED)?;
+        cluster.node_mut(old).kill();
+        let new = cluster.primary_after(old)?;
+        std::fs::remove_dir_all(cluster.node(old).raft()).unwrap();
+        cluster.node_mut(old).start()?;
+        wait_for("a client finds the new primary", SOON, || {
+            Ok((psql(cluster, &[old, new], WHERE)? == format!("node{new}")).then_some(()))
+        })
+    });
+}
