@@ -365,6 +365,12 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     // The server that is awaited may never start again.
     if help == Help::Start && command.starts_with(findings::LOGS) && !failover.is_empty() {
         return (true, why, format!("{command}  # or accept the loss: {failover}"));
+    } else if is_all_down && command.starts_with(findings::LOGS) {
+        return (
+            true,
+            why,
+            format!("{command}  # if no server can start: docs/operations/lost.md"),
+        );
     }
     (true, why, command)
 }
@@ -599,6 +605,13 @@ mod tests {
             Verdict::of(&cluster, &Pgraft { no_primary, ..Pgraft::default() }).command,
             "pgraftctl logs db2  # or accept the loss: pgraftctl failover --to db3"
         );
+    }
+
+    #[test]
+    fn a_restore_is_advised_if_the_primary_is_lost_while_all_standbys_are_rewound() {
+        let mut cluster = cluster([State::Unreachable, State::Stopped, State::Stopped]);
+        cluster.members[1..].iter_mut().for_each(|it| it.start_is_retried = true);
+        assert!(verdict(&cluster, "").2.ends_with("docs/operations/lost.md"));
     }
 
     #[test]
