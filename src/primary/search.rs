@@ -21,6 +21,7 @@ pub(super) const PATIENCE_NS: u64 = 500_000_000;
 /// The interval of the requests. A standby answers again by itself when its WAL receiver has ended,
 /// so further requests only replace lost ones.
 const REQUEST_EVERY_NS: u64 = 100_000_000;
+const HAD_NO_STANDBY: &str = "the lost primary had no synchronous standby";
 
 /// The replacement of a lost primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -112,6 +113,15 @@ impl Search {
         let asked = lost.asked_voters();
         self.forget_all_but(&asked);
         self.returning.update(now, &self.answers);
+        if lost.is_irreplaceable(&asked) {
+            // The standbys are not paused, so they get its commits even if only its server returns.
+            self.waits_since_ns = now_ns;
+            let reasons = asked.iter().map(|node| (*node, "may lack commits".to_owned())).collect();
+            return match now_ns >= self.started_ns + PATIENCE_NS {
+                true => SearchResult::Blocked(lost.no_candidate(&reasons, HAD_NO_STANDBY)),
+                false => SearchResult::Searching,
+            };
+        }
         // WAL that a standby receives after the end of the former lease was not committed under
         // it. A receiver that lost the connection to its primary does not notice.
         let lease_ended = !synchronous && now_ns >= now.lease_starts_ns;
@@ -170,7 +180,7 @@ impl Search {
         if patience_is_over && !is_enough && !may_choose {
             let why = match &now.cluster.rule {
                 None => "fewer than a majority of the servers answered and can be promoted",
-                Some(rule) if rule.needed == 0 => "the lost primary had no synchronous standby",
+                Some(rule) if rule.needed == 0 => HAD_NO_STANDBY,
                 Some(_) => "the synchronous standbys that answered may lack commits",
             };
             result = SearchResult::Blocked(lost.no_candidate(&self.reasons(now.cluster), why));

@@ -92,6 +92,14 @@ impl LostPrimary<'_> {
         self.now.have_all_commits(|node| answers.get(&node).is_some_and(counts))
     }
 
+    /// Whether it has committed alone, so that no answers of these voters allow a choice.
+    pub(super) fn is_irreplaceable(&self, asked: &[NodeId]) -> bool {
+        let cluster = self.now.cluster;
+        (cluster.synchronous && self.manual.is_none())
+            && cluster.rule.as_ref().is_some_and(|rule| rule.needed == 0)
+            && !self.now.have_all_commits(|node| asked.contains(&node))
+    }
+
     /// The next primary, or why there is none.
     pub(super) fn choose(
         &self,

@@ -335,6 +335,24 @@ fn commits_do_without_stuck_standbys_after_the_log_has_said_so() {
 }
 
 #[test]
+fn standbys_get_the_lone_commits_of_a_primary_that_returns_without_its_raft_directory() {
+    let settings = format!("{QUORUM}synchronous_mode_strict = off\nstall_timeout_ms = 2000\n");
+    with(formed("roles-no-log", 3, &settings), |cluster| {
+        await_rule(cluster.node(1), "1 of 2,3")?;
+        [2, 3].into_iter().try_for_each(|id| pause_sender(cluster.node(1), id).map(drop))?;
+        run(cluster.node(1), INSERT)?;
+        await_rule(cluster.node(1), "0")?;
+        cluster.node_mut(1).kill_all();
+        await_trouble(cluster.node(2), "had no synchronous standby")?;
+        std::fs::remove_dir_all(cluster.node(1).raft()).unwrap();
+        cluster.node_mut(1).start()?;
+        await_value(cluster.node(2), ROWS, "1")?;
+        await_value(cluster.node(2), "SELECT pgraft_transfer_leadership(2)", "t")?;
+        await_value(cluster.node(2), "SELECT pg_is_in_recovery()", "f")
+    });
+}
+
+#[test]
 fn a_standby_follows_another_one_or_only_the_archive() {
     let (pgraft, postgresql) = (Options::calm().pgraft, ARCHIVE.to_owned());
     let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
