@@ -28,14 +28,12 @@ pub(in crate::pg) struct Stranding {
 
 impl Stranding {
     pub(in crate::pg) fn run(&mut self) {
-        let (now_ns, since_ns) = (shared::lease_time_ns(), &shared::worker_area().fenced_since_ns);
+        let now_ns = shared::lease_time_ns();
         if !is_fenced(now_ns) {
             self.end_at_ns = None;
-            return since_ns.store(0, Relaxed);
+            return shared::worker_area().fenced_since_ns.store(0, Relaxed);
         }
-        if since_ns.load(Relaxed) == 0 {
-            since_ns.store(now_ns, Relaxed);
-        }
+        note_fenced(now_ns);
         if self.end_at_ns.take_if(|at_ns| *at_ns <= now_ns).is_some() {
             // This server may be the last one, so a physical consumer first gets all its WAL.
             slots::end_consumers(facts::flushed().0);
@@ -57,13 +55,19 @@ fn is_fenced(now_ns: u64) -> bool {
         && facts::role() == Some(PgRole::Primary)
 }
 
+/// Returns since when commits do not pass. Backends note it too, as the worker may never start.
+fn note_fenced(now_ns: u64) -> u64 {
+    let since_ns = &shared::worker_area().fenced_since_ns;
+    since_ns.compare_exchange(0, now_ns, Relaxed, Relaxed).err().unwrap_or(now_ns)
+}
+
 fn is_stranded() -> bool {
     let now_ns = shared::lease_time_ns();
     let Some(shared) = shared::get().filter(|_| is_fenced(now_ns)) else { return false };
     let since_ns = match shared.page().fence() {
         // The worker may hang.
         fence if fence.mode == FenceMode::Open => fence.until_ns,
-        _ => shared::worker_area().fenced_since_ns.load(Relaxed),
+        _ => note_fenced(now_ns),
     };
     since_ns != 0 && now_ns.saturating_sub(since_ns) >= STRANDED_AFTER_NS
 }

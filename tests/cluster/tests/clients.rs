@@ -176,7 +176,7 @@ fn connections_to_a_silent_primary_end() {
 }
 
 #[test]
-fn clients_skip_a_former_primary_that_has_lost_its_raft_directory() {
+fn clients_skip_a_former_primary_that_has_no_raft_directory_or_no_worker() {
     let options = Options { failover: true, ..Options::default() };
     with(Cluster::form("clients-no-log", options), |cluster| {
         let old = cluster.settled_primary(SOON)?;
@@ -186,9 +186,14 @@ fn clients_skip_a_former_primary_that_has_lost_its_raft_directory() {
         cluster.node_mut(old).kill();
         let new = cluster.primary_after(old)?;
         std::fs::remove_dir_all(cluster.node(old).raft()).unwrap();
-        cluster.node_mut(old).start()?;
-        wait_for("a client finds the new primary", SOON, || {
-            Ok((psql(cluster, &[old, new], WHERE)? == format!("node{new}")).then_some(()))
-        })
+        for setting in ["", "max_worker_processes = 0"] {
+            cluster.node(old).configure(true, setting)?;
+            cluster.node_mut(old).start()?;
+            wait_for("a client finds the new primary", SOON, || {
+                Ok((psql(cluster, &[old, new], WHERE)? == format!("node{new}")).then_some(()))
+            })?;
+            cluster.node_mut(old).kill();
+        }
+        Ok(())
     });
 }
