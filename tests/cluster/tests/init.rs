@@ -325,7 +325,9 @@ fn a_server_that_joins_keeps_what_belongs_to_its_machine() -> Result<()> {
     db2.refuses("root", &join, "belongs to another cluster")?;
     db2.as_root(&page(INSTALL, "Without systemd", 2, ""))?;
     db2.as_root(&page(INSTALL, "Undo a cluster that was created by mistake", 1, ""))?;
-    db2.as_owner(&format!("rm -r $PGDATA /var/lib/shop/wal; {start}"))?;
+    db2.as_owner("PGPORT=5433 pg_ctl start --log=/var/lib/shop/log")?;
+    db2.refuses("root", &with_login("pgraftctl init --yes"), "belongs to a cluster")?;
+    db2.as_owner(&format!("pg_ctl stop; rm -r $PGDATA /var/lib/shop/wal; {start}"))?;
 
     db2.as_root(&join)?;
     let own = db2.as_owner(&with_login("psql -XAtc 'SHOW listen_addresses' -h db2"));

@@ -41,6 +41,13 @@ pub fn server(
             "Install the same major version.",
         ));
     }
+    if method == Method::Create && server.data.join("pgraft.member").exists() {
+        return Err(refused(
+            "this server belongs to a cluster, which may have another primary",
+            "Put back /etc/pgraft. To found a new cluster with its data, first make it a plain \
+             server (docs/operations/lost.md).",
+        ));
+    }
     if method == Method::Copy && is_mount_point(&server.data) {
         return Err(refused(
             format!("a copy cannot replace \"{}\", a mount point", server.data.display()),
