@@ -38,6 +38,8 @@ static STATES: AtomicPtr<AtomicU8> = AtomicPtr::new(ptr::null_mut());
 static IS_ADMITTED: AtomicBool = AtomicBool::new(false);
 /// The start of the client's message in which the last transaction ended; 0 during the login.
 static LAST_MESSAGE: AtomicI64 = AtomicI64::new(0);
+/// In a session of ramd, the start of its login, which counts as the first message.
+static LOGIN_OF_RAMD: AtomicI64 = AtomicI64::new(i64::MIN);
 
 static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
 
@@ -130,10 +132,17 @@ fn after_login() {
     if let Some(state) = own_state() {
         let next = if is_ramd { EXEMPT } else { ORDINARY };
         let _ = state.compare_exchange(LOGGING_IN, next, SeqCst, SeqCst); // it may be exempt
-        if !is_ramd {
-            super::session::await_promotion();
+        match is_ramd {
+            true => LOGIN_OF_RAMD.store(message_start(), Relaxed),
+            false => super::session::await_promotion(),
         }
     }
+}
+
+/// Whether this is the transaction of the login triggers in a session of ramd.
+#[inline]
+pub(super) fn is_login_of_ramd() -> bool {
+    LOGIN_OF_RAMD.load(Relaxed) == message_start()
 }
 
 /// After a failure on a former primary, the session ends, so that the client sees only one error.

@@ -307,15 +307,30 @@ fn ramd_removes_an_empty_lock_file_and_pgraftctl_skips_a_server_that_refuses_log
     });
 }
 
+const WRITING_LOGIN_TRIGGER: &str = "\
+    CREATE FUNCTION record() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN \
+    IF NOT pg_is_in_recovery() THEN INSERT INTO public.t VALUES (1); END IF; END $$; \
+    CREATE EVENT TRIGGER record ON login EXECUTE FUNCTION record()";
+
+#[test]
+fn a_login_trigger_does_not_keep_ramd_from_making_the_standby_that_commits_need() {
+    let pgraft = "synchronous_mode = quorum\nsynchronous_node_count = 2\n\
+                  synchronous_mode_strict = on\n";
+    let options = Options { failover: true, pgraft: pgraft.to_owned(), ..Options::default() };
+    with(Cluster::form_with_table("login-waits", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        cluster.node(1).session()?.run(WRITING_LOGIN_TRIGGER)?;
+        cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
+        cluster.node(2).await_healthy_cluster()?;
+        Ok(cluster.node(2).session()?.run("INSERT INTO t VALUES (2)")?)
+    });
+}
+
 #[test]
 fn a_former_primary_that_refuses_the_login_of_ramd_is_rewound() {
     with(formed("login-fails"), |cluster| {
         let _ramds = cluster.start_healthy("")?;
-        cluster.node(1).session()?.run(
-            "CREATE FUNCTION record() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN \
-             IF NOT pg_is_in_recovery() THEN INSERT INTO public.t VALUES (1); END IF; END $$; \
-             CREATE EVENT TRIGGER record ON login EXECUTE FUNCTION record()",
-        )?;
+        cluster.node(1).session()?.run(WRITING_LOGIN_TRIGGER)?;
         cluster.node_mut(1).kill_all();
         let new = cluster.primary_after_within(1, SOON)?;
         cluster.node(new).await_healthy_cluster()
