@@ -63,9 +63,9 @@ impl Worker {
     pub(super) fn label_server(&self) {
         let Some(core) = self.shared.page().consensus() else { return };
         let role = facts::role();
-        // A crash just after the promotion leaves the file.
-        let is_promoted = role == Some(PgRole::Primary) && !facts::has_standby_signal();
-        if is_promoted && self.reconciliation.wants_primary() {
+        // A crash just after the promotion leaves the file. After `require_wal`, it must stay.
+        let is_demoted = || std::path::Path::new("standby.signal").exists();
+        if role == Some(PgRole::Primary) && self.reconciliation.wants_primary() && !is_demoted() {
             fence::forget_standby();
         }
         let needed = match core.state {
