@@ -3,8 +3,8 @@
 
 use crate::cluster::{PgRole, Primary, ServerReport, WalPositions};
 
-/// A position that the `named` server had flushed, and that it lacks by its `own` report. That
-/// report may be outdated, so the caller asks the server.
+/// Returns a WAL position that a standby has replayed, if the primary now reports less WAL. The
+/// report may be outdated, so the caller must check the present position of the server.
 ///
 /// Neither of a standby's two positions is enough. The primary also reports WAL that a crash may
 /// lose, and the standby may have another timeline of the same number.

@@ -92,7 +92,7 @@ impl LostPrimary<'_> {
         self.now.have_all_commits(|node| answers.get(&node).is_some_and(counts))
     }
 
-    /// Whether it has committed alone, so that no answers of these voters allow a choice.
+    /// Whether the lost primary had no synchronous standby, so that these voters may lack commits.
     pub(super) fn is_irreplaceable(&self, asked: &[NodeId]) -> bool {
         let cluster = self.now.cluster;
         (cluster.synchronous && self.manual.is_none())

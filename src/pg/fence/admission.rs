@@ -38,7 +38,7 @@ static STATES: AtomicPtr<AtomicU8> = AtomicPtr::new(ptr::null_mut());
 static IS_ADMITTED: AtomicBool = AtomicBool::new(false);
 /// The start of the client's message in which the last transaction ended; 0 during the login.
 static LAST_MESSAGE: AtomicI64 = AtomicI64::new(0);
-/// In a session of ramd, the start of its login, which counts as the first message.
+/// The statement timestamp during the login, if ramd is the client. Its first query gets a new one.
 static LOGIN_OF_RAMD: AtomicI64 = AtomicI64::new(i64::MIN);
 
 static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;

@@ -55,7 +55,8 @@ fn is_fenced(now_ns: u64) -> bool {
         && facts::role() == Some(PgRole::Primary)
 }
 
-/// Returns since when commits do not pass. Backends note it too, as the worker may never start.
+/// Records and returns the time at which the server was first found fenced. Backends also call
+/// this, because the worker may never start.
 fn note_fenced(now_ns: u64) -> u64 {
     let since_ns = &shared::worker_area().fenced_since_ns;
     since_ns.compare_exchange(0, now_ns, Relaxed, Relaxed).err().unwrap_or(now_ns)

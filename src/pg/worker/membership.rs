@@ -63,7 +63,8 @@ impl Worker {
     pub(super) fn label_server(&self) {
         let Some(core) = self.shared.page().consensus() else { return };
         let role = facts::role();
-        // A crash just after the promotion leaves the file. After `require_wal`, it must stay.
+        // A crash just after the promotion leaves `pgraft.standby` behind. A primary that is being
+        // shut down because it has lost WAL keeps the file.
         let is_demoted = || std::path::Path::new("standby.signal").exists();
         if role == Some(PgRole::Primary) && self.reconciliation.wants_primary() && !is_demoted() {
             fence::forget_standby();

@@ -23,7 +23,7 @@ const PAGE_BYTES: usize = 8192;
 const CHECKPOINT_BYTES_MAX: u64 = 200;
 const COMPARED_BYTES_MAX: u64 = 16 << 20;
 
-/// Whether the archive has the last WAL of this server, and more on the same timeline.
+/// Whether the archived WAL continues past the end of this server's WAL, on the same timeline.
 pub fn is_behind_archive(daemon: &Daemon, server: &Server, own: &Control) -> bool {
     let wal = server.data().join("pg_wal");
     let Some((name, start)) = last_segment(&wal) else { return false };
