@@ -331,7 +331,7 @@ impl LostPrimary<'_> {
             );
         }
         let missing = self.missing_bytes(answers, node);
-        if !self.now.cluster.synchronous || missing > 0 {
+        if (!self.now.cluster.synchronous && node != lost) || missing > 0 {
             log(
                 Level::Warn,
                 format!(
