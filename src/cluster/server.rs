@@ -216,11 +216,13 @@ impl WalStatus {
     }
 }
 
-/// The result of a ping, with the names of `PQping`.
+/// The result of a ping. All but `Silent` are those of `PQping`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ping {
     /// No server answers.
     NoResponse,
+    /// The port is open, but the postmaster has not answered in time.
+    Silent,
     /// The server is starting, recovering or stopping.
     Reject,
     /// The server accepts connections, though perhaps not this one.

@@ -1,6 +1,6 @@
 //! Asks a PostgreSQL server whether it accepts connections, as `pg_isready` does. A postmaster
-//! answers the first message in every state, unless it hangs (PostgreSQL documentation, "Message
-//! Flow").
+//! answers the first message (PostgreSQL documentation, "Message Flow"), unless it hangs or creates
+//! its shared memory.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -26,7 +26,7 @@ pub fn ping(address: &Address, limit: Duration) -> Ping {
         return Ping::NoResponse;
     };
     // An address of the host that is never reachable must leave time for the others.
-    let targets = Vec::from_iter(targets);
+    let (targets, mut failure) = (Vec::from_iter(targets), Ping::NoResponse);
     for (at, &target) in targets.iter().enumerate() {
         let until = until - limit / targets.len() as u32 * (targets.len() - 1 - at) as u32;
         let mut disconnected = None;
@@ -39,11 +39,15 @@ pub fn ping(address: &Address, limit: Duration) -> Ping {
                 {
                     std::thread::sleep(RETRY_AFTER);
                 }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    failure = Ping::Silent;
+                    break;
+                }
                 Ok(None) | Err(_) => break,
             }
         }
     }
-    Ping::NoResponse
+    failure
 }
 
 /// Whether the server closed the connection before it answered. A postmaster that restarts its
@@ -67,7 +71,7 @@ fn connect(target: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
             outcome => drop(sender.send(outcome)),
         };
         std::thread::Builder::new().name("pgraft probe".into()).spawn(attempt)?;
-        if let Ok(outcome) = outcomes.recv_timeout(CONNECT_EVERY) {
+        if let Ok(outcome) = outcomes.recv_timeout(CONNECT_EVERY.min(left)) {
             return outcome;
         }
     }
@@ -147,7 +151,7 @@ mod tests {
         server.join().unwrap();
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let asked = address(&silent);
-        assert_eq!(ping(&asked, LIMIT), Ping::NoResponse, "it accepts and says nothing");
+        assert_eq!(ping(&asked, LIMIT), Ping::Silent, "it accepts and says nothing");
         drop(silent);
         assert_eq!(ping(&asked, LIMIT), Ping::NoResponse, "nobody listens");
     }

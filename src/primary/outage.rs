@@ -49,6 +49,8 @@ pub(super) struct ServerProbe {
     last: Option<Probe>,
     /// The server was down at some time during the outage.
     was_down: bool,
+    /// The node was still connected at a probe, so it hangs rather than has lost its worker.
+    was_connected: bool,
     /// When the server began to accept connections.
     accepts_since_ns: u64,
 }
@@ -168,7 +170,8 @@ impl Outage {
             None if waits || now.now_ns < self.since_ns + PROBE_NS_MAX => return Next::Wait(None),
             None | Some(Ping::NoResponse) => return Next::Search,
             // ramd or systemd has started the server again, and a standby can be promoted sooner.
-            Some(Ping::Reject) if self.probe.was_down => return Next::Search,
+            Some(Ping::Reject | Ping::Silent) if self.probe.was_down => return Next::Search,
+            Some(Ping::Silent) if cause == Cause::ShuttingDown => return Next::Search,
             // After a crash, the postmaster starts the worker only when recovery is complete.
             Some(Ping::Reject) if cause == Cause::NodeLost => Cause::Recovering,
             Some(_) => cause,
@@ -240,7 +243,10 @@ impl ServerProbe {
                 self.accepts_since_ns = probe.sent_ns;
             }
             probe.answer = Some(answer);
-            self.was_down |= answer == Ping::NoResponse;
+            // After the crash of a process, the postmaster ends the worker, and is silent while it
+            // replaces its shared memory. With large `shared_buffers`, that takes seconds.
+            let hangs = answer == Ping::Silent && self.was_connected;
+            self.was_down |= answer == Ping::NoResponse || hangs;
         }
     }
 
@@ -259,11 +265,12 @@ impl ServerProbe {
         let answer = last.and_then(|probe| probe.answer);
         let pause_ns = match answer {
             Some(Ping::Reject) => PROBE_RECOVERING_EVERY_NS,
-            Some(Ping::Accept | Ping::NoResponse) => PROBE_EVERY_NS,
+            Some(_) => PROBE_EVERY_NS,
             None => PROBE_NS_MAX,
         };
         if last.is_none_or(|probe| now.now_ns >= probe.sent_ns + pause_ns) {
             actions.push(Action::Probe(address.clone()));
+            self.was_connected |= now.is_connected(node);
             self.last = Some(Probe { address, sent_ns: now.now_ns, answer });
         }
         answer

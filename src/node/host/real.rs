@@ -32,6 +32,8 @@ pub const TO_MAIN_MAX: usize = 1024;
 /// The time limit of a probe. A PostgreSQL server that does not hang answers in a millisecond. The
 /// first probe begins after half an election timeout, and by default ends just after the whole.
 const PROBE_MAX: Duration = Duration::from_millis(520);
+/// How much later the thread of a probe may report that the limit was reached.
+const PROBE_DELAY: Duration = Duration::from_millis(200);
 /// How long a thread waits for the main thread if its queue is full.
 const TO_MAIN_WAIT: Duration = Duration::from_millis(100);
 
@@ -344,7 +346,7 @@ impl Effects for Real {
             let _ = sender.send(probe::ping(&asked, PROBE_MAX));
         };
         let body = move || {
-            let ping = answer.recv_timeout(PROBE_MAX).unwrap_or(Ping::NoResponse);
+            let ping = answer.recv_timeout(PROBE_MAX + PROBE_DELAY).unwrap_or(Ping::NoResponse);
             // If the queue is full, the controller probes again.
             let _ = events.try_send(Event::Probed { address, ping });
         };

@@ -43,6 +43,23 @@ fn a_server_that_has_recovered_gets_time_for_its_worker() {
     assert_eq!(asked(&cluster.after(1)).len(), 2);
 }
 
+#[test]
+fn a_silent_postmaster_gets_time_only_if_its_worker_has_ended() {
+    let mut cluster = Cluster::with_primary(2);
+    cluster.lose(2);
+    cluster.after(0);
+    cluster.probed(2, Ping::Silent);
+    assert_eq!(asked(&cluster.after(4999)), []);
+    assert_eq!(asked(&cluster.after(1)).len(), 2);
+
+    let mut cluster = Cluster::with_primary(2);
+    cluster.nodes.get_mut(&id(2)).unwrap().alive = false;
+    cluster.after(0);
+    cluster.lose(2);
+    cluster.probed(2, Ping::Silent);
+    assert_eq!(asked(&cluster.after(0)).len(), 2);
+}
+
 /// Recovery may take a minute, and a standby is ready at once.
 #[test]
 fn a_primary_that_was_down_is_replaced_although_it_recovers() {

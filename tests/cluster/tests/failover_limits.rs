@@ -58,7 +58,8 @@ fn a_standby_with_too_much_lag_is_promoted_only_manually() {
         cluster.node(1).accept_replication()?;
         cluster.node_mut(1).start()?;
         equal(cluster.settled_primary(SOON)?, 1, "the primary")?;
-        equal(cluster.last_named()?, named, "the named primary")?;
+        // The search names it again if its answer arrives before its report.
+        equal(cluster.last_named()?.node, 1, "the named primary")?;
         let rows = cluster.node(1).session()?.value("SELECT count(*) FROM t")?;
         equal(rows.as_deref(), Some("100000"), "rows")?;
 
@@ -117,6 +118,23 @@ fn crash_and_recover_slowly(node: &Node) -> Result<Process> {
         }
     }
     Err(Failure::new("no crash recovery was seen"))
+}
+
+/// The pause stands for the time in which a postmaster replaces much shared memory after a crash.
+#[test]
+fn the_leader_waits_for_a_postmaster_that_is_busy_after_the_end_of_its_worker() {
+    let patient = options("failover_grace_ms = 30000\n");
+    with(Cluster::form_with_table("failover-busy", patient), |cluster| {
+        let named = cluster.last_named()?;
+        let postmaster = cluster.node(1).postmaster().expect("the server runs");
+        postmaster.pause();
+        cluster.node(1).worker().expect("the worker runs").kill();
+        holds_for("no other primary is named", Duration::from_secs(3), || {
+            Ok(cluster.last_named()? == named)
+        })?;
+        postmaster.resume();
+        equal(cluster.settled_primary(SOON)?, 1, "the primary")
+    });
 }
 
 #[test]

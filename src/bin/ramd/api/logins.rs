@@ -101,7 +101,7 @@ pub fn unreached_raft_address(status: &Status, node: u32) -> Option<Address> {
 fn is_refused(daemon: &Daemon, address: &Address, runs: bool) -> bool {
     let fails =
         || log_in_as_standby(daemon, address, TIMEOUT).is_err_and(|it| it != SqlError::Timeout);
-    let counts = |answer| answer == Ping::Accept || (runs && answer == Ping::NoResponse);
+    let counts = |answer| answer == Ping::Accept || (runs && answer != Ping::Reject);
     is_cut_off(address) || fails() && counts(ping(address, TIMEOUT)) && fails()
 }
 

@@ -32,7 +32,7 @@ impl Pings {
             let start = || threads::ask("pgraftctl", move || ask(&asked, &watch));
             let answer = earlier.remove(&server).map_or_else(start, Ok)?;
             match answer.try_recv() {
-                Ok(Ping::NoResponse) => silent.push(server),
+                Ok(Ping::NoResponse | Ping::Silent) => silent.push(server),
                 Ok(Ping::Accept | Ping::Reject) => {}
                 Err(_) => _ = self.0.insert(server, answer),
             }
