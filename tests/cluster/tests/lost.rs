@@ -468,3 +468,27 @@ fn a_survivor_with_a_locked_catalog_is_recovered() {
         run(node, INSERT)
     });
 }
+
+#[test]
+fn a_lone_primary_without_its_log_keeps_its_commits() {
+    let options = Options { witness: true, ..options(2, QUORUM) };
+    with(Cluster::form_with_table("lost-lone", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[0]);
+        wait_for("node 2 commits alone", SOON, || run(cluster.node(2), INSERT).map(Some))?;
+        cluster.kill_node(&mut ramds[1]);
+        remove(&cluster.node(2).raft())?;
+        let _ramds = [cluster.node(1).start_ramd()?, cluster.node(2).start_ramd()?];
+        cluster.node(1).await_output(&["status"], "a failover loses the commits of node2")?;
+        cluster.node_mut(3).kill_all();
+        let (one, two) = (cluster.node(1), cluster.node(2));
+        one.await_output(&["recover"], "node2 becomes the primary")?;
+        one.await_output(&["recover"], "add --give-up")?;
+        one.change(&["recover", "--give-up", "3", "--yes"])?;
+        await_value(two, "SELECT count(*) > 0 FROM t", "t")?;
+        cluster.node(3).start_witness()?;
+        two.change(&["join", "3", &cluster.node(3).raft_address()])?;
+        await_voters(cluster, &[1, 2, 3], &[1, 2])?;
+        two.await_healthy_cluster().map(drop)
+    });
+}

@@ -14,6 +14,8 @@ use crate::observe::snapshot::Standby;
 
 /// The value of [`Member::reason`] for a standby that should stream, but does not.
 pub const NO_WAL: &str = "does not receive WAL";
+/// How [`Member::reason`] begins if the server runs, but consensus does not.
+pub const NO_CONSENSUS: &str = "does not take part";
 
 impl Member {
     pub fn new(status: &Status, page: &Page, member: &MemberView) -> Member {
@@ -140,11 +142,11 @@ impl Member {
             // The last probe is older than the end of the worker.
             self.reason = "is being stopped by its ramd".to_owned();
         } else if !pgraft.known {
-            self.reason = format!("does not take part: {}", pgraft.reason);
+            self.reason = format!("{NO_CONSENSUS}: {}", pgraft.reason);
         } else if pgraft.state != Some(NodeState::Member) {
             let state = pgraft.state.map_or("unknown", NodeState::name);
             let why = if pgraft.last_error.is_empty() { state } else { &pgraft.last_error };
-            self.reason = format!("does not take part: {why}");
+            self.reason = format!("{NO_CONSENSUS}: {why}");
         } else if self.is_standby() && !postgres.streaming && should_stream && !is_paused {
             self.reason = NO_WAL.to_owned();
         } else if let Some(impairment) = &pgraft.impairment {

@@ -9,7 +9,7 @@ use pgraft::shmem::NodeState;
 
 use super::confirmers::{awaited_replay, confirms};
 use super::findings;
-use super::member::NO_WAL;
+use super::member::{NO_CONSENSUS, NO_WAL};
 use super::successor::{ON_REQUEST, RETURN_LOSS, best, is_former_primary, lacks_only_logins};
 use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::finding::Finding;
@@ -318,6 +318,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
             "" => format!("{name} is becoming the primary, or hands the role over"),
             reason => reason.to_owned(),
         };
+        let has_standby = cluster.members.iter().any(Member::is_standby);
         // After a crash in its promotion, it runs as a standby, and may be chosen again.
         let command = match help {
             _ if primary.is_promoted => String::new(),
@@ -325,6 +326,10 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
             _ if primary.holds_replay() => findings::resume_replay(primary),
             Help::None => String::new(),
             _ if may_start => start(),
+            _ if primary.reason.starts_with(NO_CONSENSUS) && !has_standby => format!(
+                "{} {name}  # a failover loses the commits of {name}: docs/operations/lost.md",
+                findings::LOGS
+            ),
             _ => "pgraftctl failover".to_owned(),
         };
         return (true, why, command);
