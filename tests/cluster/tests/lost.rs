@@ -480,6 +480,8 @@ fn a_lone_primary_without_its_log_keeps_its_commits() {
         remove(&cluster.node(2).raft())?;
         let _ramds = [cluster.node(1).start_ramd()?, cluster.node(2).start_ramd()?];
         cluster.node(1).await_output(&["status"], "a failover loses the commits of node2")?;
+        let join = ["join", "2", &cluster.node(2).raft_address(), "--dry-run"];
+        cluster.node(1).await_output(&join, "it is a member already")?;
         cluster.node_mut(3).kill_all();
         let (one, two) = (cluster.node(1), cluster.node(2));
         one.await_output(&["recover"], "node2 becomes the primary")?;

@@ -25,6 +25,8 @@ use crate::observe::sql::literal;
 /// No database cluster has had so many failovers.
 const TIMELINE_MAX: u64 = 100_000;
 const PAUSE: &str = "pause automatic failover on all nodes";
+const IS_MEMBER: &str = "; WARNING: it is a member already, and stays absent if it has lost \
+                         raft_data_dir: see docs/operations/lost.md";
 
 /// Where a change is executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,10 +156,12 @@ impl Change {
                 let problem = "\"id\" and \"address\", the host:port for Raft, are required";
                 let raft_address = Address::parse(address).ok().filter(|_| is_id);
                 let raft_address = raft_address.ok_or_else(|| ApiError::malformed(problem))?;
-                usable_page(status)?;
+                let member = usable_page(status)?.member(*id as u32);
+                let is_absent = member.is_some_and(|it| it.reachable == Some(false));
+                let remark = if is_absent { IS_MEMBER } else { "" }.to_owned();
                 let text = format!("add node {id} at {raft_address} to the cluster");
                 let add = format!("SELECT pgraft_add_node('{raft_address}', {id})");
-                Ok(Plan::new(text, sql(&add)))
+                Ok(Plan { remark, ..Plan::new(text, sql(&add)) })
             }
             Change::RemoveNode { node: NodeName(node), force } => {
                 let page = usable_page(status)?;
