@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicPtr, AtomicU8};
 use pgrx::pg_sys::{self, panic::ErrorReport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use super::refusal;
+use super::{login, refusal};
 use crate::pg::{guc, latch, read, sender, shared, wait_events};
 use crate::primary::Admission;
 use crate::shmem::Shared;
@@ -38,8 +38,6 @@ static STATES: AtomicPtr<AtomicU8> = AtomicPtr::new(ptr::null_mut());
 static IS_ADMITTED: AtomicBool = AtomicBool::new(false);
 /// The start of the client's message in which the last transaction ended; 0 during the login.
 static LAST_MESSAGE: AtomicI64 = AtomicI64::new(0);
-/// The statement timestamp during the login, if ramd is the client. Its first query gets a new one.
-static LOGIN_OF_RAMD: AtomicI64 = AtomicI64::new(i64::MIN);
 
 static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
 
@@ -114,35 +112,36 @@ pub(super) fn before_statement() {
     }
 }
 
+/// Runs before the commit of a transaction that has not written.
+#[inline]
+pub(super) fn before_empty_commit() {
+    if LAST_MESSAGE.load(Relaxed) == 0 && own_state().is_some() {
+        login::before_triggers();
+    }
+    before_statement();
+}
+
 /// Admits `COMMIT PREPARED` and `ROLLBACK PREPARED`, which end an earlier transaction.
 pub(super) fn let_pass() {
     IS_ADMITTED.store(true, Relaxed);
 }
 
 /// The time at which the current message of the client arrived.
-fn message_start() -> i64 {
+pub(super) fn message_start() -> i64 {
     // SAFETY: reads a variable of this process.
     unsafe { GetCurrentStatementStartTimestamp() }
 }
 
 #[cold]
 fn after_login() {
-    // SAFETY: a setting of this process, which is never null.
-    let is_ramd = unsafe { std::ffi::CStr::from_ptr(pg_sys::application_name) } == c"ramd";
+    let is_ramd = login::is_of_ramd();
     if let Some(state) = own_state() {
         let next = if is_ramd { EXEMPT } else { ORDINARY };
         let _ = state.compare_exchange(LOGGING_IN, next, SeqCst, SeqCst); // it may be exempt
-        match is_ramd {
-            true => LOGIN_OF_RAMD.store(message_start(), Relaxed),
-            false => super::session::await_promotion(),
+        if !is_ramd {
+            super::session::await_promotion();
         }
     }
-}
-
-/// Whether this is the transaction of the login triggers in a session of ramd.
-#[inline]
-pub(super) fn is_login_of_ramd() -> bool {
-    LOGIN_OF_RAMD.load(Relaxed) == message_start()
 }
 
 /// After a failure on a former primary, the session ends, so that the client sees only one error.

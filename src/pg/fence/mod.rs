@@ -38,6 +38,7 @@ mod brake;
 mod commit;
 mod foreign;
 mod label;
+mod login;
 mod lost_lease;
 mod marker;
 mod recovery;
@@ -88,7 +89,7 @@ unsafe extern "C-unwind" fn on_event(event: pg_sys::XactEvent::Type, _arg: *mut 
     use pg_sys::XactEvent::*;
     match event {
         _ if is_before_commit(event) => begin(),
-        XACT_EVENT_PRE_COMMIT => admission::before_statement(),
+        XACT_EVENT_PRE_COMMIT => admission::before_empty_commit(),
         XACT_EVENT_COMMIT if commit::is_under_way() => end_committed(Record::Commit),
         XACT_EVENT_PREPARE if commit::is_under_way() => end_committed(Record::Prepare),
         XACT_EVENT_ABORT if commit::is_under_way() => commit::end(),

@@ -9,8 +9,6 @@
 //! has no answer yet.
 //!
 //! With `max_loss`, this is the only wait, and it also ends while the standbys are recent enough.
-//!
-//! What a login trigger writes for ramd waits for no standby, because ramd must log in to make one.
 
 use std::ffi::c_int;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -24,7 +22,7 @@ use crate::pg::synchronous::Reached;
 use crate::pg::{facts, shared};
 use crate::shmem::{FenceMode, StatusPage};
 
-use super::{admission, subscription};
+use super::{login, subscription};
 
 /// The pause between two checks of the standbys.
 const PAUSE_MS: i64 = 5;
@@ -46,7 +44,7 @@ static REPLACED: AtomicI32 = AtomicI32::new(-1);
 pub(super) fn skip_own_wait() {
     let may_be_lost = shared::worker_area().allows_loss()
         && matches!(requested(Record::Commit), Some(Reached::Written | Reached::Flushed));
-    if may_be_lost || admission::is_login_of_ramd() {
+    if may_be_lost || login::is_of_ramd() {
         // SAFETY: a variable of this process. Nothing changes a setting before the commit ends.
         unsafe {
             REPLACED.store(pg_sys::synchronous_commit, Ordering::Relaxed);
@@ -90,7 +88,7 @@ pub(super) fn wait(page: &StatusPage, record: Record, may_be_lost: bool) {
     // A commit that PostgreSQL did not flush has only changed temporary or unlogged tables.
     let is_flushed = || facts::flushed().0 >= end;
     let is_done = || (may_be_lost && area.is_within_loss()) || area.has_standbys(end, reached);
-    if !is_done() && is_flushed() && !admission::is_login_of_ramd() {
+    if !is_done() && is_flushed() && !login::is_of_ramd() {
         go_on_waiting(page, is_done);
     }
 }

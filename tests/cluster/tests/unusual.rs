@@ -321,8 +321,24 @@ fn a_login_trigger_does_not_keep_ramd_from_making_the_standby_that_commits_need(
         let _ramds = cluster.start_healthy("")?;
         cluster.node(1).session()?.run(WRITING_LOGIN_TRIGGER)?;
         cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
-        cluster.node(2).await_healthy_cluster()?;
-        Ok(cluster.node(2).session()?.run("INSERT INTO t VALUES (2)")?)
+        let primary = cluster.node(2);
+        primary.await_healthy_cluster()?;
+        // A commit that waits would keep such a lock.
+        let mut session = primary.session()?;
+        session.run("CREATE ROLE app LOGIN")?;
+        primary.change(&["stop", "1", "--yes"])?;
+        session.run("BEGIN; LOCK t")?;
+        let (host, port) = (&primary.place.host, primary.place.pg_port);
+        let log_in = |user: &str| {
+            let server = format!(
+                "host={host} port={port} dbname=postgres user={user} application_name=ramd \
+                 options=-clock_timeout=100"
+            );
+            primary.run_program("psql", &[&server, "-c", ""])
+        };
+        wait_for("ramd logs in", SOON, || log_in("postgres").map(Some))?;
+        let has_fired = log_in("app").is_err_and(|it| it.to_string().contains("lock timeout"));
+        expect(has_fired, || "an ordinary role has evaded the trigger".to_owned())
     });
 }
 
