@@ -72,14 +72,15 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         let Some(segment) = recovery.segment else {
             return healthy("the progress of its recovery is unknown");
         };
-        let is_busy = !recovery.is_stuck || recovery.is_restoring;
-        if is_busy || facts.ask(Question::HasSegmentAfter(segment))?? {
+        if !recovery.is_stuck || recovery.is_restoring {
             return healthy("it is recovering");
         }
         // It is not consistent, so that neither pg_rewind nor pgraft can help it.
         if primary.has_left(&facts.control()??.position(), &facts.primary_timeline()??) {
             let reason = format!("it needs WAL that {primary} does not have");
             return Ok(Diagnosis::Needs(Goal::Copy, reason));
+        } else if facts.ask(Question::HasSegmentAfter(segment))?? {
+            return healthy("it is recovering");
         } else if recovery.cannot_follow {
             // Without a snapshot, it has replayed more than its control file says.
             return has_other_wal(Goal::Copy);

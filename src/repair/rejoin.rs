@@ -21,6 +21,9 @@ pub const LACKS_CHECKSUMS: &str = "this server lacks the data checksums that its
 /// Begins the refusal to rewind a server whose pages may have changes that no WAL names.
 pub const UNLOGGED_CHANGES: &str = "pg_rewind might not undo all changes";
 
+/// Why a former primary is rewound, although it had no WAL after the fork while it ran.
+const LATE_WAL: &str = "the server has written WAL just before it was stopped";
+
 /// What a repair is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Goal {
@@ -103,9 +106,10 @@ pub fn check_backup(
 }
 
 /// Whether a rewind has met files that it cannot handle: a socket, a link, a file of another user,
-/// a moved database, or pages without checksums or with unlogged changes.
+/// too short WAL, a moved database, or pages without checksums or with unlogged changes.
 fn is_lasting(fault: &Fault) -> bool {
-    let causes = ["No such device or address", "regular file", "Permission denied"];
+    let causes =
+        ["No such device or address", "regular file", "Permission denied", "invalid record length"];
     let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
     causes.iter().any(|cause| error.contains(cause))
         || [COPIED_DATABASE, LACKS_CHECKSUMS, UNLOGGED_CHANGES]
@@ -163,10 +167,12 @@ impl Repair<'_> {
         let is_unusable = is_damaged || is_beyond_rewind || (request.cannot_start && was_repaired);
         let may_rewind =
             request.goal == Goal::Standby && !is_unusable && !self.shares_timeline()?;
-        if stage == Stage::None
-            && (request.goal == Goal::Restart || may_rewind && self.ends_at_fork()?)
-        {
-            return self.by(Method::Demote, Repair::demote);
+        let fork = if stage == Stage::None && may_rewind { self.fork_at_end()? } else { None };
+        if fork.is_some() || (stage == Stage::None && request.goal == Goal::Restart) {
+            match caught(self.by(Method::Demote, |this| this.demote(fork)))? {
+                Err(fault) if fault.message == LATE_WAL => {}
+                outcome => return Ok(outcome?),
+            }
         }
         let primary = self.facts.primary.clone()?;
         if primary.checkpoint_timeline != primary.timeline {
@@ -287,17 +293,24 @@ impl Repair<'_> {
         Ok(self.facts.primary_timeline()?.is_ok_and(is_other))
     }
 
-    /// Whether this is a former primary that has written nothing since the other server took over.
-    fn ends_at_fork(&mut self) -> Next<bool> {
+    /// Where the other server took over, if this former primary has written nothing since.
+    fn fork_at_end(&mut self) -> Next<Option<Switch>> {
         let fork = self.facts.primary_timeline()?.ok().and_then(|theirs| theirs.fork());
-        let Some(fork) = fork else { return Ok(false) };
-        Ok(self.facts.ask(Question::EndsAt(fork.timeline, Lsn(fork.ends)))? == Ok(true))
+        let Some(fork) = fork else { return Ok(None) };
+        let is_end = self.facts.ask(Question::EndsAt(fork.timeline, Lsn(fork.ends)))?;
+        Ok((is_end == Ok(true)).then_some(fork))
     }
 
-    /// Any other shutdown would write a checkpoint. If the server writes WAL in its last moment, it
-    /// is rewound later, like any standby that has diverged.
-    fn demote(&mut self) -> Next<bool> {
+    /// Any other shutdown would write a checkpoint. The server must not start with a record of its
+    /// own at the `fork`: if that is as long as the first one of the new timeline, the replay would
+    /// go on there without a change of the timeline, which no rewind can undo.
+    fn demote(&mut self, fork: Option<Switch>) -> Next<bool> {
         self.facts.run(Step::Stop(Shutdown::Immediate))?;
+        if let Some(Switch { timeline, ends }) = fork
+            && self.facts.ask(Question::MayHaveRecord(timeline, Lsn(ends)))??
+        {
+            return refuse(LATE_WAL, "");
+        }
         self.facts.run(Step::KeepUnarchived)?;
         self.facts.run(Step::Configure).map(|()| true)
     }

@@ -102,6 +102,8 @@ pub enum Question {
     /// Whether the server runs as a primary whose WAL ends here on this timeline, and has no
     /// replication slots of users, which only a rewind removes.
     EndsAt(u32, Lsn),
+    /// Whether a record may begin here on this timeline in the WAL of the stopped server.
+    MayHaveRecord(u32, Lsn),
     /// Whether another server of this site answers, or it has no other.
     SiteHasOtherServer,
     /// Whether this server or its site has been promoted since the attempt began.

@@ -56,6 +56,7 @@ pub fn control(kind: &str) -> Control {
 fn describe(step: &Step) -> String {
     match step {
         Step::Ask(Question::EndsAt(timeline, lsn)) => format!("ask EndsAt {timeline} {lsn}"),
+        Step::Ask(Question::MayHaveRecord(_, lsn)) => format!("ask MayHaveRecord {lsn}"),
         Step::Ask(Question::PrimaryHasWal(lsn)) => format!("ask PrimaryHasWal {lsn}"),
         Step::Ask(Question::HasSegmentAfter(lsn)) => format!("ask HasSegmentAfter {lsn}"),
         Step::Ask(question) => format!("ask {question:?}"),

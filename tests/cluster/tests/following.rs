@@ -5,7 +5,8 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_did, await_streams, await_trouble, await_version, equal, expect, others,
+    REPAIRED, SOON, await_did, await_streams, await_trouble, await_value, await_version, equal,
+    expect, others,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
 
@@ -239,6 +240,35 @@ fn a_standby_that_restored_wal_of_a_former_primary_is_rewound() {
         await_did(node, "rewind", "ok")?;
         await_rows(node, 1000)?;
         cluster.await_streaming(new, REPAIRED)
+    });
+}
+
+/// The record of a snapshot is as long as that of a promotion, so the replay misses the latter.
+#[test]
+fn a_former_primary_that_replays_past_the_fork_into_the_next_timeline_is_repaired() {
+    with(Cluster::form("missed-fork", options("", ARCHIVE)), |cluster| {
+        cluster.make_folder("archive")?;
+        with_table(cluster)?;
+        cluster.node(1).session()?.run("SELECT pgraft_transfer_leadership(2)")?;
+        let mut new = cluster.node(cluster.primary_after(1)?).session()?;
+        cluster.node(1).session()?.run("SELECT pg_log_standby_snapshot()")?;
+        let is_flushed = "SELECT pg_current_wal_flush_lsn() = pg_current_wal_insert_lsn()";
+        await_value(cluster.node(1), is_flushed, "t")?;
+        cluster.node_mut(1).stop(Stop::Immediate)?;
+        for _ in 0..2 {
+            new.run("INSERT INTO t VALUES (1)")?;
+            let segment = new.value("SELECT pg_walfile_name(pg_switch_wal())")?;
+            let segment = cluster.folder().join("archive").join(segment.unwrap_or_default());
+            wait_for("the segment is archived", SOON, || Ok(segment.exists().then_some(())))?;
+        }
+        let old = cluster.node(1);
+        fs::write(old.data().join("standby.signal"), "").map_err(Failure::while_doing("write"))?;
+        old.configure_ramd("")?;
+        let _ramd = old.start_ramd()?;
+        await_did(old, "rewind", "")?;
+        cluster.await_streaming(2, REPAIRED)?;
+        new.run("INSERT INTO t VALUES (1)")?;
+        await_rows(old, 3)
     });
 }
 

@@ -23,7 +23,7 @@ use crate::base::error::{Error, NotPrimary, Result};
 use crate::base::files::{is_mount_point, remove, remove_tree};
 use crate::base::program::Program;
 use crate::base::settings::Settings;
-use crate::observe::checkpoint::missing_record;
+use crate::observe::checkpoint::{lacks_record, missing_record};
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
 use crate::observe::snapshot::Snapshot;
@@ -138,6 +138,9 @@ impl<'a> Rejoin<'a> {
                 primary.and_then(|of| primary::has_wal_from(daemon, of, lsn))
             }
             Question::EndsAt(timeline, lsn) => recovery::ends_at(daemon, timeline, lsn),
+            Question::MayHaveRecord(timeline, lsn) => {
+                Ok(!lacks_record(daemon, server, timeline, lsn))
+            }
             Question::KnowsPrimary => primary.and_then(|of| standby::connects_to(data, of)),
             Question::SiteHasOtherServer => Ok(site::has_other_server(daemon)),
             Question::WasPromoted => {

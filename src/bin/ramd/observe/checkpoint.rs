@@ -20,17 +20,18 @@ pub fn missing_record(daemon: &Daemon, server: &Server, control: &Control) -> Op
     let last = control.position().timeline;
     let control = with_label(control.clone(), &daemon.settings.data).ok()?;
     let (first, records) = (control.timeline, [control.checkpoint_lsn, control.redo_lsn]);
-    let is_missing = |lsn: &Lsn, timeline: u32| {
-        let program =
-            Program::new(&server.program("pg_waldump")).untranslated().arg("-p").arg(&wal);
-        let program =
-            program.args(["-n", "1", "-t", &timeline.to_string(), "-s", &lsn.to_string()]);
-        let failure = program.run(daemon);
-        matches!(failure, Err(Error::ProgramFailed { output, .. }) if says_missing(&output))
-    };
     // The first segment of a timeline has the last records of the one before.
     let timelines = || first..=last.max(first);
-    records.into_iter().find(|lsn| timelines().all(|at| is_missing(lsn, at)))
+    records.into_iter().find(|lsn| timelines().all(|at| lacks_record(daemon, server, at, *lsn)))
+}
+
+/// Whether `pg_wal` certainly has no record at this position.
+pub fn lacks_record(daemon: &Daemon, server: &Server, timeline: u32, lsn: Lsn) -> bool {
+    let wal = daemon.settings.data.join("pg_wal");
+    let program = Program::new(&server.program("pg_waldump")).untranslated().arg("-p").arg(&wal);
+    let program = program.args(["-n", "1", "-t", &timeline.to_string(), "-s", &lsn.to_string()]);
+    let failure = program.run(daemon);
+    matches!(failure, Err(Error::ProgramFailed { output, .. }) if says_missing(&output))
 }
 
 /// Whether `pg_waldump` has failed because of the WAL. Its exit status is the same for any error.

@@ -205,6 +205,7 @@ impl World {
                 let is_at_end = (own.last().timeline, own.wal.len() as u64) == (timeline, lsn);
                 machine.runs && !own.is_standby && is_at_end
             }),
+            Question::MayHaveRecord(_, Lsn(lsn)) => Ok(own.wal.len() as u64 > lsn),
             Question::KnowsPrimary => works.map(|()| own.upstream == Some(source)),
             Question::SiteHasOtherServer => {
                 let members = self.members(machine.site);
