@@ -197,7 +197,9 @@ impl SysvReader {
         }
         let (segment, mapping) = find(key)?.ok_or(SysvError::Missing { key })?;
         let head = head_of(key, segment, &mapping)?;
-        if !head.is_valid() || mapping.bytes() < PUBLIC_BYTES {
+        if head.is_blank() {
+            return Err(SysvError::Missing { key });
+        } else if !head.is_valid() || mapping.bytes() < PUBLIC_BYTES {
             return Err(SysvError::OtherVersion { key });
         }
         let stat = sys::segment_stat(segment);
@@ -229,7 +231,7 @@ impl SysvReader {
 fn remove_if_stale(key: i32) -> Result<(), SysvError> {
     let Some((segment, mapping)) = find(key)? else { return Ok(()) };
     let (pid, start_time) = head_of(key, segment, &mapping)?.creator();
-    if sys::process_lives(pid, start_time) {
+    if pid != 0 && sys::process_lives(pid, start_time) {
         return Err(SysvError::InUse { key, pid });
     }
     match sys::segment_remove(segment) {
@@ -256,7 +258,10 @@ fn find(key: i32) -> Result<Option<(SegmentId, Mapping)>, SysvError> {
 
 /// The head of the page, in any version. Other segments are an error.
 fn head_of(key: i32, segment: SegmentId, mapping: &Mapping) -> Result<&PageHead, SysvError> {
-    let creator = sys::segment_stat(segment).ok().map(|stat| stat.creator_pid);
+    let stat = sys::segment_stat(segment).ok();
+    let creator = stat.as_ref().map(|stat| stat.creator_pid);
+    let own = (size_of::<StatusPage>(), MODE, sys::effective_uid());
+    let is_like_own = stat.is_some_and(|it| (it.bytes, it.mode, it.creator_uid) == own);
     if mapping.bytes() < size_of::<PageHead>() {
         return Err(SysvError::Foreign { key, pid: creator });
     }
@@ -270,6 +275,8 @@ fn head_of(key: i32, segment: SegmentId, mapping: &Mapping) -> Result<&PageHead,
         (false, Some(pid)) if head.is_blank() && sys::pid_in_use(pid) => {
             Err(SysvError::InUse { key, pid })
         }
+        // Its worker was killed before it could do that.
+        (false, _) if head.is_blank() && is_like_own => Ok(head),
         (false, pid) => Err(SysvError::Foreign { key, pid }),
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -150,6 +151,19 @@ fn segments_of_other_programs_are_not_changed() {
     let error = SysvPage::publish_at(key).unwrap_err();
     assert!(matches!(error, SysvError::InUse { pid, .. } if pid == sys::own_pid()), "{error}");
     sys::segment_remove(segment).unwrap();
+}
+
+#[test]
+fn the_blank_segment_of_a_killed_worker_is_replaced() {
+    let key = key(15);
+    // SAFETY: the child makes one system call before it executes a program.
+    let child = unsafe {
+        let create = move || sys::segment_create(key, size_of::<StatusPage>(), 0o640).map(drop);
+        Command::new("true").pre_exec(create).status()
+    };
+    assert!(child.unwrap().success());
+    assert!(matches!(SysvReader::attach(key), Err(SysvError::Missing { .. })));
+    drop(SysvPage::publish_at(key).unwrap());
 }
 
 #[test]
