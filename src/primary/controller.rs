@@ -10,7 +10,7 @@ use log::Level;
 
 use super::drain::{Admission, Clients};
 use super::observed::Observed;
-use super::outage::{Cause, ManualFailover, Next, Outage, ServerProbe};
+use super::outage::{Cause, Crashes, ManualFailover, Next, Outage, ServerProbe};
 use super::pace::Pace;
 use super::search::{Replacement, Search, SearchResult};
 use super::site;
@@ -133,6 +133,7 @@ pub struct Controller {
     epoch: u64,
     /// How often this primary was offered leadership and did not take over.
     leadership_offers: u32,
+    crashes: Crashes,
     /// Standbys were asked to pause replication. They resume when a primary is named, or when the
     /// present one leads in a later term.
     standbys_paused: bool,
@@ -168,6 +169,7 @@ impl Controller {
             return actions;
         }
         self.follow_epoch(now);
+        self.crashes.observe(now);
         match event {
             Event::Observed => {
                 self.decide(now, &mut actions);
@@ -316,6 +318,7 @@ impl Controller {
             return;
         };
         self.epoch = primary.epoch;
+        self.crashes = Crashes::default();
         self.heard_lsn = now.report_of(primary.node).record_lsn;
         self.leadership_offers = 0;
         self.standbys_paused = false;
@@ -585,6 +588,7 @@ impl Controller {
         if let Some(last_lsn) = self.shutting_down.get(&named.node) {
             outage.watch_standbys(now, *last_lsn);
         }
+        outage.waited_ns = self.crashes.duration_ns();
         outage.is_promotion_blocked = matches!(cause, Cause::PromotionBlocked);
         match outage.next(now, named.node, cause, actions) {
             Next::Wait(None) => {}

@@ -26,11 +26,15 @@ const SHUTDOWN_QUIET_NS: u64 = 2_000_000_000;
 /// A manual failover waits this long for a primary that recovers from a crash or has lost its
 /// worker. The postmaster starts a lost worker again within a second.
 const MANUAL_PATIENCE_NS: u64 = 2_000_000_000;
+/// A primary that crashes again within this time has not recovered.
+const STABLE_AFTER_NS: u64 = 5_000_000_000;
 
 /// A missing primary.
 #[derive(Debug)]
 pub(super) struct Outage {
     pub(super) since_ns: u64,
+    /// The part of `crash_recovery_timeout_ms` that earlier [`Crashes`] have used.
+    pub(super) waited_ns: u64,
     pub(super) probe: ServerProbe,
     /// The search for the next primary, once the leader no longer waits.
     pub(super) search: Option<Search>,
@@ -41,6 +45,31 @@ pub(super) struct Outage {
     pub(super) manual: Option<ManualFailover>,
     /// During a shutdown: the position of the standby that has the last commits, and since when.
     received: Option<(u64, u64)>,
+}
+
+/// A series of crashes of the primary. Each node follows it, because the leader changes with each.
+#[derive(Debug, Default)]
+pub(super) struct Crashes {
+    up_since_ns: Option<u64>,
+    /// The times of the first and the last crash.
+    series: Option<(u64, u64)>,
+}
+
+impl Crashes {
+    pub(super) fn observe(&mut self, now: &Observed<'_>) {
+        let role = now.primary().and_then(|primary| now.report_of(primary.node).pg_role);
+        if role == Some(PgRole::Primary) {
+            if now.now_ns >= *self.up_since_ns.get_or_insert(now.now_ns) + STABLE_AFTER_NS {
+                self.series = None;
+            }
+        } else if self.up_since_ns.take().is_some() {
+            self.series.get_or_insert((now.now_ns, 0)).1 = now.now_ns;
+        }
+    }
+
+    pub(super) fn duration_ns(&self) -> u64 {
+        self.series.map_or(0, |(first_ns, last_ns)| last_ns - first_ns)
+    }
 }
 
 /// Finds out whether the primary's server accepts connections.
@@ -102,6 +131,7 @@ impl Outage {
     pub(super) fn start(now_ns: u64, manual: Option<ManualFailover>, probe: ServerProbe) -> Outage {
         Outage {
             since_ns: now_ns,
+            waited_ns: 0,
             probe,
             search: None,
             is_blocked: false,
@@ -210,7 +240,9 @@ impl Outage {
             Cause::NodeLost | Cause::PromotionBlocked => ms(now.settings.failover_grace_ms),
             Cause::ShuttingDown if self.received.is_some_and(is_quiet) => 0,
             Cause::ShuttingDown => SHUTDOWN_NS_MAX,
-            Cause::Recovering => ms(now.settings.crash_recovery_timeout_ms),
+            Cause::Recovering => {
+                ms(now.settings.crash_recovery_timeout_ms).saturating_sub(self.waited_ns)
+            }
             // An administrator wants its data, not those of the standbys.
             Cause::Restoring => u64::MAX,
             Cause::IsStandby | Cause::Resigned => 0,

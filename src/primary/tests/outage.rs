@@ -60,6 +60,27 @@ fn a_silent_postmaster_gets_time_only_if_its_worker_has_ended() {
     assert_eq!(asked(&cluster.after(0)).len(), 2);
 }
 
+#[test]
+fn crashes_in_quick_succession_share_the_time_for_recovery() {
+    for (up_ms, left_ms) in [(4000, 16_000), (5000, 60_000)] {
+        let mut cluster = Cluster::with_primary(2);
+        cluster.leads = false;
+        for (role, ms) in
+            [(Some(PgRole::Primary), 0), (None, 40_000), (Some(PgRole::Primary), up_ms)]
+        {
+            cluster.set_role(2, role);
+            cluster.after(0);
+            cluster.after(ms);
+        }
+        cluster.leads = true;
+        cluster.lose(2);
+        cluster.after(0);
+        cluster.probed(2, Ping::Reject);
+        assert_eq!(asked(&cluster.after(left_ms - 1)), []);
+        assert_eq!(asked(&cluster.after(1)).len(), 2);
+    }
+}
+
 /// Recovery may take a minute, and a standby is ready at once.
 #[test]
 fn a_primary_that_was_down_is_replaced_although_it_recovers() {
