@@ -3,7 +3,7 @@
 
 use std::ptr;
 use std::sync::atomic::{
-    AtomicI32, AtomicPtr, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering,
+    AtomicBool, AtomicI32, AtomicPtr, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering,
 };
 
 use pgrx::pg_sys;
@@ -69,6 +69,8 @@ pub(super) struct WorkerArea {
     pub(super) unawaited_lsn: AtomicU64,
     /// Since when commits have not passed the fence, if this server is no standby; otherwise 0.
     pub(super) fenced_since_ns: AtomicU64,
+    /// Whether logins must leave some connections to ramd.
+    pub(super) keeps_reserve: AtomicBool,
     /// How recent this server is, for `pgraft.read`.
     pub(super) freshness: Freshness,
     /// The WAL senders that serve members.

@@ -65,13 +65,24 @@ pub(super) enum Reached {
     Applied = 2,
 }
 
+fn is_synchronous(sender: &pg_sys::WalSnd) -> bool {
+    sender.state == pg_sys::WalSndState::WALSNDSTATE_STREAMING && sender.sync_standby_priority > 0
+}
+
+/// Whether this is a primary from which fewer standbys stream than the setting demands.
+pub(super) fn lacks_standbys() -> bool {
+    // SAFETY: the first call reads a flag in shared memory. The parsed setting is null or valid.
+    let (is_standby, setting) =
+        unsafe { (pg_sys::RecoveryInProgress(), pg_sys::SyncRepConfig.as_ref()) };
+    let streaming = || slots::senders().filter(is_synchronous).count();
+    !is_standby && setting.is_some_and(|setting| streaming() < setting.num_sync as usize)
+}
+
 /// The position of each synchronous standby that has vouched for its WAL sender. Other programs and
 /// servers may have its application_name and its slot, and do not count.
 pub(super) fn positions(reached: Reached) -> impl Iterator<Item = u64> {
     let counts = |sender: &pg_sys::WalSnd| {
-        sender.state == pg_sys::WalSndState::WALSNDSTATE_STREAMING
-            && sender.sync_standby_priority > 0
-            && shared::worker_area().senders.is_vouched(sender.pid)
+        is_synchronous(sender) && shared::worker_area().senders.is_vouched(sender.pid)
     };
     let position = move |sender: pg_sys::WalSnd| match reached {
         Reached::Written => sender.write,

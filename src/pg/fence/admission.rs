@@ -201,14 +201,21 @@ fn wait_event() -> u32 {
 }
 
 /// A session that is neither held nor exempt.
-struct Session {
-    pid: i32,
+pub(super) struct Session {
+    pub(super) pid: i32,
+    /// Its wait event.
+    pub(super) event: u32,
     is_in_transaction: bool,
-    awaits_client: bool,
+}
+
+impl Session {
+    pub(super) fn is_idle(&self) -> bool {
+        self.event == pg_sys::WaitEventClient::WAIT_EVENT_CLIENT_READ && !self.is_in_transaction
+    }
 }
 
 /// Any thread may call this.
-fn ordinary_sessions() -> impl Iterator<Item = Session> {
+pub(super) fn ordinary_sessions() -> impl Iterator<Item = Session> {
     // SAFETY: the entries stay in shared memory, and each number is read as one.
     wait_events::of_backends().filter_map(|(process, event)| unsafe {
         let state = state(process.offset_from((*pg_sys::ProcGlobal).allProcs) as usize)?;
@@ -217,8 +224,7 @@ fn ordinary_sessions() -> impl Iterator<Item = Session> {
             (&raw const (*process).databaseId).read_volatile() != pg_sys::InvalidOid;
         let pid = (&raw const (*process).pid).read_volatile();
         let is_in_transaction = (&raw const (*process).vxid.lxid).read_volatile() != 0;
-        let awaits_client = event == pg_sys::WaitEventClient::WAIT_EVENT_CLIENT_READ;
-        let session = Session { pid, is_in_transaction, awaits_client };
+        let session = Session { pid, event, is_in_transaction };
         (has_logged_in && pid > 0 && state.load(SeqCst) == ORDINARY).then_some(session)
     })
 }
@@ -227,7 +233,7 @@ fn ordinary_sessions() -> impl Iterator<Item = Session> {
 /// transactions.
 pub(in crate::pg) fn is_drained() -> bool {
     shared::get().is_some_and(|shared| shared.page().admission() == Admission::Hold)
-        && ordinary_sessions().all(|it| it.awaits_client && !it.is_in_transaction)
+        && ordinary_sessions().all(|it| it.is_idle())
 }
 
 /// The processes of the sessions that have no transaction, and are neither held nor exempt.

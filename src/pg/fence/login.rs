@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use pgrx::pg_sys;
 
 use super::admission::message_start;
-use crate::pg::synchronous::{self, Reached};
+use crate::pg::synchronous;
 
 /// The statement timestamp during the login, if ramd is the client. Its first query gets a new one.
 static LOGIN_OF_RAMD: AtomicI64 = AtomicI64::new(i64::MIN);
@@ -23,25 +23,16 @@ pub(super) extern "C-unwind" fn before_triggers() {
     // SAFETY: variables of this process, which is in a transaction. The name is never null.
     unsafe {
         if CStr::from_ptr(pg_sys::application_name) != c"ramd" {
-            return;
+            return super::reserve::check_login();
         }
         LOGIN_OF_RAMD.store(message_start(), Relaxed);
         if pg_sys::MyDatabaseHasLoginEventTriggers
-            && lacks_standbys()
+            && synchronous::lacks_standbys()
             && pg_sys::has_rolreplication(pg_sys::GetSessionUserId())
         {
             pg_sys::MyDatabaseHasLoginEventTriggers = false;
         }
     }
-}
-
-/// Whether too few synchronous standbys stream, by pgraft's rule or by the user's own setting.
-fn lacks_standbys() -> bool {
-    // SAFETY: the first call reads a flag in shared memory. The parsed setting is null or valid.
-    let (is_standby, setting) =
-        unsafe { (pg_sys::RecoveryInProgress(), pg_sys::SyncRepConfig.as_ref()) };
-    let needed = setting.map_or(0, |setting| setting.num_sync as usize);
-    !is_standby && synchronous::positions(Reached::Flushed).count() < needed
 }
 
 /// Whether ramd is the client, and its login has not ended.

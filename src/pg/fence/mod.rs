@@ -27,7 +27,8 @@
 //! - `session` — read-only sessions on a former primary
 //! - `stranded` — clients of a primary that is cut off
 //! - `standbys` — the wait for standbys
-//! - `subscription` — the same before a subscription reports to its publisher
+//! - `login`, `reserve` — the logins of ramd during that wait
+//! - `subscription` — the same wait before a subscription reports to its publisher
 //! - `foreign` — the check before commits on other servers
 //! - `marker` — the file that closes the fence at the start of the server
 //! - `label` — the file that keeps the server from starting without pgraft
@@ -43,6 +44,7 @@ mod lost_lease;
 mod marker;
 mod recovery;
 mod refusal;
+mod reserve;
 mod session;
 mod standbys;
 mod stranded;
@@ -58,6 +60,7 @@ pub(super) use marker::{Marker, has_left, mode_at_start};
 pub(super) use recovery::{
     forget_standby, is_marked_standby, keep_standby, mark_standby, require_wal,
 };
+pub(super) use reserve::Reserve;
 pub(super) use stranded::Stranding;
 
 use std::ffi::c_void;

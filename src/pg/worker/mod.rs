@@ -52,7 +52,7 @@ use crate::shmem::{FenceMode, Limiter, RequestServer, Shared};
 use crate::storage::Claim;
 use crate::sys;
 
-use super::fence::Stranding;
+use super::fence::{Reserve, Stranding};
 use super::{facts, memory, shared};
 use reconcile::Reconciliation;
 use release::Release;
@@ -189,6 +189,7 @@ struct Worker {
     /// The sessions that a former primary has yet to end.
     idle_sessions: IdleSessions,
     stranding: Stranding,
+    reserve: Reserve,
     /// The HTTP server for metrics.
     endpoint: Endpoint,
     /// The data directory has the marker of a member, or needs none.
@@ -232,6 +233,7 @@ impl Worker {
             release: None,
             idle_sessions: IdleSessions::default(),
             stranding: Stranding::default(),
+            reserve: Reserve::default(),
             endpoint: Endpoint::new(shared.page()),
             marked: false,
             broken: false,
@@ -267,6 +269,7 @@ impl Worker {
         self.release.take_if(|release| release.run());
         self.idle_sessions.end_some();
         self.stranding.run();
+        self.reserve.run();
         self.keep_endpoint();
         self.warn_of_expiry();
         !self.broken
@@ -364,6 +367,7 @@ impl Worker {
             self.release.as_ref().map(Release::due_ns),
             self.idle_sessions.due_ns(),
             self.stranding.due_ns(),
+            self.reserve.due_ns(),
             self.endpoint.due_ns(),
             self.expiry.due_ns(),
         ];

@@ -312,12 +312,38 @@ const WRITING_LOGIN_TRIGGER: &str = "\
     IF NOT pg_is_in_recovery() THEN INSERT INTO public.t VALUES (1); END IF; END $$; \
     CREATE EVENT TRIGGER record ON login EXECUTE FUNCTION record()";
 
-#[test]
-fn a_login_trigger_does_not_keep_ramd_from_making_the_standby_that_commits_need() {
+fn with_both_standbys(name: &str) -> Result<Cluster> {
     let pgraft = "synchronous_mode = quorum\nsynchronous_node_count = 2\n\
                   synchronous_mode_strict = on\n";
     let options = Options { failover: true, pgraft: pgraft.to_owned(), ..Options::default() };
-    with(Cluster::form_with_table("login-waits", options), |cluster| {
+    Cluster::form_with_table(name, options)
+}
+
+#[test]
+fn waiting_commits_leave_ramd_the_connections_to_make_their_standby() {
+    with(with_both_standbys("login-full"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[0]);
+        let is_primary = |id: &u32| cluster.node(*id).log().contains("archive recovery complete");
+        let new = cluster
+            .node(wait_for("a promotion", SOON, || Ok([2, 3].into_iter().find(is_primary)))?);
+        // It takes each connection that it can get, also as a superuser.
+        let fill = || loop {
+            match new.application() {
+                Ok(mut it) => drop(std::thread::spawn(move || it.run("INSERT INTO t VALUES (1)"))),
+                Err(failure) => break failure.to_string(),
+            }
+        };
+        wait_for("a reserve", SOON, || Ok(fill().contains("reserved for ramd").then_some(())))?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        new.await_healthy_cluster()?;
+        await_did(cluster.node(1), "rewind", "ok")
+    });
+}
+
+#[test]
+fn a_login_trigger_does_not_keep_ramd_from_making_the_standby_that_commits_need() {
+    with(with_both_standbys("login-waits"), |cluster| {
         let _ramds = cluster.start_healthy("")?;
         cluster.node(1).session()?.run(WRITING_LOGIN_TRIGGER)?;
         cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;

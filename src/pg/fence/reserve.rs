@@ -1,0 +1,98 @@
+//! Keeps connections free for ramd while commits lack their standbys. Waiting commits pile up, even
+//! after their clients have gone, and ramd must log in to make the standby that would release them.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_SYNC_REP, panic::ErrorReport};
+use pgrx::{PgLogLevel, PgSqlErrorCode};
+
+use super::admission::{Session, ordinary_sessions};
+use crate::pg::{shared, synchronous, wait_events};
+use crate::sys;
+
+/// Longer than standbys need to follow a new primary.
+const RESERVE_AFTER_NS: u64 = 5_000_000_000;
+/// Enough for sessions to end.
+const CHECK_EVERY_NS: u64 = 1_000_000_000;
+/// Half of them are for ramd and `pg_rewind` only, the others also for superusers.
+const CONNECTIONS_MAX: i32 = 8;
+
+/// The worker's part: it ends sessions until the reserve is free.
+#[derive(Default)]
+pub(in crate::pg) struct Reserve {
+    /// The next check; `None` while commits have their standbys.
+    due_ns: Option<u64>,
+    was_free: bool,
+}
+
+impl Reserve {
+    pub(in crate::pg) fn run(&mut self) {
+        let (now_ns, is_kept) = (sys::now_boottime_ns(), &shared::worker_area().keeps_reserve);
+        if !synchronous::lacks_standbys() {
+            *self = Reserve::default();
+            return is_kept.store(false, Relaxed);
+        }
+        if now_ns < *self.due_ns.get_or_insert(now_ns + RESERVE_AFTER_NS) {
+            return;
+        }
+        self.due_ns = Some(now_ns + CHECK_EVERY_NS);
+        if !self.was_free && ordinary_sessions().any(|it| it.event == WAIT_EVENT_SYNC_REP) {
+            is_kept.store(true, Relaxed);
+            let missing = missing(size());
+            self.was_free = missing == 0;
+            end_sessions(missing);
+        }
+    }
+
+    pub(in crate::pg) fn due_ns(&self) -> Option<u64> {
+        self.due_ns
+    }
+}
+
+/// Waiting commits come last, because their changes become visible.
+fn end_sessions(count: usize) {
+    let harm = |it: &Session| match it.event {
+        event if wait_events::is_lock(event) => Some(0),
+        WAIT_EVENT_SYNC_REP => Some(2),
+        _ => it.is_idle().then_some(1),
+    };
+    let mut sessions =
+        Vec::from_iter(ordinary_sessions().filter_map(|it| Some((harm(&it)?, it.pid))));
+    sessions.sort_unstable();
+    for (_, pid) in sessions.into_iter().take(count) {
+        log::warn!("ending the session of process {pid}: ramd needs connections to make a standby");
+        // SAFETY: a signal to a process of this server.
+        unsafe { libc::kill(pid, libc::SIGTERM) };
+    }
+}
+
+/// Ends a login that has taken a connection of the reserve. Must run in a transaction.
+pub(super) fn check_login() {
+    // The worker may have ended since it has set the flag.
+    if !(shared::worker_area().keeps_reserve.load(Relaxed) && synchronous::lacks_standbys()) {
+        return;
+    }
+    // SAFETY: the user of the session is known.
+    if missing(if unsafe { pg_sys::superuser() } { size() / 2 } else { size() }) > 0 {
+        let message = "remaining connection slots are reserved for ramd";
+        ErrorReport::new(PgSqlErrorCode::ERRCODE_TOO_MANY_CONNECTIONS, message, "pgraft")
+            .set_detail("Commits wait for a synchronous standby.")
+            .report(PgLogLevel::FATAL);
+    }
+}
+
+fn size() -> i32 {
+    // SAFETY: a setting that only a restart changes.
+    CONNECTIONS_MAX.min(unsafe { pg_sys::MaxConnections } / 4)
+}
+
+/// How many sessions must end until so many more of an ordinary role could begin.
+fn missing(wanted: i32) -> usize {
+    // SAFETY: settings that only a restart changes, and a count in shared memory under a spinlock.
+    unsafe {
+        let reserved = pg_sys::SuperuserReservedConnections + pg_sys::ReservedConnections;
+        let (wanted, mut free) = ((wanted + reserved).max(1), 0);
+        pg_sys::HaveNFreeProcs(wanted, &mut free);
+        (wanted - free) as usize
+    }
+}
