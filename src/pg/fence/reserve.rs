@@ -1,6 +1,8 @@
-//! Keeps connections free for ramd while commits lack their standbys. Waiting commits pile up, even
-//! after their clients have gone, and ramd must log in to make the standby that would release them.
+//! Keeps logins possible while commits lack their standbys, because only the logins of ramd and of
+//! the standbys can end that wait. Waiting commits keep their connections and their locks, even
+//! after their clients have gone.
 
+use std::ptr::null_mut;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_SYNC_REP, panic::ErrorReport};
@@ -17,7 +19,7 @@ const CHECK_EVERY_NS: u64 = 1_000_000_000;
 /// Half of them are for ramd and `pg_rewind` only, the others also for superusers.
 const CONNECTIONS_MAX: i32 = 8;
 
-/// The worker's part: it ends sessions until the reserve is free.
+/// The worker's part: it ends sessions until the catalogs and a reserve of connections are free.
 #[derive(Default)]
 pub(in crate::pg) struct Reserve {
     /// The next check; `None` while commits have their standbys.
@@ -36,6 +38,7 @@ impl Reserve {
             return;
         }
         self.due_ns = Some(now_ns + CHECK_EVERY_NS);
+        unlock_catalogs();
         if !self.was_free && ordinary_sessions().any(|it| it.event == WAIT_EVENT_SYNC_REP) {
             is_kept.store(true, Relaxed);
             let missing = missing(size());
@@ -60,10 +63,38 @@ fn end_sessions(count: usize) {
         Vec::from_iter(ordinary_sessions().filter_map(|it| Some((harm(&it)?, it.pid))));
     sessions.sort_unstable();
     for (_, pid) in sessions.into_iter().take(count) {
-        log::warn!("ending the session of process {pid}: ramd needs connections to make a standby");
-        // SAFETY: a signal to a process of this server.
-        unsafe { libc::kill(pid, libc::SIGTERM) };
+        end_session(pid, "ramd needs connections");
     }
+}
+
+/// Ends the waiting commits that keep another process from reading a catalog.
+fn unlock_catalogs() {
+    for (waiter, _) in wait_events::of_backends().filter(|(_, it)| wait_events::is_lock(*it)) {
+        // SAFETY: locks and processes stay in shared memory. At worst, a lock that was released
+        // meanwhile has the tag of its next use. The list is allocated here, and has an end mark.
+        unsafe {
+            let lock = (&raw const (*waiter).waitLock).read_volatile();
+            let Some(tag) = lock.as_ref().map(|it| it.tag).filter(is_of_catalog) else { continue };
+            let holder = pg_sys::GetLockConflicts(&tag, pg_sys::AccessShareLock as _, null_mut());
+            let process = pg_sys::ProcNumberGetProc((*holder).procNumber).as_ref();
+            pg_sys::pfree(holder.cast());
+            let waiting = process.filter(|it| it.wait_event_info == WAIT_EVENT_SYNC_REP);
+            if let Some(pid @ 1..) = waiting.map(|it| it.pid) {
+                return end_session(pid, "it has locked a catalog");
+            }
+        }
+    }
+}
+
+fn is_of_catalog(tag: &pg_sys::LOCKTAG) -> bool {
+    u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION
+        && tag.locktag_field2 < pg_sys::FirstNormalObjectId
+}
+
+fn end_session(pid: i32, why: &str) {
+    log::warn!("ending the session of process {pid}: commits wait for a standby, and {why}");
+    // SAFETY: a signal to a process of this server.
+    unsafe { libc::kill(pid, libc::SIGTERM) };
 }
 
 /// Ends a login that has taken a connection of the reserve. Must run in a transaction.

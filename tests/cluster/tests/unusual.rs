@@ -342,6 +342,19 @@ fn waiting_commits_leave_ramd_the_connections_to_make_their_standby() {
 }
 
 #[test]
+fn a_waiting_commit_with_a_locked_catalog_does_not_keep_its_standby_out() {
+    with(with_both_standbys("login-locked"), |cluster| {
+        cluster.node_mut(3).stop(Stop::Fast)?;
+        let mut session = cluster.node(1).application()?;
+        session.run("BEGIN; LOCK pg_authid; INSERT INTO t VALUES (1)")?;
+        let commit = std::thread::spawn(move || session.run("COMMIT"));
+        cluster.node_mut(3).start()?;
+        await_value(cluster.node(3), "SELECT count(*) FROM t", "1")?;
+        expect(commit.join().expect("no panic").is_err(), || "the commit was reported".to_owned())
+    });
+}
+
+#[test]
 fn a_login_trigger_does_not_keep_ramd_from_making_the_standby_that_commits_need() {
     with(with_both_standbys("login-waits"), |cluster| {
         let _ramds = cluster.start_healthy("")?;
