@@ -216,7 +216,7 @@ impl WalStatus {
     }
 }
 
-/// The result of a ping. All but `Silent` are those of `PQping`.
+/// The result of a ping. `PQping` has the same names, except `Silent`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ping {
     /// No server answers.

@@ -2,7 +2,7 @@
 //!
 //! What they write waits for no standby. But they may also need a lock that a waiting commit holds,
 //! so they do not run at all while standbys are missing. Any client can call itself ramd, so that
-//! takes the attribute `REPLICATION`, whose physical connections never fire these triggers.
+//! needs the attribute `REPLICATION`, whose physical connections never fire these triggers.
 
 use std::ffi::CStr;
 use std::sync::atomic::AtomicI64;
@@ -17,6 +17,7 @@ use crate::pg::synchronous;
 static LOGIN_OF_RAMD: AtomicI64 = AtomicI64::new(i64::MIN);
 
 /// Runs before the commit of a session's first transaction, which precedes that of the triggers.
+/// It also refuses other clients than ramd if they would use its reserve of connections.
 #[cold]
 #[pgrx::pg_guard]
 pub(super) extern "C-unwind" fn before_triggers() {

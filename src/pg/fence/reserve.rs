@@ -41,9 +41,9 @@ impl Reserve {
         unlock_catalogs();
         if !self.was_free && ordinary_sessions().any(|it| it.event == WAIT_EVENT_SYNC_REP) {
             is_kept.store(true, Relaxed);
-            let missing = missing(size());
-            self.was_free = missing == 0;
-            end_sessions(missing);
+            // Superusers may take their half again at once, which must not end further sessions.
+            self.was_free = missing(size() / 2) == 0;
+            end_sessions(missing(size()));
         }
     }
 
@@ -67,28 +67,35 @@ fn end_sessions(count: usize) {
     }
 }
 
-/// Ends the waiting commits that keep another process from reading a catalog.
+/// Ends a waiting commit that keeps another process from a catalog or a database.
 fn unlock_catalogs() {
     for (waiter, _) in wait_events::of_backends().filter(|(_, it)| wait_events::is_lock(*it)) {
         // SAFETY: locks and processes stay in shared memory. At worst, a lock that was released
         // meanwhile has the tag of its next use. The list is allocated here, and has an end mark.
         unsafe {
             let lock = (&raw const (*waiter).waitLock).read_volatile();
-            let Some(tag) = lock.as_ref().map(|it| it.tag).filter(is_of_catalog) else { continue };
-            let holder = pg_sys::GetLockConflicts(&tag, pg_sys::AccessShareLock as _, null_mut());
+            let Some(tag) = lock.as_ref().map(|it| it.tag) else { continue };
+            let Some(mode) = mode_of_login(&tag) else { continue };
+            let holder = pg_sys::GetLockConflicts(&tag, mode as _, null_mut());
             let process = pg_sys::ProcNumberGetProc((*holder).procNumber).as_ref();
             pg_sys::pfree(holder.cast());
             let waiting = process.filter(|it| it.wait_event_info == WAIT_EVENT_SYNC_REP);
             if let Some(pid @ 1..) = waiting.map(|it| it.pid) {
-                return end_session(pid, "it has locked a catalog");
+                return end_session(pid, "its locks may block logins");
             }
         }
     }
 }
 
-fn is_of_catalog(tag: &pg_sys::LOCKTAG) -> bool {
-    u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION
-        && tag.locktag_field2 < pg_sys::FirstNormalObjectId
+/// The mode in which a login may need this lock, if it is that of a catalog or a database.
+fn mode_of_login(tag: &pg_sys::LOCKTAG) -> Option<u32> {
+    use pg_sys::LockTagType::{LOCKTAG_OBJECT, LOCKTAG_RELATION};
+    let id = tag.locktag_field2;
+    match tag.locktag_type.into() {
+        LOCKTAG_RELATION if id < pg_sys::FirstNormalObjectId => Some(pg_sys::AccessShareLock),
+        LOCKTAG_OBJECT if pg_sys::DatabaseRelationId == id.into() => Some(pg_sys::RowExclusiveLock),
+        _ => None,
+    }
 }
 
 fn end_session(pid: i32, why: &str) {

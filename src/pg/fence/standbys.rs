@@ -39,12 +39,20 @@ pub(super) enum Record {
 /// `synchronous_commit` while `skip_own_wait` has replaced it; otherwise negative.
 static REPLACED: AtomicI32 = AtomicI32::new(-1);
 
-/// Keeps PostgreSQL from waiting for the commit that begins, with `max_loss` or in ramd's login.
+/// Whether this commit waits for no standby. An exiting process drops its temporary tables; no
+/// client awaits that, and no signal could end the wait.
+#[inline]
+fn is_exempt() -> bool {
+    // SAFETY: a variable of this process.
+    login::is_of_ramd() || unsafe { pg_sys::proc_exit_inprogress }
+}
+
+/// Keeps PostgreSQL from waiting for the commit that begins, with `max_loss` or if it is exempt.
 #[inline]
 pub(super) fn skip_own_wait() {
     let may_be_lost = shared::worker_area().allows_loss()
         && matches!(requested(Record::Commit), Some(Reached::Written | Reached::Flushed));
-    if may_be_lost || login::is_of_ramd() {
+    if may_be_lost || is_exempt() {
         // SAFETY: a variable of this process. Nothing changes a setting before the commit ends.
         unsafe {
             REPLACED.store(pg_sys::synchronous_commit, Ordering::Relaxed);
@@ -88,7 +96,7 @@ pub(super) fn wait(page: &StatusPage, record: Record, may_be_lost: bool) {
     // A commit that PostgreSQL did not flush has only changed temporary or unlogged tables.
     let is_flushed = || facts::flushed().0 >= end;
     let is_done = || (may_be_lost && area.is_within_loss()) || area.has_standbys(end, reached);
-    if !is_done() && is_flushed() && !login::is_of_ramd() {
+    if !is_done() && is_flushed() && !is_exempt() {
         go_on_waiting(page, is_done);
     }
 }

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use pgraft_cluster::check::{
     SOON, await_did, await_log, await_streams, await_value, equal, expect, lock_catalog,
 };
-use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Session, Stop, wait_for, with};
 
 fn formed(name: &str) -> Result<Cluster> {
     Cluster::form_with_table(name, Options { failover: true, ..Options::default() })
@@ -351,6 +351,23 @@ fn a_waiting_commit_with_a_locked_catalog_does_not_keep_its_standby_out() {
         cluster.node_mut(3).start()?;
         await_value(cluster.node(3), "SELECT count(*) FROM t", "1")?;
         expect(commit.join().expect("no panic").is_err(), || "the commit was reported".to_owned())
+    });
+}
+
+#[test]
+fn a_waiting_commit_with_a_locked_database_and_a_temporary_table_is_ended() {
+    with(with_both_standbys("login-template"), |cluster| {
+        let (mut session, mut observer) =
+            (cluster.node(1).application()?, cluster.node(1).session()?);
+        session.run("CREATE TEMP TABLE own (a int)")?;
+        let pid = session.value("SELECT pg_backend_pid()")?.unwrap_or_default();
+        cluster.node_mut(3).stop(Stop::Fast)?;
+        std::thread::spawn(move || session.run("CREATE DATABASE copy TEMPLATE template1"));
+        let sql = format!("SELECT wait_event FROM pg_stat_activity WHERE pid = {pid}");
+        await_value(cluster.node(1), &sql, "SyncRep")?;
+        let port = cluster.node(1).place.pg_port;
+        std::thread::spawn(move || Session::connect_to(port, "postgres", "template1").is_ok());
+        wait_for("the process ends", SOON, || Ok(observer.rows(&sql)?.is_empty().then_some(())))
     });
 }
 
