@@ -69,7 +69,7 @@ fn is_synchronous(sender: &pg_sys::WalSnd) -> bool {
     sender.state == pg_sys::WalSndState::WALSNDSTATE_STREAMING && sender.sync_standby_priority > 0
 }
 
-/// Whether this is a primary from which fewer standbys stream than the setting demands.
+/// Whether this is a primary with fewer streaming standbys than `synchronous_standby_names` needs.
 pub(super) fn lacks_standbys() -> bool {
     // SAFETY: the first call reads a flag in shared memory. The parsed setting is null or valid.
     let (is_standby, setting) =

@@ -32,7 +32,7 @@ pub const TO_MAIN_MAX: usize = 1024;
 /// The time limit of a probe. A PostgreSQL server that does not hang answers in a millisecond. The
 /// first probe begins after half an election timeout, and by default ends just after the whole.
 const PROBE_MAX: Duration = Duration::from_millis(520);
-/// How much later the thread of a probe may report that the limit was reached.
+/// Extra time in which the thread of a probe can report its own timeout.
 const PROBE_DELAY: Duration = Duration::from_millis(200);
 /// How long a thread waits for the main thread if its queue is full.
 const TO_MAIN_WAIT: Duration = Duration::from_millis(100);

@@ -22,8 +22,9 @@ const CONNECTIONS_MAX: i32 = 8;
 /// The worker's part: it ends sessions until the catalogs and a reserve of connections are free.
 #[derive(Default)]
 pub(in crate::pg) struct Reserve {
-    /// The next check; `None` while commits have their standbys.
+    /// The time of the next check; `None` while enough synchronous standbys stream.
     due_ns: Option<u64>,
+    /// The connections for ramd have been free once, so no more sessions are ended for them.
     was_free: bool,
 }
 
@@ -67,7 +68,7 @@ fn end_sessions(count: usize) {
     }
 }
 
-/// Ends a waiting commit that keeps another process from a catalog or a database.
+/// Ends a waiting commit whose lock on a catalog or a database blocks another process.
 fn unlock_catalogs() {
     for (waiter, _) in wait_events::of_backends().filter(|(_, it)| wait_events::is_lock(*it)) {
         // SAFETY: locks and processes stay in shared memory. At worst, a lock that was released
@@ -124,7 +125,7 @@ fn size() -> i32 {
     CONNECTIONS_MAX.min(unsafe { pg_sys::MaxConnections } / 4)
 }
 
-/// How many sessions must end until so many more of an ordinary role could begin.
+/// How many sessions must end so that `wanted` unreserved connection slots are free.
 fn missing(wanted: i32) -> usize {
     // SAFETY: settings that only a restart changes, and a count in shared memory under a spinlock.
     unsafe {

@@ -120,7 +120,7 @@ fn crash_and_recover_slowly(node: &Node) -> Result<Process> {
     Err(Failure::new("no crash recovery was seen"))
 }
 
-/// The pause stands for the time in which a postmaster replaces much shared memory after a crash.
+/// SIGSTOP simulates a postmaster that is slow to reinitialize shared memory after a crash.
 #[test]
 fn the_leader_waits_for_a_postmaster_that_is_busy_after_the_end_of_its_worker() {
     let patient = options("failover_grace_ms = 30000\n");

@@ -342,7 +342,7 @@ fn waiting_commits_leave_ramd_the_connections_to_make_their_standby() {
 }
 
 #[test]
-fn a_waiting_commit_with_a_locked_catalog_does_not_keep_its_standby_out() {
+fn a_waiting_commit_with_a_locked_catalog_does_not_block_the_login_of_a_standby() {
     with(with_both_standbys("login-locked"), |cluster| {
         cluster.node_mut(3).stop(Stop::Fast)?;
         let mut session = cluster.node(1).application()?;
