@@ -205,6 +205,7 @@ pub(super) struct Session {
     pub(super) pid: i32,
     /// Its wait event.
     pub(super) event: u32,
+    pub(super) database: pg_sys::Oid,
     is_in_transaction: bool,
 }
 
@@ -219,12 +220,12 @@ pub(super) fn ordinary_sessions() -> impl Iterator<Item = Session> {
     // SAFETY: the entries stay in shared memory, and each number is read as one.
     wait_events::of_backends().filter_map(|(process, event)| unsafe {
         let state = state(process.offset_from((*pg_sys::ProcGlobal).allProcs) as usize)?;
+        let database = (&raw const (*process).databaseId).read_volatile();
         // Before the authentication, the state is that of a former process.
-        let has_logged_in =
-            (&raw const (*process).databaseId).read_volatile() != pg_sys::InvalidOid;
+        let has_logged_in = database != pg_sys::InvalidOid;
         let pid = (&raw const (*process).pid).read_volatile();
         let is_in_transaction = (&raw const (*process).vxid.lxid).read_volatile() != 0;
-        let session = Session { pid, event, is_in_transaction };
+        let session = Session { pid, event, database, is_in_transaction };
         (has_logged_in && pid > 0 && state.load(SeqCst) == ORDINARY).then_some(session)
     })
 }

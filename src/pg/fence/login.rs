@@ -23,7 +23,9 @@ static LOGIN_OF_RAMD: AtomicI64 = AtomicI64::new(i64::MIN);
 pub(super) extern "C-unwind" fn before_triggers() {
     // SAFETY: variables of this process, which is in a transaction. The name is never null.
     unsafe {
-        if CStr::from_ptr(pg_sys::application_name) != c"ramd" {
+        let is_ramd = CStr::from_ptr(pg_sys::application_name) == c"ramd";
+        super::reserve::publish_limit(is_ramd);
+        if !is_ramd {
             return super::reserve::check_login();
         }
         LOGIN_OF_RAMD.store(message_start(), Relaxed);

@@ -43,8 +43,8 @@ impl Reserve {
         if !self.was_free && ordinary_sessions().any(|it| it.event == WAIT_EVENT_SYNC_REP) {
             is_kept.store(true, Relaxed);
             // Superusers may take their half again at once, which must not end further sessions.
-            self.was_free = missing(size() / 2) == 0;
-            end_sessions(missing(size()));
+            self.was_free = limits().all(|it| it.free >= it.reserve / 2);
+            limits().for_each(end_sessions);
         }
     }
 
@@ -54,16 +54,16 @@ impl Reserve {
 }
 
 /// Waiting commits come last, because their changes become visible.
-fn end_sessions(count: usize) {
+fn end_sessions(limit: Limit) {
     let harm = |it: &Session| match it.event {
         event if wait_events::is_lock(event) => Some(0),
         WAIT_EVENT_SYNC_REP => Some(2),
         _ => it.is_idle().then_some(1),
     };
-    let mut sessions =
-        Vec::from_iter(ordinary_sessions().filter_map(|it| Some((harm(&it)?, it.pid))));
+    let sessions = ordinary_sessions().filter(|it| limit.covers(it.database));
+    let mut sessions = Vec::from_iter(sessions.filter_map(|it| Some((harm(&it)?, it.pid))));
     sessions.sort_unstable();
-    for (_, pid) in sessions.into_iter().take(count) {
+    for (_, pid) in sessions.into_iter().take((limit.reserve - limit.free).max(0) as usize) {
         end_session(pid, "ramd needs connections");
     }
 }
@@ -111,8 +111,10 @@ pub(super) fn check_login() {
     if !(shared::worker_area().keeps_reserve.load(Relaxed) && synchronous::lacks_standbys()) {
         return;
     }
-    // SAFETY: the user of the session is known.
-    if missing(if unsafe { pg_sys::superuser() } { size() / 2 } else { size() }) > 0 {
+    // SAFETY: the user and the database of the session are known.
+    let (is_superuser, database) = unsafe { (pg_sys::superuser(), pg_sys::MyDatabaseId) };
+    let kept = |it: &Limit| if is_superuser { it.reserve / 2 } else { it.reserve };
+    if limits().any(|it| it.covers(database) && it.free < kept(&it)) {
         let message = "remaining connection slots are reserved for ramd";
         ErrorReport::new(PgSqlErrorCode::ERRCODE_TOO_MANY_CONNECTIONS, message, "pgraft")
             .set_detail("Commits wait for a synchronous standby.")
@@ -120,18 +122,58 @@ pub(super) fn check_login() {
     }
 }
 
-fn size() -> i32 {
-    // SAFETY: a setting that only a restart changes.
-    CONNECTIONS_MAX.min(unsafe { pg_sys::MaxConnections } / 4)
+/// Publishes the `CONNECTION LIMIT` of ramd's database for the worker, which cannot read catalogs.
+/// Until ramd has logged in, any database with pgraft counts as such. Must run in a transaction.
+pub(super) fn publish_limit(is_ramd: bool) {
+    let area = shared::worker_area();
+    // SAFETY: the row is one of pg_database, and is valid until it is released.
+    unsafe {
+        let (own, known) = (pg_sys::MyDatabaseId, area.limited_database.load(Relaxed));
+        let row = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::DATABASEOID as _, own.into());
+        if row.is_null() {
+            return;
+        }
+        let limit =
+            (*pg_sys::heap_tuple_get_struct::<pg_sys::FormData_pg_database>(row)).datconnlimit;
+        pg_sys::ReleaseSysCache(row);
+        let has_pgraft = || pg_sys::get_extension_oid(c"pgraft".as_ptr(), true).to_u32() != 0;
+        if known == own.to_u32() || (limit > 0 && (is_ramd || known == 0) && has_pgraft()) {
+            area.limited_database.store(own.to_u32(), Relaxed);
+            area.database_limit.store(limit, Relaxed);
+        }
+    }
 }
 
-/// How many sessions must end so that `wanted` unreserved connection slots are free.
-fn missing(wanted: i32) -> usize {
-    // SAFETY: settings that only a restart changes, and a count in shared memory under a spinlock.
+/// `max_connections`, or the `CONNECTION LIMIT` of a database.
+struct Limit {
+    database: Option<pg_sys::Oid>,
+    /// The number of connections to keep free.
+    reserve: i32,
+    /// The number that an ordinary role can still open; negative if superusers have exceeded it.
+    free: i32,
+}
+
+impl Limit {
+    fn covers(&self, database: pg_sys::Oid) -> bool {
+        self.database.is_none_or(|own| own == database)
+    }
+}
+
+/// The limits that apply to the logins of ramd.
+fn limits() -> impl Iterator<Item = Limit> {
+    let area = shared::worker_area();
+    let (database, limit) =
+        (area.limited_database.load(Relaxed).into(), area.database_limit.load(Relaxed));
+    // SAFETY: settings that only a restart changes, and counts in shared memory under their locks.
     unsafe {
         let reserved = pg_sys::SuperuserReservedConnections + pg_sys::ReservedConnections;
-        let (wanted, mut free) = ((wanted + reserved).max(1), 0);
-        pg_sys::HaveNFreeProcs(wanted, &mut free);
-        (wanted - free) as usize
+        let (reserve, mut free) = (CONNECTIONS_MAX.min(pg_sys::MaxConnections / 4), 0);
+        pg_sys::HaveNFreeProcs((reserve + reserved).max(1), &mut free);
+        let of_database = (limit > 0).then(|| Limit {
+            database: Some(database),
+            reserve: CONNECTIONS_MAX.min(limit / 2),
+            free: limit - pg_sys::CountDBConnections(database),
+        });
+        of_database.into_iter().chain([Limit { database: None, reserve, free: free - reserved }])
     }
 }

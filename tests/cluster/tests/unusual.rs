@@ -321,8 +321,20 @@ fn with_both_standbys(name: &str) -> Result<Cluster> {
 
 #[test]
 fn waiting_commits_leave_ramd_the_connections_to_make_their_standby() {
-    with(with_both_standbys("login-full"), |cluster| {
-        let mut ramds = cluster.start_healthy("")?;
+    repair_behind_waiting_commits("login-full", -1);
+}
+
+#[test]
+fn waiting_commits_leave_ramd_a_part_of_the_connection_limit_of_its_database() {
+    repair_behind_waiting_commits("login-limit", 20);
+}
+
+fn repair_behind_waiting_commits(name: &str, limit: i32) {
+    with(with_both_standbys(name), |cluster| {
+        let mut session = cluster.node(1).session()?;
+        session.run(&include_str!("../../../conf/role.sql").replace("{password}", "unused"))?;
+        session.run(&format!("ALTER DATABASE postgres CONNECTION LIMIT {limit}"))?;
+        let mut ramds = cluster.start_healthy("postgresql_user = pgraft")?;
         cluster.kill_node(&mut ramds[0]);
         let is_primary = |id: &u32| cluster.node(*id).log().contains("archive recovery complete");
         let new = cluster
