@@ -157,8 +157,8 @@ impl fmt::Display for NoPrimary {
                 format!("the primary, node {primary}, is being shut down: waiting for its last WAL")
             }
             LacksWorker { primary } => format!(
-                "the primary, node {primary}, accepts connections, but its pgraft worker does not \
-                 answer: waiting for the worker to restart"
+                "the primary, node {primary}, runs, but its pgraft worker does not answer: \
+                 waiting for the worker to restart"
             ),
             StandbyRecovers { node, limit_ms } => format!(
                 "no primary: node {node} recovers and may have more WAL than the others: {}",

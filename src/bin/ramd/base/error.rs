@@ -149,7 +149,7 @@ pub enum Error {
         .error.as_ref().map_or(String::new(), |error| format!(": {error}"))
     )]
     PromotionIncomplete { node: u32, error: Option<SqlError> },
-    #[error("node {node}, the source of the repair, is not the primary any more: {reason}")]
+    #[error("node {node}, the source of the repair, cannot be used any more: {reason}")]
     PrimaryChanged { node: u32, reason: NotPrimary },
     #[error("cannot parse timeline history {file:?}")]
     TimelineHistory { file: String },
@@ -212,6 +212,13 @@ pub enum SqlError {
     /// The query was not sent, because of a problem on this node.
     #[error("{0}")]
     Local(String),
+}
+
+impl SqlError {
+    /// Whether a limit on the number of connections has refused the login.
+    pub fn is_too_many_connections(&self) -> bool {
+        matches!(self, SqlError::Server { sqlstate, .. } if sqlstate == "53300")
+    }
 }
 
 /// Why a member is not the primary that this server can follow.

@@ -21,8 +21,6 @@ use crate::base::error::{Error, Result, SqlError, UNDEFINED_FUNCTION};
 use crate::base::threads;
 use crate::model::state::KnownSite;
 
-const TOO_MANY_CONNECTIONS: &str = "53300";
-
 /// The lease is checked before the state is read, so the state has every completed change.
 const SQL: &str = "\
     SELECT pgraft_is_leader(); \
@@ -83,8 +81,7 @@ fn is_locked(daemon: &Daemon, server: &Address) -> bool {
     sockets.any(|socket| TcpStream::connect_timeout(&socket, timeout).is_ok())
         && match query(&Target::member(daemon, server), "SELECT 1", timeout) {
             Ok(_) | Err(SqlError::Timeout) => true,
-            Err(SqlError::Server { sqlstate, .. }) => sqlstate == TOO_MANY_CONNECTIONS,
-            Err(_) => false,
+            Err(error) => error.is_too_many_connections(),
         }
 }
 
