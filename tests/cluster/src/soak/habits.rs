@@ -3,7 +3,7 @@
 use crate::random::Random;
 
 const TABLE: &str = include_str!("habits.txt");
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 12] = [
     "group",
     "initdb",
     "conf",
@@ -12,6 +12,7 @@ const KEYS: [&str; 11] = [
     "keeps",
     "pgraftctl",
     "busy",
+    "crowd",
     "holds",
     "often",
     "since",

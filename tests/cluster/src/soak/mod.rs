@@ -5,6 +5,7 @@
 
 mod archive;
 mod commands;
+mod crowd;
 mod follower;
 mod habits;
 mod healing;
@@ -29,6 +30,7 @@ pub use story::{Action, Manner, Round, Step, Story, Who};
 use crate::chaos::{Mode, strike};
 use crate::writer::{Kind, Pace, Writers};
 use crate::{Cluster, Failure, Ledger, Node, Pgbouncer, Ramd, Result};
+use crowd::Crowd;
 use outside::Outside;
 use typing::Typed;
 
@@ -169,6 +171,10 @@ impl<'a> Soak<'a> {
         for sql in self.story.lines("busy") {
             self.servers().into_iter().for_each(|id| strike::begin(self.node(id), &[sql]));
         }
+        let mut crowds = Vec::new();
+        for sql in self.story.lines("crowd") {
+            crowds.extend(self.servers().into_iter().map(|id| Crowd::start(self.node(id), sql)));
+        }
         for (number, step) in &round.steps {
             sleep(step.pause);
             self.outside.iter().try_for_each(Outside::write)?;
@@ -187,6 +193,7 @@ impl<'a> Soak<'a> {
         self.check_reads()?;
         self.end_faults()?;
         self.heal()?;
+        drop(crowds);
         let has_lost = self.judge()?;
         self.check_follower()?;
         self.writers.iter().for_each(|writers| writers.avoid(&self.gone));
