@@ -18,6 +18,11 @@ use crate::shmem::NodeState;
 use crate::storage::{Identity, StorageError};
 use crate::wire::{self, Packet, Refusal};
 
+/// A part of the error of a node that is refused because it has forgotten its votes.
+pub const WRONG_DIRECTORY: &str = "\
+    raft_data_dir is not the directory that joined (wiped, restored or of another node); remove \
+    the node from the cluster and add it again";
+
 /// A peer that sent nothing for this long counts as unreachable: each sends a report every second.
 const SILENT_US_MAX: i64 = 2_500_000;
 
@@ -363,10 +368,7 @@ fn refusal_text(refusal: Refusal) -> &'static str {
             "it belongs to another cluster with the same raft_cluster_id, formed separately"
         }
         Refusal::DuplicateNode => "another live node has this raft_node_id",
-        Refusal::WrongDirectory => {
-            "raft_data_dir is not the directory that joined (wiped, restored or of another node); \
-             remove the node from the cluster and add it again"
-        }
+        Refusal::WrongDirectory => WRONG_DIRECTORY,
         Refusal::Removed => "the node was removed from the cluster",
         Refusal::Superseded | Refusal::Rejoin => "the cluster was recovered",
         Refusal::Full => "it has too many connections",

@@ -59,6 +59,7 @@ use host::spawn::Threads;
 use host::ticker::{self, TickPending};
 
 pub use crate::primary::Replacement;
+pub use context::WRONG_DIRECTORY;
 pub use event::{Event, ToMain};
 pub use event_loop::{EventLoop, Start, StartError};
 pub use host::real::MainQueue;

@@ -5,8 +5,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::check::{
-    SOON, await_log, await_state, await_status, await_trouble, await_voters, equal, expect,
-    is_error, leader_among, members, next_leader_among, others,
+    SOON, await_log, await_state, await_status, await_trouble, await_value, await_voters, equal,
+    expect, is_error, leader_among, members, next_leader_among, others,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Session, Status, Stop};
 use pgraft_cluster::{holds_for, wait_for, with};
@@ -406,5 +406,40 @@ fn an_election_forced_without_a_quorum_keeps_the_term() {
             expect(later > at, || format!("term {at}, then {later}"))?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn status_names_an_old_and_a_damaged_raft_directory_and_the_steps_of_the_manual_replace_it() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("amnesia-status", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let mut reboot_after = |cluster: &mut Cluster, script: &str| -> Result<()> {
+            ramds[2].terminate()?;
+            cluster.node_mut(3).stop(Stop::Fast)?;
+            let node = cluster.node(3);
+            node.account.run("/bin/sh", &["-ec", script, &node.raft().to_string_lossy()])?;
+            ramds[2] = node.start_ramd()?;
+            Ok(())
+        };
+        reboot_after(cluster, r#"cp -a "$0" "$0.old""#)?;
+        cluster.node(1).await_healthy_cluster()?;
+        cluster.node(1).change(&["config", "set", "work_mem=5MB", "--yes"])?;
+        await_value(cluster.node(3), "SHOW work_mem", "5MB")?;
+        reboot_after(cluster, r#"rm -r "$0"; mv "$0.old" "$0""#)?;
+        cluster.node(1).await_output(&["status"], "node3 must join again")?;
+        reboot_after(
+            cluster,
+            r#"echo damage | dd of="$(ls "$0"/log/*)" bs=1 seek=100 conv=notrunc"#,
+        )?;
+        cluster.node(1).await_output(&["status"], "is damaged at offset")?;
+
+        let (mut member, node) = (cluster.node(1).session()?, cluster.node(3));
+        member.run("SELECT pgraft_remove_node(3)")?;
+        node.session()?.run("SELECT pgraft_stop()")?;
+        fs::remove_dir_all(node.raft()).map_err(Failure::while_doing("wipe"))?;
+        init_and_start(node)?;
+        member.run(&format!("SELECT pgraft_add_node('{}', 3)", node.raft_address()))?;
+        cluster.node(1).await_healthy_cluster()
     });
 }

@@ -16,7 +16,7 @@ use pgraft::sys::{is_stopped, now_boottime_ns};
 
 use super::arrival::Arrival;
 use super::page::{Page, PageError, PageReader};
-use super::probe::{Probe, WaitingCommit, probe};
+use super::probe::{Probe, WaitingCommit, consensus_error, probe};
 use super::server::{Postmaster, Server};
 use super::settings::Seen;
 use super::snapshot::{INTERVAL_OF_CHANGES, SNAPSHOT_AGE_MAX, ServerInfo, ServerStatus, Snapshot};
@@ -61,8 +61,8 @@ impl Monitor {
     /// Starts the two threads.
     pub fn start(&self, daemon: &Daemon) -> Result<()> {
         let latest = LatestProbe::default();
-        let (prober, probes) = (daemon.clone(), latest.clone());
-        threads::spawn("ramd probe", move || probe_regularly(&prober, &probes))?;
+        let (prober, monitor, probes) = (daemon.clone(), self.clone(), latest.clone());
+        threads::spawn("ramd probe", move || probe_regularly(&prober, &monitor, &probes))?;
         let (server, has_joined) = (Server::new(daemon), !daemon.state.get().members.is_empty());
         let outage = match has_joined && server.postmaster().is_none() {
             true => Outage::since_last_wal(&daemon.settings.data),
@@ -117,16 +117,27 @@ fn sleep_until_next(started: Instant, interval: Duration) {
     sleep(interval.saturating_sub(started.elapsed()));
 }
 
-fn probe_regularly(daemon: &Daemon, latest: &LatestProbe) {
+fn probe_regularly(daemon: &Daemon, monitor: &Monitor, latest: &LatestProbe) {
     let (server, client) = (Server::new(daemon), Client::default());
     let interval = daemon.settings.monitor_interval;
     let mut backoff = Backoff::new(INTERVAL_OF_CHANGES, interval);
     let mut waiting = WaitingCommit::default();
     loop {
         let started = Instant::now();
+        let lacks_page = matches!(monitor.latest().page, Err(PageError::Inaccessible(_)));
         let result = server.postmaster().map(|postmaster| {
             let result = match Target::of(daemon, &postmaster) {
-                Some(target) => probe(&client, &target, daemon.settings.probe_timeout),
+                Some(target) => {
+                    let timeout = daemon.settings.probe_timeout;
+                    let mut probe = probe(&client, &target, timeout);
+                    if let Ok(info) = &mut probe.result
+                        && lacks_page
+                        && !info.lacks_pgraft
+                    {
+                        info.consensus_error = consensus_error(&client, &target, timeout);
+                    }
+                    probe
+                }
                 None => Probe {
                     took: Duration::ZERO,
                     ended_ns: now_boottime_ns(),

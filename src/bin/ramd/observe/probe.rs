@@ -6,7 +6,7 @@ use pgraft::lsn::Lsn;
 use pgraft::sys::now_boottime_ns;
 
 use super::snapshot::{ServerInfo, Standby};
-use super::sql::{Client, Row, Target};
+use super::sql::{Client, Row, Target, first_value};
 use crate::base::error::SqlError;
 use crate::model::named_standbys::NamedStandbys;
 
@@ -91,6 +91,12 @@ pub fn probe(client: &Client, target: &Target, timeout: Duration) -> Probe {
     Probe { took: started.elapsed(), ended_ns: now_boottime_ns(), result }
 }
 
+/// Why consensus could not start. Only SQL shows that, because there is no status page then.
+pub fn consensus_error(client: &Client, target: &Target, timeout: Duration) -> Option<String> {
+    let sql = "SELECT last_error FROM pgraft_status() WHERE state = 'error'";
+    first_value(client.query(target, sql, timeout).ok()?)
+}
+
 fn parse(rows: &[Row]) -> Option<ServerInfo> {
     let (server, standbys) = rows.split_first()?;
     let text = |n: usize| server.get(n).and_then(Option::as_deref);
@@ -112,6 +118,7 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         primary_lsn: lsn(9),
         pending_restart: text(10)? == "t",
         lacks_pgraft: text(11)? == "t",
+        consensus_error: None,
         waivers: text(12).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default(),
         lacks_named_standbys: text(13) == Some("t"),
         named_standbys: text(14).map(|names| NamedStandbys::parse(names, &connected)),

@@ -138,6 +138,8 @@ pub struct ServerInfo {
     pub pending_restart: bool,
     /// Whether it was started without pgraft. `false` if ramd may not read that setting.
     pub lacks_pgraft: bool,
+    /// Why pgraft could not start consensus.
+    pub consensus_error: Option<String>,
     /// The databases and roles for which `synchronous_commit` is `off` or `local`.
     pub waivers: Vec<String>,
     /// Whether too few of the standbys in `synchronous_standby_names` stream.

@@ -3,6 +3,7 @@
 
 use pgraft::cluster::SiteRole;
 use pgraft::cluster::recovery::RECOVERED_WITHOUT;
+use pgraft::node::WRONG_DIRECTORY;
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::repair::AFTER_PROMOTION;
 use pgraft::server::RESTORE_MAY_LOSE;
@@ -98,7 +99,14 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         } else if (cluster.has_quorum && member.reachable == Some(false))
             && (leader_answers || member.is_cut_off)
         {
-            add(&format!("{} runs, but has no contact with the Raft leader", member.name), DOCTOR);
+            let (name, own) = (&member.name, reporters.iter().find(|it| it.node_id == member.id));
+            if own.is_some_and(|it| it.pgraft.last_error.contains(WRONG_DIRECTORY)) {
+                let command =
+                    format!("{LOGS} {name}  # docs/troubleshooting.md#replace-raft_data_dir");
+                add(&format!("{name} must join again: its raft_data_dir is an old copy"), &command);
+            } else {
+                add(&format!("{name} runs, but has no contact with the Raft leader"), DOCTOR);
+            }
         } else if is_starved(cluster, member) {
             let name = &member.name;
             let command = format!("pgraftctl restart {name}  # if this lasts");

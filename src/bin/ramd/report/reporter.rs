@@ -37,8 +37,10 @@ impl Pgraft {
             Ok(page) => page,
             Err(error) => {
                 let no_primary = status.stand_in.as_ref().and_then(no_primary);
+                let info = status.snapshot.server.info.as_ref();
+                let cause = info.and_then(|it| it.consensus_error.clone());
                 return Pgraft {
-                    reason: error.to_string(),
+                    reason: cause.unwrap_or_else(|| error.to_string()),
                     boottime_ns,
                     no_primary,
                     ..Pgraft::default()
