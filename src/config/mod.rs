@@ -281,9 +281,13 @@ impl Config {
     }
 
     /// `synchronous_mode_strict` in such a cluster. The purpose of a witness beside two servers is
-    /// that either of them goes on alone.
+    /// that either of them goes on alone. A single server does not wait for its witness.
     pub fn is_strict(&self, servers: usize, has_witness: bool) -> bool {
-        self.synchronous_strict.unwrap_or(servers > 2 || !has_witness)
+        match (servers, has_witness) {
+            (0 | 1, true) => false,
+            (2, true) => self.synchronous_strict.unwrap_or(false),
+            _ => self.synchronous_strict.unwrap_or(true),
+        }
     }
 
     /// Whether the log is to promise on which standbys commits are.

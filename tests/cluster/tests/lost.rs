@@ -470,6 +470,21 @@ fn a_survivor_with_a_locked_catalog_is_recovered() {
 }
 
 #[test]
+fn the_last_server_beside_a_witness_commits_in_strict_mode() {
+    let strict = format!("{QUORUM}\nsynchronous_mode_strict = on\n");
+    let options = Options { witness: true, ..options(2, &strict) };
+    with(Cluster::form_with_table("lost-strict", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[0]);
+        let last = cluster.node(2);
+        last.await_output(&["status"], "commits on node2 wait")?;
+        last.change(&["remove", "node1", "--yes"])?;
+        await_value(last, "SHOW synchronous_standby_names", "")?;
+        run(last, INSERT)
+    });
+}
+
+#[test]
 fn a_lone_primary_without_its_log_keeps_its_commits() {
     let options = Options { witness: true, ..options(2, QUORUM) };
     with(Cluster::form_with_table("lost-lone", options), |cluster| {
