@@ -109,9 +109,14 @@ fn why_commits_wait(
     } else if let Some(why) = pgraft.server_problems.iter().find(stops) {
         let standbys = cluster.members.iter().filter(|it| it.is_standby());
         let standby = standbys.min_by_key(|it| it.confirms_commits != Some(true));
-        let command = standby
-            .filter(|_| why == STUCK)
-            .map_or_else(|| missing_role(cluster, primary, why), findings::command);
+        let command = match standby.filter(|_| why == STUCK) {
+            // Its log does not show a blocked port.
+            Some(it) if it.state == State::Streaming && !it.holds_replay() => {
+                findings::DOCTOR.to_owned()
+            }
+            Some(it) => findings::command(it),
+            None => missing_role(cluster, primary, why),
+        };
         Some((format!("on {name}, {why}"), command))
     } else if primary.state == State::Rejecting && has_failed_disk(pgraft) {
         Some((format!("the disk of {name} has failed"), findings::command(primary)))
@@ -549,10 +554,11 @@ mod tests {
         let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
         cluster.members[1].confirms_commits = Some(true);
         let pgraft = Pgraft { server_problems: vec![STUCK.to_owned()], ..Pgraft::default() };
+        cluster.members[0].accepts_writes = Some(true);
+        assert_eq!(Verdict::of(&cluster, &pgraft).command, findings::DOCTOR);
         for (reachable, awaited_lsn, writes) in
             [(true, None, Writes::None), (false, None, Writes::Ok), (false, Some(1), Writes::None)]
         {
-            cluster.members[0].accepts_writes = Some(true);
             cluster.members[0].awaited_lsn = awaited_lsn;
             cluster.members[1].reachable = Some(reachable);
             assert_eq!(Verdict::of(&cluster, &pgraft).writes, writes);
