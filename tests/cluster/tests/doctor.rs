@@ -16,7 +16,8 @@ use authority::Authority;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Problems with the beginning of their advice.
-const FINDINGS: [(&str, &str); 9] = [
+const FINDINGS: [(&str, &str); 10] = [
+    ("node1: the password of role postgres is valid only until", "Run ALTER ROLE postgres VALID"),
     ("pg_hba.conf\" has changed, and would take effect", "Run pgraftctl reload node2"),
     ("node2: wal_keep_size is 0", "set it to the value of max_wal_size"),
     ("node2: changed settings need a restart: max_files_per", "Run pgraftctl restart --pending."),
@@ -98,6 +99,7 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
         run(first, "ALTER SYSTEM SET archive_command = 'false'")?;
         first.change(&["reload", "node1"])?;
         run(first, "SELECT pg_switch_wal()")?;
+        run(first, "ALTER ROLE postgres VALID UNTIL 'tomorrow'")?;
         third.reject_replication()?;
         disk.resize(500)?;
         certify(second, &ca, 3 * DAY + DAY / 2)?;
@@ -108,6 +110,7 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
             .await_output(&switchover, "node2 would load configuration files that have changed")?;
 
         third.set_clock(0)?;
+        run(first, "ALTER ROLE postgres VALID UNTIL 'infinity'")?;
         certify(second, &ca, 90 * DAY)?;
         disk.resize(4000)?;
         third.accept_replication()?;

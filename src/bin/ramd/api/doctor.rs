@@ -62,6 +62,13 @@ const SQL: &str = "\
       'Correct the line, and run pgraftctl reload --all.' \
     FROM pg_hba_file_rules WHERE error IS NOT NULL \
     UNION ALL \
+    SELECT format('the password of role %I is valid only until %s, and a failover needs it', \
+        rolname, rolvaliduntil), \
+      format('Run ALTER ROLE %I VALID UNTIL ''infinity''.', rolname) \
+    FROM pg_roles WHERE rolvaliduntil < now() + interval '30 days' AND NOT pg_is_in_recovery() \
+      AND (rolname = session_user \
+        OR oid IN (SELECT usesysid FROM pg_stat_replication WHERE application_name ~ '^pgraft_')) \
+    UNION ALL \
     SELECT 'pgraft.fence is off for all sessions, so a former primary would accept writes', \
       'Remove the setting.' \
     FROM pg_settings WHERE name = 'pgraft.fence' AND setting = 'off' AND source <> 'user' \
