@@ -378,6 +378,28 @@ fn a_server_joins_while_a_copied_one_is_the_primary() -> Result<()> {
 }
 
 #[test]
+fn a_server_joins_while_commits_wait_for_a_lost_standby() -> Result<()> {
+    let machines = Machines::start(3)?;
+    let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
+    [db1, db2, db3].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
+    let join = format!("timeout 150 pgraftctl init --yes --join {}", db1.init()?);
+    db2.as_root(&join)?;
+    db1.as_root("pgraftctl config set synchronous_mode=quorum")?;
+    db1.await_true("postgres", "SELECT current_setting('synchronous_standby_names') <> ''")?;
+    db1.sql(
+        "postgres",
+        "CREATE TABLE logins ();
+        CREATE FUNCTION record() RETURNS event_trigger SECURITY DEFINER LANGUAGE plpgsql AS $$ BEGIN
+          IF NOT pg_is_in_recovery() THEN INSERT INTO public.logins SELECT; END IF; END $$;
+        CREATE EVENT TRIGGER record ON login EXECUTE FUNCTION record()",
+    )?;
+    db1.as_root("pgraftctl stop --yes db2")?;
+    db1.as_root("timeout 50 pgraftctl init | grep -e --join")?;
+    db3.as_root(&join)?;
+    db1.as_owner("timeout 50 psql -c 'CREATE TABLE t ()'").map(drop)
+}
+
+#[test]
 fn removed_machines_leave_or_join_again_in_quorum_mode() -> Result<()> {
     let machines = Machines::start(3)?;
     let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));

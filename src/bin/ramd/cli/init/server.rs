@@ -88,8 +88,10 @@ impl Server {
 
 /// Opens a session that finds the functions of pgraft, if the database has them.
 pub fn open(conninfo: &str) -> Result<Connection, QueryError> {
-    let mut connection = Connection::open(conninfo, CONNECT_TIMEOUT)?;
-    connection.query(FIND_PGRAFT)?;
+    // Neither the login nor a commit may wait for the standby that this command is to create.
+    let conninfo = format!("{conninfo} application_name=ramd");
+    let mut connection = Connection::open(&conninfo, CONNECT_TIMEOUT)?;
+    connection.query(&format!("SET synchronous_commit = local; {FIND_PGRAFT}"))?;
     Ok(connection)
 }
 
