@@ -9,7 +9,7 @@ use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_SYNC_REP, panic::ErrorReport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use super::admission::{Session, ordinary_sessions};
-use crate::pg::{shared, synchronous, wait_events};
+use crate::pg::{shared, slots, synchronous, wait_events};
 use crate::sys;
 
 /// Longer than standbys need to follow a new primary.
@@ -18,6 +18,8 @@ const RESERVE_AFTER_NS: u64 = 5_000_000_000;
 const CHECK_EVERY_NS: u64 = 1_000_000_000;
 /// Half of them are for ramd and `pg_rewind` only, the others also for superusers.
 const CONNECTIONS_MAX: i32 = 8;
+/// The WAL senders that `pg_basebackup` needs.
+const SENDERS_MIN: usize = 2;
 
 /// The worker's part: it ends sessions until the catalogs and a reserve of connections are free.
 #[derive(Default)]
@@ -40,6 +42,7 @@ impl Reserve {
         }
         self.due_ns = Some(now_ns + CHECK_EVERY_NS);
         unlock_catalogs();
+        free_senders();
         if !self.was_free && ordinary_sessions().any(|it| it.event == WAIT_EVENT_SYNC_REP) {
             is_kept.store(true, Relaxed);
             // Superusers may take their half again at once, which must not end further sessions.
@@ -65,6 +68,23 @@ fn end_sessions(limit: Limit) {
     sessions.sort_unstable();
     for (_, pid) in sessions.into_iter().take((limit.reserve - limit.free).max(0) as usize) {
         end_session(pid, "ramd needs connections");
+    }
+}
+
+/// If too few WAL senders are free, ends those that wait for a lock. The creation of a logical slot
+/// waits for all running transactions, and so for the waiting commits.
+fn free_senders() {
+    let senders = Vec::from_iter(slots::senders().map(|it| it.pid));
+    // SAFETY: a setting that only a restart changes.
+    if senders.len() + SENDERS_MIN <= unsafe { pg_sys::max_wal_senders } as usize {
+        return;
+    }
+    for (waiter, _) in wait_events::of_backends().filter(|(_, it)| wait_events::is_lock(*it)) {
+        // SAFETY: the entry stays in shared memory, and the number is read as one.
+        let pid = unsafe { (&raw const (*waiter).pid).read_volatile() };
+        if senders.contains(&pid) {
+            end_session(pid, "the standbys need WAL senders");
+        }
     }
 }
 

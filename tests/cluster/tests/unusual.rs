@@ -320,6 +320,30 @@ fn with_both_standbys(name: &str) -> Result<Cluster> {
 }
 
 #[test]
+fn slots_that_wait_for_a_commit_leave_a_wal_sender_to_its_standby() {
+    let pgraft = "synchronous_mode = quorum\nsynchronous_node_count = 2\n".to_owned();
+    let postgresql = "wal_level = logical\nmax_replication_slots = 20".to_owned();
+    let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("login-senders", options), |cluster| {
+        cluster.node_mut(3).stop(Stop::Fast)?;
+        let (primary, mut session) = (cluster.node(1), cluster.node(1).application()?);
+        std::thread::spawn(move || session.run("INSERT INTO t VALUES (1)"));
+        await_value(primary, "SELECT bool_or(wait_event = 'SyncRep') FROM pg_stat_activity", "t")?;
+        let script = r#"for i in $(seq 10); do
+            timeout 3 "$0" "$1" -c "CREATE_REPLICATION_SLOT s$i TEMPORARY LOGICAL pgoutput" &
+            done; wait"#;
+        let (psql, place) = (primary.install.program("psql"), &primary.place);
+        let server = format!(
+            "host={} port={} user=postgres replication=database",
+            place.host, place.pg_port
+        );
+        primary.account.run("/bin/sh", &["-c", script, &psql.to_string_lossy(), &server])?;
+        cluster.node_mut(3).start()?;
+        await_value(cluster.node(3), "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
 fn waiting_commits_leave_ramd_the_connections_to_make_their_standby() {
     repair_behind_waiting_commits("login-full", -1);
 }
