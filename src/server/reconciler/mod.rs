@@ -528,7 +528,12 @@ impl Reconciler {
                 if server.recovery.has_fixed_timeline {
                     to_do.actions.push(Action::FollowLatestTimeline);
                 }
-                to_do.check_soon |= self.replication.is_waiting(server.now_ns);
+                // The site is being promoted. This server requests the last WAL of the other site
+                // only after it has replayed what it has, and no site accepts writes meanwhile.
+                if !needs_primary {
+                    unblock_replay(server, to_do);
+                }
+                to_do.check_soon |= !needs_primary || self.replication.is_waiting(server.now_ns);
                 Some(Retention::KeepWal)
             }
             DesiredRole::ArchiveStandby { timeline } => {
@@ -657,10 +662,7 @@ impl Reconciler {
             self.promotion = Some(Promotion { timeline, requested_ns: now_ns });
             to_do.actions.push(Action::Promote { timeline });
         }
-        if server.recovery.is_paused && server.recovery.can_finish() {
-            to_do.actions.push(Action::ResumeReplay);
-        }
-        to_do.actions.push(Action::CancelConflictingQueries);
+        unblock_replay(server, to_do);
         to_do.check_now = true;
     }
 
@@ -821,4 +823,12 @@ fn undone(commands: &[AdminCommand]) -> String {
         ),
         None => "another session changes the replication slots of pgraft".to_owned(),
     }
+}
+
+/// Ends a pause of the replay, and the queries that hold it up.
+fn unblock_replay(server: &Server, to_do: &mut Changes) {
+    if server.recovery.is_paused && server.recovery.can_finish() {
+        to_do.actions.push(Action::ResumeReplay);
+    }
+    to_do.actions.push(Action::CancelConflictingQueries);
 }

@@ -124,6 +124,33 @@ fn a_manual_promotion_is_ignored_at_both_sites() {
 }
 
 #[test]
+fn a_delay_prevents_a_move_but_a_query_or_a_paused_replay_does_not() {
+    let postgresql = "max_standby_streaming_delay = -1".to_owned();
+    with_sites("held-up", Options { postgresql, ..alone() }, |east, west| {
+        let mut report = west.first().session()?;
+        report.run("ALTER SYSTEM SET recovery_min_apply_delay = '1h'")?;
+        west.first().reload();
+        west.first().await_output(&["doctor"], "would hold up a promotion")?;
+        west.refuses(PROMOTE, "would hold up a promotion")?;
+        report.run("ALTER SYSTEM RESET recovery_min_apply_delay")?;
+        west.first().reload();
+        west.first().await_output(&["site", "promote", "--dry-run"], "without data loss")?;
+
+        report.run("BEGIN; TABLE t")?;
+        east.first().session()?.run("TRUNCATE t; INSERT INTO t VALUES (1)")?;
+        west.first().change(PROMOTE)?;
+        west.write(2)?;
+        east.has("1 2")?;
+
+        east.first().await_healthy_cluster()?;
+        east.first().session()?.run("SELECT pg_wal_replay_pause()")?;
+        west.write(3)?;
+        east.first().change(PROMOTE)?;
+        east.has("1 2 3")
+    });
+}
+
+#[test]
 fn each_site_fails_over_by_itself_and_one_server_follows_the_other() {
     with_sites("follows", Options::default(), |east, west| {
         let senders = "SELECT string_agg(application_name, ' ' ORDER BY application_name) \

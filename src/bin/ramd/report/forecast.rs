@@ -6,9 +6,11 @@ use std::iter::successors;
 
 use pgraft::cluster::keeps_wal;
 use pgraft::config::Config;
+use pgraft::repair::site::Until;
 
 use super::cluster::COMMITS_WAIT;
 use super::confirmers::{confirms, lacks_confirmers, lacks_named, needed};
+use super::findings::resume_replay;
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
@@ -226,7 +228,21 @@ pub fn of_site(
                       synchronous_mode_strict = false.";
         (Severity::Outage, Finding::new(problem, advice))
     });
-    waits.into_iter().chain(of(&promoted, &facts, next)).collect()
+    let late = late_replay(next).map(|finding| (Severity::Outage, finding));
+    waits.into_iter().chain(late).chain(of(&promoted, &facts, next)).collect()
+}
+
+/// Why the leader of a standby site would get the last WAL of the other site too late. It requests
+/// that WAL only after it has replayed what it has.
+fn late_replay(leader: &Member) -> Option<Finding> {
+    let (name, seconds) = (&leader.name, u64::from(leader.replay_ms) / 1000);
+    if leader.held_back {
+        let problem = format!("the delay of {name} would hold up a promotion of this site");
+        return Some(Finding::with_command(problem, &resume_replay(leader)));
+    }
+    let problem = format!("before a promotion, {name} would replay WAL for about {seconds} s");
+    let advice = "Let it catch up, and end any queries that hold up its replay.";
+    (seconds >= Until::Complete(None).timeout().as_secs()).then(|| Finding::new(problem, advice))
 }
 
 /// The slots of the primary that `next` has only at a later position, as after a new copy.
@@ -382,5 +398,11 @@ mod tests {
             };
             assert_eq!((worst(None), worst(Some(1))), (asynchronous, synchronous), "case {at}");
         }
+    }
+
+    #[test]
+    fn a_site_is_not_promoted_while_its_replay_would_outlast_the_command() {
+        let is_late = |replay_ms| late_replay(&Member { replay_ms, ..Member::default() }).is_some();
+        assert_eq!([0, 14_999, 15_000].map(is_late), [false, false, true]);
     }
 }
