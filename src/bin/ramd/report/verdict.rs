@@ -206,7 +206,8 @@ fn lack_awaited_wal(cluster: &Cluster, primary: &Member) -> bool {
         (Some(needed), _) => {
             (have.filter(|it| it.confirms_commits == Some(true)).count() as u64) < needed
         }
-        (None, Some(named)) => have.filter(|it| named.includes(it.id)).count() < named.count,
+        // Other standbys, such as subscribers, may be connected and confirm nothing.
+        (None, Some(named)) => have.filter(|it| named.includes(it.id)).count() < named.count.max(1),
         (None, None) => false,
     }
 }
@@ -680,6 +681,15 @@ mod tests {
         let states = [State::Running, State::Stopped, State::Stopped];
         let stopped = Cluster { lacks_named_standbys: true, ..cluster(states) };
         assert_eq!(verdict(&stopped, "").2, "pgraftctl start db2");
+    }
+
+    #[test]
+    fn commits_may_wait_for_a_connected_standby_that_is_no_member() {
+        let mut cluster = cluster([State::Running, State::Stopped, State::Stopped]);
+        cluster.members[0].named_standbys = Some(Default::default());
+        assert_eq!(verdict(&cluster, "").0, Writes::Ok);
+        cluster.members[0].awaited_lsn = Some(100);
+        assert_eq!(verdict(&cluster, "").0, Writes::None);
     }
 
     #[test]
