@@ -157,6 +157,11 @@ pub(super) fn is_of_member(slot: &pg_sys::ReplicationSlot) -> bool {
         && name.next().is_some_and(|letter| letter.is_ascii_digit())
 }
 
+/// For each slot, the process that uses it.
+pub(super) fn users() -> impl Iterator<Item = Option<i32>> {
+    each(user)
+}
+
 /// The processes that use the slots of members.
 pub(super) fn users_of_members() -> impl Iterator<Item = i32> {
     each(|slot| user(slot).filter(|_| is_of_member(slot))).flatten()

@@ -18,8 +18,8 @@ const RESERVE_AFTER_NS: u64 = 5_000_000_000;
 const CHECK_EVERY_NS: u64 = 1_000_000_000;
 /// Half of them are for ramd and `pg_rewind` only, the others also for superusers.
 const CONNECTIONS_MAX: i32 = 8;
-/// The WAL senders that `pg_basebackup` needs.
-const SENDERS_MIN: usize = 2;
+/// The WAL senders and the replication slots that the copy of a new standby needs.
+const FOR_COPY: usize = 2;
 
 /// The worker's part: it ends sessions until the catalogs and a reserve of connections are free.
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl Reserve {
         }
         self.due_ns = Some(now_ns + CHECK_EVERY_NS);
         unlock_catalogs();
-        free_senders();
+        free_replication();
         if !self.was_free && ordinary_sessions().any(|it| it.event == WAIT_EVENT_SYNC_REP) {
             is_kept.store(true, Relaxed);
             // Superusers may take their half again at once, which must not end further sessions.
@@ -71,19 +71,19 @@ fn end_sessions(limit: Limit) {
     }
 }
 
-/// If too few WAL senders are free, ends those that wait for a lock. The creation of a logical slot
-/// waits for all running transactions, and so for the waiting commits.
-fn free_senders() {
-    let senders = Vec::from_iter(slots::senders().map(|it| it.pid));
-    // SAFETY: a setting that only a restart changes.
-    if senders.len() + SENDERS_MIN <= unsafe { pg_sys::max_wal_senders } as usize {
-        return;
-    }
+/// If too few WAL senders or slots are free, ends their processes that wait for a lock. The
+/// creation of a logical slot waits for all running transactions, and so for the waiting commits.
+fn free_replication() {
+    // SAFETY: settings that only a restart changes.
+    let limits = unsafe { [pg_sys::max_wal_senders, pg_sys::max_replication_slots] };
+    let used = [Vec::from_iter(slots::senders().map(|it| Some(it.pid))), slots::users().collect()];
+    let scarce = used.into_iter().zip(limits).filter(|(it, max)| it.len() + FOR_COPY > *max as _);
+    let users = Vec::from_iter(scarce.flat_map(|(it, _)| it).flatten());
     for (waiter, _) in wait_events::of_backends().filter(|(_, it)| wait_events::is_lock(*it)) {
         // SAFETY: the entry stays in shared memory, and the number is read as one.
         let pid = unsafe { (&raw const (*waiter).pid).read_volatile() };
-        if senders.contains(&pid) {
-            end_session(pid, "the standbys need WAL senders");
+        if users.contains(&pid) {
+            end_session(pid, "it needs WAL senders and slots");
         }
     }
 }

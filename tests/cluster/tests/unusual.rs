@@ -321,10 +321,19 @@ fn with_both_standbys(name: &str) -> Result<Cluster> {
 
 #[test]
 fn slots_that_wait_for_a_commit_leave_a_wal_sender_to_its_standby() {
+    create_slots_behind_a_waiting_commit("login-senders", "max_replication_slots = 20");
+}
+
+#[test]
+fn slots_that_wait_for_a_commit_leave_a_slot_for_a_copy() {
+    create_slots_behind_a_waiting_commit("login-slots", "max_wal_senders = 20");
+}
+
+fn create_slots_behind_a_waiting_commit(name: &str, setting: &str) {
     let pgraft = "synchronous_mode = quorum\nsynchronous_node_count = 2\n".to_owned();
-    let postgresql = "wal_level = logical\nmax_replication_slots = 20".to_owned();
+    let postgresql = format!("wal_level = logical\n{setting}");
     let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
-    with(Cluster::form_with_table("login-senders", options), |cluster| {
+    with(Cluster::form_with_table(name, options), |cluster| {
         cluster.node_mut(3).stop(Stop::Fast)?;
         let (primary, mut session) = (cluster.node(1), cluster.node(1).application()?);
         std::thread::spawn(move || session.run("INSERT INTO t VALUES (1)"));
@@ -338,6 +347,9 @@ fn slots_that_wait_for_a_commit_leave_a_wal_sender_to_its_standby() {
             place.host, place.pg_port
         );
         primary.account.run("/bin/sh", &["-c", script, &psql.to_string_lossy(), &server])?;
+        let slots = "SELECT count(*) < current_setting('max_replication_slots')::int \
+                     FROM pg_replication_slots";
+        await_value(primary, slots, "t")?;
         cluster.node_mut(3).start()?;
         await_value(cluster.node(3), "SELECT count(*) FROM t", "1")
     });
