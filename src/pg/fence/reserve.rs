@@ -143,7 +143,8 @@ pub(super) fn check_login() {
 }
 
 /// Publishes the `CONNECTION LIMIT` of ramd's database for the worker, which cannot read catalogs.
-/// Until ramd has logged in, any database with pgraft counts as such. Must run in a transaction.
+/// Until ramd has logged in, its database is assumed to be the first one that has a limit and the
+/// extension. Must run in a transaction.
 pub(super) fn publish_limit(is_ramd: bool) {
     let area = shared::worker_area();
     // SAFETY: the row is one of pg_database, and is valid until it is released.

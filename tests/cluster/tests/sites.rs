@@ -124,7 +124,7 @@ fn a_manual_promotion_is_ignored_at_both_sites() {
 }
 
 #[test]
-fn a_delay_prevents_a_move_but_a_query_or_a_paused_replay_does_not() {
+fn site_promote_refuses_a_delay_cancels_queries_and_resumes_a_paused_replay() {
     let postgresql = "max_standby_streaming_delay = -1".to_owned();
     with_sites("held-up", Options { postgresql, ..alone() }, |east, west| {
         let mut report = west.first().session()?;

@@ -320,12 +320,12 @@ fn with_both_standbys(name: &str) -> Result<Cluster> {
 }
 
 #[test]
-fn slots_that_wait_for_a_commit_leave_a_wal_sender_to_its_standby() {
+fn blocked_slot_creations_do_not_use_up_the_wal_senders() {
     create_slots_behind_a_waiting_commit("login-senders", "max_replication_slots = 20");
 }
 
 #[test]
-fn slots_that_wait_for_a_commit_leave_a_slot_for_a_copy() {
+fn blocked_slot_creations_do_not_use_up_the_replication_slots() {
     create_slots_behind_a_waiting_commit("login-slots", "max_wal_senders = 20");
 }
 
