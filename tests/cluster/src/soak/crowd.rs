@@ -4,7 +4,8 @@ use std::sync::{Arc, mpsc};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
-use crate::{Node, Session};
+use crate::check::SOON;
+use crate::{Node, Result, Session, wait_for};
 
 /// More than the default of `max_connections`.
 const CLIENTS_MAX: usize = 110;
@@ -29,11 +30,7 @@ impl Crowd {
                     continue;
                 }
                 let (place, (done, answer)) = (place.clone(), mpsc::channel());
-                spawn(move || {
-                    let login =
-                        Session::connect_at(&place.host, place.pg_port, "crowd", "postgres");
-                    done.send(login.is_ok_and(|mut session| session.run(sql).is_ok()))
-                });
+                spawn(move || done.send(visit(&place.host, place.pg_port, sql).is_ok()));
                 if answer.recv_timeout(PATIENCE).is_ok() {
                     sleep(PAUSE);
                 }
@@ -41,4 +38,16 @@ impl Crowd {
         });
         crowd
     }
+
+    /// Fails unless such a client succeeds soon.
+    pub(super) fn check(primary: &Node, sql: &str) -> Result<()> {
+        let place = &primary.place;
+        wait_for("a commit of a new client", SOON, || {
+            visit(&place.host, place.pg_port, sql).map(Some)
+        })
+    }
+}
+
+fn visit(host: &str, port: u16, sql: &str) -> Result<()> {
+    Ok(Session::connect_at(host, port, "crowd", "postgres")?.run(sql)?)
 }

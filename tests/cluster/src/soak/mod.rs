@@ -193,6 +193,10 @@ impl<'a> Soak<'a> {
         self.check_reads()?;
         self.end_faults()?;
         self.heal()?;
+        for sql in self.story.lines("crowd") {
+            Crowd::check(self.node(self.primary()), sql)
+                .or_else(|failure| fault("new clients cannot commit", failure))?;
+        }
         drop(crowds);
         let has_lost = self.judge()?;
         self.check_follower()?;
