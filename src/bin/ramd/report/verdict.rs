@@ -207,6 +207,7 @@ fn lack_awaited_wal(cluster: &Cluster, primary: &Member) -> bool {
             (have.filter(|it| it.confirms_commits == Some(true)).count() as u64) < needed
         }
         // Other standbys, such as subscribers, may be connected and confirm nothing.
+        (None, Some(_)) if !primary.awaits_replay => true,
         (None, Some(named)) => have.filter(|it| named.includes(it.id)).count() < named.count.max(1),
         (None, None) => false,
     }
@@ -690,6 +691,8 @@ mod tests {
         assert_eq!(verdict(&cluster, "").0, Writes::Ok);
         cluster.members[0].awaited_lsn = Some(100);
         assert_eq!(verdict(&cluster, "").0, Writes::None);
+        cluster.members[1].wal_end = Some(100);
+        assert_eq!(verdict(&cluster, "").0, Writes::None, "with ANY 2, one member is not enough");
     }
 
     #[test]
