@@ -29,6 +29,7 @@ fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
         servers: servers(name),
         timeline: 1,
         lsn: Lsn(0x100),
+        replayed_lsn: None,
         history: Vec::new(),
         last_timeline: 0,
         replayed_unix_ms: None,
@@ -53,6 +54,7 @@ fn world(case: &mut Case) -> Vec<SiteView> {
     if case.has("behind") {
         west.lsn = Lsn(0x80);
     }
+    west.replayed_lsn = case.has("replay_stuck").then_some(Lsn(0x80));
     let end = Switch { timeline: 1, ends: 0x10 };
     let own_end = if case.has("was_primary") { end } else { NO_WAL };
     west.site.end = (west.site.follows() && !case.has("no_own_end")).then_some(own_end);

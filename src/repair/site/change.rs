@@ -1,6 +1,6 @@
 //! The steps of a change of the sites that has passed its checks.
 
-use super::{HELD, Next, REPEAT, SiteChange, SiteView, Sites, Step, Until};
+use super::{Facts, HELD, Next, REPEAT, SiteChange, SiteView, Sites, Step, Until};
 use crate::bugs::{self, Bug};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{Site, SiteRole};
@@ -16,6 +16,20 @@ fn skipped_timelines(own: &str, other: &str) -> u32 {
         _ if own > other => 10,
         _ => 20,
     }
+}
+
+/// Lets the leader of the standby site replay up to `lsn`. While its site has the role promoting,
+/// it ends a pause and conflicting queries, and streams even if it otherwise uses only the archive.
+fn await_replay(facts: &mut Facts, leader: &SiteView, lsn: Lsn) -> Next<()> {
+    if Until::Replayed(lsn).holds(leader) {
+        return Ok(());
+    }
+    let claim = leader.site.with_role(SiteRole::Promoting);
+    facts.set(leader, claim.clone())?;
+    let replayed = caught(facts.wait(&leader.servers, Until::Replayed(lsn)))?;
+    let now = replayed.as_ref().unwrap_or(leader);
+    let withdrawn = caught(facts.set(now, claim.with_role(SiteRole::Standby)))?;
+    Ok(replayed.and(withdrawn)?)
 }
 
 impl Sites {
@@ -79,7 +93,7 @@ impl Sites {
             self.plan_promotion(force)?;
         }
         let other = self.other.clone().ok().filter(|other| other.leads);
-        let other = other.map(|other| self.stop_writes(&other)).transpose()?;
+        let other = other.map(|other| self.stop_writes(&other, force)).transpose()?;
         let own = self.facts.wait(&self.own.servers, Until::Demoted)?;
         let may_lack_commits =
             (other.is_some() && self.obstacle().is_some()) || own.site.end.is_none();
@@ -118,13 +132,18 @@ impl Sites {
     }
 
     /// Demotes the other site, once this one is near it.
-    fn stop_writes(&mut self, other: &SiteView) -> Next<SiteView> {
+    fn stop_writes(&mut self, other: &SiteView, force: bool) -> Next<SiteView> {
         let is_lossless = self.obstacle().is_none();
         let Sites { facts, own, .. } = self;
         if !other.site.follows() {
             if is_lossless {
                 // This shortens the shutdown checkpoint, during which no site accepts writes.
                 facts.run(Step::Checkpoint(other.address.clone()))?;
+                let leader = facts.wait(&own.servers, Until::Leader)?;
+                let replayed = caught(await_replay(facts, &leader, other.lsn))?;
+                if !force {
+                    replayed?;
+                }
                 facts.wait(&own.servers, Until::Near(other.timeline, other.lsn))?;
             }
             facts.set(other, other.site.with_role(SiteRole::Demoting))?;

@@ -71,6 +71,8 @@ pub struct SiteView {
     pub timeline: u32,
     /// The end of its WAL.
     pub lsn: Lsn,
+    /// How far it has replayed that WAL; `None` if unknown.
+    pub replayed_lsn: Option<Lsn>,
     /// The history of that timeline; empty if unknown.
     pub history: Vec<Switch>,
     /// The highest timeline that its log has assigned; 0 if unknown.
@@ -229,6 +231,8 @@ pub enum Until {
     Demoted,
     /// It has received WAL up to here, or does not stream.
     Near(u32, Lsn),
+    /// It has replayed WAL up to here, as far as that is known.
+    Replayed(Lsn),
     /// It has all WAL of both sites. That of the other one ends here.
     Complete(Option<Switch>),
 }
@@ -244,6 +248,7 @@ impl Until {
                 Until::Near(timeline, lsn) => {
                     now.timeline == timeline && (now.lsn >= lsn || !now.site.streams)
                 }
+                Until::Replayed(lsn) => now.replayed_lsn.is_none_or(|replayed| replayed >= lsn),
                 Until::Complete(end) => now.has_all(end),
             }
     }
@@ -293,6 +298,7 @@ impl Facts {
                 &format!("ramd has restarted the primary of site {} as a standby", view.name)
             }
             Until::Near(..) => "this site has caught up; nothing was changed",
+            Until::Replayed(_) => "this site has replayed the WAL; the other one still writes",
             Until::Complete(_) => "this site has all WAL; no site accepts writes",
         };
         // The missing WAL may belong to an abandoned timeline, so that no server can send it.

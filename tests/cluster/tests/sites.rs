@@ -1,6 +1,7 @@
 //! A cluster that follows another one (docs/operations/second-site.md).
 
 mod site_addresses;
+mod site_obstacles;
 
 use std::time::{Duration, Instant};
 
@@ -120,33 +121,6 @@ fn a_manual_promotion_is_ignored_at_both_sites() {
         west.first().change(PROMOTE)?;
         west.write(2)?;
         east.has("1 2")
-    });
-}
-
-#[test]
-fn site_promote_refuses_a_delay_cancels_queries_and_resumes_a_paused_replay() {
-    let postgresql = "max_standby_streaming_delay = -1".to_owned();
-    with_sites("held-up", Options { postgresql, ..alone() }, |east, west| {
-        let mut report = west.first().session()?;
-        report.run("ALTER SYSTEM SET recovery_min_apply_delay = '1h'")?;
-        west.first().reload();
-        west.first().await_output(&["doctor"], "would hold up a promotion")?;
-        west.refuses(PROMOTE, "would hold up a promotion")?;
-        report.run("ALTER SYSTEM RESET recovery_min_apply_delay")?;
-        west.first().reload();
-        west.first().await_output(&["site", "promote", "--dry-run"], "without data loss")?;
-
-        report.run("BEGIN; TABLE t")?;
-        east.first().session()?.run("TRUNCATE t; INSERT INTO t VALUES (1)")?;
-        west.first().change(PROMOTE)?;
-        west.write(2)?;
-        east.has("1 2")?;
-
-        east.first().await_healthy_cluster()?;
-        east.first().session()?.run("SELECT pg_wal_replay_pause()")?;
-        west.write(3)?;
-        east.first().change(PROMOTE)?;
-        east.has("1 2 3")
     });
 }
 

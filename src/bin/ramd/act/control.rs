@@ -22,7 +22,7 @@ use crate::base::program::Program;
 use crate::observe::configuration::loads_pgraft;
 use crate::observe::page::Page;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
-use crate::observe::sql::{Target, first_value, query};
+use crate::observe::sql::Target;
 use crate::observe::{control_data, next_start, rollback, server_log};
 
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -132,8 +132,6 @@ fn launch(daemon: &Daemon, server: &Server) -> Result<String> {
 
 /// Fails if the server would not start again as a member, because of an error in its files.
 pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
-    const SQL: &str = "SELECT format('line %s of %s: %s', line_number, file_name, error) \
-                       FROM pg_hba_file_rules WHERE error IS NOT NULL";
     let settings = &daemon.settings;
     check_pgraft_files(daemon)?;
     // `postgres -C` fails on an invalid name from pgraft 1.2, which `start` removes.
@@ -143,9 +141,9 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     }
     next_start::check(settings, server)?;
     // A server that does not answer may need the restart all the more.
-    let rows =
-        Target::local(daemon).ok().and_then(|own| query(&own, SQL, settings.probe_timeout).ok());
-    rows.and_then(first_value).map_or(Ok(()), |error| Err(Error::BrokenFile(error)))
+    let own = Target::local(daemon).ok();
+    let error = own.and_then(|own| next_start::error_in_rules(&own, settings.probe_timeout));
+    error.map_or(Ok(()), |error| Err(Error::BrokenFile(error)))
 }
 
 /// Fails if `pgraft.conf` or a file that it names has an error. A reload would ignore them all.

@@ -33,6 +33,13 @@ pub fn of_recovery(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
             options.push(format!("-c {name}={}", limit.primary));
         }
     }
+    // The other site learns by SQL that this one no longer writes.
+    if daemon.state.get().site.follows
+        && configuration::value(&daemon.settings, server, "hot_standby")? == "off"
+    {
+        log::warn!("starting with hot_standby = on, which a standby site needs");
+        options.push("-c hot_standby=on".to_owned());
+    }
     if !is_standby || daemon.follows_archive.load(Relaxed) {
         // The last survivor, or the source of the backup, may be a delayed standby.
         if configuration::value(&daemon.settings, server, APPLY_DELAY)? != "0" {

@@ -23,6 +23,7 @@ use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
 use crate::observe::in_force::InForce;
+use crate::observe::next_start;
 use crate::observe::settings::in_log;
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
@@ -224,7 +225,11 @@ pub fn primary_of_other_site(api: &Api, status: &Status) -> Option<Outlook> {
     // A site that is known to be down does not delay the answer.
     let site = &status.page().ok().filter(|_| status.site_link.error.is_empty())?.site;
     let other = ask_other(&api.daemon, &site.into()).ok().filter(|it| !it.site.follows())?;
-    Some(ask_server(&Target::member(&api.daemon, &other.address)).unwrap_or_default())
+    let target = Target::member(&api.daemon, &other.address);
+    let Some(outlook) = ask_server(&target) else { return Some(Outlook::default()) };
+    let restart_obstacle = next_start::error_in_rules(&target, TIMEOUT / 3)
+        .or_else(|| next_start::error_in_settings(&target, TIMEOUT / 3));
+    Some(Outlook { restart_obstacle, ..outlook })
 }
 
 /// What would happen if the leader of this standby site replaced the `other` primary.

@@ -107,6 +107,12 @@ pub struct Member {
     /// Whether `default_transaction_read_only` is on in the configuration of its server.
     #[serde(skip)]
     pub is_read_only: bool,
+    /// Whether it is a standby with a setting such as `recovery_target_time`.
+    #[serde(skip)]
+    pub has_recovery_target: bool,
+    /// Whether it does not connect to its source, because a query holds up its replay.
+    #[serde(skip)]
+    pub awaits_query: bool,
     /// The end of the WAL of a commit on its server that has waited for standbys for seconds.
     #[serde(skip)]
     pub awaited_lsn: Option<u64>,

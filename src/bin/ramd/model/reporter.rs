@@ -110,6 +110,10 @@ pub struct Postgres {
     pub misses_wal: bool,
     /// Whether the replay of this standby has neither moved nor waited for a delay for seconds.
     pub is_idle: bool,
+    /// Whether it is a standby with a setting such as `recovery_target_time`.
+    pub has_recovery_target: bool,
+    /// Whether it does not connect to its source, because a query holds up its replay.
+    pub awaits_query: bool,
     /// Whether this standby has long lacked a segment that an archive could have.
     pub misses_segment: bool,
     /// The administrator's own `synchronous_standby_names`.

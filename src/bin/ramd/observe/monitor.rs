@@ -136,6 +136,12 @@ fn probe_regularly(daemon: &Daemon, monitor: &Monitor, latest: &LatestProbe) {
                     {
                         info.consensus_error = consensus_error(&client, &target, timeout);
                     }
+                    // A restore is meant to end at its target.
+                    if let Ok(info) = &mut probe.result
+                        && info.has_recovery_target
+                    {
+                        info.has_recovery_target = server.is_standby().unwrap_or(true);
+                    }
                     probe
                 }
                 None => Probe {

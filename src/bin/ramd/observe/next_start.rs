@@ -4,12 +4,14 @@ use std::fmt::Display;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 use nix::unistd::{AccessFlags, access};
 use pgraft::tls::{Identity, Problem};
 
 use super::configuration::values;
 use super::server::Server;
+use super::sql::{Target, first_value, query};
 use crate::base::error::{Error, Result};
 use crate::base::settings::Settings;
 
@@ -45,6 +47,23 @@ pub fn check(settings: &Settings, server: &Server) -> Result<()> {
             .map_err(|errno| obstacle(&directory, errno.desc()))?;
     }
     if ssl == "on" { check_tls(settings, server) } else { Ok(()) }
+}
+
+/// The first error in `pg_hba.conf` of a running server, if it tells.
+pub fn error_in_rules(server: &Target, timeout: Duration) -> Option<String> {
+    let sql = "SELECT format('line %s of %s: %s', line_number, file_name, error) \
+               FROM pg_hba_file_rules WHERE error IS NOT NULL";
+    first_value(query(server, sql, timeout).ok()?)
+}
+
+/// The same for its settings. `pg_file_settings` also has an error for each change that needs a
+/// restart, but reading it sets `pending_restart` for these in this session.
+pub fn error_in_settings(server: &Target, timeout: Duration) -> Option<String> {
+    let sql = "SELECT format('line %s of %s: %s', sourceline, sourcefile, error) \
+               FROM pg_file_settings WHERE error IS NOT NULL AND sourcefile IS NOT NULL \
+                   AND lower(coalesce(name, '')) NOT IN \
+                       (SELECT lower(name) FROM pg_settings WHERE pending_restart)";
+    first_value(query(server, sql, timeout).ok()?)
 }
 
 fn obstacle(file: &Path, why: impl Display) -> Error {

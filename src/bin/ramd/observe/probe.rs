@@ -60,7 +60,12 @@ const SQL: &str = "\
       FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') END, \
     pg_size_bytes(current_setting('wal_segment_size')), \
     r AND current_setting('recovery_min_apply_delay') <> '0' \
-      AND EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'RecoveryApplyDelay') \
+      AND 'RecoveryApplyDelay' IN (SELECT wait_event FROM pg_stat_get_activity(NULL)), \
+    r AND EXISTS (SELECT FROM unnest(ARRAY['', '_lsn', '_name', '_time', '_xid']) kind \
+      WHERE current_setting('recovery_target' || kind) <> ''), \
+    r AND NOT streams AND EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
+      WHERE backend_type = 'startup' \
+        AND wait_event ~ '^(relation|Buffer(Pin|Cleanup)|RecoveryConflict)') \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
@@ -128,6 +133,8 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         awaited_lsn: None,
         misses_wal: false,
         is_delaying: text(19) == Some("t"),
+        has_recovery_target: text(20) == Some("t"),
+        awaits_query: text(21) == Some("t"),
         is_idle: false,
         misses_segment: false,
         segment_bytes: text(18)?.parse().ok()?,

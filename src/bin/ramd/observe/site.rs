@@ -32,7 +32,7 @@ const SQL: &str = "\
         (SELECT restart_lsn - '0/0' FROM pg_replication_slots WHERE slot_name = 'pgraft_site'), \
         EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical'), \
         failover_priority, (extract(epoch FROM apply_delay) * 1000)::bigint, replicate_from, \
-        s.last_error \
+        s.last_error, pg_last_wal_replay_lsn() \
     FROM pgraft_get_site() t, pgraft_status() s LEFT JOIN \
         (SELECT node_id, failover_priority, apply_delay, replicate_from FROM pgraft_get_roles()) r \
         USING (node_id)";
@@ -160,7 +160,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
     let ([end_timeline, end, timeline, lsn], rest) = rest.split_first_chunk()?;
     let ([name, node, system, servers, is_named, is_standby, replayed, kept, logical], rest) =
         rest.split_first_chunk()?;
-    let [priority, delay_ms, source, error] = *rest else { return None };
+    let [priority, delay_ms, source, error, replayed_lsn] = *rest else { return None };
     let end = end_timeline
         .parse()
         .ok()
@@ -186,6 +186,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         servers: addresses(servers).into_iter().map(|own| reachable(own, address)).collect(),
         timeline: timeline.parse().ok()?,
         lsn: Lsn(lsn.parse().ok()?),
+        replayed_lsn: Lsn::parse(replayed_lsn),
         history: Vec::new(),
         last_timeline: 0,
         replayed_unix_ms: replayed.parse().ok(),

@@ -92,8 +92,11 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     let leader_answers = reporters.iter().any(|own| Some(own.node_id) == cluster.leader_id);
     for member in cluster.members.iter().chain(&cluster.witnesses) {
         if let Some(mut problem) = problem(member, has_primary) {
-            if member.role == Role::Deposed && member.repair.is_none() {
-                problem += &why_not_repaired(member, reporters);
+            let why = why_not_repaired(member, reporters);
+            if member.repair.is_some() && !why.is_empty() {
+                problem += &format!(", after this error{why}");
+            } else if member.role == Role::Deposed {
+                problem += &why;
             }
             add(&problem, &command_in(cluster, member));
         } else if (cluster.has_quorum && member.reachable == Some(false))
@@ -294,13 +297,20 @@ pub fn command(member: &Member) -> String {
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
         _ if member.holds_replay() && !member.held_back => resume_replay(member),
+        _ if member.awaits_query => format!(
+            "psql -c 'TABLE pg_stat_activity'  # on {name}; end the query that holds up its replay"
+        ),
         _ => format!("{LOGS} {name}"),
     }
 }
 
 /// The command that ends the delay or the pause of a standby.
-pub fn resume_replay(Member { name, roles, held_back, .. }: &Member) -> String {
-    if roles.apply_delay_ms > Some(0) {
+pub fn resume_replay(member: &Member) -> String {
+    let Member { name, roles, held_back, .. } = member;
+    // At a recovery target, `pg_wal_replay_resume()` would promote the server.
+    if member.has_recovery_target {
+        format!("pgraftctl restart {name}  # after you have removed its recovery target")
+    } else if roles.apply_delay_ms > Some(0) {
         format!("pgraftctl node {name} --apply-delay 0")
     } else if *held_back {
         format!(
@@ -328,6 +338,16 @@ mod tests {
             cluster.members.push(last);
             assert_eq!(format!("{:?}", of(&cluster, &[])).contains("its source"), is_reported);
         }
+    }
+
+    #[test]
+    fn a_copy_that_is_repeated_is_reported_with_its_last_error() {
+        let mut cluster = Cluster::seen_by(&primary());
+        cluster.members[1].repair = Some("being copied".into());
+        let mut own = Reporter { node_id: 2, ..Reporter::default() };
+        own.activity.last_error = "no space".into();
+        let expected = "node2 is being copied, after this error: no space";
+        assert!(of(&cluster, &[&own]).iter().any(|it| it.problem == expected));
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub struct Outlook {
     pub has_unloaded_files: bool,
     /// Whether its files would keep it from starting again.
     pub cannot_start: bool,
+    /// For the primary of the other site: why it would not restart as a standby.
+    pub restart_obstacle: Option<String>,
     pub settings: InForce,
     /// The logical slots that no standby gets, each with its option `failover`.
     pub own_slots: Vec<(String, bool)>,
@@ -116,6 +118,10 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
                 );
             }
         }
+    }
+    if next.has_recovery_target {
+        let problem = format!("{name} has a recovery target, which prevents its promotion");
+        add(Outage, problem, "Remove that setting, and restart the server.");
     }
     let is_read_only = |server: &Outlook| server.is_read_only;
     if facts.servers.get(&next.id).is_some_and(is_read_only) && !primary.is_some_and(is_read_only) {
@@ -216,7 +222,7 @@ pub fn of_site(
     const OTHER: u32 = 0;
     let Some(next) = cluster.primary_id.and_then(|id| cluster.member(id)) else { return vec![] };
     // The plan says that slots do not move.
-    let Outlook { is_read_only, archives, .. } = other.unwrap_or_default();
+    let Outlook { is_read_only, archives, restart_obstacle, .. } = other.unwrap_or_default();
     facts.servers.insert(OTHER, Outlook { is_read_only, archives, ..Outlook::default() });
     let standbys_needed = config.needs_standbys().then(|| needed(cluster, config, next) as u64);
     let promoted =
@@ -228,7 +234,11 @@ pub fn of_site(
                       synchronous_mode_strict = false.";
         (Severity::Outage, Finding::new(problem, advice))
     });
-    let late = late_replay(next).map(|finding| (Severity::Outage, finding));
+    let restart = restart_obstacle.map(|why| {
+        let problem = format!("the primary of the other site would not restart: {why}");
+        Finding::new(problem, "Correct that, or run pgraftctl switchover there.")
+    });
+    let late = restart.into_iter().chain(late_replay(next)).map(|it| (Severity::Outage, it));
     waits.into_iter().chain(late).chain(of(&promoted, &facts, next)).collect()
 }
 

@@ -82,6 +82,8 @@ impl Member {
         self.named_standbys.clone_from(&postgres.named_standbys);
         (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);
         self.awaited_lsn = postgres.awaited_lsn;
+        self.has_recovery_target = postgres.has_recovery_target;
+        self.awaits_query = postgres.awaits_query;
         self.is_cut_off = (own.pgraft.known && !own.pgraft.has_quorum) || postgres.misses_wal;
         self.unarchived_wal.clone_from(&own.unarchived_wal);
         let Activity { name: doing, last_error, .. } = &own.activity;

@@ -105,6 +105,8 @@ impl Postgres {
             lacks_named_standbys: info.is_some_and(|info| info.lacks_named_standbys),
             awaited_lsn: info.and_then(|info| info.awaited_lsn),
             misses_wal: info.is_some_and(|info| info.misses_wal),
+            has_recovery_target: info.is_some_and(|info| info.has_recovery_target),
+            awaits_query: info.is_some_and(|info| info.awaits_query),
             is_idle: info.is_some_and(|info| info.is_idle),
             misses_segment: info.is_some_and(|info| info.misses_segment),
             named_standbys: info.and_then(|info| info.named_standbys.clone()),

@@ -269,6 +269,7 @@ impl World {
             servers: servers.into_iter().map(address).collect(),
             timeline,
             lsn: Lsn(lsn as u64),
+            replayed_lsn: Some(Lsn(lsn as u64)),
             history: machine.data.position().history,
             last_timeline: log.timeline().0,
             replayed_unix_ms: None,

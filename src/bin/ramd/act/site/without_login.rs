@@ -51,6 +51,7 @@ pub fn view(daemon: &Daemon, servers: &[Address]) -> Option<SiteView> {
         servers: page.member(page.node_id).into_iter().chain(others).filter_map(address).collect(),
         timeline,
         lsn: Lsn(member.wal_lsn),
+        replayed_lsn: None,
         history: history_of(&daemon.settings.data, timeline),
         last_timeline: last.and_then(|text| text.parse().ok()).unwrap_or(0),
         replayed_unix_ms: None,

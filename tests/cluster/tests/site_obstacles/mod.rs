@@ -1,0 +1,72 @@
+//! What could end a move of the writes halfway, so that neither site accepts them.
+
+use std::fs;
+
+use super::*;
+
+#[test]
+fn site_promote_refuses_a_delay_cancels_queries_and_resumes_a_paused_replay() {
+    let postgresql = "max_standby_streaming_delay = -1".to_owned();
+    with_sites("held-up", Options { postgresql, ..alone() }, |east, west| {
+        let mut report = west.first().session()?;
+        report.run("ALTER SYSTEM SET recovery_min_apply_delay = '1h'")?;
+        west.first().reload();
+        west.first().await_output(&["doctor"], "would hold up a promotion")?;
+        west.refuses(PROMOTE, "would hold up a promotion")?;
+        report.run("ALTER SYSTEM RESET recovery_min_apply_delay")?;
+        west.first().reload();
+        west.first().await_output(&["site", "promote", "--dry-run"], "without data loss")?;
+
+        report.run("BEGIN; TABLE t")?;
+        east.first().session()?.run("TRUNCATE t; INSERT INTO t VALUES (1)")?;
+        await_value(west.first(), "SELECT count(*) FROM pg_locks WHERE NOT granted", "1")?;
+        east.first().session()?.run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
+        west.first().await_output(&["status"], "end the query")?;
+        west.first().change(PROMOTE)?;
+        west.write(2)?;
+        east.has("1 2")?;
+
+        east.first().await_healthy_cluster()?;
+        east.first().session()?.run("SELECT pg_wal_replay_pause()")?;
+        west.write(3)?;
+        east.first().change(PROMOTE)?;
+        east.has("1 2 3")
+    });
+}
+
+#[test]
+fn the_writes_stay_at_a_primary_that_would_not_restart() {
+    with_sites("no-restart", alone(), |east, west| {
+        let mut session = east.first().session()?;
+        for (setting, line) in [
+            ("hba_file", "hots all all all trust"),
+            ("config_file", "work_mem = 4 MB"),
+            ("config_file", "work_men = 4MB"),
+            ("config_file", "max_files_per_process = many"),
+        ] {
+            let file = session.value(&format!("SHOW {setting}"))?.unwrap();
+            let text = fs::read_to_string(&file).unwrap();
+            fs::write(&file, format!("{text}\n{line}\n")).unwrap();
+            west.refuses(PROMOTE, "would not restart")?;
+            fs::write(&file, text).unwrap();
+        }
+        east.write(1)?;
+        session.run("ALTER SYSTEM SET hot_standby = off")?;
+        west.first().change(PROMOTE)?;
+        west.write(2)?;
+        east.has("1 2")
+    });
+}
+
+#[test]
+fn a_recovery_target_prevents_a_move() {
+    with_sites("target", alone(), |east, west| {
+        west.first().session()?.run("ALTER SYSTEM SET recovery_target_name = 'drill'")?;
+        west.first().change(&["restart", "1", "--yes"])?;
+        east.first().session()?.run("SELECT pg_create_restore_point('drill')")?;
+        east.write(1)?;
+        west.first().await_output(&["status"], "removed its recovery target")?;
+        west.refuses(PROMOTE, "has a recovery target")?;
+        east.write(2)
+    });
+}
