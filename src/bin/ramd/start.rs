@@ -94,6 +94,7 @@ pub fn run(options: &Options) -> Result<()> {
     unarchived::start(&daemon)?;
     abandoned::start(&daemon, &monitor)?;
     site::watch::start(&daemon, &monitor)?;
+    site::restart_check::start(&daemon, &monitor)?;
     let (commands, receiver) = Commands::new();
     let reconciler = reconciler::start(&daemon, &monitor, receiver)?;
     let api = listener.map(|listener| api::start(&daemon, &monitor, commands, listener));

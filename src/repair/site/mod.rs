@@ -18,7 +18,8 @@ type Next<T> = super::Next<T, Step>;
 
 const REPEAT: &str = "See `pgraftctl site status` at both sites, and repeat the command.";
 const REPEAT_OR_FORCE: &str = "See `pgraftctl site status` at both sites, and repeat the command. \
-    If it fails again while all servers are running, add --force to give up the missing WAL.";
+    If it fails again while all servers are running, promote the other site, or add --force to \
+    give up the missing WAL.";
 const HELD: &str = "; WARNING: subscriptions are held here, because the other site may run them: \
     if it does not, run `pgraftctl config unset pgraft.hold_subscriptions`";
 /// The advice if the other site is paired with another cluster that has the name of this one.

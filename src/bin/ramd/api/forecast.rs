@@ -23,7 +23,6 @@ use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
 use crate::observe::in_force::InForce;
-use crate::observe::next_start;
 use crate::observe::settings::in_log;
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
@@ -227,8 +226,7 @@ pub fn primary_of_other_site(api: &Api, status: &Status) -> Option<Outlook> {
     let other = ask_other(&api.daemon, &site.into()).ok().filter(|it| !it.site.follows())?;
     let target = Target::member(&api.daemon, &other.address);
     let Some(outlook) = ask_server(&target) else { return Some(Outlook::default()) };
-    let restart_obstacle = next_start::error_in_rules(&target, TIMEOUT / 3)
-        .or_else(|| next_start::error_in_settings(&target, TIMEOUT / 3));
+    let restart_obstacle = site::restart_check::obstacle(&target, TIMEOUT / 2);
     Some(Outlook { restart_obstacle, ..outlook })
 }
 

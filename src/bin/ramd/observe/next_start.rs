@@ -49,20 +49,11 @@ pub fn check(settings: &Settings, server: &Server) -> Result<()> {
     if ssl == "on" { check_tls(settings, server) } else { Ok(()) }
 }
 
-/// The first error in `pg_hba.conf` of a running server, if it tells.
+/// The first error in `pg_hba.conf` of a running server. A line that has a type was accepted, and
+/// its error is only a warning, as for `hostssl` while `ssl` is off.
 pub fn error_in_rules(server: &Target, timeout: Duration) -> Option<String> {
     let sql = "SELECT format('line %s of %s: %s', line_number, file_name, error) \
-               FROM pg_hba_file_rules WHERE error IS NOT NULL";
-    first_value(query(server, sql, timeout).ok()?)
-}
-
-/// The same for its settings. `pg_file_settings` also has an error for each change that needs a
-/// restart, but reading it sets `pending_restart` for these in this session.
-pub fn error_in_settings(server: &Target, timeout: Duration) -> Option<String> {
-    let sql = "SELECT format('line %s of %s: %s', sourceline, sourcefile, error) \
-               FROM pg_file_settings WHERE error IS NOT NULL AND sourcefile IS NOT NULL \
-                   AND lower(coalesce(name, '')) NOT IN \
-                       (SELECT lower(name) FROM pg_settings WHERE pending_restart)";
+               FROM pg_hba_file_rules WHERE error IS NOT NULL AND type IS NULL";
     first_value(query(server, sql, timeout).ok()?)
 }
 

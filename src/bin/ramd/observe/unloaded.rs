@@ -66,12 +66,21 @@ fn changed(daemon: &Daemon, timeout: Duration) -> Option<Vec<PathBuf>> {
 
 /// The names with a dot in the configuration files. `pg_settings` omits those of applications.
 pub fn custom_settings(daemon: &Daemon) -> BTreeSet<String> {
-    let Settings { data, config_file, .. } = &*daemon.settings;
-    let main = config_file.clone().unwrap_or_else(|| data.join("postgresql.conf"));
-    let files = with_included(main, in_settings).into_iter().chain([data.join(auto_conf::FILE)]);
+    let files = setting_files(&daemon.settings);
     let names = files.filter_map(|file| read(&file)).flat_map(|text| in_settings(&text));
     let names = names.map(|(name, _)| name).filter(|it| it.contains('.') && is_setting(it, ""));
     names.filter(|name| !name.starts_with("pgraft.")).take(SETTINGS_MAX).collect()
+}
+
+/// When each file with settings of the server or of pgraft was last changed.
+pub fn change_times(settings: &Settings) -> Vec<Option<(i64, i64)>> {
+    let files = setting_files(settings).chain([settings.pgraft_config.clone()]);
+    files.map(|file| file.metadata().ok().map(|it| (it.ctime(), it.ctime_nsec()))).collect()
+}
+
+fn setting_files(Settings { data, config_file, .. }: &Settings) -> impl Iterator<Item = PathBuf> {
+    let main = config_file.clone().unwrap_or_else(|| data.join("postgresql.conf"));
+    with_included(main, in_settings).into_iter().chain([data.join(auto_conf::FILE)])
 }
 
 fn read(file: &Path) -> Option<String> {

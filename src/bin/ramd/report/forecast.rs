@@ -124,7 +124,11 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
         add(Outage, problem, "Remove that setting, and restart the server.");
     }
     let is_read_only = |server: &Outlook| server.is_read_only;
-    if facts.servers.get(&next.id).is_some_and(is_read_only) && !primary.is_some_and(is_read_only) {
+    // The fence makes a demoted primary read-only.
+    if !next.is_promoted
+        && facts.servers.get(&next.id).is_some_and(is_read_only)
+        && !primary.is_some_and(is_read_only)
+    {
         add(
             Outage,
             format!("as the primary, {name} would be read-only"),
@@ -230,13 +234,13 @@ pub fn of_site(
     let waits = (config.needs_standbys() && lacks_confirmers(cluster, config, next)).then(|| {
         let problem =
             format!("as the primary, {} would have too few synchronous standbys", next.name);
-        let advice = "Start the standbys of this site, and check their roles and zones. Or set \
-                      synchronous_mode_strict = false.";
+        let advice = "Start or resume the standbys of this site, and check their roles and zones. \
+                      Or set synchronous_mode_strict = false.";
         (Severity::Outage, Finding::new(problem, advice))
     });
     let restart = restart_obstacle.map(|why| {
         let problem = format!("the primary of the other site would not restart: {why}");
-        Finding::new(problem, "Correct that, or run pgraftctl switchover there.")
+        Finding::new(problem, "See pgraftctl doctor on that server.")
     });
     let late = restart.into_iter().chain(late_replay(next)).map(|it| (Severity::Outage, it));
     waits.into_iter().chain(late).chain(of(&promoted, &facts, next)).collect()

@@ -29,6 +29,10 @@ impl SiteState {
             ));
         }
         match (follows, self.link.other_role? == SiteRole::Primary) {
+            // The advice for the former primary, or for its ramd, comes first.
+            (true, false) if self.role == Some(SiteRole::Demoting) => {
+                Some(("no site accepts writes; the primary here must restart first".to_owned(), ""))
+            }
             (true, false) => Some(("no site accepts writes".to_owned(), "pgraftctl site promote")),
             (false, true) => Some(("both sites are primary sites".to_owned(), status)),
             (true, _) if self.link.diverged => {
@@ -38,6 +42,10 @@ impl SiteState {
                 let problem = format!("site {} does not follow the primary site", self.other);
                 Some((problem + "; see `pgraftctl status` there", status))
             }
+            _ if self.role == Some(SiteRole::Promoting) => Some((
+                "a promotion of this site has not ended".to_owned(),
+                "pgraftctl site demote  # if it was interrupted",
+            )),
             _ => None,
         }
     }

@@ -4,6 +4,8 @@ use std::fs;
 
 use super::*;
 
+const DRY_RUN: &[&str] = &["site", "promote", "--dry-run"];
+
 #[test]
 fn site_promote_refuses_a_delay_cancels_queries_and_resumes_a_paused_replay() {
     let postgresql = "max_standby_streaming_delay = -1".to_owned();
@@ -15,7 +17,7 @@ fn site_promote_refuses_a_delay_cancels_queries_and_resumes_a_paused_replay() {
         west.refuses(PROMOTE, "would hold up a promotion")?;
         report.run("ALTER SYSTEM RESET recovery_min_apply_delay")?;
         west.first().reload();
-        west.first().await_output(&["site", "promote", "--dry-run"], "without data loss")?;
+        west.first().await_output(DRY_RUN, "without data loss")?;
 
         report.run("BEGIN; TABLE t")?;
         east.first().session()?.run("TRUNCATE t; INSERT INTO t VALUES (1)")?;
@@ -40,17 +42,23 @@ fn the_writes_stay_at_a_primary_that_would_not_restart() {
         let mut session = east.first().session()?;
         for (setting, line) in [
             ("hba_file", "hots all all all trust"),
-            ("config_file", "work_mem = 4 MB"),
-            ("config_file", "work_men = 4MB"),
-            ("config_file", "max_files_per_process = many"),
+            ("config_file", "shared_buffers = 1gb"),
+            ("pgraft.config_file", "raft_port = many"),
         ] {
             let file = session.value(&format!("SHOW {setting}"))?.unwrap();
             let text = fs::read_to_string(&file).unwrap();
             fs::write(&file, format!("{text}\n{line}\n")).unwrap();
-            west.refuses(PROMOTE, "would not restart")?;
-            fs::write(&file, text).unwrap();
+            west.first().await_output(DRY_RUN, "would not restart")?;
+            let harmless = if setting == "hba_file" { "hostssl all all all trust" } else { "" };
+            fs::write(&file, format!("{text}\n{harmless}\n")).unwrap();
+            west.first().await_output(DRY_RUN, "without data loss")?;
         }
+        east.ramds[0].kill();
+        west.first().await_output(DRY_RUN, "its ramd does not run")?;
+        west.refuses(PROMOTE, "its ramd does not run")?;
         east.write(1)?;
+        east.start(1)?;
+        west.first().await_output(DRY_RUN, "without data loss")?;
         session.run("ALTER SYSTEM SET hot_standby = off")?;
         west.first().change(PROMOTE)?;
         west.write(2)?;

@@ -1,6 +1,7 @@
 //! Executes the changes of the two sites. [`pgraft::repair::site`] chooses their steps.
 
 mod addresses;
+pub mod restart_check;
 mod subscriptions;
 pub mod watch;
 mod without_login;
