@@ -49,12 +49,16 @@ pub fn header_lsn(page: &[u8]) -> Option<u64> {
 
 /// The name and the first LSN of the last segment in this directory that is in use.
 pub fn last_segment(wal: &Path) -> Option<(String, u64)> {
-    let segments = fs::read_dir(wal).ok()?.flatten().filter_map(|file| {
+    used_segments(wal).max()
+}
+
+/// The name and the first LSN of each segment in this directory that is in use.
+pub fn used_segments(wal: &Path) -> impl Iterator<Item = (String, u64)> {
+    fs::read_dir(wal).into_iter().flatten().flatten().filter_map(|file| {
         let name = file.file_name().into_string().ok().filter(|name| is_segment_name(name))?;
         let start = segment_start(&name[8..], file.metadata().ok()?.len().max(1))?;
         (first_lsn(&file.path()) == Some(start)).then_some((name, start))
-    });
-    segments.max()
+    })
 }
 
 /// The history of a timeline in a data directory; empty if it has none that can be read.

@@ -84,10 +84,11 @@ fn the_last_segment_of_a_former_timeline_does_not_stop_the_archiver() {
         let (new, old) = (cluster.node(cluster.primary_after(1)?), cluster.node(1));
         ramds[0] = old.start_ramd()?;
         old.await_healthy_cluster()?;
+        let mark = old.data().join(format!("pg_wal/archive_status/{last}"));
+        expect(mark.with_extension("done").exists(), || "the rewind has left no mark".into())?;
         // Depending on its end, the former primary has archived the segment, or still has to.
         fs::write(archive.join(&last), "of another server").expect("a file");
         new.change(&["switchover", "--to", "1", "--yes"])?;
-        let mark = old.data().join(format!("pg_wal/archive_status/{last}"));
         old.session()?.run("CHECKPOINT")?;
         let _ = fs::remove_file(mark.with_extension("done"));
         fs::write(mark.with_extension("ready"), "").expect("a file");

@@ -204,6 +204,7 @@ impl<'a> Rejoin<'a> {
             Step::Sync => sync(daemon, server, data)?,
             Step::Configure => {
                 unarchived::mark_done(daemon, server)?;
+                unarchived::mark_unmarked_done(daemon, server)?;
                 standby::configure(daemon, data, self.primary()?, &[])?;
             }
             Step::ConfigureAlone => {

@@ -15,7 +15,7 @@ use pgraft::backoff::Backoff;
 use pgraft::cluster::PgRole;
 use pgraft::repair::Stage;
 use pgraft::timeline_history::of_file_name;
-use pgraft::wal_files::{history_of, is_segment_name, segment_start};
+use pgraft::wal_files::{history_of, is_segment_name, segment_start, used_segments};
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -134,6 +134,17 @@ pub fn mark_done(daemon: &Daemon, server: &Server) -> Result<()> {
     names
         .iter()
         .try_for_each(|name| rename(&mark(&wal, name), &mark(&wal, name).with_extension("done")))
+}
+
+/// The same for segments that have no mark, as those that the source has filled during a rewind.
+/// After a promotion, a checkpoint would hand them to the archiver.
+pub fn mark_unmarked_done(daemon: &Daemon, server: &Server) -> Result<()> {
+    let wal = server.data().join("pg_wal");
+    if !configuration::value(&daemon.settings, server, "archive_mode").is_ok_and(|it| it == "on") {
+        return Ok(());
+    }
+    let marks = used_segments(&wal).map(|(name, _)| mark(&wal, &name).with_extension("done"));
+    marks.filter(|done| !done.exists()).try_for_each(|done| replace(&done, ""))
 }
 
 /// True also if `archive_mode` is unknown, so that no file is dropped.
