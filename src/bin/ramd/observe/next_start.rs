@@ -20,7 +20,12 @@ pub fn check(settings: &Settings, server: &Server) -> Result<()> {
     if log.is_file() {
         File::options().append(true).open(log).map_err(|error| obstacle(log, error))?;
     }
+    // The rule of checkDataDir().
+    if settings.data.metadata().is_ok_and(|it| it.mode() & 0o027 != 0) {
+        return Err(obstacle(&settings.data, "its mode must be 0700 or 0750"));
+    }
     let names = [
+        "hba_file",
         "wal_level",
         "max_wal_senders",
         "shared_preload_libraries",
@@ -29,11 +34,12 @@ pub fn check(settings: &Settings, server: &Server) -> Result<()> {
         "ssl",
     ];
     // Other checks report an error in the configuration.
-    let [Ok(level), Ok(senders), Ok(libraries), Ok(path), Ok(sockets), Ok(ssl)] =
+    let [Ok(rules), Ok(level), Ok(senders), Ok(libraries), Ok(path), Ok(sockets), Ok(ssl)] =
         values(settings, server, names)
     else {
         return Ok(());
     };
+    File::open(&rules).map_err(|error| obstacle(Path::new(&rules), error))?;
     if level == "minimal" && senders != "0" {
         return Err(Error::BrokenFile("wal_level = minimal".to_owned()));
     }

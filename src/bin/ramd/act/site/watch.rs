@@ -242,6 +242,7 @@ impl Lag {
             }
         }
         self.mark
+            .filter(|_| self.received.1 != 0)
             .map(|(_, at)| {
                 (self.written.1.saturating_sub(self.received.1), at.elapsed().as_secs_f64())
             })
