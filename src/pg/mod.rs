@@ -69,6 +69,7 @@ mod timer;
 mod two_phase;
 mod wait_events;
 mod wal_on_disk;
+mod wal_reader;
 mod wal_segment;
 mod worker;
 

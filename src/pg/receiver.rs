@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pgrx::pg_sys;
 
 use super::{startup, wait_events, wal_on_disk};
+use crate::lsn::Lsn;
 
 /// Whether the WAL receiver runs or is about to start, so that more WAL may arrive.
 pub(super) fn is_running() -> bool {
@@ -69,6 +70,22 @@ fn set_received((lsn, timeline): (u64, u32)) {
         pg_sys::SpinLockAcquire(&raw mut (*receiver).mutex);
         if (*receiver).receiveStart == 0 {
             ((*receiver).flushedUpto, (*receiver).receivedTLI) = (lsn, timeline);
+        }
+        pg_sys::SpinLockRelease(&raw mut (*receiver).mutex);
+    }
+}
+
+/// Takes the received position back to a damaged record. Otherwise, the startup process reads that
+/// record again, and ends each WAL receiver before it could replace it.
+pub(super) fn discard_damaged_wal() {
+    let Some(lsn) = wal_on_disk::damage() else { return };
+    log::warn!("the WAL at {} is damaged, and will be received again", Lsn(lsn));
+    // SAFETY: as in `connected`.
+    unsafe {
+        let receiver = pg_sys::WalRcv;
+        pg_sys::SpinLockAcquire(&raw mut (*receiver).mutex);
+        if (*receiver).walRcvState == pg_sys::WalRcvState::WALRCV_STOPPED {
+            (*receiver).flushedUpto = lsn;
         }
         pg_sys::SpinLockRelease(&raw mut (*receiver).mutex);
     }

@@ -14,9 +14,11 @@ use std::process::ExitStatus;
 
 use pgrx::pg_sys;
 
+use super::wal_reader::Wal;
 use super::{facts, fence, wal_segment};
 use crate::shmem::FenceMode;
 use crate::sys::imports;
+use crate::wal_files::segment_start;
 
 /// `%p` of `restore_command` for a segment, and for a timeline history file.
 const SEGMENT: &str = "pg_wal/RECOVERYXLOG";
@@ -73,7 +75,7 @@ fn fault(command: &str, status: ExitStatus) -> Option<String> {
             let words = command.split(|c: char| !c.is_ascii_hexdigit());
             let mut names = words.filter(|word| word.len() == 24);
             let name = names.find(|name| has_more(name).unwrap_or(false))?;
-            Some(format!("restore_command has returned only the beginning of segment {name}"))
+            Some(format!("restore_command has returned an incomplete or damaged segment {name}"))
         }
         // A full disk leaves such a file. The next timeline would inherit the damage.
         Some(0) if command.contains(HISTORY) && !ends_with_line(HISTORY) => {
@@ -91,12 +93,12 @@ fn ends_with_line(path: &str) -> bool {
     read.is_ok() && last == *b"\n"
 }
 
-/// Whether this file in `pg_wal` has all of the restored segment, and more. `pg_receivewal` fills
-/// an incomplete segment with zeros, and PostgreSQL would replace confirmed WAL by it.
+/// Whether this file in `pg_wal` has more WAL than the restored segment, by which PostgreSQL would
+/// replace it. That may be damaged, or filled up with zeros by `pg_receivewal`.
 fn has_more(name: &str) -> io::Result<bool> {
     const CHUNK_BYTES: usize = 1 << 16;
-    let (mut restored_file, mut own_file) =
-        (File::open(SEGMENT)?, File::open(Path::new("pg_wal").join(name))?);
+    let own_path = Path::new("pg_wal").join(name);
+    let (mut restored_file, mut own_file) = (File::open(SEGMENT)?, File::open(&own_path)?);
     let (mut restored, mut own, mut differs) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES], false);
     for _ in 0..wal_segment::bytes() / CHUNK_BYTES as u64 {
         restored_file.read_exact(&mut restored)?;
@@ -104,10 +106,20 @@ fn has_more(name: &str) -> io::Result<bool> {
         if differs || restored != own {
             let same = restored.iter().zip(&own).take_while(|(a, b)| !differs && a == b).count();
             if restored[same..].iter().any(|byte| *byte != 0) {
-                return Ok(false);
+                return Ok(lacks_damage(&own_path, name) == Some(true));
             }
             differs = true;
         }
     }
     Ok(differs)
+}
+
+/// Whether the restored segment has a damaged record that is intact in the file `own`.
+fn lacks_damage(own: &Path, name: &str) -> Option<bool> {
+    let bytes = wal_segment::bytes();
+    let begin = segment_start(&name[8..], bytes)?;
+    let [own, restored] =
+        [own, Path::new(SEGMENT)].map(|it| Wal::new([(begin, it.into())].into(), begin + bytes));
+    let own_end = own.end_after(begin)?;
+    Some(restored.end_after(begin).is_none_or(|end| end < own_end && restored.is_damaged_at(end)))
 }

@@ -1,5 +1,5 @@
 //! Corrects the timeline that a member begins at the end of a recovery: its number and its parent
-//! (docs/decisions/timeline-numbers.md).
+//! (docs/decisions/timeline-numbers.md). Keeps it from beginning at a damaged record.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::sleep;
@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use pgrx::pg_sys::{self, RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_NUMERIC};
 
-use super::{command, facts, fence, guc, shared, timelines};
+use super::{command, facts, fence, guc, shared, timelines, wal_on_disk};
 use crate::cluster::NodeRequest;
+use crate::lsn::Lsn;
 use crate::shmem::FenceMode;
 
 /// The time for the worker to receive the Raft log. Without a leader, the node's own log is used,
@@ -36,10 +37,15 @@ extern "C-unwind" fn after_replay() {
     HAS_REPLAY_ENDED.store(true, Relaxed);
     let has = |name| guc::data_directory().join(name).exists();
     let is_standby = has("standby.signal");
-    if (is_standby || has("recovery.signal"))
-        && fence::mode_at_start() != FenceMode::Off
-        && let Err(error) = prepare_timeline(is_standby)
-    {
+    if !(is_standby || has("recovery.signal")) || fence::mode_at_start() == FenceMode::Off {
+        return;
+    }
+    // The server was chosen for the WAL that it has received. After a restart, it reports only what
+    // it can read, and the leader chooses again.
+    if let Some(lsn) = wal_on_disk::damage() {
+        pgrx::FATAL!("pgraft: ending this promotion, because the WAL at {} is damaged", Lsn(lsn));
+    }
+    if let Err(error) = prepare_timeline(is_standby) {
         pgrx::warning!("pgraft: could not skip the timelines that the cluster has used: {error}");
     }
 }

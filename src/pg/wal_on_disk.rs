@@ -1,31 +1,43 @@
-//! The end of the WAL in `pg_wal` of a delayed standby.
-//!
-//! After a start, PostgreSQL reports only the WAL that it has replayed. The WAL that waits for the
-//! delay may contain commits that no other standby has, so a failover must know of it.
+//! The WAL in `pg_wal` that a standby has not replayed.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ffi::{c_char, c_int};
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::{ptr, slice};
+use std::ffi::c_int;
 
-use pgrx::pg_guard;
-use pgrx::pg_sys::{self, XLogReaderState};
+use pgrx::pg_sys;
 
+use super::wal_reader::Wal;
 use super::{facts, wal_segment};
+use crate::cluster::PgRole;
 
 /// The timeline of each segment, by the position at which the segment begins.
 type Segments = BTreeMap<u64, u32>;
 
 /// The end of the last complete record, and its timeline. Reads only the last segments: a WAL
 /// receiver syncs each one before it begins the next.
+///
+/// After a start, PostgreSQL reports only the WAL that it has replayed. The WAL that waits for a
+/// delay may contain commits that no other standby has, so a failover must know of it.
 pub(super) fn end() -> Option<(u64, u32)> {
     let segments = unreplayed();
-    let lsn = segments.keys().rev().find_map(|begin| end_after(*begin, &segments))?;
+    let wal = wal(&segments, u64::MAX);
+    let lsn = segments.keys().rev().find_map(|begin| wal.end_after(*begin))?;
     let (_, timeline) = segments.range(..lsn).next_back()?;
     // A segment is missing for a moment while `restore_command` replaces it.
     (unreplayed().last_key_value() == segments.last_key_value()).then_some((lsn, *timeline))
+}
+
+/// The end of the replay, if the next record is damaged or missing although it was received.
+/// PostgreSQL takes such a record for the end of the WAL.
+pub(super) fn damage() -> Option<u64> {
+    let (lsn, (end, _)) = (facts::replayed().0, facts::end_of_wal(Some(PgRole::Standby)));
+    let is_damaged = (1..end).contains(&lsn) && wal(&unreplayed(), end).is_damaged_at(lsn);
+    (is_damaged && facts::replayed().0 == lsn).then_some(lsn)
+}
+
+fn wal(segments: &Segments, end: u64) -> Wal {
+    let file = |(begin, timeline): (&u64, &u32)| (*begin, wal_segment::path(*timeline, *begin));
+    Wal::new(segments.iter().map(file).collect(), end)
 }
 
 /// Lets the replay after a crash go on to the present position without a delay, by advancing the
@@ -55,47 +67,4 @@ fn unreplayed() -> Segments {
         Some((begin, timeline))
     };
     (lsn / bytes..).map(|number| number * bytes).map_while(find).collect()
-}
-
-/// The end of the records that begin at or after this position; `None` if none is complete.
-fn end_after(begin: u64, segments: &Segments) -> Option<u64> {
-    let mut routine =
-        pg_sys::XLogReaderRoutine { page_read: Some(read_page), ..Default::default() };
-    let (bytes, data) = (wal_segment::bytes() as c_int, ptr::from_ref(segments).cast_mut().cast());
-    let (mut end, mut error) = (None, ptr::null_mut());
-    // SAFETY: the reader is freed before `segments`, which `read_page` only reads.
-    unsafe {
-        let reader = pg_sys::XLogReaderAllocate(bytes, ptr::null(), &mut routine, data).as_mut()?;
-        #[cfg(not(feature = "pg19"))]
-        let first = pg_sys::XLogFindNextRecord(reader, begin);
-        #[cfg(feature = "pg19")]
-        let first = pg_sys::XLogFindNextRecord(reader, begin, &mut error);
-        while first != 0 && !pg_sys::XLogReadRecord(reader, &mut error).is_null() {
-            end = Some(reader.EndRecPtr);
-        }
-        pg_sys::XLogReaderFree(reader);
-    }
-    end
-}
-
-/// Reads the page at `lsn`. Returns its length, or -1 if it does not exist.
-#[pg_guard]
-unsafe extern "C-unwind" fn read_page(
-    reader: *mut XLogReaderState,
-    lsn: u64,
-    _least_bytes: c_int,
-    _record_lsn: u64,
-    page: *mut c_char,
-) -> c_int {
-    // SAFETY: `end_after` has set the private data, and the reader's buffer holds one page.
-    let (segments, page) = unsafe {
-        let page = slice::from_raw_parts_mut(page.cast::<u8>(), pg_sys::XLOG_BLCKSZ as usize);
-        (&*(*reader).private_data.cast::<Segments>(), page)
-    };
-    let offset = lsn % wal_segment::bytes();
-    let path = segments.get(&(lsn - offset)).map(|timeline| wal_segment::path(*timeline, lsn));
-    match path.map(|path| File::open(path)?.read_exact_at(page, offset)) {
-        Some(Ok(())) => page.len() as c_int,
-        _ => -1,
-    }
 }

@@ -216,6 +216,7 @@ impl Reconciliation {
             Action::CompleteHistory { archive } => promotion::complete_history(archive),
             Action::EndWalReceiver(pid) => receiver::end(pid),
             Action::ResetTargetTimeline(wanted) => shared::worker_area().target.request(wanted),
+            Action::DiscardDamagedWal => receiver::discard_damaged_wal(),
             Action::WakeStartupProcess => {
                 timeline_end::wake_summarizer();
                 // SAFETY: sets a latch in shared memory.

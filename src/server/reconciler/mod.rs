@@ -133,6 +133,8 @@ pub enum Action {
     FollowLatestTimeline,
     /// Let recovery give up a target timeline that is lower than the given one of the primary.
     ResetTargetTimeline(u32),
+    /// If the replay has stopped at a damaged record, have the standby receive it again.
+    DiscardDamagedWal,
     /// Complete the timeline history files of a server that is a primary now.
     CompleteHistory {
         /// Archive them, too, and segments that a crash has left without a mark.

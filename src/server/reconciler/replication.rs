@@ -174,6 +174,10 @@ impl Replication {
             if is_late && (1..primary.timeline).contains(&server.recovery.replayed_timeline) {
                 to_do.actions.push(Action::ResetTargetTimeline(primary.timeline));
             }
+            let is_stuck = server.recovery.unreplayed_bytes > 0 && !server.recovery.is_replaying;
+            if is_stuck && self.lacks_wal(now_ns) {
+                to_do.actions.push(Action::DiscardDamagedWal);
+            }
             to_do.actions.push(Action::WakeStartupProcess);
         }
         if self.lacks_wal(now_ns) {

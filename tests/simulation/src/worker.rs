@@ -203,7 +203,7 @@ impl World {
             Action::WakeStartupProcess => self.want_receiver(host, 10),
             Action::RunCommands(commands) => self.start_admin_worker(host, commands),
             // A simulated standby has no target timeline.
-            Action::ResetTargetTimeline(_) => {}
+            Action::ResetTargetTimeline(_) | Action::DiscardDamagedWal => {}
             Action::ResumeReplay => self.pg_mut(host).is_recovery_paused = false,
             Action::EndRestoreCommand | Action::FollowLatestTimeline => {
                 unreachable!("the simulated archive never hangs, and no timeline is fixed")

@@ -1,0 +1,79 @@
+//! One copy of some WAL is damaged before a standby has replayed it.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use pgraft_cluster::chaos::ARCHIVE;
+use pgraft_cluster::check::{SOON, await_log, await_value};
+use pgraft_cluster::{Cluster, Options, Ramd, Result, wait_for, with};
+
+const ROWS: &str = "SELECT count(*) FROM t";
+
+/// Runs a test in which node 2, the preferred standby, has received 1000 rows, but a query holds up
+/// its replay. The test gets the name of the segment that has them.
+fn with_backlog(
+    name: &str,
+    postgresql: &str,
+    test: impl FnOnce(&mut Cluster, &mut [Ramd], &str) -> Result<()>,
+) {
+    let (postgresql, pgraft) = (postgresql.to_owned(), "synchronous_mode = quorum".to_owned());
+    let options = Options { failover: true, postgresql, pgraft, ..Options::default() };
+    with(Cluster::form_with_table(name, options), |cluster| {
+        cluster.make_folder("archive")?;
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["node", "2", "--failover-priority", "5", "--yes"])?;
+        let (mut session, mut report) = (cluster.node(1).session()?, cluster.node(2).session()?);
+        report.run("BEGIN; TABLE t")?;
+        session.run("TRUNCATE t")?;
+        // PostgreSQL reads up to 512 kB ahead.
+        session.run("SELECT pg_logical_emit_message(true, '', repeat('x', 1000000))")?;
+        session.run("SELECT pg_switch_wal()")?;
+        session.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
+        let segment = session.value("SELECT pg_walfile_name(pg_switch_wal())")?.unwrap();
+        let end = session.value("SELECT pg_logical_emit_message(true, '', '')")?.unwrap();
+        for standby in &cluster.nodes()[1..] {
+            await_value(standby, &format!("SELECT pg_last_wal_receive_lsn() > '{end}'"), "t")?;
+        }
+        test(cluster, &mut ramds, &segment)
+    });
+}
+
+fn damage(segment: &Path) {
+    let file = File::options().write(true).open(segment).unwrap();
+    file.write_all_at(&[0x55; 32], 20_000).unwrap();
+}
+
+#[test]
+fn a_promotion_does_not_end_at_a_damaged_record() {
+    with_backlog("damaged-promotion", "", |cluster, ramds, segment| {
+        damage(&cluster.node(2).data().join("pg_wal").join(segment));
+        cluster.kill_node(&mut ramds[0]);
+        await_log(cluster.node(2), "ending this promotion")?;
+        await_value(cluster.node(3), "INSERT INTO t VALUES (0) RETURNING a", "0")?;
+        await_value(cluster.node(2), "SELECT count(DISTINCT a) FROM t", "1001")
+    });
+}
+
+#[test]
+fn a_standby_receives_a_damaged_record_again() {
+    with_backlog("damaged-standby", "", |cluster, _, segment| {
+        damage(&cluster.node(2).data().join("pg_wal").join(segment));
+        let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE state ~ 'idle in'";
+        cluster.node(2).session()?.run(end)?;
+        await_value(cluster.node(2), ROWS, "1000")
+    });
+}
+
+#[test]
+fn a_damaged_segment_from_the_archive_does_not_replace_an_intact_one() {
+    with_backlog("damaged-archive", ARCHIVE, |cluster, ramds, segment| {
+        let archived = cluster.folder().join("archive").join(segment);
+        wait_for("the segment is archived", SOON, || Ok(archived.exists().then_some(())))?;
+        damage(&archived);
+        cluster.node(1).reject_replication()?;
+        cluster.kill_node(&mut ramds[1]);
+        ramds[1] = cluster.node(2).start_ramd()?;
+        await_value(cluster.node(2), ROWS, "1000")
+    });
+}
