@@ -38,6 +38,7 @@ mod admin;
 mod catalog_locks;
 mod command;
 mod configuration;
+mod damage;
 mod database_copy;
 mod facts;
 mod fence;

@@ -4,8 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::pg_sys;
 
-use super::{startup, wait_events, wal_on_disk};
-use crate::lsn::Lsn;
+use super::{damage, startup, wait_events, wal_on_disk};
 
 /// Whether the WAL receiver runs or is about to start, so that more WAL may arrive.
 pub(super) fn is_running() -> bool {
@@ -78,14 +77,14 @@ fn set_received((lsn, timeline): (u64, u32)) {
 /// Takes the received position back to a damaged record. Otherwise, the startup process reads that
 /// record again, and ends each WAL receiver before it could replace it.
 pub(super) fn discard_damaged_wal() {
-    let Some(lsn) = wal_on_disk::damage() else { return };
-    log::warn!("the WAL at {} is damaged, and will be received again", Lsn(lsn));
+    let Some(lsn) = damage::find() else { return };
+    log::warn!("the WAL at {lsn} is damaged, and will be received again");
     // SAFETY: as in `connected`.
     unsafe {
         let receiver = pg_sys::WalRcv;
         pg_sys::SpinLockAcquire(&raw mut (*receiver).mutex);
         if (*receiver).walRcvState == pg_sys::WalRcvState::WALRCV_STOPPED {
-            (*receiver).flushedUpto = lsn;
+            (*receiver).flushedUpto = lsn.0;
         }
         pg_sys::SpinLockRelease(&raw mut (*receiver).mutex);
     }

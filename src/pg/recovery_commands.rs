@@ -15,10 +15,10 @@ use std::process::ExitStatus;
 use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
-use super::{facts, fence, wal_segment};
+use super::{facts, fence, wal_on_disk, wal_segment};
 use crate::shmem::FenceMode;
 use crate::sys::imports;
-use crate::wal_files::segment_start;
+use crate::wal_files::{first_lsn, segment_start};
 
 /// `%p` of `restore_command` for a segment, and for a timeline history file.
 const SEGMENT: &str = "pg_wal/RECOVERYXLOG";
@@ -100,13 +100,13 @@ fn has_more(name: &str) -> io::Result<bool> {
     let own_path = Path::new("pg_wal").join(name);
     let (mut restored_file, mut own_file) = (File::open(SEGMENT)?, File::open(&own_path)?);
     let (mut restored, mut own, mut differs) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES], false);
-    for _ in 0..wal_segment::bytes() / CHUNK_BYTES as u64 {
+    for offset in (0..wal_segment::bytes()).step_by(CHUNK_BYTES) {
         restored_file.read_exact(&mut restored)?;
         own_file.read_exact(&mut own)?;
         if differs || restored != own {
             let same = restored.iter().zip(&own).take_while(|(a, b)| !differs && a == b).count();
             if restored[same..].iter().any(|byte| *byte != 0) {
-                return Ok(lacks_damage(&own_path, name) == Some(true));
+                return Ok(is_better(&own_path, name, offset + same as u64) == Some(true));
             }
             differs = true;
         }
@@ -114,10 +114,15 @@ fn has_more(name: &str) -> io::Result<bool> {
     Ok(differs)
 }
 
-/// Whether the restored segment has a damaged record that is intact in the file `own`.
-fn lacks_damage(own: &Path, name: &str) -> Option<bool> {
+/// Whether the file `own` is better than the restored segment, which differs at `offset`.
+fn is_better(own: &Path, name: &str, offset: u64) -> Option<bool> {
     let bytes = wal_segment::bytes();
-    let begin = segment_start(&name[8..], bytes)?;
+    let begin = segment_start(&name[8..], bytes).filter(|begin| first_lsn(own) == Some(*begin))?;
+    // Streamed WAL is trusted until its replay fails. That includes records that span segments.
+    let ((received, timeline), replayed) = (facts::received(), facts::replayed().0);
+    if begin + offset < received && wal_segment::path(timeline, begin).ends_with(name) {
+        return Some(replayed >= received || !wal_on_disk::is_damaged(replayed, received));
+    }
     let [own, restored] =
         [own, Path::new(SEGMENT)].map(|it| Wal::new([(begin, it.into())].into(), begin + bytes));
     let own_end = own.end_after(begin)?;

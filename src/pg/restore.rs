@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use pgrx::pg_sys::{self, RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_NUMERIC};
 
-use super::{command, facts, fence, guc, shared, timelines, wal_on_disk};
+use super::{command, damage, facts, fence, guc, shared, timelines};
 use crate::cluster::NodeRequest;
-use crate::lsn::Lsn;
 use crate::shmem::FenceMode;
 
 /// The time for the worker to receive the Raft log. Without a leader, the node's own log is used,
@@ -40,10 +39,9 @@ extern "C-unwind" fn after_replay() {
     if !(is_standby || has("recovery.signal")) || fence::mode_at_start() == FenceMode::Off {
         return;
     }
-    // The server was chosen for the WAL that it has received. After a restart, it reports only what
-    // it can read, and the leader chooses again.
-    if let Some(lsn) = wal_on_disk::damage() {
-        pgrx::FATAL!("pgraft: ending this promotion, because the WAL at {} is damaged", Lsn(lsn));
+    // The server was chosen for all WAL that it has received. Only a restart ends a promotion.
+    if let Some(lsn) = damage::find() {
+        pgrx::FATAL!("pgraft: ending this promotion, because the WAL at {lsn} is damaged");
     }
     if let Err(error) = prepare_timeline(is_standby) {
         pgrx::warning!("pgraft: could not skip the timelines that the cluster has used: {error}");

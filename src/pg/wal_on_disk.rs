@@ -8,7 +8,6 @@ use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
 use super::{facts, wal_segment};
-use crate::cluster::PgRole;
 
 /// The timeline of each segment, by the position at which the segment begins.
 type Segments = BTreeMap<u64, u32>;
@@ -27,12 +26,9 @@ pub(super) fn end() -> Option<(u64, u32)> {
     (unreplayed().last_key_value() == segments.last_key_value()).then_some((lsn, *timeline))
 }
 
-/// The end of the replay, if the next record is damaged or missing although it was received.
-/// PostgreSQL takes such a record for the end of the WAL.
-pub(super) fn damage() -> Option<u64> {
-    let (lsn, (end, _)) = (facts::replayed().0, facts::end_of_wal(Some(PgRole::Standby)));
-    let is_damaged = (1..end).contains(&lsn) && wal(&unreplayed(), end).is_damaged_at(lsn);
-    (is_damaged && facts::replayed().0 == lsn).then_some(lsn)
+/// Whether the record at the replayed position `lsn` is invalid, in WAL that goes on up to `end`.
+pub(super) fn is_damaged(lsn: u64, end: u64) -> bool {
+    wal(&unreplayed(), end).is_damaged_at(lsn)
 }
 
 fn wal(segments: &Segments, end: u64) -> Wal {

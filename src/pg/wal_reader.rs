@@ -50,7 +50,11 @@ impl Wal {
             pg_sys::XLogBeginRead(reader, lsn);
             pg_sys::XLogReadRecord(reader, &mut ptr::null_mut()).is_null()
         });
-        fails == Some(true) && !self.is_exhausted.get()
+        // A WAL sender divides a record only between pages (walsender.c). If the WAL ends
+        // elsewhere, the length of the record is wrong.
+        let offset = (self.end % u64::from(pg_sys::XLOG_BLCKSZ)) as usize;
+        let ends_with_page = offset <= size_of::<pg_sys::XLogLongPageHeaderData>();
+        fails == Some(true) && !(self.is_exhausted.get() && ends_with_page)
     }
 
     /// `None` without memory for a reader.

@@ -18,6 +18,7 @@ use crate::cluster::{
     Backlog, Impairment, NoPrimary, PgRole, Version, WalPosition, WalPositions, WalStatus,
 };
 use crate::raft::NodeId;
+use crate::server::DAMAGED_WAL;
 
 /// A candidate that fetches no WAL from another standby for so long does without it, if it may.
 const FETCH_NS_MAX: u64 = 2_000_000_000;
@@ -88,7 +89,14 @@ impl LostPrimary<'_> {
     /// Whether each commit that the log promises to keep is in one of these answers.
     pub(super) fn is_covered(&self, answers: &BTreeMap<NodeId, WalStatus>) -> bool {
         let state = self.now.cluster;
-        let counts = |s: &WalStatus| blocker(state, s).is_none() && shows_all_commits(state, s);
+        let is_intact_elsewhere = |damaged: &WalStatus| {
+            let mut intact = answers.values().filter(|other| blocker(state, other).is_none());
+            intact.any(|it| damaged.position.compare(&it.position).is_some_and(Ordering::is_le))
+        };
+        let counts = |s: &WalStatus| {
+            blocker(state, s).is_none_or(|why| why == DAMAGED_WAL && is_intact_elsewhere(s))
+                && shows_all_commits(state, s)
+        };
         self.now.have_all_commits(|node| answers.get(&node).is_some_and(counts))
     }
 

@@ -12,7 +12,7 @@ use crate::pg::configuration::{Files, saved};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::synchronous::{self, Reached};
 use crate::pg::{
-    configuration, facts, guc, receiver, shared, slots, startup, timelines, wait_events,
+    configuration, damage, facts, guc, receiver, shared, slots, startup, timelines, wait_events,
     wal_segment,
 };
 use crate::server::reconciler::{
@@ -124,6 +124,7 @@ fn recovery(role: Option<PgRole>, has_reached_end_of_wal: bool) -> Recovery {
         replayed_timeline: facts::replayed().1,
         requested_timeline: facts::received().1,
         unreplayed_bytes: facts::unreplayed_bytes(),
+        lost_end: damage::lost_end(),
         has_diverged: facts::has_diverged(),
         ends_within_record: SegmentEnd::find().is_some(),
     }

@@ -4,6 +4,7 @@ use crate::cluster::{
     Impairment, PgRole, ServerReport, SlotReport, Switch, WalPosition, WalStatus, WalStatusRequest,
 };
 use crate::raft::NodeId;
+use crate::server::DAMAGED_WAL;
 use crate::text::one_line;
 
 use super::{Logical, SharedFiles, Slot, logical, slots};
@@ -127,6 +128,8 @@ pub struct Recovery {
     pub unreplayed_bytes: u64,
     /// The server has replayed WAL that is not in the history of the timeline that it receives.
     pub has_diverged: bool,
+    /// The end of WAL that the server has received, but cannot read (`src/pg/damage.rs`).
+    pub lost_end: Option<u64>,
     /// The received WAL ends with a segment, within a record (`src/pg/segment_end.rs`).
     pub ends_within_record: bool,
 }
@@ -315,7 +318,7 @@ impl Server {
         let history = self.history.clone().filter(|_| self.role.is_some() && is_known);
         history.map_or_else(WalPosition::default, |history| WalPosition {
             timeline: self.timeline,
-            lsn: self.lsn,
+            lsn: self.lsn.max(self.recovery.lost_end.unwrap_or(0)),
             history,
         })
     }
@@ -340,6 +343,8 @@ impl Server {
         } else if recovery.has_diverged {
             // It may have confirmed commits of that timeline, which it can never replay.
             "it has replayed WAL that the timeline which it receives does not have"
+        } else if recovery.lost_end.is_some() {
+            DAMAGED_WAL
         } else {
             ""
         }

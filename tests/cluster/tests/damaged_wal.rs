@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use pgraft_cluster::chaos::ARCHIVE;
-use pgraft_cluster::check::{SOON, await_log, await_value};
+use pgraft_cluster::check::{SOON, await_log, await_value, pause_sender};
 use pgraft_cluster::{Cluster, Options, Ramd, Result, wait_for, with};
 
 const ROWS: &str = "SELECT count(*) FROM t";
@@ -40,8 +40,11 @@ fn with_backlog(
 }
 
 fn damage(segment: &Path) {
-    let file = File::options().write(true).open(segment).unwrap();
-    file.write_all_at(&[0x55; 32], 20_000).unwrap();
+    overwrite(segment, 20_000, &[0x55; 32]);
+}
+
+fn overwrite(segment: &Path, offset: u64, bytes: &[u8]) {
+    File::options().write(true).open(segment).unwrap().write_all_at(bytes, offset).unwrap();
 }
 
 #[test]
@@ -56,12 +59,38 @@ fn a_promotion_does_not_end_at_a_damaged_record() {
 }
 
 #[test]
+fn a_failover_waits_for_commits_that_only_the_damaged_standby_has_confirmed() {
+    with_backlog("damaged-alone", "", |cluster, ramds, segment| {
+        pause_sender(cluster.node(1), 3)?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (0)")?;
+        damage(&cluster.node(2).data().join("pg_wal").join(segment));
+        cluster.kill_node(&mut ramds[0]);
+        cluster.node(3).await_output(&["status"], "its WAL is damaged")?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        cluster.node(1).await_healthy_cluster()?;
+        cluster.nodes().iter().try_for_each(|node| await_value(node, ROWS, "1001"))
+    });
+}
+
+#[test]
 fn a_standby_receives_a_damaged_record_again() {
     with_backlog("damaged-standby", "", |cluster, _, segment| {
         damage(&cluster.node(2).data().join("pg_wal").join(segment));
         let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE state ~ 'idle in'";
         cluster.node(2).session()?.run(end)?;
         await_value(cluster.node(2), ROWS, "1000")
+    });
+}
+
+#[test]
+fn a_record_with_a_wrong_length_is_not_taken_for_an_incomplete_one() {
+    with_backlog("damaged-length", "", |cluster, ramds, _| {
+        let last = cluster.node(1).session()?.value("SELECT pg_walfile_name(pg_current_wal_lsn())");
+        let last = cluster.node(2).data().join("pg_wal").join(last?.unwrap());
+        // The first record follows a header of 40 bytes.
+        overwrite(&last, 40, &5000_u32.to_ne_bytes());
+        cluster.kill_node(&mut ramds[0]);
+        await_log(cluster.node(2), "ending this promotion").map(drop)
     });
 }
 

@@ -1,0 +1,40 @@
+//! WAL that a standby has received and confirmed, but cannot read. PostgreSQL takes a damaged
+//! record for the end of the WAL, and forgets at a restart that it had more. A file records that.
+
+use std::fs;
+
+use super::{facts, guc, wal_on_disk};
+use crate::cluster::PgRole;
+use crate::lsn::Lsn;
+use crate::storage::replace_file;
+
+/// In the data directory. Backups leave it out. [`crate::server::DAMAGED_WAL`] names it.
+const FILE: &str = "pgsql_tmp.pgraft_damage";
+
+/// If the record after the replayed WAL is damaged, records that and returns its position.
+pub(super) fn find() -> Option<Lsn> {
+    let (lsn, (end, timeline)) = (facts::replayed().0, facts::end_of_wal(Some(PgRole::Standby)));
+    let is_damaged = (1..end).contains(&lsn) && wal_on_disk::is_damaged(lsn, end);
+    if !is_damaged || facts::replayed().0 != lsn {
+        return None;
+    }
+    let text = format!("{lsn} {} {timeline}\n", end.max(lost_end().unwrap_or(0)));
+    if let Err(error) = replace_file(&guc::data_directory().join(FILE), &text, 0o600) {
+        pgrx::warning!("pgraft: could not record that WAL is damaged: {error}");
+    }
+    Some(Lsn(lsn))
+}
+
+/// The end of the WAL that this standby had, until it has that again or follows a later timeline.
+pub(super) fn lost_end() -> Option<u64> {
+    let path = guc::data_directory().join(FILE);
+    let text = fs::read_to_string(&path).ok()?;
+    let mut numbers = text.split_whitespace().map(|number| number.parse::<u64>().ok());
+    let (damaged, end, timeline) = (numbers.next()??, numbers.next()??, numbers.next()??);
+    let (replayed, (received, _)) = (facts::replayed(), facts::end_of_wal(Some(PgRole::Standby)));
+    if (replayed.0 > damaged && received >= end) || u64::from(replayed.1) > timeline {
+        let _ = fs::remove_file(&path); // the next call tries again
+        return None;
+    }
+    Some(end)
+}
