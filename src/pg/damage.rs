@@ -2,8 +2,9 @@
 //! record for the end of the WAL, and forgets at a restart that it had more. A file records that.
 
 use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::{facts, guc, wal_on_disk};
+use super::{facts, guc, wal_on_disk, wal_segment};
 use crate::cluster::PgRole;
 use crate::lsn::Lsn;
 use crate::storage::replace_file;
@@ -37,4 +38,18 @@ pub(super) fn lost_end() -> Option<u64> {
         return None;
     }
     Some(end)
+}
+
+/// Ends a physical WAL sender of a standby if its first segment is damaged. The receiver gets that
+/// segment from its beginning, and would overwrite WAL that it has already replayed.
+pub(super) fn before_sending(message: &[u8]) {
+    static IS_CHECKED: AtomicBool = AtomicBool::new(false);
+    if let [b'w', rest @ ..] = message
+        && !IS_CHECKED.swap(true, Relaxed)
+        && facts::role() == Some(PgRole::Standby)
+        && let Some(begin) = rest.first_chunk().map(|lsn| u64::from_be_bytes(*lsn))
+        && let Some(lsn) = wal_on_disk::damage_in_segment(begin - begin % wal_segment::bytes())
+    {
+        pgrx::FATAL!("pgraft: this standby cannot send the WAL at {}, which is damaged", Lsn(lsn));
+    }
 }

@@ -8,6 +8,7 @@ use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
 use super::{facts, wal_segment};
+use crate::cluster::PgRole;
 
 /// The timeline of each segment, by the position at which the segment begins.
 type Segments = BTreeMap<u64, u32>;
@@ -29,6 +30,15 @@ pub(super) fn end() -> Option<(u64, u32)> {
 /// Whether the record at the replayed position `lsn` is invalid, in WAL that goes on up to `end`.
 pub(super) fn is_damaged(lsn: u64, end: u64) -> bool {
     wal(&unreplayed(), end).is_damaged_at(lsn)
+}
+
+/// The first damaged record in the unreplayed part of the segment that begins at `begin`.
+pub(super) fn damage_in_segment(begin: u64) -> Option<u64> {
+    let (replayed, (end, _)) = (facts::replayed().0, facts::end_of_wal(Some(PgRole::Standby)));
+    let (begin, end) = (begin.max(replayed), end.min(begin + wal_segment::bytes()));
+    let wal = (begin < end).then(|| wal(&unreplayed(), end))?;
+    let valid = wal.end_after(begin).or((begin == replayed).then_some(begin))?;
+    (valid < end && wal.is_damaged_at(valid)).then_some(valid)
 }
 
 fn wal(segments: &Segments, end: u64) -> Wal {

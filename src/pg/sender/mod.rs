@@ -87,7 +87,10 @@ unsafe extern "C-unwind" fn putmessage_noblock(kind: c_char, data: *const c_char
         let message = || std::slice::from_raw_parts_mut(data.cast_mut().cast::<u8>(), bytes);
         match (kind as u8, is_slot_logical()) {
             (COPY_DATA, Some(true)) => consumers::before_message(message()),
-            (COPY_DATA, Some(false)) => members::mark_message(message()),
+            (COPY_DATA, _) => {
+                super::damage::before_sending(message());
+                members::mark_message(message());
+            }
             (COPY_DONE, _) => members::end(),
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{SOON, await_log, await_value, pause_sender};
@@ -31,12 +31,20 @@ fn with_backlog(
         session.run("SELECT pg_switch_wal()")?;
         session.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
         let segment = session.value("SELECT pg_walfile_name(pg_switch_wal())")?.unwrap();
-        let end = session.value("SELECT pg_logical_emit_message(true, '', '')")?.unwrap();
-        for standby in &cluster.nodes()[1..] {
-            await_value(standby, &format!("SELECT pg_last_wal_receive_lsn() > '{end}'"), "t")?;
-        }
+        await_new_record(cluster)?;
         test(cluster, &mut ramds, &segment)
     });
+}
+
+/// Waits until the standbys have received a new record. Returns its file on node 2.
+fn await_new_record(cluster: &Cluster) -> Result<PathBuf> {
+    let mut session = cluster.node(1).session()?;
+    let lsn = session.value("SELECT pg_logical_emit_message(true, '', '')")?.unwrap();
+    for standby in &cluster.nodes()[1..] {
+        await_value(standby, &format!("SELECT pg_last_wal_receive_lsn() > '{lsn}'"), "t")?;
+    }
+    let name = session.value(&format!("SELECT pg_walfile_name('{lsn}')"))?.unwrap();
+    Ok(cluster.node(2).data().join("pg_wal").join(name))
 }
 
 fn damage(segment: &Path) {
@@ -85,12 +93,20 @@ fn a_standby_receives_a_damaged_record_again() {
 #[test]
 fn a_record_with_a_wrong_length_is_not_taken_for_an_incomplete_one() {
     with_backlog("damaged-length", "", |cluster, ramds, _| {
-        let last = cluster.node(1).session()?.value("SELECT pg_walfile_name(pg_current_wal_lsn())");
-        let last = cluster.node(2).data().join("pg_wal").join(last?.unwrap());
         // The first record follows a header of 40 bytes.
-        overwrite(&last, 40, &5000_u32.to_ne_bytes());
+        overwrite(&await_new_record(cluster)?, 40, &5000_u32.to_ne_bytes());
         cluster.kill_node(&mut ramds[0]);
         await_log(cluster.node(2), "ending this promotion").map(drop)
+    });
+}
+
+#[test]
+fn a_standby_does_not_overwrite_the_wal_of_another_one_with_its_damage() {
+    with_backlog("damaged-source", "", |cluster, _, _| {
+        cluster.node(1).session()?.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
+        damage(&await_new_record(cluster)?);
+        cluster.node(1).change(&["node", "3", "--replicate-from", "2", "--yes"])?;
+        await_log(cluster.node(3), "cannot send the WAL").map(drop)
     });
 }
 
