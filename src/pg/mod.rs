@@ -22,7 +22,8 @@
 //! - `timeline_end` — finds the end of a timeline for the WAL summarizer and prepared transactions
 //! - `two_phase` — keeps a recovery from losing a prepared transaction
 //! - `wal_segment` — the files of WAL segments
-//! - `wal_on_disk` — the end of the WAL that a delayed standby has after its start
+//! - `wal_on_disk`, `wal_reader` — the WAL that a standby has not replayed
+//! - `damage` — such WAL that it cannot read
 //! - `first_segment` — completes the first segment of a timeline that was received in part
 //! - `segment_end` — received WAL that ends with a segment, within a record
 //! - `snapshots` — releases those of a session that waits for the replay

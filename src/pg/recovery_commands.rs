@@ -93,8 +93,8 @@ fn ends_with_line(path: &str) -> bool {
     read.is_ok() && last == *b"\n"
 }
 
-/// Whether this file in `pg_wal` has more WAL than the restored segment, by which PostgreSQL would
-/// replace it. That may be damaged, or filled up with zeros by `pg_receivewal`.
+/// Whether this file in `pg_wal` has more valid WAL than the restored segment that would replace
+/// it. That one may be damaged, or filled up with zeros by `pg_receivewal`.
 fn has_more(name: &str) -> io::Result<bool> {
     const CHUNK_BYTES: usize = 1 << 16;
     let own_path = Path::new("pg_wal").join(name);

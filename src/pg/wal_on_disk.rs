@@ -1,13 +1,13 @@
 //! The WAL in `pg_wal` that a standby has not replayed.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::c_int;
 
 use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
-use super::{facts, wal_segment};
+use super::{facts, timelines, wal_segment};
 use crate::cluster::PgRole;
 
 /// The timeline of each segment, by the position at which the segment begins.
@@ -19,26 +19,34 @@ type Segments = BTreeMap<u64, u32>;
 /// After a start, PostgreSQL reports only the WAL that it has replayed. The WAL that waits for a
 /// delay may contain commits that no other standby has, so a failover must know of it.
 pub(super) fn end() -> Option<(u64, u32)> {
-    let segments = unreplayed();
+    let segments = unreplayed(&wal_segment::timelines());
     let wal = wal(&segments, u64::MAX);
     let lsn = segments.keys().rev().find_map(|begin| wal.end_after(*begin))?;
     let (_, timeline) = segments.range(..lsn).next_back()?;
     // A segment is missing for a moment while `restore_command` replaces it.
-    (unreplayed().last_key_value() == segments.last_key_value()).then_some((lsn, *timeline))
+    let again = unreplayed(&wal_segment::timelines());
+    (again.last_key_value() == segments.last_key_value()).then_some((lsn, *timeline))
 }
 
 /// Whether the record at the replayed position `lsn` is invalid, in WAL that goes on up to `end`.
 pub(super) fn is_damaged(lsn: u64, end: u64) -> bool {
-    wal(&unreplayed(), end).is_damaged_at(lsn)
+    received(end).is_damaged_at(lsn)
 }
 
 /// The first damaged record in the unreplayed part of the segment that begins at `begin`.
 pub(super) fn damage_in_segment(begin: u64) -> Option<u64> {
     let (replayed, (end, _)) = (facts::replayed().0, facts::end_of_wal(Some(PgRole::Standby)));
     let (begin, end) = (begin.max(replayed), end.min(begin + wal_segment::bytes()));
-    let wal = (begin < end).then(|| wal(&unreplayed(), end))?;
+    let wal = (begin < end).then(|| received(end))?;
     let valid = wal.end_after(begin).or((begin == replayed).then_some(begin))?;
     (valid < end && wal.is_damaged_at(valid)).then_some(valid)
+}
+
+/// Leaves out the files of other timelines, such as that of an interrupted promotion.
+fn received(end: u64) -> Wal {
+    let (_, last) = facts::end_of_wal(Some(PgRole::Standby));
+    let earlier = timelines::history(last).into_iter().flatten().map(|switch| switch.timeline);
+    wal(&unreplayed(&earlier.chain([facts::replayed().1, last]).collect()), end)
 }
 
 fn wal(segments: &Segments, end: u64) -> Wal {
@@ -61,10 +69,9 @@ pub(super) fn keep_replayed_timeline() {
 }
 
 /// The segments from that of the replayed position on. Like PostgreSQL, this takes each one from
-/// the latest timeline that has it.
-fn unreplayed() -> Segments {
+/// the latest of these timelines that has it.
+fn unreplayed(timelines: &BTreeSet<u32>) -> Segments {
     let ((lsn, mut timeline), bytes) = (facts::replayed(), wal_segment::bytes());
-    let timelines = wal_segment::timelines();
     let find = |begin: u64| {
         let has = |it: &&u32| {
             wal_segment::address(&wal_segment::path(**it, begin)).is_ok_and(|at| at == begin)
