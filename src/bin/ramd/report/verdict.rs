@@ -3,8 +3,8 @@
 use pgraft::cluster::Impairment;
 use pgraft::cluster::ranking::Occasion;
 use pgraft::primary::goal::{NO_ROLES, STUCK};
-use pgraft::server::OWN_WAL;
 use pgraft::server::reconciler::not_vouched;
+use pgraft::server::{DAMAGED_WAL, OWN_WAL};
 use pgraft::shmem::NodeState;
 
 use super::confirmers::{awaited_replay, confirms};
@@ -329,6 +329,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         // After a crash in its promotion, it runs as a standby, and may be chosen again.
         let command = match help {
             _ if primary.is_promoted => String::new(),
+            _ if why.contains(DAMAGED_WAL) => {
+                format!("{} {name}  # docs/failover.md#damaged-wal", findings::LOGS)
+            }
             // By default, a restore pauses at its target.
             _ if primary.holds_replay() => findings::resume_replay(primary),
             Help::None => String::new(),
