@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::pg_sys;
 
-use super::{damage, startup, wait_events, wal_on_disk};
+use super::{damage, facts, startup, wait_events, wal_on_disk};
 
 /// Whether the WAL receiver runs or is about to start, so that more WAL may arrive.
 pub(super) fn is_running() -> bool {
@@ -79,12 +79,17 @@ fn set_received((lsn, timeline): (u64, u32)) {
 pub(super) fn discard_damaged_wal() {
     let Some(lsn) = damage::find() else { return };
     log::warn!("the WAL at {lsn} is damaged, and will be received again");
+    take_back_to((lsn.0, facts::received().1));
+}
+
+/// Lowers the position and the timeline that count as received, unless a WAL receiver runs.
+pub(super) fn take_back_to(position: (u64, u32)) {
     // SAFETY: as in `connected`.
     unsafe {
         let receiver = pg_sys::WalRcv;
         pg_sys::SpinLockAcquire(&raw mut (*receiver).mutex);
         if (*receiver).walRcvState == pg_sys::WalRcvState::WALRCV_STOPPED {
-            (*receiver).flushedUpto = lsn.0;
+            ((*receiver).flushedUpto, (*receiver).receivedTLI) = position;
         }
         pg_sys::SpinLockRelease(&raw mut (*receiver).mutex);
     }

@@ -9,6 +9,9 @@
 //! If the standby already has a next segment that does not continue the record, the startup process
 //! discards the record and requests WAL from the segment in which the record begins. So pgraft
 //! creates such a segment.
+//!
+//! A standby can also get that part of the record later, from the next primary during its promotion
+//! or from the archive. It then requests the segment of the new timeline, and looks for no other.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -17,7 +20,8 @@ use std::path::PathBuf;
 
 use pgrx::pg_sys;
 
-use super::{facts, wal_segment};
+use super::{facts, receiver, timelines, wal_segment};
+use crate::cluster::Switch;
 
 /// The length of XLogLongPageHeaderData, with which each segment begins (access/xlog_internal.h).
 const HEADER_BYTES: usize = 40;
@@ -29,18 +33,29 @@ const XLP_LONG_HEADER: u16 = 0x0002;
 pub(super) struct SegmentEnd {
     timeline: u32,
     lsn: u64,
+    /// The timeline of the record, which is an earlier one if `timeline` was only requested.
+    record_timeline: u32,
 }
 
 impl SegmentEnd {
     /// `None` if the received WAL ends elsewhere or is completely replayed, or if the next segment
     /// exists.
     pub(super) fn find() -> Option<SegmentEnd> {
-        let ((lsn, timeline), (replayed, _)) = (facts::received(), facts::replayed());
-        let end = SegmentEnd { timeline, lsn };
-        let in_record = lsn > replayed && lsn.is_multiple_of(wal_segment::bytes());
+        let ((lsn, timeline), (replayed, earlier)) = (facts::received(), facts::replayed());
+        if lsn <= replayed || !lsn.is_multiple_of(wal_segment::bytes()) {
+            return None;
+        }
+        let fork = Switch { timeline: earlier, ends: replayed };
+        let is_at_fork = timelines::history(timeline).is_some_and(|it| it.contains(&fork));
         // If a primary refused to send WAL from there on, nothing was received.
-        let received = in_record && end.path(end.lsn - 1).exists();
-        (received && !end.has_next()).then_some(end)
+        let mut possible = [timeline].into_iter().chain(is_at_fork.then_some(earlier));
+        let record_timeline = possible.find(|it| wal_segment::path(*it, lsn - 1).exists())?;
+        Some(SegmentEnd { timeline, lsn, record_timeline }).filter(|end| !end.has_next())
+    }
+
+    /// Whether the standby has nothing of the timeline that PostgreSQL reports as received.
+    pub(super) fn is_only_requested(self) -> bool {
+        self.record_timeline != self.timeline
     }
 
     /// Whether the next segment exists. The header of a file that is kept for reuse has an older
@@ -54,7 +69,8 @@ impl SegmentEnd {
     pub(super) fn end_record(self) -> Result<(), String> {
         let path = self.path(self.lsn);
         let make = || -> io::Result<()> {
-            let mut header = read_header(&File::open(self.path(self.lsn - 1))?)?;
+            let last = wal_segment::path(self.record_timeline, self.lsn - 1);
+            let mut header = read_header(&File::open(last)?)?;
             header[2..4].copy_from_slice(&XLP_LONG_HEADER.to_ne_bytes());
             header[4..8].copy_from_slice(&self.timeline.to_ne_bytes());
             header[8..16].copy_from_slice(&self.lsn.to_ne_bytes());
@@ -67,7 +83,12 @@ impl SegmentEnd {
             page[..HEADER_BYTES].copy_from_slice(&header);
             file.write_all_at(&page, 0)
         };
-        make().map_err(|error| format!("could not write \"{}\": {error}", path.display()))
+        let replayed = facts::replayed();
+        make().map_err(|error| format!("could not write \"{}\": {error}", path.display()))?;
+        if self.is_only_requested() {
+            receiver::take_back_to(replayed);
+        }
+        Ok(())
     }
 
     fn path(self, lsn: u64) -> PathBuf {

@@ -33,7 +33,11 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         streaming_pid: connected.and_then(|(pid, streams)| streams.then_some(pid)),
         mark: receiver::last_send_time(),
     };
-    let (lsn, timeline) = facts::end_of_wal(role);
+    let segment_end = (role == Some(PgRole::Standby)).then(SegmentEnd::find).flatten();
+    let (lsn, timeline) = match segment_end.is_some_and(SegmentEnd::is_only_requested) {
+        true => facts::replayed(),
+        false => facts::end_of_wal(role),
+    };
     let record_lsn = match role {
         Some(PgRole::Primary) => facts::last_record().min(lsn),
         _ => facts::replayed().0,
@@ -48,7 +52,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         timeline,
         history: timelines::history(timeline),
         record_lsn,
-        recovery: recovery(role, has_reached_end_of_wal),
+        recovery: recovery(role, has_reached_end_of_wal, segment_end.is_some()),
         synchronous: SynchronousReplication {
             is_active: synchronous::is_active(),
             may_change: synchronous::may_change(),
@@ -98,7 +102,11 @@ fn is_backup() -> bool {
     label.is_ok_and(|label| !String::from_utf8_lossy(&label).contains("METHOD: pg_rewind"))
 }
 
-fn recovery(role: Option<PgRole>, has_reached_end_of_wal: bool) -> Recovery {
+fn recovery(
+    role: Option<PgRole>,
+    has_reached_end_of_wal: bool,
+    ends_within_record: bool,
+) -> Recovery {
     if role != Some(PgRole::Standby) {
         return Recovery::default();
     }
@@ -126,7 +134,7 @@ fn recovery(role: Option<PgRole>, has_reached_end_of_wal: bool) -> Recovery {
         unreplayed_bytes: facts::unreplayed_bytes(),
         lost_end: damage::lost_end(),
         has_diverged: facts::has_diverged(),
-        ends_within_record: SegmentEnd::find().is_some(),
+        ends_within_record,
     }
 }
 

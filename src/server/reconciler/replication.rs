@@ -111,7 +111,8 @@ impl Replication {
         };
         let is_set = server.settings.primary_conninfo == wanted;
         remember_own_parameters(is_set, server, to_do);
-        if !is_set && server.recovery.ends_within_record {
+        let requests_in_vain = server.recovery.requested_timeline > server.timeline;
+        if (!is_set || requests_in_vain) && server.recovery.ends_within_record {
             // The server must not receive WAL meanwhile, not even from the former primary.
             if !self.is_paused(server) {
                 return self.pause(server, to_do);
