@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use pgraft_cluster::check::{
     REPAIRED, SOON, await_did, await_streams, await_trouble, await_value, await_version, equal,
-    expect, others,
+    expect, others, pause_sender,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
 
@@ -108,6 +108,26 @@ fn a_switchover_at_the_end_of_a_segment_stops_no_standby() {
         let sql = format!("SELECT pgraft_transfer_leadership({new})");
         cluster.node(old).session()?.run(&sql)?;
         equal(cluster.primary_after(old)?, new, "the primary")?;
+        expect_follows_on(cluster, old, new)
+    });
+}
+
+#[test]
+fn a_part_of_a_record_from_the_next_primary_stops_no_standby() {
+    let options = options("synchronous_mode = quorum\n", "recovery_end_command = 'sleep 1.5'");
+    with(Cluster::form("segment-end-late", options), |cluster| {
+        let old = with_table(cluster)?;
+        let [new, behind] = others(old);
+        await_rows(cluster.node(behind), 0)?;
+        pause_sender(cluster.node(old), behind)?;
+        let end = write_across_segments(cluster.node(old))?;
+        let has_segment = format!("SELECT pg_last_wal_receive_lsn() >= '{end}'");
+        await_value(cluster.node(new), &has_segment, "t")?;
+        cluster.node_mut(old).kill_all();
+        await_value(cluster.node(new), "SELECT pg_is_in_recovery()", "f")?;
+        let follows = "SELECT count(*) FROM pg_stat_replication \
+                       WHERE replay_lsn = pg_current_wal_flush_lsn()";
+        await_value(cluster.node(new), follows, "1")?;
         expect_follows_on(cluster, old, new)
     });
 }
