@@ -3,6 +3,10 @@
 
 use std::cmp::Ordering;
 
+/// Why a standby cannot be promoted, although its position shows all that it has confirmed.
+pub const DAMAGED_WAL: &str = "its WAL is damaged: start a server that has this WAL, or give it up \
+                               by removing pgsql_tmp.pgraft_damage from the data directory";
+
 /// The end of a timeline in the history of another one: a line of a `.history` file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize))]

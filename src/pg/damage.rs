@@ -9,7 +9,7 @@ use crate::cluster::PgRole;
 use crate::lsn::Lsn;
 use crate::storage::replace_file;
 
-/// In the data directory. Backups leave it out. [`crate::server::DAMAGED_WAL`] names it.
+/// In the data directory. Backups leave it out. [`crate::cluster::DAMAGED_WAL`] names it.
 const FILE: &str = "pgsql_tmp.pgraft_damage";
 
 /// If the record after the replayed WAL is damaged, records that and returns its position.

@@ -15,10 +15,10 @@ use super::pace::merit;
 use super::search::{PATIENCE_NS, Replacement};
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Backlog, Impairment, NoPrimary, PgRole, Version, WalPosition, WalPositions, WalStatus,
+    Backlog, DAMAGED_WAL, Impairment, NoPrimary, PgRole, Version, WalPosition, WalPositions,
+    WalStatus,
 };
 use crate::raft::NodeId;
-use crate::server::DAMAGED_WAL;
 
 /// A candidate that fetches no WAL from another standby for so long does without it, if it may.
 const FETCH_NS_MAX: u64 = 2_000_000_000;

@@ -29,10 +29,6 @@ use crate::raft::NodeId;
 pub const DIVERGED: &str = "this server has WAL that is not in the primary's history: rewind it \
                             with pg_rewind, see docs/failover.md";
 
-/// Why a standby cannot be promoted, although its position shows all that it has confirmed.
-pub const DAMAGED_WAL: &str = "its WAL is damaged: start a server that has this WAL, or give it up \
-                               by removing pgsql_tmp.pgraft_damage from the data directory";
-
 /// A primary's warning begins with this if the WAL archive may have a later timeline than its own.
 pub const RESTORE_MAY_LOSE: &str = "a restore may lose commits";
 

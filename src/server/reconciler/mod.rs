@@ -49,8 +49,8 @@ use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::cluster::{
-    Backlog, Impairment, ServerMessage, ServerReport, SettingChanges, SlotReport, WalStatus,
-    WalStatusRequest,
+    Backlog, DAMAGED_WAL, Impairment, ServerMessage, ServerReport, SettingChanges, SlotReport,
+    WalStatus, WalStatusRequest,
 };
 use crate::raft::{LogIndex, NodeId};
 
@@ -805,7 +805,7 @@ fn promotion_blocker(timeline: u32, server: &Server) -> Option<String> {
     } else if !server.recovery.is_consistent {
         Some("this server has not reached a consistent state yet".to_owned())
     } else if server.recovery.lost_end.is_some() {
-        Some(format!("node {} is not promoted, because {}", server.node, super::DAMAGED_WAL))
+        Some(format!("node {} is not promoted, because {DAMAGED_WAL}", server.node))
     } else if timeline <= server.timeline {
         let current = server.timeline;
         Some(format!("cannot begin timeline {timeline}: this server is on timeline {current}"))

@@ -1,10 +1,10 @@
 //! The state of this node's PostgreSQL server, as the reconciler sees it.
 
 use crate::cluster::{
-    Impairment, PgRole, ServerReport, SlotReport, Switch, WalPosition, WalStatus, WalStatusRequest,
+    DAMAGED_WAL, Impairment, PgRole, ServerReport, SlotReport, Switch, WalPosition, WalStatus,
+    WalStatusRequest,
 };
 use crate::raft::NodeId;
-use crate::server::DAMAGED_WAL;
 use crate::text::one_line;
 
 use super::{Logical, SharedFiles, Slot, logical, slots};

@@ -1,10 +1,10 @@
 //! The answer to the first question in an incident: can clients write, and if not, what helps?
 
-use pgraft::cluster::Impairment;
 use pgraft::cluster::ranking::Occasion;
+use pgraft::cluster::{DAMAGED_WAL, Impairment};
 use pgraft::primary::goal::{NO_ROLES, STUCK};
+use pgraft::server::OWN_WAL;
 use pgraft::server::reconciler::not_vouched;
-use pgraft::server::{DAMAGED_WAL, OWN_WAL};
 use pgraft::shmem::NodeState;
 
 use super::confirmers::{awaited_replay, confirms};
