@@ -76,6 +76,16 @@ pub struct KnownSite {
     pub servers: String,
 }
 
+impl KnownSite {
+    /// After a start, a node applies old parts of its log first. These must not make ramd forget
+    /// the other site, because it would withdraw its report that this was promoted.
+    pub fn update(&mut self, site: &Site, is_current: bool) {
+        if is_current || (!site.other.is_empty() && site.generation >= self.generation) {
+            *self = site.into();
+        }
+    }
+}
+
 impl From<&Site> for KnownSite {
     fn from(site: &Site) -> KnownSite {
         KnownSite {
@@ -111,4 +121,18 @@ pub struct KnownMember {
     pub name: String,
     /// `host:port` of its PostgreSQL server.
     pub pg_address: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_current_log_ends_the_pairing_of_the_sites() {
+        let mut known = KnownSite { other: "west".to_owned(), ..KnownSite::default() };
+        known.update(&Site::default(), false);
+        assert_eq!(known.other, "west");
+        known.update(&Site::default(), true);
+        assert_eq!(known.other, "");
+    }
 }

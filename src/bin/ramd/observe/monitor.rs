@@ -291,7 +291,7 @@ impl Observer {
                 state.no_load_balance = !own.roles.load_balance;
                 state.pgraft_settings.clone_from(&page.pgraft_settings);
                 state.settings_changed_at = page.settings_changed_at;
-                state.site = (&page.site).into();
+                state.site.update(&page.site, page.is_current());
             }
         });
         let error = saved.err().map_or(String::new(), |error| error.to_string());
