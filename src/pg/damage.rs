@@ -12,7 +12,7 @@ use crate::storage::replace_file;
 /// In the data directory. Backups leave it out. [`crate::cluster::DAMAGED_WAL`] names it.
 const FILE: &str = "pgsql_tmp.pgraft_damage";
 
-/// If the record after the replayed WAL is damaged, records that and returns its position.
+/// If the next record to replay is damaged, writes [`FILE`] and returns the position of the record.
 pub(super) fn find() -> Option<Lsn> {
     let (lsn, (end, timeline)) = (facts::replayed().0, facts::end_of_wal(Some(PgRole::Standby)));
     let is_damaged = (1..end).contains(&lsn) && wal_on_disk::is_damaged(lsn, end);

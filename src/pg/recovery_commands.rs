@@ -114,7 +114,7 @@ fn has_more(name: &str) -> io::Result<bool> {
     Ok(differs)
 }
 
-/// Whether the file `own` is better than the restored segment, which differs at `offset`.
+/// Whether to keep the local file `own` instead of the restored segment. They differ at `offset`.
 fn is_better(own: &Path, name: &str, offset: u64) -> Option<bool> {
     let bytes = wal_segment::bytes();
     let begin = segment_start(&name[8..], bytes).filter(|begin| first_lsn(own) == Some(*begin))?;

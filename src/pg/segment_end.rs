@@ -11,7 +11,8 @@
 //! creates such a segment.
 //!
 //! A standby can also get that part of the record later, from the next primary during its promotion
-//! or from the archive. It then requests the segment of the new timeline, and looks for no other.
+//! or from the archive. It then looks for the next segment only on the new timeline, so pgraft
+//! creates it there.
 
 use std::fs::{File, OpenOptions};
 use std::io;

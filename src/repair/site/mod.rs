@@ -232,7 +232,7 @@ pub enum Until {
     Demoted,
     /// It has received WAL up to here, or does not stream.
     Near(u32, Lsn),
-    /// It has replayed WAL up to here, as far as that is known.
+    /// Its leader has replayed WAL up to this position, or its replay position is unknown.
     Replayed(Lsn),
     /// It has all WAL of both sites. That of the other one ends here.
     Complete(Option<Switch>),

@@ -113,7 +113,7 @@ fn a_switchover_at_the_end_of_a_segment_stops_no_standby() {
 }
 
 #[test]
-fn a_part_of_a_record_from_the_next_primary_stops_no_standby() {
+fn a_standby_follows_after_receiving_an_incomplete_record_from_the_next_primary() {
     let options = options("synchronous_mode = quorum\n", "recovery_end_command = 'sleep 1.5'");
     with(Cluster::form("segment-end-late", options), |cluster| {
         let old = with_table(cluster)?;

@@ -136,8 +136,8 @@ pub fn mark_done(daemon: &Daemon, server: &Server) -> Result<()> {
         .try_for_each(|name| rename(&mark(&wal, name), &mark(&wal, name).with_extension("done")))
 }
 
-/// The same for segments that have no mark, as those that the source has filled during a rewind.
-/// After a promotion, a checkpoint would hand them to the archiver.
+/// Marks segments without an archive status as archived, such as those that the source has filled
+/// during a rewind. Otherwise, this server would try to archive them again after its promotion.
 pub fn mark_unmarked_done(daemon: &Daemon, server: &Server) -> Result<()> {
     let wal = server.data().join("pg_wal");
     if !configuration::value(&daemon.settings, server, "archive_mode").is_ok_and(|it| it == "on") {

@@ -78,7 +78,7 @@ pub struct KnownSite {
 
 impl KnownSite {
     /// After a start, a node applies old parts of its log first. These must not make ramd forget
-    /// the other site, because it would withdraw its report that this was promoted.
+    /// the other site, or it would remove the file that closes the fence after a promotion there.
     pub fn update(&mut self, site: &Site, is_current: bool) {
         if is_current || (!site.other.is_empty() && site.generation >= self.generation) {
             *self = site.into();

@@ -17,7 +17,7 @@ use crate::observe::{next_start, unloaded};
 /// Backups leave it out.
 const FILE: &str = "pgsql_tmp.pgraft_restart";
 const TICK: Duration = Duration::from_secs(1);
-/// A check starts several processes. Unless settings are edited, it is repeated only this often.
+/// The intervals between checks while no configuration file changes. A check runs several programs.
 const AFTER_SUCCESS: Duration = Duration::from_secs(60);
 const AFTER_FAILURE: Duration = Duration::from_secs(2);
 
@@ -41,7 +41,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 let error = is_primary.then(|| check_restart(&daemon, &server).err()).flatten();
                 let pause = if error.is_some() { AFTER_FAILURE } else { AFTER_SUCCESS };
                 (checked, due) = (edits, Instant::now() + pause);
-                // The text must be valid in each encoding.
+                // Only ASCII is valid in every server encoding.
                 let text = error.map(|it| it.to_string().replace(|c: char| !c.is_ascii(), "?"));
                 if server.postmaster().is_some()
                     && let Err(error) = fs::write(&file, text.unwrap_or_default())
