@@ -14,6 +14,7 @@ pub mod monitor;
 pub mod next_start;
 pub mod page;
 pub mod primary;
+mod primary_wal;
 pub mod probe;
 pub mod recovery;
 pub mod rollback;

@@ -16,6 +16,7 @@ use pgraft::sys::{is_stopped, now_boottime_ns};
 
 use super::arrival::Arrival;
 use super::page::{Page, PageError, PageReader};
+use super::primary_wal::PrimaryWal;
 use super::probe::{Probe, WaitingCommit, consensus_error, probe};
 use super::server::{Postmaster, Server};
 use super::settings::Seen;
@@ -79,6 +80,7 @@ impl Monitor {
             guarantee: None,
             outage,
             arrival: Arrival::default(),
+            primary_wal: PrimaryWal::default(),
             silent: BTreeSet::new(),
             seen: Seen::default(),
             state_error: String::new(),
@@ -181,6 +183,7 @@ struct Observer {
     guarantee: Option<bool>,
     outage: Outage,
     arrival: Arrival,
+    primary_wal: PrimaryWal,
     silent: BTreeSet<u32>,
     seen: Seen,
     /// The last error of the state file, which is logged once.
@@ -246,7 +249,7 @@ impl Observer {
             known_members: state.members,
             lineage: state.lineage,
             scheduled: state.scheduled,
-            primary_wal: primary_wal(any_page, &server, previous.primary_wal),
+            primary_wal: self.primary_wal.observe(any_page, &server, now_ns),
             unarchived_wal: self.unarchived_wal(page.as_ref().ok()),
             abandoned_timeline: self.daemon.abandoned_timeline.load(Relaxed),
             disk: Disk::of(&self.daemon.settings.data),
@@ -406,15 +409,6 @@ fn lag_bytes(info: &ServerInfo, page: &Page) -> Option<u64> {
     is_known.then(|| end.max(info.received_lsn).saturating_sub(info.lsn))
 }
 
-/// The last primary and the last known end of its WAL. A lost primary reports nothing any more.
-fn primary_wal(page: Option<&Page>, server: &ServerStatus, last: (u32, u64)) -> (u32, u64) {
-    let Some(page) = page.filter(|page| page.primary_id != 0) else { return last };
-    let reported = page.member(page.primary_id).map_or(0, |primary| primary.wal_lsn);
-    let received = server.info.as_ref().map_or(0, |info| info.primary_lsn);
-    let before = if last.0 == page.primary_id { last.1 } else { 0 };
-    (page.primary_id, reported.max(page.primary_lsn).max(received).max(before))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -445,14 +439,5 @@ mod tests {
         let lost = ServerInfo { streaming: false, ..standby };
         assert_eq!(lag_bytes(&lost, &page(2000)), Some(1100));
         assert_eq!(lag_bytes(&lost, &page(0)), None);
-    }
-
-    #[test]
-    fn the_last_position_of_a_lost_primary_is_kept() {
-        let server = ServerStatus::default();
-        let seen = primary_wal(Some(&page(500)), &server, (2, 900));
-        assert_eq!(seen, (1, 500));
-        assert_eq!(primary_wal(Some(&page(0)), &server, seen), (1, 500));
-        assert_eq!(primary_wal(None, &server, seen), (1, 500));
     }
 }
