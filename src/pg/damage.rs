@@ -4,26 +4,46 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::{facts, guc, wal_on_disk, wal_segment};
+use super::{facts, guc, latch, wal_on_disk, wal_segment};
 use crate::cluster::PgRole;
 use crate::lsn::Lsn;
 use crate::storage::replace_file;
 
 /// In the data directory. Backups leave it out. [`crate::cluster::DAMAGED_WAL`] names it.
 const FILE: &str = "pgsql_tmp.pgraft_damage";
+const RETRY_NS: u64 = 1_000_000_000;
 
 /// If the next record to replay is damaged, writes [`FILE`] and returns the position of the record.
-pub(super) fn find() -> Option<Lsn> {
+/// After an error, only the running server knows how much WAL it has confirmed.
+pub(super) fn find() -> Result<Option<Lsn>, String> {
     let (lsn, (end, timeline)) = (facts::replayed().0, facts::end_of_wal(Some(PgRole::Standby)));
     let is_damaged = (1..end).contains(&lsn) && wal_on_disk::is_damaged(lsn, end);
     if !is_damaged || facts::replayed().0 != lsn {
-        return None;
+        return Ok(None);
     }
     let text = format!("{lsn} {} {timeline}\n", end.max(lost_end().unwrap_or(0)));
-    if let Err(error) = replace_file(&guc::data_directory().join(FILE), &text, 0o600) {
-        pgrx::warning!("pgraft: could not record that WAL is damaged: {error}");
+    match replace_file(&guc::data_directory().join(FILE), &text, 0o600) {
+        Ok(()) => Ok(Some(Lsn(lsn))),
+        Err(error) => Err(format!("could not record damaged WAL at {}: {error}", Lsn(lsn))),
     }
-    Some(Lsn(lsn))
+}
+
+/// In the startup process after its replay. The server was chosen for all WAL that it has received,
+/// and only an exit cancels a promotion.
+pub(super) fn before_promotion() {
+    loop {
+        match find() {
+            Ok(None) => return,
+            Ok(Some(lsn)) => {
+                pgrx::FATAL!("pgraft: ending this promotion, because the WAL at {lsn} is damaged");
+            }
+            Err(error) if facts::is_stopping() => {
+                pgrx::FATAL!("pgraft: {error}");
+            }
+            Err(error) => pgrx::warning!("pgraft: this promotion waits: {error}"),
+        }
+        latch::wait(RETRY_NS, pgrx::pg_sys::PG_WAIT_EXTENSION);
+    }
 }
 
 /// The end of the WAL that this standby had, until it has that again or follows a later timeline.

@@ -77,7 +77,7 @@ fn set_received((lsn, timeline): (u64, u32)) {
 /// Takes the received position back to a damaged record. Otherwise, the startup process reads that
 /// record again, and ends each WAL receiver before it could replace it.
 pub(super) fn discard_damaged_wal() {
-    let Some(lsn) = damage::find() else { return };
+    let Ok(Some(lsn)) = damage::find().inspect_err(|error| log::warn!("{error}")) else { return };
     log::warn!("the WAL at {lsn} is damaged, and will be received again");
     take_back_to((lsn.0, facts::received().1));
 }

@@ -39,10 +39,7 @@ extern "C-unwind" fn after_replay() {
     if !(is_standby || has("recovery.signal")) || fence::mode_at_start() == FenceMode::Off {
         return;
     }
-    // The server was chosen for all WAL that it has received. Only an exit cancels a promotion.
-    if let Some(lsn) = damage::find() {
-        pgrx::FATAL!("pgraft: ending this promotion, because the WAL at {lsn} is damaged");
-    }
+    damage::before_promotion();
     if let Err(error) = prepare_timeline(is_standby) {
         pgrx::warning!("pgraft: could not skip the timelines that the cluster has used: {error}");
     }

@@ -1,6 +1,6 @@
 //! One copy of some WAL is damaged before a standby has replayed it.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -72,7 +72,14 @@ fn a_failover_waits_for_commits_that_only_the_damaged_standby_has_confirmed() {
         pause_sender(cluster.node(1), 3)?;
         cluster.node(1).session()?.run("INSERT INTO t VALUES (0)")?;
         damage(&cluster.node(2).data().join("pg_wal").join(segment));
+        // Otherwise node 3 may get that commit during the promotion.
+        cluster.node(2).reject_replication()?;
+        // At first, the standby cannot record the damage, as with a full disk.
+        let obstacle = cluster.node(2).data().join("pgsql_tmp.pgraft_damage.new");
+        fs::create_dir(&obstacle).unwrap();
         cluster.kill_node(&mut ramds[0]);
+        await_log(cluster.node(2), "could not record")?;
+        fs::remove_dir(&obstacle).unwrap();
         cluster.node(3).await_output(&["status"], "its WAL is damaged")?;
         ramds[0] = cluster.node(1).start_ramd()?;
         cluster.node(1).await_healthy_cluster()?;
