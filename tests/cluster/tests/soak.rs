@@ -27,20 +27,21 @@ fn the_administrator_knows_every_command() {
     assert!(commands.is_empty(), "add {commands:?} to tests/cluster/src/soak/commands.rs");
 }
 
-/// Plays the first story that ends with a restore from the WAL archive.
-fn play(shape: Shape) {
+/// Plays the first story that ends with a restore from the WAL archive. The seed names its folder.
+fn play(shape: Shape, first_seed: u64) {
     let wishes = Wishes { shape: Some(shape), ..Wishes::default() };
-    let mut story = (1..).map(|seed| Story::draw(seed, &wishes)).find(Story::is_restored).unwrap();
+    let mut story =
+        (first_seed..).map(|seed| Story::draw(seed, &wishes)).find(Story::is_restored).unwrap();
     story.rounds.truncate(repetitions(2, usize::MAX));
     story.play().unwrap_or_else(|failure| panic!("seed {}: {failure}", story.seed));
 }
 
 #[test]
 fn a_story_of_servers_finds_no_fault() {
-    play(Shape::Servers);
+    play(Shape::Servers, 1);
 }
 
 #[test]
 fn a_story_with_a_witness_finds_no_fault() {
-    play(Shape::Witness);
+    play(Shape::Witness, 100);
 }
