@@ -79,7 +79,7 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         if primary.has_left(&facts.control()??.position(), &facts.primary_timeline()??) {
             let reason = format!("it needs WAL that {primary} does not have");
             return Ok(Diagnosis::Needs(Goal::Copy, reason));
-        } else if facts.ask(Question::HasSegmentAfter(segment))?? {
+        } else if facts.ask(Question::HasWholeSegment(segment))?? {
             return healthy("it is recovering");
         } else if recovery.cannot_follow {
             // Without a snapshot, it has replayed more than its control file says.

@@ -112,8 +112,8 @@ pub enum Question {
     KnowsPrimary,
     /// Whether recovery has found no more WAL anywhere.
     WaitsForWal,
-    /// Whether `pg_wal` has the segment after the one that begins here.
-    HasSegmentAfter(Lsn),
+    /// Whether `pg_wal` has the segment that begins here, and the next one.
+    HasWholeSegment(Lsn),
 }
 
 /// How a server is stopped.

@@ -148,8 +148,8 @@ impl<'a> Rejoin<'a> {
                 Ok(self.followed.iter().zip(now).any(|(was, is)| *was && !is))
             }
             Question::WaitsForWal => recovery::waits_for_wal(daemon),
-            Question::HasSegmentAfter(lsn) => {
-                primary.map(|of| recovery::has_next_segment(data, lsn, of.segment_bytes))
+            Question::HasWholeSegment(lsn) => {
+                primary.map(|of| recovery::has_whole_segment(data, lsn, of.segment_bytes))
             }
         };
         facts.truths.add(truth);

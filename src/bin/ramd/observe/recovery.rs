@@ -95,15 +95,16 @@ impl Startup {
     }
 }
 
-/// Whether `pg_wal` has the segment after the one that begins here, on any timeline.
-pub fn has_next_segment(data: &Path, Lsn(start): Lsn, segment_bytes: u64) -> bool {
-    let next = start + segment_bytes;
-    let is_next = |name: &str| {
-        is_segment_name(name) && segment_start(&name[8..], segment_bytes) == Some(next)
-    };
-    let entries = fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten();
-    let mut files = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_next));
-    files.any(|file| first_lsn(&file.path()) == Some(next))
+/// Whether `pg_wal` has the segment that begins here and the next one, on any timeline.
+pub fn has_whole_segment(data: &Path, Lsn(start): Lsn, segment_bytes: u64) -> bool {
+    [start, start + segment_bytes].into_iter().all(|begin| {
+        let is_named = |name: &str| {
+            is_segment_name(name) && segment_start(&name[8..], segment_bytes) == Some(begin)
+        };
+        let entries = fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten();
+        let mut files = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_named));
+        files.any(|file| first_lsn(&file.path()) == Some(begin))
+    })
 }
 
 #[cfg(test)]
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_that_are_kept_for_reuse_are_not_the_next_segment() {
+    fn a_segment_is_whole_if_it_and_the_next_one_contain_wal() {
         const MB: u64 = 1 << 20;
         let dir = tempfile::tempdir().unwrap();
         let wal = dir.path().join("pg_wal");
@@ -142,17 +143,21 @@ mod tests {
             page[8..16].copy_from_slice(&lsn.to_ne_bytes());
             fs::write(wal.join(name), page).unwrap();
         };
-        let has_next = |segment: u64| has_next_segment(dir.path(), Lsn(segment * 16 * MB), 16 * MB);
-        assert!(!has_next(5));
+        let is_whole =
+            |segment: u64| has_whole_segment(dir.path(), Lsn(segment * 16 * MB), 16 * MB);
+        write("000000010000000000000005", 5 * 16 * MB);
+        assert!(!is_whole(5));
         write("000000010000000000000006", 0);
-        assert!(!has_next(5), "an empty segment");
+        assert!(!is_whole(5), "an empty segment");
         write("000000010000000000000006", 2 * 16 * MB);
-        assert!(!has_next(5), "a segment that was renamed");
+        assert!(!is_whole(5), "a segment that was renamed");
         write("000000020000000000000006", 6 * 16 * MB);
-        assert!(has_next(5) && !has_next(6));
+        assert!(is_whole(5) && !is_whole(6));
         write("000000020000000100000000", 1 << 32);
-        assert!(has_next(255));
-        fs::write(wal.join("000000020000000000000008"), "short").unwrap();
-        assert!(!has_next(7));
+        assert!(!is_whole(255), "a gap");
+        write("0000000200000000000000FF", 255 * 16 * MB);
+        assert!(is_whole(255));
+        fs::write(wal.join("000000020000000000000007"), "short").unwrap();
+        assert!(!is_whole(6));
     }
 }

@@ -218,7 +218,7 @@ impl World {
             Question::LacksControl => works.map(|()| own.lacks_control),
             Question::IsRunning => Ok(machine.runs),
             Question::HasData | Question::WaitsForWal => Ok(true),
-            Question::IsExiting | Question::Restores | Question::HasSegmentAfter(_) => Ok(false),
+            Question::IsExiting | Question::Restores | Question::HasWholeSegment(_) => Ok(false),
         };
         facts.truths.add(truth);
     }
