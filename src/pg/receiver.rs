@@ -82,13 +82,15 @@ pub(super) fn discard_damaged_wal() {
     take_back_to((lsn.0, facts::received().1));
 }
 
-/// Lowers the position and the timeline that count as received, unless a WAL receiver runs.
+/// Lowers the position and the timeline that count as received, unless another process receives.
 pub(super) fn take_back_to(position: (u64, u32)) {
     // SAFETY: as in `connected`.
     unsafe {
         let receiver = pg_sys::WalRcv;
         pg_sys::SpinLockAcquire(&raw mut (*receiver).mutex);
-        if (*receiver).walRcvState == pg_sys::WalRcvState::WALRCV_STOPPED {
+        if (*receiver).walRcvState == pg_sys::WalRcvState::WALRCV_STOPPED
+            || (*receiver).pid == pg_sys::MyProcPid
+        {
             ((*receiver).flushedUpto, (*receiver).receivedTLI) = position;
         }
         pg_sys::SpinLockRelease(&raw mut (*receiver).mutex);

@@ -23,6 +23,7 @@ use pgrx::pg_sys;
 
 use super::{facts, receiver, timelines, wal_segment};
 use crate::cluster::Switch;
+use crate::wal_files::segment_start;
 
 /// The length of XLogLongPageHeaderData, with which each segment begins (access/xlog_internal.h).
 const HEADER_BYTES: usize = 40;
@@ -42,7 +43,11 @@ impl SegmentEnd {
     /// `None` if the received WAL ends elsewhere or is completely replayed, or if the next segment
     /// exists.
     pub(super) fn find() -> Option<SegmentEnd> {
-        let ((lsn, timeline), (replayed, earlier)) = (facts::received(), facts::replayed());
+        SegmentEnd::at(facts::received()).filter(|end| !end.has_next())
+    }
+
+    fn at((lsn, timeline): (u64, u32)) -> Option<SegmentEnd> {
+        let (replayed, earlier) = facts::replayed();
         if lsn <= replayed || !lsn.is_multiple_of(wal_segment::bytes()) {
             return None;
         }
@@ -51,7 +56,7 @@ impl SegmentEnd {
         // If a primary refused to send WAL from there on, nothing was received.
         let mut possible = [timeline].into_iter().chain(is_at_fork.then_some(earlier));
         let record_timeline = possible.find(|it| wal_segment::path(*it, lsn - 1).exists())?;
-        Some(SegmentEnd { timeline, lsn, record_timeline }).filter(|end| !end.has_next())
+        Some(SegmentEnd { timeline, lsn, record_timeline })
     }
 
     /// Whether the standby has nothing of the timeline that PostgreSQL reports as received.
@@ -95,6 +100,20 @@ impl SegmentEnd {
     fn path(self, lsn: u64) -> PathBuf {
         wal_segment::path(self.timeline, lsn)
     }
+}
+
+/// Runs before a WAL receiver opens a segment. If the new timeline has already reached the segment
+/// that the standby requests, it would confirm commits although it lacks the WAL before them.
+pub(super) fn before_receiving(name: &str) {
+    let timeline = u32::from_str_radix(&name[..8], 16).ok();
+    let position = segment_start(&name[8..], wal_segment::bytes()).zip(timeline);
+    let Some(end) = position.and_then(SegmentEnd::at).filter(|end| end.is_only_requested()) else {
+        return;
+    };
+    if let Err(error) = end.end_record() {
+        pgrx::warning!("pgraft: {error}");
+    }
+    pgrx::FATAL!("pgraft: timeline {} must be received from its beginning", end.timeline);
 }
 
 fn read_header(segment: &File) -> io::Result<[u8; HEADER_BYTES]> {

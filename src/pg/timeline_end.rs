@@ -8,7 +8,8 @@
 //! - The record of a prepared transaction is not found, which stops the server in each attempt to
 //!   end its recovery there.
 //!
-//! So pgraft wraps `open()`, and gives these readers the file that recovery has read.
+//! So pgraft wraps `open()`, and gives these readers the file that recovery has read. The wrapper
+//! also serves [`segment_end`].
 
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::os::unix::ffi::OsStringExt;
@@ -16,9 +17,10 @@ use std::path::PathBuf;
 
 use pgrx::pg_sys::{self, BackendType};
 
-use super::{facts, restore, timelines, wait_events, wal_segment};
+use super::{facts, restore, segment_end, timelines, wait_events, wal_segment};
 use crate::cluster::PgRole;
 use crate::sys::imports;
+use crate::wal_files::is_segment_name;
 
 /// Must run in the postmaster, whose children inherit the wrapper.
 pub(super) fn install() {
@@ -42,14 +44,24 @@ unsafe extern "C-unwind" fn open(path: *const c_char, flags: c_int, mode: libc::
     // SAFETY: both paths are null-terminated.
     unsafe {
         let is_read = flags & libc::O_ACCMODE == libc::O_RDONLY;
+        if flags & libc::O_ACCMODE == libc::O_RDWR
+            && pg_sys::MyBackendType == BackendType::B_WAL_RECEIVER
+            && let Some(name) = segment_name(CStr::from_ptr(path))
+        {
+            segment_end::before_receiving(name);
+        }
         let later = if is_read { substitute(CStr::from_ptr(path)) } else { None };
         libc::open(later.as_deref().map_or(path, CStr::as_ptr), flags, mode)
     }
 }
 
+fn segment_name(path: &CStr) -> Option<&str> {
+    path.to_str().ok()?.strip_prefix("pg_wal/").filter(|name| is_segment_name(name))
+}
+
 /// The segment that this process must read instead of `path`.
 fn substitute(path: &CStr) -> Option<CString> {
-    let name = path.to_str().ok()?.strip_prefix("pg_wal/").filter(|name| name.len() == 24)?;
+    let name = segment_name(path)?;
     // SAFETY: variables of this process.
     let (process, context) = unsafe { (pg_sys::MyBackendType, pg_sys::error_context_stack) };
     let file = match process {

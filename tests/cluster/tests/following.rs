@@ -5,10 +5,13 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_did, await_streams, await_trouble, await_value, await_version, equal,
-    expect, others, pause_sender,
+    REPAIRED, SOON, await_did, await_log, await_streams, await_trouble, await_value, await_version,
+    equal, expect, others, pause_sender,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
+
+const FOLLOWERS: &str =
+    "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn = pg_current_wal_flush_lsn()";
 
 fn options(pgraft: &str, postgresql: &str) -> Options {
     let (pgraft, postgresql) = (pgraft.to_owned(), postgresql.to_owned());
@@ -125,9 +128,42 @@ fn a_standby_follows_after_receiving_an_incomplete_record_from_the_next_primary(
         await_value(cluster.node(new), &has_segment, "t")?;
         cluster.node_mut(old).kill_all();
         await_value(cluster.node(new), "SELECT pg_is_in_recovery()", "f")?;
-        let follows = "SELECT count(*) FROM pg_stat_replication \
-                       WHERE replay_lsn = pg_current_wal_flush_lsn()";
-        await_value(cluster.node(new), follows, "1")?;
+        await_value(cluster.node(new), FOLLOWERS, "1")?;
+        expect_follows_on(cluster, old, new)
+    });
+}
+
+#[test]
+fn a_part_of_a_record_from_the_archive_stops_no_standby() {
+    let options = options("synchronous_mode = quorum\n", ARCHIVE);
+    with(Cluster::form("segment-end-archive", options), |cluster| {
+        let old = with_table(cluster)?;
+        others(old).into_iter().try_for_each(|id| await_rows(cluster.node(id), 0))?;
+        cluster.node(old).reject_replication()?;
+        let mut session = cluster.node(old).session()?;
+        let end = write_across_segments(cluster.node(old))?;
+        let segment = session.value(&format!("SELECT pg_walfile_name('{end}'::pg_lsn - 1)"))?;
+        let restored = format!("restored log file \"{}\"", segment.unwrap_or_default());
+        for id in others(old) {
+            await_log(cluster.node(id), &restored)?;
+            cluster.node(id).reject_replication()?;
+            let mut standby = cluster.node(id).session()?;
+            standby.run("ALTER SYSTEM SET archive_command = 'false'")?;
+            standby.run("SELECT pg_reload_conf()")?;
+        }
+        cluster.node_mut(old).kill_all();
+        let is_promoted = |id: &u32| {
+            let session = cluster.node(*id).session();
+            session
+                .is_ok_and(|mut it| it.is_true("SELECT NOT pg_is_in_recovery()").is_ok_and(|is| is))
+        };
+        let new = wait_for("a promotion", SOON, || Ok(others(old).into_iter().find(is_promoted)))?;
+        // The new timeline reaches the segment that the standby requests.
+        await_value(cluster.node(new), "SELECT pg_switch_wal() IS NULL", "f")?;
+        cluster.node(new).session()?.run("CHECKPOINT")?;
+        cluster.node(new).accept_replication()?;
+        cluster.node(new).session()?.run("SELECT pg_reload_conf()")?;
+        await_value(cluster.node(new), FOLLOWERS, "1")?;
         expect_follows_on(cluster, old, new)
     });
 }
