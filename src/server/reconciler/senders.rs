@@ -161,6 +161,8 @@ impl Senders {
             let follows =
                 matches!(desired.role, DesiredRole::Standby { primary, .. } if primary == from);
             let claim = match server.receiver.connected_pid {
+                // It would confirm commits that it can never replay, and disconnects soon.
+                Some(_) if server.recovery.has_diverged => continue,
                 Some(_) if server.receiver.mark == mark => Claim::Own,
                 // The mark may be on its way.
                 Some(_) if follows || desired.role == DesiredRole::Unchanged => continue,
@@ -271,5 +273,16 @@ mod tests {
                 |claim| Action::Tell(node(from), ServerMessage::Answer { mark: 70, claim });
             assert_eq!(to_do.actions, Vec::from_iter(expected.map(answer)), "{from}, {mark}");
         }
+    }
+
+    #[test]
+    fn a_standby_that_has_replayed_past_the_fork_vouches_for_no_sender() {
+        let mut server = standby();
+        (server.receiver.connected_pid, server.receiver.mark) = (Some(5), 70);
+        server.recovery.has_diverged = true;
+        let (mut senders, mut to_do) = (Senders::default(), Changes::default());
+        senders.take_question(node(1), 70);
+        senders.plan(&follow("db1", 3), &server, &mut to_do);
+        assert_eq!(to_do.actions, []);
     }
 }
