@@ -58,7 +58,7 @@ fn describe(step: &Step) -> String {
         Step::Ask(Question::EndsAt(timeline, lsn)) => format!("ask EndsAt {timeline} {lsn}"),
         Step::Ask(Question::MayHaveRecord(_, lsn)) => format!("ask MayHaveRecord {lsn}"),
         Step::Ask(Question::PrimaryHasWal(lsn)) => format!("ask PrimaryHasWal {lsn}"),
-        Step::Ask(Question::HasWholeSegment(lsn)) => format!("ask HasSegmentAfter {lsn}"),
+        Step::Ask(Question::HasWholeSegment(lsn)) => format!("ask HasWholeSegment {lsn}"),
         Step::Ask(question) => format!("ask {question:?}"),
         Step::Record(Progress { stage, copying_by, copy_requested, unproven_methods, .. }) => {
             let mut text = format!("Record {stage:?}");
