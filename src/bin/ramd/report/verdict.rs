@@ -396,6 +396,8 @@ fn manual_failover(cluster: &Cluster, next: Option<&Member>) -> String {
     let locked = cluster.members.iter().filter(|it| lacks_only_logins(it));
     let standby = locked.chain(next).max_by_key(|it| it.shared_wal_end());
     match (standby, cluster.members.iter().find(|it| is_former_primary(it))) {
+        // Only the leader knows whether this standby can still be promoted.
+        (Some(standby), Some(_)) if standby.has_diverged() => "pgraftctl failover".to_owned(),
         (Some(Member { name, .. }), _) => format!("pgraftctl failover --to {name}"),
         (_, Some(Member { name, .. })) => {
             format!("pgraftctl failover --to {name}  # {RETURN_LOSS}")
@@ -602,6 +604,8 @@ mod tests {
         let mut cluster = cluster([State::Unreachable, State::Running, State::Streaming]);
         cluster.members[1].role = Role::Deposed;
         assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db3");
+        (cluster.members[2].wal_end, cluster.members[2].branch_lsn) = (Some(9), Some(5));
+        assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover");
         cluster.members[2].state = State::Stopped;
         for pause in [true, false] {
             cluster.pause = pause;
