@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::pg_sys;
 
-use super::{damage, facts, startup, wait_events, wal_on_disk};
+use super::segment_end::SegmentEnd;
+use super::{damage, facts, startup, wait_events, wal_on_disk, wal_segment};
+use crate::wal_files::segment_start;
 
 /// Whether the WAL receiver runs or is about to start, so that more WAL may arrive.
 pub(super) fn is_running() -> bool {
@@ -71,6 +73,27 @@ fn set_received((lsn, timeline): (u64, u32)) {
             ((*receiver).flushedUpto, (*receiver).receivedTLI) = (lsn, timeline);
         }
         pg_sys::SpinLockRelease(&raw mut (*receiver).mutex);
+    }
+}
+
+/// Runs in a WAL receiver before it opens the segment `name`. Ends it if that does not continue the
+/// WAL of this standby, which would confirm commits that it lacks, and may end with a PANIC.
+pub(super) fn before_writing(name: &str) {
+    let (_, timeline) = facts::received();
+    if facts::has_diverged() {
+        // The worker asks for a rewind when it sees such a receiver stream.
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        pgrx::FATAL!(
+            "pgraft: this standby has replayed WAL that timeline {timeline} does not have"
+        );
+    }
+    if let Some(lsn) = segment_start(&name[8..], wal_segment::bytes())
+        && let Some(end) = SegmentEnd::at((lsn, timeline)).filter(|end| end.is_only_requested())
+    {
+        if let Err(error) = end.end_record() {
+            pgrx::warning!("pgraft: {error}");
+        }
+        pgrx::FATAL!("pgraft: timeline {timeline} must be received from its beginning");
     }
 }
 

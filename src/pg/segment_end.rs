@@ -23,7 +23,6 @@ use pgrx::pg_sys;
 
 use super::{facts, receiver, timelines, wal_segment};
 use crate::cluster::Switch;
-use crate::wal_files::segment_start;
 
 /// The length of XLogLongPageHeaderData, with which each segment begins (access/xlog_internal.h).
 const HEADER_BYTES: usize = 40;
@@ -46,7 +45,8 @@ impl SegmentEnd {
         SegmentEnd::at(facts::received()).filter(|end| !end.has_next())
     }
 
-    fn at((lsn, timeline): (u64, u32)) -> Option<SegmentEnd> {
+    /// The end at this received or requested position, even if the next segment exists.
+    pub(super) fn at((lsn, timeline): (u64, u32)) -> Option<SegmentEnd> {
         let (replayed, earlier) = facts::replayed();
         if lsn <= replayed || !lsn.is_multiple_of(wal_segment::bytes()) {
             return None;
@@ -100,20 +100,6 @@ impl SegmentEnd {
     fn path(self, lsn: u64) -> PathBuf {
         wal_segment::path(self.timeline, lsn)
     }
-}
-
-/// Runs before a WAL receiver opens a segment. If the new timeline has already reached the segment
-/// that the standby requests, it would confirm commits although it lacks the WAL before them.
-pub(super) fn before_receiving(name: &str) {
-    let timeline = u32::from_str_radix(&name[..8], 16).ok();
-    let position = segment_start(&name[8..], wal_segment::bytes()).zip(timeline);
-    let Some(end) = position.and_then(SegmentEnd::at).filter(|end| end.is_only_requested()) else {
-        return;
-    };
-    if let Err(error) = end.end_record() {
-        pgrx::warning!("pgraft: {error}");
-    }
-    pgrx::FATAL!("pgraft: timeline {} must be received from its beginning", end.timeline);
 }
 
 fn read_header(segment: &File) -> io::Result<[u8; HEADER_BYTES]> {

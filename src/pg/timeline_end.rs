@@ -9,7 +9,7 @@
 //!   end its recovery there.
 //!
 //! So pgraft wraps `open()`, and gives these readers the file that recovery has read. The wrapper
-//! also serves [`segment_end`].
+//! also calls [`receiver::before_writing`].
 
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::os::unix::ffi::OsStringExt;
@@ -17,7 +17,7 @@ use std::path::PathBuf;
 
 use pgrx::pg_sys::{self, BackendType};
 
-use super::{facts, restore, segment_end, timelines, wait_events, wal_segment};
+use super::{facts, receiver, restore, timelines, wait_events, wal_segment};
 use crate::cluster::PgRole;
 use crate::sys::imports;
 use crate::wal_files::is_segment_name;
@@ -48,7 +48,7 @@ unsafe extern "C-unwind" fn open(path: *const c_char, flags: c_int, mode: libc::
             && pg_sys::MyBackendType == BackendType::B_WAL_RECEIVER
             && let Some(name) = segment_name(CStr::from_ptr(path))
         {
-            segment_end::before_receiving(name);
+            receiver::before_writing(name);
         }
         let later = if is_read { substitute(CStr::from_ptr(path)) } else { None };
         libc::open(later.as_deref().map_or(path, CStr::as_ptr), flags, mode)

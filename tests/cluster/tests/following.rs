@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 
 use pgraft_cluster::check::{
     REPAIRED, SOON, await_did, await_log, await_streams, await_trouble, await_value, await_version,
@@ -165,6 +166,39 @@ fn a_part_of_a_record_from_the_archive_stops_no_standby() {
         cluster.node(new).session()?.run("SELECT pg_reload_conf()")?;
         await_value(cluster.node(new), FOLLOWERS, "1")?;
         expect_follows_on(cluster, old, new)
+    });
+}
+
+#[test]
+fn a_standby_that_has_restored_wal_past_the_fork_confirms_no_commit() {
+    let options = options("synchronous_mode = quorum\n", ARCHIVE);
+    with(Cluster::form("restored-past-fork", options), |cluster| {
+        cluster.make_folder("archive")?;
+        with_table(cluster)?;
+        cluster.node_mut(3).stop(Stop::Fast)?;
+        let (mut old, mut new) = (cluster.node(1).session()?, cluster.node(2).session()?);
+        new.run("ALTER SYSTEM SET archive_command = 'cp pg_wal/*.history ../../archive'")?;
+        new.run("SELECT pg_reload_conf()")?;
+        old.run("SELECT pgraft_transfer_leadership(2)")?;
+        await_value(
+            cluster.node(2),
+            "SELECT last_archived_wal IS NULL FROM pg_stat_archiver",
+            "f",
+        )?;
+        let mut old = cluster.node(1).session()?;
+        old.run("SELECT pg_log_standby_snapshot()")?;
+        let segment = old.value("SELECT pg_walfile_name(pg_switch_wal())")?.unwrap_or_default();
+        let archived = cluster.folder().join("archive").join(&segment);
+        fs::copy(cluster.node(1).data().join("pg_wal").join(segment), &archived).unwrap();
+        fs::set_permissions(archived, PermissionsExt::from_mode(0o644)).unwrap();
+        let mut new = cluster.node(2).session()?;
+        new.run("SELECT pg_switch_wal()")?;
+        new.run("CHECKPOINT")?;
+        cluster.node_mut(3).start()?;
+        await_trouble(cluster.node(3), "rewind it")?;
+        await_value(cluster.node(3), "SELECT count(*) FROM pg_stat_wal_receiver", "0")?;
+        let received = "SELECT pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()";
+        expect(!cluster.node(3).session()?.is_true(received)?, || "it has confirmed WAL".into())
     });
 }
 
