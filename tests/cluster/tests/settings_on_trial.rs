@@ -1,6 +1,7 @@
 //! A change of settings that does not work is taken back, and the way back needs no server.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use pgraft_cluster::check::{SOON, await_value, equal, expect, is_error};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
@@ -71,6 +72,25 @@ fn a_server_that_fails_after_its_restart_runs_with_the_last_values_that_have_wor
             first.await_healthy_cluster()?;
         }
         all_have(cluster, "work_mem", "5MB")
+    });
+}
+
+#[test]
+fn a_start_that_fails_by_accident_takes_no_value_back() {
+    with(formed("trial-accident"), |cluster| {
+        let node = cluster.node(2);
+        let programs = node.wrap_programs(|_, real, _| format!("exec {real:?} \"$@\"\n"))?;
+        let (pg_ctl, real) = (programs.join("pg_ctl"), node.postgres_program("pg_ctl"));
+        let fails_once = "test $1 = start && mkdir $0.failed && exit 1";
+        fs::remove_file(&pg_ctl).unwrap();
+        fs::write(&pg_ctl, format!("#!/bin/sh\n{fails_once}\nexec {real:?} \"$@\"\n")).unwrap();
+        fs::set_permissions(&pg_ctl, PermissionsExt::from_mode(0o755)).unwrap();
+        let _ramds =
+            cluster.start_healthy(&format!("postgresql_bin_directory = {}", programs.display()))?;
+        node.change(&["config", "set", "shared_buffers=20MB", "--yes"])?;
+        node.change(&["restart", "2", "--yes"])?;
+        expect(programs.join("pg_ctl.failed").exists(), || "no start has failed".into())?;
+        await_value(node, "SHOW shared_buffers", "20MB")
     });
 }
 

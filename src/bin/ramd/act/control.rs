@@ -36,6 +36,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
 const BLANK_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A start also fails if the server is killed, so new settings get this many attempts.
+const STARTS_ON_TRIAL: u32 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the server and waits until it accepts connections. Returns what was done.
@@ -68,9 +70,18 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
         let _ = site::watch::check(daemon);
     }
     demote_if_behind_archive(daemon, server)?;
-    let started = launch(daemon, server);
+    let mut started = launch(daemon, server);
+    let again = || {
+        end_orphans(daemon, server)?;
+        remove_stale_lock_files(daemon)?;
+        launch(daemon, server)
+    };
+    for _ in 1..STARTS_ON_TRIAL {
+        if started.is_err() && !settings::ledger(daemon).proven.is_empty() {
+            started = again();
+        }
+    }
     let Err(Error::StartFailed { reason, .. }) = &started else { return started };
-    let again = || end_orphans(daemon, server).and_then(|()| launch(daemon, server));
     let other = settings::start_with_other_values(daemon, server, reason, again);
     other.inspect_err(|error| log::warn!("{error}")).ok().flatten().map_or(started, Ok)
 }
