@@ -13,6 +13,7 @@ BEGIN
     PERFORM set_config('search_path', place, false);
     CREATE EXTENSION IF NOT EXISTS pgraft;
     EXECUTE format('GRANT USAGE ON SCHEMA %s TO pgraft', place);
+    EXECUTE format('GRANT CONNECT ON DATABASE %I TO pgraft', current_database());
     IF to_regproc('pgraft_alter_node') IS NOT NULL THEN
         GRANT EXECUTE ON FUNCTION pgraft_alter_node TO pgraft;
     END IF;

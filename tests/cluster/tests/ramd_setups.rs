@@ -206,6 +206,7 @@ fn a_rewind_that_fails_for_a_moment_is_repeated_instead_of_a_copy() {
         let mut session = cluster.node(1).session()?;
         session.run(include_str!("../../../conf/role.sql"))?;
         session.run(&format!("REVOKE {FUNCTION} FROM pgraft"))?;
+        session.run("REVOKE CONNECT ON DATABASE postgres FROM PUBLIC")?;
         // With this slot, the server is rewound in any case.
         session.run("SELECT pg_create_physical_replication_slot('kept')")?;
         session.run("SELECT pgraft_transfer_leadership(2)")?;
