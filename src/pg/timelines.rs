@@ -1,14 +1,15 @@
 //! The timeline history files in `pg_wal` (see `timeline_history`).
 
+use std::cell::RefCell;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, ErrorKind::NotFound, Read};
 use std::path::{Path, PathBuf};
 
-use crate::cluster::Switch;
+use crate::cluster::{PgRole, Switch};
 use crate::storage::replace_file;
 use crate::timeline_history::{self, HISTORY_BYTES_MAX};
 
-use super::guc;
+use super::{facts, guc};
 
 fn folder() -> PathBuf {
     guc::data_directory().join("pg_wal")
@@ -25,6 +26,23 @@ pub(super) fn history(timeline: u32) -> Option<Vec<Switch>> {
         1 => Some(Vec::new()),
         _ => timeline_history::parse(&read(&path(timeline)).ok()?),
     }
+}
+
+/// Writes the history file of this server's timeline again if it was removed since the last call,
+/// as by a job that deletes old files. A failover and the next recovery need it.
+pub(super) fn keep_own() {
+    thread_local!(static KEPT: RefCell<Option<(u32, String)>> = const { RefCell::new(None) });
+    let is_primary = facts::role() == Some(PgRole::Primary);
+    let (_, timeline) = if is_primary { facts::flushed() } else { facts::replayed() };
+    let path = path(timeline);
+    KEPT.with_borrow_mut(|kept| match (read(&path), &kept) {
+        (Ok(text), _) => *kept = Some((timeline, text)),
+        (Err(error), Some((of, text))) if *of == timeline && error.kind() == NotFound => {
+            // After an error, the next call tries again.
+            let _ = write(&path, text).inspect(|()| log::warn!("restored the removed {path:?}"));
+        }
+        _ => {}
+    });
 }
 
 /// Prepares the promotion of a server on timeline `current` to timeline `wanted`. If the WAL

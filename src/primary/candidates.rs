@@ -87,7 +87,8 @@ pub(super) fn blocker(state: &ClusterState, status: &WalStatus) -> Option<String
     if pg_role.is_none() {
         Some("its server is starting".to_owned())
     } else if position.timeline == 0 {
-        Some("its WAL position is unknown".to_owned())
+        let why = Some(status.blocker.as_str()).filter(|why| !why.is_empty());
+        Some(why.unwrap_or("its WAL position is unknown").to_owned())
     } else if wanted.is_some_and(|wanted| wanted != *system_identifier) {
         Some("its server holds another database cluster".to_owned())
     } else if state.epoch_of(position).is_none() {

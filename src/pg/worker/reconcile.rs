@@ -11,7 +11,7 @@ use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::{
     configuration, facts, receiver, sender, shared, slots, startup, synchronous, timeline_end,
-    wait_events, wal_on_disk,
+    timelines, wait_events, wal_on_disk,
 };
 use crate::raft::NodeId;
 use crate::server::reconciler::{Action, AdminWorker, Reconciler, Server};
@@ -135,6 +135,7 @@ impl Reconciliation {
             self.files_due_ns = sys::now_boottime_ns() + CHECK_FILES_EVERY_NS;
             self.files = configuration::files();
         }
+        timelines::keep_own();
         let mut server = observe::server(config, admin_worker, &self.files);
         server.shared.checked = checked;
         if server.recovery.is_consistent {

@@ -339,7 +339,7 @@ impl Server {
         } else if !recovery.is_consistent {
             "it has not reached a consistent state yet"
         } else if position.timeline == 0 {
-            "the history of its timeline cannot be read"
+            "the history file of its timeline cannot be read: copy it to pg_wal from the archive"
         } else if recovery.has_diverged {
             // It may have confirmed commits of that timeline, which it can never replay.
             "it has replayed WAL that the timeline which it receives does not have"

@@ -203,6 +203,23 @@ fn a_standby_that_has_restored_wal_past_the_fork_confirms_no_commit() {
 }
 
 #[test]
+fn a_failover_works_after_the_history_files_were_removed() {
+    with(Cluster::form("removed-history", options("", "")), |cluster| {
+        with_table(cluster)?;
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
+        await_value(cluster.node(2), FOLLOWERS, "2")?;
+        // The workers observe their servers once a second.
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        for node in cluster.nodes() {
+            fs::remove_file(node.data().join("pg_wal/00000002.history")).unwrap();
+        }
+        cluster.kill_node(&mut ramds[1]);
+        expect_follows_on(cluster, 2, cluster.primary_after(2)?)
+    });
+}
+
+#[test]
 fn a_crash_during_a_bulk_load_does_not_delay_the_failover() {
     with(Cluster::form("bulk-load", options("synchronous_mode = quorum\n", "")), |cluster| {
         let old = with_table(cluster)?;
