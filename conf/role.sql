@@ -29,4 +29,4 @@ GRANT EXECUTE ON FUNCTION pg_hba_file_rules(), pg_ident_file_mappings(), pg_read
     pgraft_transfer_leadership(integer), pgraft_force_election(),
     pgraft_pause(timestamptz), pgraft_resume(),
     pgraft_add_node(text, integer), pgraft_remove_node(integer, boolean),
-    pgraft_init(), pgraft_start() TO pgraft;
+    pgraft_init(), pgraft_start(), pgraft_is_leader() TO pgraft;

@@ -207,6 +207,8 @@ fn a_rewind_that_fails_for_a_moment_is_repeated_instead_of_a_copy() {
         session.run(include_str!("../../../conf/role.sql"))?;
         session.run(&format!("REVOKE {FUNCTION} FROM pgraft"))?;
         session.run("REVOKE CONNECT ON DATABASE postgres FROM PUBLIC")?;
+        session.run("REVOKE ALL ON ALL FUNCTIONS IN SCHEMA public FROM PUBLIC")?;
+        session.run("REVOKE ALL ON FUNCTION pgraft_is_leader FROM pgraft")?; // as with version 1.2
         // With this slot, the server is rewound in any case.
         session.run("SELECT pg_create_physical_replication_slot('kept')")?;
         session.run("SELECT pgraft_transfer_leadership(2)")?;

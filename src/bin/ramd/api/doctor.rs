@@ -192,7 +192,7 @@ fn findings(api: &Api) -> Vec<Finding> {
                 format!("ramd cannot examine the server: {error}"),
                 match error {
                     SqlError::Server { ref sqlstate, .. } if sqlstate == NO_PRIVILEGE => {
-                        "Grant pg_monitor and SELECT on pg_hba_file_rules to its role."
+                        "Grant pg_monitor to its role, and the privilege that the error names."
                     }
                     _ => advice_on_login(&error).unwrap_or(LOGS),
                 },

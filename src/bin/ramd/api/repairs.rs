@@ -18,12 +18,12 @@ use crate::observe::sql::{Target, first_value, query};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What `pg_rewind` needs, and the role of ramd lacks.
+/// What a rewind needs, and the role of ramd lacks.
 const MISSING_PRIVILEGES: &str = "\
     SELECT string_agg(name, ', ') FROM ( \
         SELECT name FROM unnest(ARRAY['pg_ls_dir(text, boolean, boolean)', \
             'pg_stat_file(text, boolean)', 'pg_read_file(text)', 'pg_read_binary_file(text)', \
-            'pg_read_binary_file(text, bigint, bigint, boolean)']) name \
+            'pg_read_binary_file(text, bigint, bigint, boolean)', 'pgraft_is_leader()']) name \
         WHERE NOT has_function_privilege(name, 'EXECUTE') \
         UNION ALL SELECT 'CHECKPOINT' WHERE NOT pg_has_role('pg_checkpoint', 'USAGE')) missing";
 
