@@ -580,7 +580,7 @@ fn a_standby_that_cannot_be_promoted_gives_the_reason() {
         (|s| s.recovery.has_reached_end_of_wal = false, "still replays"),
         (|s| s.recovery.has_target = true, "recovery target"),
         (|s| s.recovery.is_consistent = false, "consistent state"),
-        (|s| s.history = None, "history of its timeline"),
+        (|s| s.history = None, "history file of its timeline"),
         (|s| s.recovery.has_diverged = true, "does not have"),
     ];
     for (change, reason) in changes {
