@@ -43,22 +43,27 @@ impl DirLock {
 /// The claim of a worker to its directory. The kernel releases it when the process ends.
 #[derive(Debug)]
 pub struct Claim {
-    _file: File,
+    file: File,
 }
 
 impl Claim {
-    /// Claims the directory, and locks it as soon as a stand-in has ended.
-    pub fn take_over(dir: &Path) -> Result<(Claim, DirLock), StorageError> {
-        let file = open(&dir.join("CLAIM"), true)?;
+    /// Prepares the claim to a directory.
+    pub fn open(dir: &Path) -> Result<Claim, StorageError> {
+        Ok(Claim { file: open(&dir.join("CLAIM"), true)? })
+    }
+
+    /// Claims the directory, and locks it as soon as a stand-in has ended. The claim outlasts an
+    /// error, because a slow stand-in would start again before the next attempt.
+    pub fn take_over(&self, dir: &Path) -> Result<DirLock, StorageError> {
         let deadline = Instant::now() + TAKE_OVER_MAX;
         loop {
             // This fails in the moment in which a stand-in looks at the claim.
-            let is_claimed = file.try_lock_shared().is_ok();
+            let is_claimed = self.file.try_lock_shared().is_ok();
             let may_wait = Instant::now() < deadline;
             match DirLock::acquire(dir) {
                 Err(StorageError::Locked { .. }) if may_wait => {}
                 Ok(_) if may_wait && !is_claimed => {}
-                locked => return Ok((Claim { _file: file }, locked?)),
+                locked => return locked,
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -103,18 +108,17 @@ mod tests {
     fn a_worker_gets_the_directory_only_after_the_stand_in_has_left_it() {
         let dir = tempfile::tempdir().unwrap();
         assert!(Vacancy::wait(dir.path()).is_err());
-        drop(Claim::take_over(dir.path()).unwrap());
+        let claim = Claim::open(dir.path()).unwrap();
         let vacancy = Vacancy::wait(dir.path()).unwrap();
         let lock = DirLock::acquire(dir.path()).unwrap();
-        assert!(matches!(Claim::take_over(dir.path()), Err(StorageError::Locked { .. })));
         assert!(vacancy.lasts());
+        assert!(matches!(claim.take_over(dir.path()), Err(StorageError::Locked { .. })));
+        assert!(!vacancy.lasts());
         std::thread::spawn(move || {
-            while vacancy.lasts() {
-                std::thread::sleep(Duration::from_millis(1));
-            }
+            std::thread::sleep(Duration::from_millis(10));
             drop(lock);
         });
-        Claim::take_over(dir.path()).unwrap();
+        claim.take_over(dir.path()).unwrap();
     }
 
     #[test]
@@ -122,7 +126,7 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().join("raft");
         std::fs::create_dir(&dir).unwrap();
-        drop(Claim::take_over(&dir).unwrap());
+        drop(Claim::open(&dir).unwrap());
         let vacancy = Vacancy::wait(&dir).unwrap();
         std::fs::rename(&dir, top.path().join("away")).unwrap();
         assert!(!vacancy.lasts());

@@ -149,9 +149,10 @@ impl Worker {
 
     /// Takes `raft_data_dir` over from a stand-in, which stays away until this process ends.
     fn lock_directory(&mut self, config: &Config) -> Outcome<DirLock> {
-        let (claim, lock) = Claim::take_over(&config.data_dir).map_err(|e| storage_failure(&e))?;
+        let claim = Claim::open(&config.data_dir).map_err(|e| storage_failure(&e))?;
+        let lock = claim.take_over(&config.data_dir);
         self.claim = Some(claim);
-        Ok(lock)
+        lock.map_err(|e| storage_failure(&e))
     }
 
     /// Opens the status pages to which the consensus thread will publish.
