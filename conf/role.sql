@@ -22,7 +22,7 @@ BEGIN
             pgraft_set_site TO pgraft;
     END IF;
 END $$;
-GRANT SELECT ON pg_hba_file_rules, pg_ident_file_mappings TO pgraft;
+GRANT SELECT ON pg_hba_file_rules, pg_ident_file_mappings, pg_tablespace, pg_database TO pgraft;
 GRANT EXECUTE ON FUNCTION pg_hba_file_rules(), pg_ident_file_mappings(), pg_read_file(text),
     pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), pg_read_binary_file(text),
     pg_read_binary_file(text, bigint, bigint, boolean),

@@ -25,6 +25,8 @@ const MISSING_PRIVILEGES: &str = "\
             'pg_stat_file(text, boolean)', 'pg_read_file(text)', 'pg_read_binary_file(text)', \
             'pg_read_binary_file(text, bigint, bigint, boolean)', 'pgraft_is_leader()']) name \
         WHERE NOT has_function_privilege(name, 'EXECUTE') \
+        UNION ALL SELECT name FROM unnest(ARRAY['pg_tablespace', 'pg_database']) name \
+        WHERE NOT has_table_privilege(name, 'SELECT') \
         UNION ALL SELECT 'CHECKPOINT' WHERE NOT pg_has_role('pg_checkpoint', 'USAGE')) missing";
 
 /// The tar format has 99 bytes for the target of a link. A copy adds a directory to the location.
