@@ -76,12 +76,13 @@ fn set_received((lsn, timeline): (u64, u32)) {
     }
 }
 
-/// Runs in a WAL receiver before it opens the segment `name`. Ends it if that does not continue the
-/// WAL of this standby, which would confirm commits that it lacks, and may end with a PANIC.
+/// Runs in a WAL receiver before it opens the segment `name`. Terminates the receiver if the
+/// segment does not continue the local WAL. Otherwise, the standby would confirm commits that it
+/// does not have, and its recovery could fail with a PANIC.
 pub(super) fn before_writing(name: &str) {
     let (_, timeline) = facts::received();
     if facts::has_diverged() {
-        // The worker asks for a rewind when it sees such a receiver stream.
+        // Give the worker time to see this connection, so that it reports the need for a rewind.
         std::thread::sleep(std::time::Duration::from_millis(500));
         pgrx::FATAL!(
             "pgraft: this standby has replayed WAL that timeline {timeline} does not have"

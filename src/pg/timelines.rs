@@ -38,7 +38,7 @@ pub(super) fn keep_own() {
     KEPT.with_borrow_mut(|kept| match (read(&path), &kept) {
         (Ok(text), _) => *kept = Some((timeline, text)),
         (Err(error), Some((of, text))) if *of == timeline && error.kind() == NotFound => {
-            // After an error, the next call tries again.
+            // If the write fails, the next call repeats it.
             let _ = write(&path, text).inspect(|()| log::warn!("restored the removed {path:?}"));
         }
         _ => {}

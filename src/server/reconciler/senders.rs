@@ -161,7 +161,7 @@ impl Senders {
             let follows =
                 matches!(desired.role, DesiredRole::Standby { primary, .. } if primary == from);
             let claim = match server.receiver.connected_pid {
-                // It would confirm commits that it can never replay, and disconnects soon.
+                // Such a standby must not confirm commits, because it can never replay them.
                 Some(_) if server.recovery.has_diverged => continue,
                 Some(_) if server.receiver.mark == mark => Claim::Own,
                 // The mark may be on its way.
