@@ -208,6 +208,15 @@ pub(super) fn request_reload() {
     unsafe { libc::kill(pg_sys::PostmasterPid, libc::SIGHUP) };
 }
 
+/// The secret of [`crate::site_proof`].
+pub(super) fn nonce() -> String {
+    let bytes = pg_sys::MOCK_AUTH_NONCE_LEN as usize;
+    // SAFETY: so many bytes in the control file in shared memory, which never change.
+    crate::text::hex(unsafe {
+        std::slice::from_raw_parts(pg_sys::GetMockAuthenticationNonce().cast(), bytes)
+    })
+}
+
 /// The client's socket, if there is a client.
 pub(super) fn client_socket() -> Option<pg_sys::pgsocket> {
     // SAFETY: null, or a Port that lives until the process ends. pgrx does not declare its fields;

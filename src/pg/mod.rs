@@ -16,6 +16,7 @@
 //! - `facts` — the state of this PostgreSQL server; `receiver`, `slots`, `synchronous`,
 //!   `timelines`, `configuration` and `wait_events` have one part each
 //! - `reload_errors` — the errors that the postmaster logs during a reload
+//! - `site_generation` — tells a site that cannot log in of a promotion
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
 //! - `restore` — corrects the number and the parent of the timeline after a recovery
@@ -61,6 +62,7 @@ mod restore;
 mod segment_end;
 mod sender;
 mod shared;
+mod site_generation;
 mod slots;
 mod snapshots;
 mod startup;

@@ -124,7 +124,7 @@ pub(super) fn after_abort() {
 }
 
 /// The log hook, which PostgreSQL calls before it logs a message and sends it to the client. It has
-/// no guard and raises nothing.
+/// no guard, so that an error of the previous hook can pass.
 unsafe extern "C-unwind" fn on_log(edata: *mut pg_sys::ErrorData) {
     // SAFETY: PostgreSQL's message exists until it was sent. For the hook see `on_authentication`.
     unsafe {
@@ -136,6 +136,7 @@ unsafe extern "C-unwind" fn on_log(edata: *mut pg_sys::ErrorData) {
         if ours && (*edata).detail.is_null() && (*edata).hint.is_null() {
             add_detail(&mut *edata);
         }
+        crate::pg::site_generation::on_log(&mut *edata);
         if let Some(previous) = PREVIOUS_LOG {
             previous(edata);
         }

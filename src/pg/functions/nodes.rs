@@ -5,7 +5,7 @@ use pgrx::iter::SetOfIterator;
 use pgrx::pg_extern;
 
 use crate::cluster::{NodeRequest, PgRole};
-use crate::pg::{command, shared};
+use crate::pg::{command, facts, shared};
 use crate::security::Proof;
 use crate::shmem::{MemberView, View};
 use crate::site_proof;
@@ -62,12 +62,7 @@ fn pgraft_prove_site(challenge: Option<&str>) -> String {
     let challenge = challenge.unwrap_or_else(|| crate::pg::report::raise_null("challenge"));
     let addresses = members.into_iter().map(|member| member.pg_address);
     let servers = Vec::from_iter(addresses.filter(|address| !address.is_empty())).join(",");
-    // SAFETY: so many bytes in the control file in shared memory, which never change.
-    let nonce = unsafe {
-        let bytes = pgrx::pg_sys::MOCK_AUTH_NONCE_LEN as usize;
-        std::slice::from_raw_parts(pgrx::pg_sys::GetMockAuthenticationNonce().cast(), bytes)
-    };
-    format!("{servers} {}", site_proof::of(&crate::text::hex(nonce), challenge, &servers))
+    format!("{servers} {}", site_proof::of(&facts::nonce(), challenge, &servers))
 }
 
 /// Clears the leader and the state of connections, which are unknown while consensus does not run.

@@ -108,15 +108,12 @@ pub fn ask_with_history(daemon: &Daemon, servers: &[Address]) -> Result<SiteView
 /// The servers of the site that has this one, once it has proven that it has the same data as this
 /// site. Until then it could be anybody's, and does not get the password.
 pub fn proven_servers(daemon: &Daemon, server: &Address) -> Result<Vec<Address>> {
-    let nonce = control_data::read(&Server::new(daemon))?.nonce;
-    let challenge = hex(&random_bytes::<16>().map_err(Error::system("get random bytes"))?);
+    let (nonce, challenge) = nonce_and_challenge(daemon)?;
     let (target, timeout) =
         (Target::member(daemon, server).for_stranger(), daemon.settings.probe_timeout);
     let answer = query(&target, &format!("SELECT pgraft_prove_site('{challenge}')"), timeout);
     let why = match answer.map(first_value).as_ref().map(|text| text.as_ref()?.split_once(' ')) {
-        Ok(Some((servers, proof)))
-            if !nonce.is_empty() && proof == site_proof::of(&nonce, &challenge, servers) =>
-        {
+        Ok(Some((servers, proof))) if proof == site_proof::of(&nonce, &challenge, servers) => {
             return Ok(addresses(servers).into_iter().map(|own| reachable(own, server)).collect());
         }
         Ok(_) => "it holds another database cluster".to_owned(),
@@ -125,6 +122,33 @@ pub fn proven_servers(daemon: &Daemon, server: &Address) -> Result<Vec<Address>>
     let why = format!("{server} has not proven that it is a site of this cluster: {why}");
     let hint = "That needs the extension of pgraft 1.3 there. Or set \"follow\" in ramd.conf.";
     Err(Error::Refused((why, hint).into()))
+}
+
+/// A later generation of the paired site, if one of its servers proves that without a login.
+pub fn later_generation(daemon: &Daemon, known: &KnownSite) -> Result<Option<u64>> {
+    let (nonce, challenge) = nonce_and_challenge(daemon)?;
+    let (question, timeout) =
+        (site_proof::question(&nonce, &challenge), daemon.settings.probe_timeout);
+    let (sender, answers) = channel();
+    for address in addresses(&known.servers) {
+        let (target, sender) = (Target::for_question(&address, &question), sender.clone());
+        threads::spawn("ramd query", move || drop(sender.send(query(&target, "", timeout))))?;
+    }
+    drop(sender);
+    let sites = [known.other.as_str(), &daemon.pgraft.cluster_id];
+    Ok(answers.into_iter().find_map(|answer| {
+        let Err(SqlError::Server { message, .. }) = answer else { return None };
+        site_proof::generation_in(&nonce, &challenge, sites, &message)
+            .filter(|generation| *generation > known.generation)
+    }))
+}
+
+fn nonce_and_challenge(daemon: &Daemon) -> Result<(String, String)> {
+    let nonce = control_data::read(&Server::new(daemon))?.nonce;
+    if nonce.is_empty() {
+        return Err(Error::ProgramOutput { program: "pg_controldata" });
+    }
+    Ok((nonce, hex(&random_bytes::<16>().map_err(Error::system("get random bytes"))?)))
 }
 
 /// The answer of the site that this one is paired with.

@@ -116,6 +116,17 @@ impl Target {
         Target { hosts, port: address.port(), parameters, is_plain: false }
     }
 
+    /// A connection that only sends a [`pgraft::site_proof::question`], and never a password.
+    pub fn for_question(address: &Address, question: &str) -> Target {
+        let parameters = Conninfo::default()
+            .with("replication", question)
+            .with("require_auth", "none")
+            .with("sslmode", "disable")
+            .with("gssencmode", "disable");
+        let hosts = vec![address.host().to_owned()];
+        Target { hosts, port: address.port(), parameters, is_plain: true }
+    }
+
     fn connect(&self, timeout: Duration) -> Result<Connection, QueryError> {
         let open = |at: usize| Connection::open(&self.conninfo(&self.hosts[at], timeout), timeout);
         let first = LOCAL_HOST.load(Ordering::Relaxed) % self.hosts.len();

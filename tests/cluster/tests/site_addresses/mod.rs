@@ -1,4 +1,4 @@
-//! The addresses that each site has of the other one.
+//! How each site reaches the other one.
 
 use super::*;
 
@@ -76,6 +76,29 @@ fn nodes_that_were_given_up_do_not_answer_for_their_site_while_the_survivor_is_d
         east.refuses(PROMOTE, "the other site does not answer")?;
         west.start(3)?;
         await_value(west.cluster.node(3), "INSERT INTO t VALUES (2) RETURNING a", "2")?;
+        east.has("1 2")
+    });
+}
+
+#[test]
+fn a_site_learns_of_a_promotion_although_its_login_is_refused() {
+    with_sites("locked-out", alone(), |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        east.kill(1);
+        west.first().change(FORCE)?;
+        west.write(2)?;
+        let hba = west.first().data().join("pg_hba.conf");
+        let rules = std::fs::read_to_string(&hba).unwrap();
+        std::fs::write(&hba, format!("host all all all reject\n{rules}")).unwrap();
+        west.first().reload();
+        east.start(1)?;
+        wait_for("the east is a standby site", SOON, || {
+            assert!(!east.cluster.running().any(Node::is_open_primary), "both sites accept writes");
+            Ok((east.did("restart") > 0).then_some(()))
+        })?;
+        std::fs::write(&hba, rules).unwrap();
+        west.first().reload();
         east.has("1 2")
     });
 }

@@ -23,7 +23,7 @@ use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::settings;
-use crate::observe::site::ask_other;
+use crate::observe::site::{ask_other, later_generation};
 use crate::observe::sql::{Target, query};
 
 /// The slot advances by segments of the default size.
@@ -107,8 +107,14 @@ pub fn check(daemon: &Daemon) -> Result<SiteView> {
     if noted.is_some_and(|noted| noted <= known.generation || known.other.is_empty()) {
         let _ = fs::remove_file(&file); // another thread may have done that
     }
-    let other = ask_other(daemon, &known)?;
-    let later = other.supersedes(&daemon.pgraft.cluster_id, known.follows, known.generation);
+    let other = ask_other(daemon, &known);
+    let later = match &other {
+        Ok(other) => other.supersedes(&daemon.pgraft.cluster_id, known.follows, known.generation),
+        Err(Error::NoOtherSite) => None,
+        Err(_) if known.follows => None,
+        // The error of the login says more than one of this attempt.
+        Err(_) => later_generation(daemon, &known).unwrap_or_default(),
+    };
     let server = Server::new(daemon);
     if let Some(generation) = later.filter(|generation| Some(*generation) > noted)
         && server.has_data()
@@ -116,10 +122,10 @@ pub fn check(daemon: &Daemon) -> Result<SiteView> {
         files::replace(&file, format!("{generation}\n"))?;
         daemon
             .history
-            .change(Occurrence::Site { text: format!("site {} was promoted", other.name) });
+            .change(Occurrence::Site { text: format!("site {} was promoted", known.other) });
         let _ = control::reload(&server); // a server that is down reads the file at its start
     }
-    Ok(other)
+    other
 }
 
 /// Removes the history files of timelines that the primary site did not have when it was `asked`.
