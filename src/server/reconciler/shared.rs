@@ -18,6 +18,10 @@ use crate::server::ledger::{self, Ledger};
 const AGAIN_NS: u64 = 500_000_000;
 /// An agreed value is taken back after so many failed checks. A server may stall for other reasons.
 const ATTEMPTS_MAX: u32 = 3;
+/// A value of these that is too small ends the replication only at the first late message. So
+/// their check waits for [`EXPIRY_NS`].
+const TIMEOUTS: [&str; 2] = ["wal_receiver_timeout", "wal_sender_timeout"];
+const EXPIRY_NS: u64 = 1_000_000_000;
 /// The key in [`Failures`] which means that the checks could not be run.
 pub const NO_CHECK: &str = "check";
 
@@ -53,7 +57,7 @@ pub(super) struct Shared {
     passed: SettingChanges,
     /// The last trial in which this server had to take part, and when its verdict is due again.
     trial: Option<(LogIndex, u64)>,
-    /// After an error, nothing is begun before this time.
+    /// Nothing is begun before this time.
     retry_ns: u64,
     /// Whether the last plan was to write the ledger or a configuration file.
     has_written: bool,
@@ -155,6 +159,9 @@ impl Shared {
             && !server.recovery.lacks_snapshot
             && !server.refuses_clients;
         if !changes.is_empty() {
+            if desired.trial.is_some() && TIMEOUTS.iter().any(|name| changes.contains_key(*name)) {
+                self.retry_ns = server.now_ns + EXPIRY_NS;
+            }
             to_do.actions.push(write(changes, values, &ledger));
             (self.has_written, to_do.check_again) = (true, self.error.is_none());
         } else if (needs_check || !unchecked.is_empty()) && may_begin && accepts_clients {
