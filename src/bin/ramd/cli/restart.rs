@@ -192,6 +192,7 @@ impl Restart<'_> {
     /// Pauses automatic failover, and returns the time at which the pause ends. It has an end
     /// because this command may be killed.
     fn pause(&self) -> Result<Option<u64>, Failure> {
+        notice!("pausing automatic failover:");
         self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
         let deadline = Instant::now() + RESUME_TIMEOUT;
         loop {
@@ -205,6 +206,7 @@ impl Restart<'_> {
 
     /// ramd refuses changes while it executes another one.
     fn resume(&self) -> Result<(), Failure> {
+        notice!("resuming automatic failover:");
         let deadline = Instant::now() + RESUME_TIMEOUT;
         while let Err(failure) = self.change(Change::Resume {}) {
             if Instant::now() >= deadline {
