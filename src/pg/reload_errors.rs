@@ -51,9 +51,11 @@ unsafe fn record(message: &pg_sys::ErrorData) {
     // SAFETY: as the caller promises.
     let [form, text, detail, context] = parts.map(|part| unsafe { facts::setting(part) });
     // "unaffected changes were applied" is no error: it also follows values that need a restart.
+    // pgraft turns `sync_replication_slots` off when its requirements are no longer met.
     let is_error = form.contains("not reloaded")
         || !(is(ERRCODE_SUCCESSFUL_COMPLETION)
             || is(ERRCODE_CANT_CHANGE_RUNTIME_PARAM)
+            || form.starts_with("replication slot synchronization requires")
             || form.contains("unaffected changes were applied"));
     if is_error
         && let Ok(mut file) = File::options().append(true).open(FILE)

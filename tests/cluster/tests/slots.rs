@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_process, await_value, equal, expect, pause_sender,
+    REPAIRED, SOON, await_process, await_value, await_version, equal, expect, pause_sender,
 };
 use pgraft_cluster::consumers::{Connector, Running};
 use pgraft_cluster::{
@@ -225,6 +225,23 @@ fn a_former_primary_replaces_its_slot_by_a_copy_and_drops_that_when_delayed() {
         await_ready(cluster, new, &[1], "1", || consume(cluster.node(new)))?;
         cluster.node(new).session()?.run("SELECT pgraft_alter_node(1, apply_delay => '1 h')")?;
         await_value(cluster.node(1), READY, "0")
+    });
+}
+
+#[test]
+fn feedback_can_be_turned_off_while_slots_are_copied() {
+    with(formed("slots-feedback", "", LOGICAL), |cluster| {
+        await_version(cluster.node(1))?;
+        let mut session = cluster.node(1).session()?;
+        session
+            .run("SELECT pg_create_logical_replication_slot('s', 'pgoutput', failover => true)")?;
+        let copying = |value| {
+            let has = |id| await_value(cluster.node(id), "SHOW sync_replication_slots", value);
+            [2, 3].into_iter().try_for_each(has)
+        };
+        copying("on")?;
+        session.run("SELECT pgraft_set_config('hot_standby_feedback', 'off')")?;
+        copying("off")
     });
 }
 
