@@ -17,7 +17,7 @@ use crate::base::clock::{iso8601, unix_ms};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::base::files::{remove_tree, rename, replace};
-use crate::observe::lost_wal::LostWal;
+use crate::observe::lost_wal::{LostWal, later_timeline};
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
 use crate::observe::waldump::{Committed, Relation, committed};
@@ -146,8 +146,10 @@ enum Found {
 }
 
 fn find(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Found> {
-    let (own, wal) = (control_data::read(server)?.position(), server.data().join("pg_wal"));
-    let theirs = primary::timeline(daemon, primary)?;
+    let (control, wal) = (control_data::read(server)?, server.data().join("pg_wal"));
+    let (own, theirs) = (control.position(), primary::timeline(daemon, primary)?);
+    let later = later_timeline(server.data(), &own, theirs.timeline);
+    let own = later.filter(|_| !control.was_primary()).unwrap_or(own);
     Ok(match LostWal::find(&wal, &own, &theirs, primary.segment_bytes) {
         Some(lost) => Found::Segments(lost),
         None => Found::None { has_diverged: has_diverged(&own, &theirs) },

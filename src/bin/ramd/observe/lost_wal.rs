@@ -1,12 +1,14 @@
 //! The WAL of this server that is not in the history of a primary. It spans several timelines if
 //! the server was restored or promoted after the two had parted.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
 use pgraft::cluster::{Switch, WalPosition};
-use pgraft::wal_files::{first_lsn, is_segment_name, segment_start};
+use pgraft::repair::has_diverged;
+use pgraft::wal_files::{first_lsn, history_of, is_segment_name, segment_start};
 
 #[derive(Debug)]
 pub struct LostWal {
@@ -35,6 +37,21 @@ impl LostWal {
         let segments = files.into_iter().map(|(_, name)| name).collect();
         Some(LostWal { fork_lsn, segments, start_lsn, is_whole: start_lsn == fork_lsn && !has_gap })
     }
+}
+
+/// The beginning of the last timeline that a standby has followed after the position in its
+/// `control` file, if that is not `theirs`. That file advances only when the standby writes pages.
+pub fn later_timeline(data: &Path, control: &WalPosition, theirs: u32) -> Option<WalPosition> {
+    let timelines = fs::read_dir(data.join("pg_wal")).ok()?.flatten().filter_map(|file| {
+        let name = file.file_name().into_string().ok().filter(|name| is_segment_name(name))?;
+        u32::from_str_radix(&name[..8], 16).ok()
+    });
+    let later = BTreeSet::from_iter(timelines.filter(|it| *it > control.timeline && *it != theirs));
+    later.into_iter().rev().find_map(|timeline| {
+        let history = history_of(data, timeline);
+        let begin = WalPosition { timeline, lsn: history.last()?.ends, history };
+        (!has_diverged(control, &begin)).then_some(begin)
+    })
 }
 
 /// The segments from within `range` on that have no gap before its end, and the first LSN to read.
@@ -123,6 +140,25 @@ mod tests {
             fs::write(wal.path().join(format!("{timeline:08X}{number:016X}")), page).unwrap();
         }
         wal
+    }
+
+    #[test]
+    fn a_standby_may_be_on_a_later_timeline_than_its_control_file() {
+        let data = tempfile::tempdir().unwrap();
+        let wal = data.path().join("pg_wal");
+        fs::rename(pg_wal(), &wal).unwrap();
+        // It has no segment of timeline 5.
+        for (timeline, fork) in [(3, 610), (4, 600), (5, 610)] {
+            let line = format!("1\t0/{fork:X}\treason\n");
+            fs::write(wal.join(format!("{timeline:08X}.history")), line).unwrap();
+        }
+        for (lsn, theirs, expected) in
+            [(500, 9, Some(4)), (500, 4, Some(3)), (605, 9, Some(3)), (620, 9, None)]
+        {
+            let control = WalPosition { timeline: 1, lsn, history: Vec::new() };
+            let found = later_timeline(data.path(), &control, theirs);
+            assert_eq!(found.map(|it| it.timeline), expected, "{lsn} and {theirs}");
+        }
     }
 
     #[test]
