@@ -9,6 +9,7 @@ use pgrx::pg_sys::submodules::ffi::pg_guard_ffi_boundary;
 
 use crate::conninfo::Conninfo;
 use crate::pg::facts;
+use crate::server::reconciler::WRONG_PASSWORD;
 use crate::text::one_line;
 
 /// The limit for all attempts of one login.
@@ -20,6 +21,8 @@ const ERROR_BYTES_MAX: usize = 400;
 /// The error of a login.
 pub(super) fn failure(name: &str, why: &str) -> String {
     let why = if why.contains("statement timeout") { "the server has not answered" } else { why };
+    // After a wrong password, libpq tries again without TLS, which may fail for another reason.
+    let why = why.lines().find(|line| line.contains(WRONG_PASSWORD)).unwrap_or(why);
     // libpq begins with the address.
     let why = why.rsplit_once("FATAL:").map_or(why, |(_, of_server)| of_server.trim());
     one_line(&format!("{name} has failed: {why}"), ERROR_BYTES_MAX)

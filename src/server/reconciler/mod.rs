@@ -40,7 +40,7 @@ pub use server::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSettings, Server, Settings, Source,
     SynchronousReplication, WalReceiver,
 };
-pub use shared::{Failures, NO_CHECK, SharedFiles};
+pub use shared::{Failures, NO_CHECK, SharedFiles, WRONG_PASSWORD};
 pub use slots::{Slot, slot_owner};
 pub use synchronous::{LEASE_LEFT_NS, SYNCHRONOUS_STANDBY_NAMES, synchronous_standby_names};
 

@@ -24,6 +24,8 @@ const TIMEOUTS: [&str; 2] = ["wal_receiver_timeout", "wal_sender_timeout"];
 const EXPIRY_NS: u64 = 1_000_000_000;
 /// The key in [`Failures`] which means that the checks could not be run.
 pub const NO_CHECK: &str = "check";
+/// A part of PostgreSQL's message, unless that is translated.
+pub const WRONG_PASSWORD: &str = "password authentication failed";
 
 /// The checks that have failed, each with the message of PostgreSQL.
 pub type Failures = BTreeMap<String, String>;
@@ -119,6 +121,8 @@ impl Shared {
                     let why = "it has interrupted the replication".to_owned();
                     failures.insert("replication".to_owned(), why);
                 }
+                // The password may have changed or expired long after the check before the change.
+                failures.retain(|_, why| desired.trial.is_some() || !why.contains(WRONG_PASSWORD));
                 self.streams.clear();
                 let attempts_max = if desired.trial.is_some() { 1 } else { ATTEMPTS_MAX };
                 self.judge(&failures, attempts_max, &mut ledger, server);

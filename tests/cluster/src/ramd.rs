@@ -342,6 +342,20 @@ impl Cluster {
         self.node(1).await_healthy_cluster().map(|()| ramds)
     }
 
+    /// Makes all servers ask the role `keeper` for its password. Returns the lines of ramd.conf
+    /// with which ramd logs in as that role, with this password.
+    pub fn require_password(&self, password: &str) -> Result<String> {
+        for node in self.nodes() {
+            let file = node.data().join("pg_hba.conf");
+            let rules = fs::read_to_string(&file).map_err(Failure::while_doing("read a file"))?;
+            let first = "local all keeper scram-sha-256\nhost all keeper all scram-sha-256";
+            node.account.write_file(&file, &format!("{first}\n{rules}"))?;
+            node.reload();
+        }
+        let file = self.node(1).write_private("passfile", &format!("*:*:*:keeper:{password}\n"))?;
+        Ok(format!("postgresql_user = keeper\npostgresql_passfile = {}", file.display()))
+    }
+
     /// Kills the server and its ramd, as in a power failure of the node.
     pub fn kill_node(&mut self, ramd: &mut Ramd) {
         // ramd would restart the server.

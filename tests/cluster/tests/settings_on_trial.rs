@@ -108,6 +108,25 @@ fn a_server_that_was_down_during_the_first_change_takes_a_bad_value_back() {
 }
 
 #[test]
+fn a_password_that_has_expired_takes_no_value_back() {
+    with(formed("trial-password"), |cluster| {
+        let (first, third) = (cluster.node(1), cluster.node(3));
+        first.session()?.run("CREATE USER keeper SUPERUSER PASSWORD 'old'")?;
+        let _ramds = cluster.start_healthy(&cluster.require_password("old")?)?;
+        first.change(&["config", "set", "shared_buffers=20MB"])?;
+        first.session()?.run("ALTER ROLE keeper VALID UNTIL '2020-01-01'; CHECKPOINT")?;
+        await_value(third, "SELECT count(rolvaliduntil) FROM pg_roles", "1")?;
+        third.begin_stop(Stop::Fast);
+        wait_for("the value is proven", 2 * SOON, || {
+            let ledger = read(third, "pgraft.settings")?;
+            assert!(!ledger.contains("failed\t"), "{ledger}");
+            Ok((!ledger.contains("proven\t")).then_some(()))
+        })?;
+        await_value(third, "SHOW shared_buffers", "20MB")
+    });
+}
+
+#[test]
 fn after_a_power_cut_all_servers_start_without_a_value_that_is_not_proven() {
     with(formed("trial-power"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;

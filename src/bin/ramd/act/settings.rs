@@ -89,7 +89,7 @@ fn write(files: &SettingFiles, mut ledger: Ledger, wanted: &SettingValues) -> Re
 /// Writes the values in the Raft log to `postgresql.auto.conf`.
 pub fn apply(daemon: &Daemon) -> Result<()> {
     let files = files(daemon);
-    let ledger = files.ledger()?;
+    let mut ledger = files.ledger()?;
     let present = files.present()?;
     let mut wanted = wanted(daemon, &ledger, &present);
     if ledger.excused.is_none() && ledger.failed.is_empty() {
@@ -102,6 +102,10 @@ pub fn apply(daemon: &Daemon) -> Result<()> {
             }
             _ => is_auth_file(name),
         });
+    }
+    if files.data.join("recovery.signal").exists() {
+        // A restore also takes the roles back, so a login may fail whatever the settings are.
+        ledger.excused = None;
     }
     write(&files, ledger, &wanted)
 }
