@@ -75,7 +75,8 @@ fn raft_link(status: &Status, node: u32, name: &str) -> Option<Finding> {
 
 pub fn advice_on_login(error: &SqlError) -> Option<&'static str> {
     const PASSWORD: &str = "Correct the password in the passfile of this node, or that of the \
-                            role, which may have expired.";
+                            role, which may have expired. Run SET synchronous_commit = local \
+                            before ALTER ROLE.";
     if error.is_too_many_connections() {
         return Some("End some sessions on that server, or raise its limit on connections.");
     }

@@ -69,6 +69,10 @@ const SQL: &str = "\
       AND (rolname = session_user \
         OR oid IN (SELECT usesysid FROM pg_stat_replication WHERE application_name ~ '^pgraft_')) \
     UNION ALL \
+    SELECT 'all replication slots are in use, so this server cannot be copied', \
+      'Drop a slot, or raise max_replication_slots.' \
+    FROM pg_replication_slots HAVING count(*) >= current_setting('max_replication_slots')::int \
+    UNION ALL \
     SELECT 'pgraft.fence is off for all sessions, so a former primary would accept writes', \
       'Remove the setting.' \
     FROM pg_settings WHERE name = 'pgraft.fence' AND setting = 'off' AND source <> 'user' \
