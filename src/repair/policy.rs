@@ -180,6 +180,9 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
         {
             action
         }
+        ServerState::Hung | ServerState::Rejecting if is_primary_of_standby_site(now) => {
+            Action::Demote
+        }
         ServerState::Hung if serves_sessions(now, orders) => {
             watch("logins do not complete, but pgraft reports that the server works")
         }
@@ -232,6 +235,11 @@ fn standby_without_login(now: &Situation, orders: &Orders) -> Option<Action> {
         now.node.filter(|node| node.role == Some(PgRole::Standby) && !node.has_failed_disk)?;
     let action = running(&Situation { is_standby: true, ..now.clone() }, &node, orders);
     (now.is_ready && !matches!(action, Action::Watch(_))).then_some(action)
+}
+
+fn is_primary_of_standby_site(now: &Situation) -> bool {
+    let is_so = |it: Node| it.in_standby_site && it.is_current && it.role == Some(PgRole::Primary);
+    now.is_ready && now.node.is_some_and(is_so)
 }
 
 /// Whether a server on which ramd cannot log in is of use to the sessions that it has.

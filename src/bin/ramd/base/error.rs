@@ -215,6 +215,11 @@ pub enum SqlError {
 }
 
 impl SqlError {
+    /// Whether the server accepts connections, but not this role, password or address.
+    pub fn is_refused_login(&self) -> bool {
+        matches!(self, SqlError::Server { sqlstate, .. } if sqlstate.starts_with("28"))
+    }
+
     /// Whether a limit on the number of connections has refused the login.
     pub fn is_too_many_connections(&self) -> bool {
         matches!(self, SqlError::Server { sqlstate, .. } if sqlstate == "53300")

@@ -73,15 +73,16 @@ pub fn has_other_server(daemon: &Daemon) -> bool {
         || servers.iter().any(|server| is_locked(daemon, server))
 }
 
-/// Whether the server takes connections, but its logins hang. A lock on a catalog that a lost
-/// primary has held causes that. Its data is then assumed to be intact.
+/// Whether the server takes connections, but its logins hang or are refused. A lost primary may
+/// have locked a catalog, or the other site has changed the password. Its data is then assumed to
+/// be intact.
 fn is_locked(daemon: &Daemon, server: &Address) -> bool {
     let timeout = daemon.settings.probe_timeout;
     let mut sockets = (server.host(), server.port()).to_socket_addrs().into_iter().flatten();
     sockets.any(|socket| TcpStream::connect_timeout(&socket, timeout).is_ok())
         && match query(&Target::member(daemon, server), "SELECT 1", timeout) {
             Ok(_) | Err(SqlError::Timeout) => true,
-            Err(error) => error.is_too_many_connections(),
+            Err(error) => error.is_too_many_connections() || error.is_refused_login(),
         }
 }
 

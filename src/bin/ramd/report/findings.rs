@@ -44,10 +44,11 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         add("there is no primary", "");
     }
     if let Some(site) = &cluster.site {
-        let leader = cluster
-            .members
-            .iter()
-            .find(|member| member.is_primary() && member.state == State::Running);
+        // A site that does not follow may lack the present password.
+        let runs = |it: &Member| {
+            it.state == State::Running || (site.link.diverged && is_refused_login(&it.reason))
+        };
+        let leader = cluster.members.iter().find(|member| member.is_primary() && runs(member));
         // The leader's error says more than that this site does not follow.
         let leader = leader.filter(|_| site.follows() && site.streams);
         let is_explained = leader.is_some()
@@ -282,6 +283,11 @@ pub fn command_in(cluster: &Cluster, member: &Member) -> String {
     }
 }
 
+/// Whether the text of an error ends with an SQLSTATE of the authentication.
+pub fn is_refused_login(error: &str) -> bool {
+    error.ends_with("(28P01)") || error.ends_with("(28000)")
+}
+
 /// The next command for a member that does not do its work.
 pub fn command(member: &Member) -> String {
     let name = &member.name;
@@ -296,6 +302,7 @@ pub fn command(member: &Member) -> String {
         }
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
+        State::Rejecting if is_refused_login(&member.reason) => DOCTOR.to_owned(),
         _ if member.holds_replay() && !member.held_back => resume_replay(member),
         _ if member.awaits_query => format!(
             "psql -c 'TABLE pg_stat_activity'  # on {name}; end the query that holds up its replay"

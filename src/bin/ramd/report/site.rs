@@ -2,6 +2,7 @@
 
 use pgraft::cluster::SiteRole;
 
+use super::findings::{DOCTOR, is_refused_login};
 use super::status::Status;
 use crate::model::cluster::SiteState;
 
@@ -22,7 +23,11 @@ impl SiteState {
     pub fn problem(&self) -> Option<(String, &'static str)> {
         let (status, follows) = ("pgraftctl site status", self.follows());
         if !self.link.error.is_empty() {
-            let next = if follows { "pgraftctl site promote --dry-run" } else { status };
+            let next = match follows {
+                _ if is_refused_login(&self.link.error) => DOCTOR,
+                true => "pgraftctl site promote --dry-run",
+                false => status,
+            };
             return Some((
                 format!("no contact with site {}: {}", self.other, self.link.error),
                 next,
@@ -36,7 +41,7 @@ impl SiteState {
             (true, false) => Some(("no site accepts writes".to_owned(), "pgraftctl site promote")),
             (false, true) => Some(("both sites are primary sites".to_owned(), status)),
             (true, _) if self.link.diverged => {
-                Some(("this site does not follow the primary site".to_owned(), "pgraftctl doctor"))
+                Some(("this site does not follow the primary site".to_owned(), DOCTOR))
             }
             _ if self.link.diverged => {
                 let problem = format!("site {} does not follow the primary site", self.other);

@@ -102,3 +102,26 @@ fn a_site_learns_of_a_promotion_although_its_login_is_refused() {
         east.has("1 2")
     });
 }
+
+#[test]
+fn a_site_that_lacks_the_new_password_can_give_up_its_commits_and_follow() {
+    with_sites("password", Options { nodes: 2, ..Options::default() }, |east, west| {
+        east.first().session()?.run("CREATE USER keeper SUPERUSER PASSWORD 'old'")?;
+        east.write(1)?;
+        west.has("1")?;
+        east.ramds.iter_mut().for_each(Ramd::kill);
+        east.cluster.nodes().iter().for_each(Node::pause);
+        west.first().change(FORCE)?;
+        let primary = west.cluster.node(west.cluster.await_primary(SOON)?);
+        primary.session()?.run("ALTER ROLE keeper PASSWORD 'new'; INSERT INTO t VALUES (2)")?;
+        west.cluster.require_password("new")?;
+        east.cluster.nodes().iter().for_each(Node::resume);
+        wait_for("the east writes", SOON, || east.write(3).map(Some))?;
+
+        east.ramds = east.cluster.start_ramds(&east.cluster.require_password("new")?)?;
+        let node = east.cluster.node(1);
+        node.await_output(&["status"], "has commits from after the promotion of the other site")?;
+        node.change(&["site", "demote", "--force", "--yes"])?;
+        east.has("1 2")
+    });
+}

@@ -1,6 +1,7 @@
-//! The promotion of a site whose servers accept no logins. A lost primary leaves them so if
-//! it had locked a catalog, or had many subtransactions when they started. Only a promotion ends
-//! that, so the ramd of the site's leader uses the status page and pgraft's socket instead of SQL.
+//! The changes of a standby site whose servers accept no logins. A lost primary leaves them so if
+//! it had locked a catalog, or had many subtransactions when they started. Or they lack a password
+//! that the other site has set. Only a promotion or a rewind ends that, so the ramd of the site's
+//! leader uses the status page and pgraft's socket instead of SQL.
 
 use std::time::Duration;
 

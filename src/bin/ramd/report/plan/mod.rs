@@ -284,8 +284,7 @@ fn recover(
 }
 
 fn site(status: &Status, change: SiteChange) -> Result<Plan, ApiError> {
-    let locked =
-        page_without_login(status).filter(|_| matches!(change, SiteChange::Promote { .. }));
+    let locked = page_without_login(status).filter(|page| page.site.follows());
     let page = locked.map_or_else(|| usable_page(status), Ok)?;
     let lack_logins = locked.is_some();
     if lack_logins && page.leader != page.node_id {
