@@ -109,14 +109,13 @@ fn a_site_that_lacks_the_new_password_can_give_up_its_commits_and_follow() {
         east.first().session()?.run("CREATE USER keeper SUPERUSER PASSWORD 'old'")?;
         east.write(1)?;
         west.has("1")?;
-        east.ramds.iter_mut().for_each(Ramd::kill);
-        east.cluster.nodes().iter().for_each(Node::pause);
+        [2, 1].into_iter().for_each(|id| east.kill(id));
         west.first().change(FORCE)?;
         let primary = west.cluster.node(west.cluster.await_primary(SOON)?);
         primary.session()?.run("ALTER ROLE keeper PASSWORD 'new'; INSERT INTO t VALUES (2)")?;
         west.cluster.require_password("new")?;
-        east.cluster.nodes().iter().for_each(Node::resume);
-        wait_for("the east writes", SOON, || east.write(3).map(Some))?;
+        (1..=2).try_for_each(|id| east.cluster.node_mut(id).start())?;
+        east.write(3)?;
 
         east.ramds = east.cluster.start_ramds(&east.cluster.require_password("new")?)?;
         let node = east.cluster.node(1);
