@@ -702,6 +702,10 @@ impl<E: Effects> EventLoop<E> {
             // Earlier builds cannot read this snapshot, so they do not start with this log.
             self.snapshots.take_soon(&mut self.cx);
         }
+        if let Applied::SiteChanged = applied {
+            // A backup that begins right after the pairing must know the other site.
+            recovery::keep_copy(&mut self.cx);
+        }
         self.on_cluster_changed()
     }
 
