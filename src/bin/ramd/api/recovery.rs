@@ -30,6 +30,7 @@ use crate::observe::server::Server;
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::observe::{archive, waldump};
+use crate::report::findings::is_refused_login;
 use crate::report::plan::RecoveryPart;
 use crate::report::status::Status;
 
@@ -162,6 +163,13 @@ fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
         let why = status.page.as_ref().map_or_else(ToString::to_string, |it| it.last_error.clone());
         return Err(refused(format!("consensus does not run on this node: {why}")).hint(
             "Start its server, and run SELECT pgraft_start(). Empty a damaged raft_data_dir.",
+        ));
+    }
+    let reason = &status.snapshot.server.reason;
+    if is_refused_login(reason) {
+        return Err(refused(format!("ramd cannot log in: {reason}")).hint(
+            "A restored server has the password from that time. To change it, run SET \
+             pgraft.fence = off, SET synchronous_commit = local, and ALTER ROLE.",
         ));
     }
     let mut survivor = Survivor::of(daemon.pgraft.node_id, &state_in(data, &daemon.pgraft));
