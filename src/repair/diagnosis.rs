@@ -96,12 +96,13 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
     Ok(Diagnosis::Needs(Goal::Copy, format!("{primary} has removed the WAL from {needed} on")))
 }
 
-/// Whether the replay has stopped beyond the point where the primary has left its timeline. pgraft
-/// does not report that in a standby site.
+/// Whether the replay has stopped outside the history of the primary. pgraft does not report that
+/// in a standby site.
 fn has_passed_fork(facts: &mut Facts, recovery: &Recovery) -> Next<bool> {
     let Recovery { record_timeline, record_lsn, is_stuck, .. } = *recovery;
-    let is_passed = |end: &Switch| end.timeline == record_timeline && record_lsn > end.ends;
-    Ok(is_stuck && record_lsn != 0 && facts.primary_timeline()??.history.iter().any(is_passed))
+    let own = WalPosition { timeline: record_timeline, lsn: record_lsn, history: Vec::new() };
+    let is_known = is_stuck && record_timeline != 0 && record_lsn != 0;
+    Ok(is_known && facts.primary.clone()?.has_left(&own, &facts.primary_timeline()??))
 }
 
 /// After a failed start: why no start can make a standby of this data directory, if that is so.
