@@ -173,7 +173,7 @@ pub fn end_after_following(site: &Site, timeline: u32) -> Option<Switch> {
 pub struct Facts {
     /// The servers of this site.
     pub servers: Vec<Address>,
-    /// The time at which the attempt began, in milliseconds since 1970.
+    /// The time at which the last step began, in milliseconds since 1970.
     pub unix_ms: u64,
     /// `follow` in `ramd.conf`.
     pub trusted: Option<Address>,

@@ -74,6 +74,8 @@ fn attempt(
     };
     let mut outdated = None;
     let result = repair::run(facts, decide, |step, facts| {
+        // A forced promotion also gives up what the other site has committed until it was stopped.
+        facts.unix_ms = unix_ms();
         let outcome = match step {
             Step::Ask(servers) => return facts.views.add(ask(&servers)),
             Step::Await(servers, until) => {
