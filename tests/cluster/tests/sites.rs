@@ -2,6 +2,7 @@
 
 mod site_addresses;
 mod site_obstacles;
+mod site_returns;
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! How each site reaches the other one.
+//! The addresses that each site has of the other one.
 
 use super::*;
 
@@ -76,51 +76,6 @@ fn nodes_that_were_given_up_do_not_answer_for_their_site_while_the_survivor_is_d
         east.refuses(PROMOTE, "the other site does not answer")?;
         west.start(3)?;
         await_value(west.cluster.node(3), "INSERT INTO t VALUES (2) RETURNING a", "2")?;
-        east.has("1 2")
-    });
-}
-
-#[test]
-fn a_site_learns_of_a_promotion_although_its_login_is_refused() {
-    with_sites("locked-out", alone(), |east, west| {
-        east.write(1)?;
-        west.has("1")?;
-        east.kill(1);
-        west.first().change(FORCE)?;
-        west.write(2)?;
-        let hba = west.first().data().join("pg_hba.conf");
-        let rules = std::fs::read_to_string(&hba).unwrap();
-        std::fs::write(&hba, format!("host all all all reject\n{rules}")).unwrap();
-        west.first().reload();
-        east.start(1)?;
-        wait_for("the east is a standby site", SOON, || {
-            assert!(!east.cluster.running().any(Node::is_open_primary), "both sites accept writes");
-            Ok((east.did("restart") > 0).then_some(()))
-        })?;
-        std::fs::write(&hba, rules).unwrap();
-        west.first().reload();
-        east.has("1 2")
-    });
-}
-
-#[test]
-fn a_site_that_lacks_the_new_password_can_give_up_its_commits_and_follow() {
-    with_sites("password", Options { nodes: 2, ..Options::default() }, |east, west| {
-        east.first().session()?.run("CREATE USER keeper SUPERUSER PASSWORD 'old'")?;
-        east.write(1)?;
-        west.has("1")?;
-        [2, 1].into_iter().for_each(|id| east.kill(id));
-        west.first().change(FORCE)?;
-        let primary = west.cluster.node(west.cluster.await_primary(SOON)?);
-        primary.session()?.run("ALTER ROLE keeper PASSWORD 'new'; INSERT INTO t VALUES (2)")?;
-        west.cluster.require_password("new")?;
-        (1..=2).try_for_each(|id| east.cluster.node_mut(id).start())?;
-        east.write(3)?;
-
-        east.ramds = east.cluster.start_ramds(&east.cluster.require_password("new")?)?;
-        let node = east.cluster.node(1);
-        node.await_output(&["status"], "has commits from after the promotion of the other site")?;
-        node.change(&["site", "demote", "--force", "--yes"])?;
         east.has("1 2")
     });
 }

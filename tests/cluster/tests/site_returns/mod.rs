@@ -1,0 +1,90 @@
+//! A site that returns after a forced promotion of the other one.
+
+use super::*;
+
+const UNDECIDED: &str = "has commits from after the promotion of the other site";
+
+#[test]
+fn a_site_learns_of_a_promotion_although_its_login_is_refused() {
+    with_sites("locked-out", alone(), |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        east.kill(1);
+        west.first().change(FORCE)?;
+        west.write(2)?;
+        let hba = west.first().data().join("pg_hba.conf");
+        let rules = std::fs::read_to_string(&hba).unwrap();
+        std::fs::write(&hba, format!("host all all all reject\n{rules}")).unwrap();
+        west.first().reload();
+        east.start(1)?;
+        wait_for("the east is a standby site", SOON, || {
+            assert!(!east.cluster.running().any(Node::is_open_primary), "both sites accept writes");
+            Ok((east.did("restart") > 0).then_some(()))
+        })?;
+        std::fs::write(&hba, rules).unwrap();
+        west.first().reload();
+        east.has("1 2")
+    });
+}
+
+#[test]
+fn a_site_that_lacks_the_new_password_can_give_up_its_commits_and_follow() {
+    with_sites("password", Options { nodes: 2, ..Options::default() }, |east, west| {
+        east.first().session()?.run("CREATE USER keeper SUPERUSER PASSWORD 'old'")?;
+        east.write(1)?;
+        west.has("1")?;
+        [2, 1].into_iter().for_each(|id| east.kill(id));
+        west.first().change(FORCE)?;
+        let primary = west.cluster.node(west.cluster.await_primary(SOON)?);
+        primary.session()?.run("ALTER ROLE keeper PASSWORD 'new'; INSERT INTO t VALUES (2)")?;
+        west.cluster.require_password("new")?;
+        (1..=2).try_for_each(|id| east.cluster.node_mut(id).start())?;
+        east.write(3)?;
+
+        east.ramds = east.cluster.start_ramds(&east.cluster.require_password("new")?)?;
+        let node = east.cluster.node(1);
+        node.await_output(&["status"], UNDECIDED)?;
+        node.change(&["site", "demote", "--force", "--yes"])?;
+        east.has("1 2")
+    });
+}
+
+#[test]
+fn a_standby_keeps_later_commits_in_a_crash_although_the_archive_has_the_next_timeline() {
+    let postgresql = "archive_mode = on".to_owned();
+    with_sites(
+        "undecided",
+        Options { nodes: 2, postgresql, ..Options::default() },
+        |east, west| {
+            let archive = east.cluster.make_folder("archive")?.display().to_string();
+            let store = format!("archive_command=cp %p ../%f && mv ../%f {archive}");
+            west.first().change(&["config", "set", &store])?;
+            east.first().change(&[
+                "config",
+                "set",
+                &format!("restore_command=cp {archive}/%f %p"),
+            ])?;
+            east.write(1)?;
+            west.has("1")?;
+            [2, 1].into_iter().for_each(|id| east.kill(id));
+            west.first().change(FORCE)?;
+            let hidden = format!("{archive}.hidden");
+            let primary = west.cluster.node(west.cluster.await_primary(SOON)?);
+            west.write(2)?;
+            let segment =
+                primary.session()?.value("SELECT pg_walfile_name(pg_switch_wal())")?.unwrap();
+            await_value(primary, "SELECT last_archived_wal FROM pg_stat_archiver", &segment)?;
+            std::fs::rename(&archive, &hidden).unwrap();
+            (1..=2).try_for_each(|id| east.cluster.node_mut(id).start())?;
+            east.write(3)?;
+            (1..=2).try_for_each(|id| east.start(id))?;
+            east.first().await_output(&["status"], UNDECIDED)?;
+
+            let standby = 3 - east.leader()?;
+            east.kill(standby);
+            std::fs::rename(&hidden, &archive).unwrap();
+            east.start(standby)?;
+            east.has("1 3")
+        },
+    );
+}
