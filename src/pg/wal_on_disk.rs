@@ -7,7 +7,7 @@ use std::ffi::c_int;
 use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
-use super::{facts, timelines, wal_segment};
+use super::{facts, shared, timelines, wal_segment};
 use crate::cluster::PgRole;
 
 /// The timeline of each segment, by the position at which the segment begins.
@@ -64,6 +64,21 @@ pub(super) fn keep_replayed_timeline() {
         (facts::replayed(), unsafe { pg_sys::recovery_min_apply_delay });
     if KEPT.replace((timeline, delay_ms)) != (timeline, delay_ms) && delay_ms > 0 {
         // SAFETY: during recovery, this only updates `pg_control`, as before a page is written.
+        unsafe { pg_sys::XLogFlush(lsn) };
+    }
+}
+
+/// Advances the minimum recovery point to the last commits of a demoted site, once the replay has
+/// stopped. Otherwise, the replay after a crash could skip them on the timeline of the other site.
+pub(super) fn keep_commits_of_site() {
+    thread_local!(static LAST: Cell<u64> = const { Cell::new(0) });
+    let (lsn, timeline) = facts::replayed();
+    if LAST.replace(lsn) == lsn
+        && let Some(site) = shared::get_or_raise().page().view().map(|view| view.site)
+        && site.follows()
+        && site.end.is_none_or(|end| (timeline, lsn) <= (end.timeline, end.ends))
+    {
+        // SAFETY: as in `keep_replayed_timeline`. It writes nothing if that point is reached.
         unsafe { pg_sys::XLogFlush(lsn) };
     }
 }

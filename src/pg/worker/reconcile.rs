@@ -140,6 +140,7 @@ impl Reconciliation {
         server.shared.checked = checked;
         if server.recovery.is_consistent {
             wal_on_disk::keep_replayed_timeline();
+            wal_on_disk::keep_commits_of_site();
         }
         let plan = self.reconciler.plan(&server);
         self.due_ns = plan.check_at_ns;

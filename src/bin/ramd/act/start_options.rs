@@ -6,15 +6,12 @@ use std::fs;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pgraft::cluster::WalPosition;
-use pgraft::lsn::Lsn;
 use pgraft::repair::has_diverged;
 use pgraft::timeline_history;
 use pgraft::wal_files::{history_of, is_segment_name};
 
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
-use crate::observe::checkpoint::lacks_record;
-use crate::observe::lost_wal::later_timeline;
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
 use crate::observe::{archive, configuration, control_data};
@@ -107,21 +104,6 @@ fn timelines(daemon: &Daemon, server: &Server, own: &WalPosition) -> Timelines {
     let received = segments.filter_map(|name| u32::from_str_radix(&name[..8], 16).ok()).max();
     let named = named.ok().or(received).unwrap_or(own.timeline);
     let usable = later.iter().filter(|later| later.timeline <= named && !has_diverged(own, later));
-    let target = usable.max_by_key(|later| later.timeline).unwrap_or(own);
-    let reached = later_timeline(data, own, 0).unwrap_or_else(|| own.clone());
-    // After a crash, the replay would skip commits that only a user may give up.
-    let stays = daemon.state.get().site.follows && has_other_wal(daemon, server, &reached, target);
-    Timelines { target: if stays { reached.timeline } else { target.timeline }, named, latest }
-}
-
-/// Whether `pg_wal`, which has `reached` a timeline, has a record outside the history of `target`.
-fn has_other_wal(
-    daemon: &Daemon,
-    server: &Server,
-    reached: &WalPosition,
-    target: &WalPosition,
-) -> bool {
-    let fork = target.history.iter().find(|it| it.timeline == reached.timeline);
-    has_diverged(reached, target)
-        || fork.is_some_and(|it| !lacks_record(daemon, server, it.timeline, Lsn(it.ends)))
+    let target = usable.map(|later| later.timeline).max().unwrap_or(own.timeline);
+    Timelines { target, named, latest }
 }
