@@ -187,6 +187,7 @@ unsafe extern "C-unwind" fn create_areas() {
     fence::allow_start();
     fence::keep_standby();
     startup::drop_passed_timeline();
+    startup::keep_received_timeline();
     lost_files::check_start();
     database_copy::prepare();
     if let Err(text) = timelines::remove_stray() {

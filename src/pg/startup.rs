@@ -12,7 +12,8 @@ use pgrx::pg_sys::RecoveryTargetTimeLineGoal::{
 };
 use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_RESTORE_COMMAND};
 
-use super::{facts, guc, shared, wait_events};
+use super::{facts, fence, guc, shared, timelines, wait_events, wal_segment};
+use crate::shmem::FenceMode;
 use crate::sys;
 
 /// The request to follow the latest timeline. A positive value is the pid of a child to end.
@@ -176,8 +177,7 @@ pub(super) fn follow_latest_timeline() {
 /// crash and `pg_ctl restart`, but [`follow_latest_timeline`] may have taken the standby beyond it.
 /// Recovery would then wait forever for a checkpoint that is not on its way.
 pub(super) fn drop_passed_timeline() {
-    let has = |name| guc::data_directory().join(name).exists();
-    let control = facts::control_file().filter(|_| has("standby.signal") && !has("backup_label"));
+    let control = control_of_standby();
     let reached =
         control.map_or(0, |it| it.checkPointCopy.ThisTimeLineID.max(it.minRecoveryPointTLI));
     // SAFETY: variables of this process, which the startup process inherits.
@@ -189,6 +189,35 @@ pub(super) fn drop_passed_timeline() {
             pgrx::log!("pgraft: ignoring recovery_target_timeline: timeline {reached} is later");
         }
     }
+}
+
+/// Runs in the postmaster before each recovery. After a crash, it keeps the standby of a member on
+/// the last timeline that it has received. The replay begins at an earlier point, where it could
+/// take the timeline of a test restore or of another site, and skip commits that it has confirmed.
+pub(super) fn keep_received_timeline() {
+    static HAS_RUN: AtomicBool = AtomicBool::new(false);
+    let applies = HAS_RUN.swap(true, SeqCst) && fence::mode_at_start() != FenceMode::Off;
+    let Some(control) = control_of_standby().filter(|_| applies) else { return };
+    let checkpoint = (control.checkPointCopy.ThisTimeLineID, control.checkPoint + 1);
+    let (reached, lsn) = checkpoint.max((control.minRecoveryPointTLI, control.minRecoveryPoint));
+    let continues = |timeline: &u32| {
+        let history = timelines::history(*timeline).unwrap_or_default();
+        history.iter().any(|it| it.timeline == reached && it.ends >= lsn)
+    };
+    let later = wal_segment::timelines().into_iter().rfind(continues);
+    // SAFETY: variables of this process, which the startup process inherits.
+    unsafe {
+        (pg_sys::recoveryTargetTimeLineGoal, pg_sys::recoveryTargetTLIRequested) = match later {
+            Some(timeline) => (RECOVERY_TARGET_TIMELINE_NUMERIC, timeline),
+            None => (RECOVERY_TARGET_TIMELINE_CONTROLFILE, 0),
+        };
+    }
+}
+
+/// The control file, if the recovery of a standby begins with it.
+fn control_of_standby() -> Option<pg_sys::ControlFileData> {
+    let has = |name| guc::data_directory().join(name).exists();
+    facts::control_file().filter(|_| has("standby.signal") && !has("backup_label"))
 }
 
 /// Whether replay waits for `recovery_min_apply_delay`.

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::chaos::ARCHIVE;
-use pgraft_cluster::check::{SOON, await_did, await_streams, await_value, equal, expect};
+use pgraft_cluster::check::{
+    SOON, await_did, await_log, await_streams, await_value, equal, expect,
+};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, holds_for, wait_for, with};
 
 fn formed(name: &str, postgresql: &str) -> Result<Cluster> {
@@ -231,6 +233,9 @@ fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
         cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
         await_value(cluster.node(3), "TABLE t", "1")?;
         // Its recovery begins before the fork, so it could follow either timeline.
+        cluster.node(3).worker().expect("the worker runs").kill();
+        await_log(cluster.node(3), "reinitializing")?;
+        await_value(cluster.node(3), "TABLE t", "1")?;
         cluster.node_mut(3).stop(Stop::Immediate)?;
         let mut ramds = cluster.start_ramds("")?;
         cluster.node(1).await_healthy_cluster()?;
