@@ -12,6 +12,7 @@ use super::copy::{Copier, sync};
 use super::own_files::{copy_own, release, resolve_links, restore_links, save_own};
 use super::replaced::{Replaced, check_not_needed};
 use super::saved_wal::{self, Saved};
+use super::site::watch::remove_later_histories;
 use super::swap::{
     copy_dir, finish_replacement, own_files_dir, remove_failed_copy, remove_old_copies,
     remove_own_files, replace_data_directory,
@@ -200,6 +201,11 @@ impl<'a> Rejoin<'a> {
                 unlogged.iter().rev().try_for_each(|file| remove(file))?;
                 release(data, saved)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
+                if daemon.state.get().site.follows {
+                    // pg_rewind does nothing if the server has not replayed the WAL of a drill.
+                    let timeline = control_data::read(server)?.position().timeline;
+                    remove_later_histories(data, timeline, std::time::SystemTime::now())?;
+                }
             }
             Step::Sync => sync(daemon, server, data)?,
             Step::Configure => {

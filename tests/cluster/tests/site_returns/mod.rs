@@ -1,4 +1,4 @@
-//! A site that returns after a forced promotion of the other one.
+//! A site that returns after a forced promotion of the other one, or after a drill.
 
 use super::*;
 
@@ -87,4 +87,26 @@ fn a_standby_keeps_later_commits_in_a_crash_although_the_archive_has_the_next_ti
             east.has("1 3")
         },
     );
+}
+
+/// Such files remain on a delayed standby, which has not replayed the drill.
+#[test]
+fn the_history_files_of_a_drill_do_not_hide_the_next_timeline_of_the_other_site() {
+    with_sites("drill-files", Options { nodes: 2, ..Options::default() }, |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        let id = 3 - west.leader()?;
+        west.kill(id);
+        east.write(2)?;
+        let end = east.first().session()?.value("SELECT pg_current_wal_lsn()")?.unwrap();
+        east.first().change(&["switchover", "--yes"])?;
+        east.write(3)?;
+        let node = west.cluster.node(id);
+        for timeline in [2, 3] {
+            let history = node.data().join(format!("pg_wal/0000000{timeline}.history"));
+            node.account.write_file(&history, &format!("1\t{end}\tdrill\n"))?;
+        }
+        west.start(id)?;
+        west.has("1 2 3")
+    });
 }

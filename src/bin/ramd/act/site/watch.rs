@@ -128,10 +128,10 @@ pub fn check(daemon: &Daemon) -> Result<SiteView> {
     other
 }
 
-/// Removes the history files of timelines that the primary site did not have when it was `asked`.
+/// Removes the history files after a `timeline` that was the last valid one when it was `asked`.
 /// A server that was rewound gets them again from one that is not yet. With them, it would neither
 /// follow the next timeline of that site, nor be promoted.
-fn remove_later_histories(data: &Path, timeline: u32, asked: SystemTime) -> Result<()> {
+pub fn remove_later_histories(data: &Path, timeline: u32, asked: SystemTime) -> Result<()> {
     for file in files::entries(&data.join("pg_wal"))? {
         let is_later = file.file_name().to_str().and_then(of_file_name) > Some(timeline);
         let is_old =
