@@ -229,7 +229,10 @@ fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
         for function in ["pgraft_stop", "pg_promote", "pgraft_start"] {
             cluster.node(2).session()?.run(&format!("SELECT {function}()"))?;
         }
-        wait_for("the history is archived", SOON, || Ok(history.exists().then_some(())))?;
+        let name = cluster.node(2).session()?.value("SELECT pg_walfile_name(pg_switch_wal())")?;
+        let files = [history.with_file_name(name.unwrap()), history];
+        let are_archived = || Ok(files.iter().all(|file| file.exists()).then_some(()));
+        wait_for("the timeline is archived", SOON, are_archived)?;
         cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
         await_value(cluster.node(3), "TABLE t", "1")?;
         // Its recovery begins before the fork, so it could follow either timeline.
