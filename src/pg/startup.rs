@@ -161,9 +161,9 @@ fn pids(waits: impl Fn(u32) -> bool) -> impl Iterator<Item = i32> {
     found.map(|(process, _)| unsafe { (&raw const (*process).pid).read_volatile() })
 }
 
-/// Whether the server was started with another `recovery_target_timeline` than `latest`.
+/// Whether the recovery has begun with another `recovery_target_timeline` than `latest`.
 pub(super) fn has_fixed_timeline() -> bool {
-    // SAFETY: set before the first fork, and not changed in this process.
+    // SAFETY: a variable of this process, which the postmaster sets before a recovery.
     unsafe { pg_sys::recoveryTargetTimeLineGoal != RECOVERY_TARGET_TIMELINE_LATEST }
 }
 
@@ -195,8 +195,10 @@ pub(super) fn drop_passed_timeline() {
 /// the last timeline that it has received. The replay begins at an earlier point, where it could
 /// take the timeline of a test restore or of another site, and skip commits that it has confirmed.
 pub(super) fn keep_received_timeline() {
-    static HAS_RUN: AtomicBool = AtomicBool::new(false);
-    let applies = HAS_RUN.swap(true, SeqCst) && fence::mode_at_start() != FenceMode::Off;
+    // A target from ramd stays, because `pg_wal` may have a segment of the timeline that it avoids.
+    static WAS_LATEST: AtomicBool = AtomicBool::new(false);
+    let applies = WAS_LATEST.fetch_or(!has_fixed_timeline(), SeqCst)
+        && fence::mode_at_start() != FenceMode::Off;
     let Some(control) = control_of_standby().filter(|_| applies) else { return };
     let checkpoint = (control.checkPointCopy.ThisTimeLineID, control.checkPoint + 1);
     let (reached, lsn) = checkpoint.max((control.minRecoveryPointTLI, control.minRecoveryPoint));
