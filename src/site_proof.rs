@@ -21,7 +21,7 @@ pub fn question(nonce: &str, challenge: &str) -> String {
     format!("{QUESTION}{challenge}:{}", of(nonce, challenge, QUESTION))
 }
 
-/// The challenge of a valid [`question`] that is quoted in this text.
+/// If `text` contains a correctly signed [`question`], returns its challenge.
 pub fn challenge_in<'a>(nonce: &str, text: &'a str) -> Option<&'a str> {
     let (challenge, _) = text.split_once(QUESTION)?.1.split_once(':')?;
     text.contains(&question(nonce, challenge)).then_some(challenge)

@@ -211,7 +211,7 @@ pub(super) fn request_reload() {
 /// The secret of [`crate::site_proof`].
 pub(super) fn nonce() -> String {
     let bytes = pg_sys::MOCK_AUTH_NONCE_LEN as usize;
-    // SAFETY: so many bytes in the control file in shared memory, which never change.
+    // SAFETY: the nonce is in shared memory, has this length, and never changes.
     crate::text::hex(unsafe {
         std::slice::from_raw_parts(pg_sys::GetMockAuthenticationNonce().cast(), bytes)
     })

@@ -216,7 +216,7 @@ pub(super) fn keep_received_timeline() {
     }
 }
 
-/// The control file, if the recovery of a standby begins with it.
+/// Returns the control file if this server is a standby without a `backup_label`.
 fn control_of_standby() -> Option<pg_sys::ControlFileData> {
     let has = |name| guc::data_directory().join(name).exists();
     facts::control_file().filter(|_| has("standby.signal") && !has("backup_label"))

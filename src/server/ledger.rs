@@ -141,7 +141,7 @@ impl Ledger {
             counts(present, name, value)
                 || counts(&self.settled, name, value)
                 || (is_auth_file(name) && !present.contains_key(name))
-                // pgraft has turned it off for a failover, and will put this value back.
+                // pgraft clears `restore_command` during a failover, and restores it afterwards.
                 || (name == "restore_command" && present.get(name).is_some_and(String::is_empty))
         });
         let adopted = wanted.iter().filter(|(name, value)| counts(present, name, value));

@@ -703,7 +703,7 @@ impl<E: Effects> EventLoop<E> {
             self.snapshots.take_soon(&mut self.cx);
         }
         if let Applied::SiteChanged = applied {
-            // A backup that begins right after the pairing must know the other site.
+            // A backup taken just after the sites are paired must contain the pairing.
             recovery::keep_copy(&mut self.cx);
         }
         self.on_cluster_changed()

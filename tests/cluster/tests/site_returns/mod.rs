@@ -89,7 +89,7 @@ fn a_standby_keeps_later_commits_in_a_crash_although_the_archive_has_the_next_ti
     );
 }
 
-/// Such files remain on a delayed standby, which has not replayed the drill.
+/// A delayed standby receives the history files of a drill, but does not replay its WAL.
 #[test]
 fn the_history_files_of_a_drill_do_not_hide_the_next_timeline_of_the_other_site() {
     with_sites("drill-files", Options { nodes: 2, ..Options::default() }, |east, west| {

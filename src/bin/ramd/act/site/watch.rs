@@ -112,7 +112,7 @@ pub fn check(daemon: &Daemon) -> Result<SiteView> {
         Ok(other) => other.supersedes(&daemon.pgraft.cluster_id, known.follows, known.generation),
         Err(Error::NoOtherSite) => None,
         Err(_) if known.follows => None,
-        // The error of the login says more than one of this attempt.
+        // An error is ignored here, because the caller gets the error of the login.
         Err(_) => later_generation(daemon, &known).unwrap_or_default(),
     };
     let server = Server::new(daemon);
@@ -128,7 +128,7 @@ pub fn check(daemon: &Daemon) -> Result<SiteView> {
     other
 }
 
-/// Removes the history files after a `timeline` that was the last valid one when it was `asked`.
+/// Removes the history files of timelines after `timeline` that existed before the time `asked`.
 /// A server that was rewound gets them again from one that is not yet. With them, it would neither
 /// follow the next timeline of that site, nor be promoted.
 pub fn remove_later_histories(data: &Path, timeline: u32, asked: SystemTime) -> Result<()> {
