@@ -18,6 +18,10 @@ use crate::lsn::Lsn;
 /// The longest history file that is read: a thousand lines with long reasons.
 pub const HISTORY_BYTES_MAX: u64 = 512 << 10;
 
+/// The environment variable with the latest timeline that ramd lets a starting standby follow,
+/// even if that skips received WAL.
+pub const CHECKED_VARIABLE: &str = "PGRAFT_CHECKED_TIMELINE";
+
 const MARK: &str = "# pgraft: placeholder";
 
 /// The name of a timeline's history file in `pg_wal`.

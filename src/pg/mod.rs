@@ -18,6 +18,7 @@
 //! - `reload_errors` — the errors that the postmaster logs during a reload
 //! - `site_generation` — tells a site that cannot log in of a promotion
 //! - `startup` — requests to the startup process; prevents a manual promotion
+//! - `target_timeline` — keeps a starting standby off timelines that lack its WAL
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
 //! - `restore` — corrects the number and the parent of the timeline after a recovery
 //! - `timeline_end` — finds the end of a timeline for the WAL summarizer and prepared transactions
@@ -67,6 +68,7 @@ mod slots;
 mod snapshots;
 mod startup;
 mod synchronous;
+mod target_timeline;
 mod timeline_end;
 mod timelines;
 mod timer;

@@ -13,9 +13,11 @@ use crate::shmem::{Fence, Freshness, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
 use super::sender::MemberSenders;
-use super::startup::{self, PromotionGuard, TargetReset};
+use super::startup::{PromotionGuard, TargetReset};
 use super::synchronous::{self, Reached};
-use super::{database_copy, fence, first_segment, guc, lost_files, report, timelines};
+use super::{
+    database_copy, fence, first_segment, guc, lost_files, report, target_timeline, timelines,
+};
 
 /// Room for one or two sentences.
 const NOTE_BYTES_MAX: usize = 512;
@@ -83,6 +85,8 @@ pub(super) struct WorkerArea {
     pub(super) label: fence::Label,
     /// The values of a request to the startup process.
     pub(super) target: TargetReset,
+    /// Whether the startup process has declined the latest timeline.
+    pub(super) has_fixed_timeline: AtomicBool,
     /// Whether the startup process ignores a manual promotion.
     pub(super) promotion: PromotionGuard,
     /// Notices that the machine was stopped.
@@ -186,8 +190,7 @@ unsafe extern "C-unwind" fn create_areas() {
     // PostgreSQL creates shared memory before each recovery, also after a crash.
     fence::allow_start();
     fence::keep_standby();
-    startup::drop_passed_timeline();
-    startup::keep_received_timeline();
+    target_timeline::drop_if_passed();
     lost_files::check_start();
     database_copy::prepare();
     if let Err(text) = timelines::remove_stray() {

@@ -6,14 +6,10 @@ use std::ffi::{c_int, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::SeqCst};
 
-use pgrx::pg_sys::RecoveryTargetTimeLineGoal::{
-    RECOVERY_TARGET_TIMELINE_CONTROLFILE, RECOVERY_TARGET_TIMELINE_LATEST,
-    RECOVERY_TARGET_TIMELINE_NUMERIC,
-};
+use pgrx::pg_sys::RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_LATEST;
 use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_RESTORE_COMMAND};
 
-use super::{facts, fence, guc, shared, timelines, wait_events, wal_segment};
-use crate::shmem::FenceMode;
+use super::{facts, shared, wait_events};
 use crate::sys;
 
 /// The request to follow the latest timeline. A positive value is the pid of a child to end.
@@ -161,65 +157,10 @@ fn pids(waits: impl Fn(u32) -> bool) -> impl Iterator<Item = i32> {
     found.map(|(process, _)| unsafe { (&raw const (*process).pid).read_volatile() })
 }
 
-/// Whether the recovery has begun with another `recovery_target_timeline` than `latest`.
-pub(super) fn has_fixed_timeline() -> bool {
-    // SAFETY: a variable of this process, which the postmaster sets before a recovery.
-    unsafe { pg_sys::recoveryTargetTimeLineGoal != RECOVERY_TARGET_TIMELINE_LATEST }
-}
-
 /// Lets recovery go on to later timelines. Shared memory does not say which of the auxiliary
 /// processes is the startup process.
 pub(super) fn follow_latest_timeline() {
     pids(|_| true).for_each(|pid| send(pid, FOLLOW_LATEST));
-}
-
-/// Runs in the postmaster before each recovery. A number in `recovery_target_timeline` outlasts a
-/// crash and `pg_ctl restart`, but [`follow_latest_timeline`] may have taken the standby beyond it.
-/// Recovery would then wait forever for a checkpoint that is not on its way.
-pub(super) fn drop_passed_timeline() {
-    let control = control_of_standby();
-    let reached =
-        control.map_or(0, |it| it.checkPointCopy.ThisTimeLineID.max(it.minRecoveryPointTLI));
-    // SAFETY: variables of this process, which the startup process inherits.
-    unsafe {
-        if pg_sys::recoveryTargetTimeLineGoal == RECOVERY_TARGET_TIMELINE_NUMERIC
-            && pg_sys::recoveryTargetTLIRequested < reached
-        {
-            pg_sys::recoveryTargetTimeLineGoal = RECOVERY_TARGET_TIMELINE_CONTROLFILE;
-            pgrx::log!("pgraft: ignoring recovery_target_timeline: timeline {reached} is later");
-        }
-    }
-}
-
-/// Runs in the postmaster before each recovery. After a crash, it keeps the standby of a member on
-/// the last timeline that it has received. The replay begins at an earlier point, where it could
-/// take the timeline of a test restore or of another site, and skip commits that it has confirmed.
-pub(super) fn keep_received_timeline() {
-    // A target from ramd stays, because `pg_wal` may have a segment of the timeline that it avoids.
-    static WAS_LATEST: AtomicBool = AtomicBool::new(false);
-    let applies = WAS_LATEST.fetch_or(!has_fixed_timeline(), SeqCst)
-        && fence::mode_at_start() != FenceMode::Off;
-    let Some(control) = control_of_standby().filter(|_| applies) else { return };
-    let checkpoint = (control.checkPointCopy.ThisTimeLineID, control.checkPoint + 1);
-    let (reached, lsn) = checkpoint.max((control.minRecoveryPointTLI, control.minRecoveryPoint));
-    let continues = |timeline: &u32| {
-        let history = timelines::history(*timeline).unwrap_or_default();
-        history.iter().any(|it| it.timeline == reached && it.ends >= lsn)
-    };
-    let later = wal_segment::timelines().into_iter().rfind(continues);
-    // SAFETY: variables of this process, which the startup process inherits.
-    unsafe {
-        (pg_sys::recoveryTargetTimeLineGoal, pg_sys::recoveryTargetTLIRequested) = match later {
-            Some(timeline) => (RECOVERY_TARGET_TIMELINE_NUMERIC, timeline),
-            None => (RECOVERY_TARGET_TIMELINE_CONTROLFILE, 0),
-        };
-    }
-}
-
-/// Returns the control file if this server is a standby without a `backup_label`.
-fn control_of_standby() -> Option<pg_sys::ControlFileData> {
-    let has = |name| guc::data_directory().join(name).exists();
-    facts::control_file().filter(|_| has("standby.signal") && !has("backup_label"))
 }
 
 /// Whether replay waits for `recovery_min_apply_delay`.

@@ -9,7 +9,7 @@
 //!   end its recovery there.
 //!
 //! So pgraft wraps `open()`, and gives these readers the file that recovery has read. The wrapper
-//! also calls [`receiver::before_writing`].
+//! also calls [`receiver::before_writing`] and [`target_timeline::keep_received_wal`].
 
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::os::unix::ffi::OsStringExt;
@@ -17,7 +17,7 @@ use std::path::PathBuf;
 
 use pgrx::pg_sys::{self, BackendType};
 
-use super::{facts, receiver, restore, timelines, wait_events, wal_segment};
+use super::{facts, receiver, restore, target_timeline, timelines, wait_events, wal_segment};
 use crate::cluster::PgRole;
 use crate::sys::imports;
 use crate::wal_files::is_segment_name;
@@ -49,6 +49,12 @@ unsafe extern "C-unwind" fn open(path: *const c_char, flags: c_int, mode: libc::
             && let Some(name) = segment_name(CStr::from_ptr(path))
         {
             receiver::before_writing(name);
+        }
+        // xlogrecovery.c opens this file once, to sync it.
+        if pg_sys::MyBackendType == BackendType::B_STARTUP
+            && CStr::from_ptr(path) == c"standby.signal"
+        {
+            target_timeline::keep_received_wal();
         }
         let later = if is_read { substitute(CStr::from_ptr(path)) } else { None };
         libc::open(later.as_deref().map_or(path, CStr::as_ptr), flags, mode)

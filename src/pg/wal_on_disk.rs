@@ -28,6 +28,17 @@ pub(super) fn end() -> Option<(u64, u32)> {
     (again.last_key_value() == segments.last_key_value()).then_some((lsn, *timeline))
 }
 
+/// Whether this timeline has WAL after the record that ends at `lsn`.
+pub(super) fn goes_on(timeline: u32, lsn: u64) -> bool {
+    let begin = lsn - lsn % wal_segment::bytes();
+    has_segment(timeline, begin + wal_segment::bytes())
+        || wal(&[(begin, timeline)].into(), u64::MAX).end_after(lsn).is_some()
+}
+
+fn has_segment(timeline: u32, begin: u64) -> bool {
+    wal_segment::address(&wal_segment::path(timeline, begin)).is_ok_and(|at| at == begin)
+}
+
 /// Whether the record at the replayed position `lsn` is invalid, in WAL that goes on up to `end`.
 pub(super) fn is_damaged(lsn: u64, end: u64) -> bool {
     received(end).is_damaged_at(lsn)
@@ -88,10 +99,7 @@ pub(super) fn keep_commits_of_site() {
 fn unreplayed(timelines: &BTreeSet<u32>) -> Segments {
     let ((lsn, mut timeline), bytes) = (facts::replayed(), wal_segment::bytes());
     let find = |begin: u64| {
-        let has = |it: &&u32| {
-            wal_segment::address(&wal_segment::path(**it, begin)).is_ok_and(|at| at == begin)
-        };
-        timeline = *timelines.range(timeline..).rfind(has)?;
+        timeline = *timelines.range(timeline..).rfind(|it| has_segment(**it, begin))?;
         Some((begin, timeline))
     };
     (lsn / bytes..).map(|number| number * bytes).map_while(find).collect()

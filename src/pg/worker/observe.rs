@@ -12,8 +12,8 @@ use crate::pg::configuration::{Files, saved};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::synchronous::{self, Reached};
 use crate::pg::{
-    configuration, damage, facts, guc, receiver, shared, slots, startup, timelines, wait_events,
-    wal_segment,
+    configuration, damage, facts, guc, receiver, shared, slots, startup, target_timeline,
+    timelines, wait_events, wal_segment,
 };
 use crate::server::reconciler::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings,
@@ -120,7 +120,7 @@ fn recovery(
         is_paused,
         low_setting: is_paused.then(configuration::low_setting).flatten(),
         has_target: facts::has_recovery_target(),
-        has_fixed_timeline: startup::has_fixed_timeline(),
+        has_fixed_timeline: target_timeline::is_fixed(),
         is_restoring_file,
         needs_archive: is_restoring_file && is_backup(),
         is_replaying: wait_events::is_replaying(),

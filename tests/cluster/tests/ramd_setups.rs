@@ -236,6 +236,9 @@ fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
         cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
         await_value(cluster.node(3), "TABLE t", "1")?;
         // Its recovery begins before the fork, so it could follow either timeline.
+        cluster.node_mut(3).stop(Stop::Immediate)?;
+        cluster.node_mut(3).start()?;
+        await_value(cluster.node(3), "TABLE t", "1")?;
         cluster.node(3).worker().expect("the worker runs").kill();
         await_log(cluster.node(3), "reinitializing")?;
         await_value(cluster.node(3), "TABLE t", "1")?;

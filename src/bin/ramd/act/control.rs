@@ -116,10 +116,7 @@ fn launch(daemon: &Daemon, server: &Server) -> Result<String> {
         program = program.arg("-o").arg(format!("-c config_file='{}'", file.display()));
         program = debian::configure(program, file);
     }
-    // If these cannot be read, the start fails, and PostgreSQL says why.
-    for option in start_options::of_recovery(daemon, server).unwrap_or_default() {
-        program = program.arg("-o").arg(option);
-    }
+    program = start_options::configure(program, daemon, server);
     let started = SystemTime::now();
     let result = program.may_start_services().run(daemon);
     match (server.postmaster(), result) {

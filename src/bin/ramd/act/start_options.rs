@@ -12,19 +12,28 @@ use pgraft::wal_files::{history_of, is_segment_name};
 
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
+use crate::base::program::Program;
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
 use crate::observe::{archive, configuration, control_data};
 
 const APPLY_DELAY: &str = "recovery_min_apply_delay";
 
-/// Returns options of `postgres`.
-pub fn of_recovery(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
+/// Adds the settings to `pg_ctl start`.
+pub fn configure(pg_ctl: Program, daemon: &Daemon, server: &Server) -> Program {
+    // If they cannot be read, the start fails, and PostgreSQL says why.
+    let (options, checked) = of_recovery(daemon, server).unwrap_or_default();
+    let pg_ctl = pg_ctl.env(timeline_history::CHECKED_VARIABLE, &checked.to_string());
+    pg_ctl.args(options.iter().flat_map(|option| ["-o", option]))
+}
+
+/// Returns options of `postgres`, and the latest timeline that it may follow without a check.
+fn of_recovery(daemon: &Daemon, server: &Server) -> Result<(Vec<String>, u32)> {
     let mut options = Vec::new();
     let has = |name| daemon.settings.data.join(name).exists();
     let is_standby = has("standby.signal");
     if !is_standby && !has("recovery.signal") {
-        return Ok(options);
+        return Ok((options, 0));
     }
     let control = control_data::read(server)?;
     for (name, limit) in configuration::limits(&daemon.settings, server)? {
@@ -45,7 +54,7 @@ pub fn of_recovery(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
         if configuration::value(&daemon.settings, server, APPLY_DELAY)? != "0" {
             options.push(format!("-c {APPLY_DELAY}=0"));
         }
-        return Ok(options);
+        return Ok((options, u32::MAX));
     }
     let own = control.position();
     let Timelines { target, named, latest } = timelines(daemon, server, &own);
@@ -68,7 +77,7 @@ pub fn of_recovery(daemon: &Daemon, server: &Server) -> Result<Vec<String>> {
         );
         options.push("-c restore_command=".to_owned());
     }
-    Ok(options)
+    Ok((options, target))
 }
 
 struct Timelines {
