@@ -416,10 +416,23 @@ impl ClusterState {
     /// one.
     fn epoch_of_unfinished_promotion(&self, position: &WalPosition) -> Option<u64> {
         let named = self.primary?;
-        let finished = named.timeline == 1 || self.timelines.get(&named.timeline)?.fork.is_some();
         let before = position.fork()?.timeline;
         let passes = (before + 1..position.timeline).contains(&named.timeline);
-        (passes && !finished).then_some(named.epoch)
+        (passes && self.may_skip_timeline()).then_some(named.epoch)
+    }
+
+    /// Whether the primary may yet turn out to be on a later timeline than the assigned one.
+    fn may_skip_timeline(&self) -> bool {
+        let named = self.primary.map(|primary| primary.timeline).filter(|timeline| *timeline != 1);
+        named.and_then(|it| self.timelines.get(&it)).is_some_and(|it| it.fork.is_none())
+    }
+
+    /// Whether the number alone shows that no primary of this site has begun the timeline.
+    pub fn is_foreign_timeline(&self, timeline: u32) -> bool {
+        self.timelines.first_key_value().is_some_and(|(first, _)| timeline > *first)
+            && !self.timelines.contains_key(&timeline)
+            && !self.may_skip_timeline()
+            && !self.site.follows()
     }
 
     /// Where the histories of `timeline` and of the primary part, if known. A server with more WAL

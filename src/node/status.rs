@@ -153,8 +153,9 @@ fn view<E: Effects>(
         ready_slots: cx.report_of(member.id).map_or(0, |report| report.slots.ready),
         is_receiving: cx.report_of(member.id).is_some_and(|report| report.receiving),
     };
-    let branch_lsn = |node: &NodeId| {
-        cx.report_of(*node).and_then(|report| cx.cluster.end_of(report.timeline)).unwrap_or(0)
+    let branch_lsn = |node: &NodeId| match cx.report_of(*node).map(|report| report.timeline) {
+        Some(timeline) if cx.cluster.is_foreign_timeline(timeline) => View::FOREIGN_BRANCH,
+        timeline => timeline.and_then(|timeline| cx.cluster.end_of(timeline)).unwrap_or(0),
     };
     View {
         consensus,

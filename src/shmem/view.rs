@@ -173,6 +173,9 @@ pub struct View {
 }
 
 impl View {
+    /// In `branch_lsns`, a timeline that no primary of this site has begun.
+    pub const FOREIGN_BRANCH: u64 = u64::MAX;
+
     /// Whether it has a leader and has applied its log. After a start, it first shows an old part.
     pub fn is_current(&self) -> bool {
         self.leader != 0 && self.applied == self.last_index
@@ -196,6 +199,15 @@ impl View {
 
     /// The position after which the WAL of the member is not that of the primary.
     pub fn branch_lsn_of(&self, id: u32) -> Option<u64> {
+        self.branch_of(id).filter(|lsn| *lsn != View::FOREIGN_BRANCH)
+    }
+
+    /// Whether the member is on a timeline that no primary of this site has begun.
+    pub fn has_foreign_timeline(&self, id: u32) -> bool {
+        self.branch_of(id) == Some(View::FOREIGN_BRANCH)
+    }
+
+    fn branch_of(&self, id: u32) -> Option<u64> {
         let mut all = self.standings.iter().zip(&self.branch_lsns);
         all.find(|(standing, lsn)| standing.id == id && **lsn != 0).map(|(_, lsn)| *lsn)
     }

@@ -74,7 +74,9 @@ fn wal_of_an_unfinished_promotion_has_its_epoch_on_a_later_timeline() {
     assert_eq!(state.epoch_of(&position(5, &[(1, 100), (2, 200)])), Some(3));
     // This server left timeline 3, so it was promoted after node 3.
     assert_eq!(state.epoch_of(&position(4, &[(1, 100), (2, 200), (3, 300)])), None);
+    assert!(!state.is_foreign_timeline(4));
     apply(&mut state, fork(3, 2, 200));
+    assert_eq!([0, 1, 3, 4].map(|it| state.is_foreign_timeline(it)), [false, false, false, true]);
     assert_eq!(state.epoch_of(&position(4, &[(1, 100), (2, 200)])), None, "it is complete");
 }
 

@@ -130,6 +130,8 @@ pub struct Member {
     pub wal_end: Option<u64>,
     /// Where the history of the primary leaves its timeline. Its WAL after that was given up.
     pub branch_lsn: Option<u64>,
+    /// Whether it is a standby on a timeline that no primary of this site has begun.
+    pub has_foreign_timeline: bool,
     /// The time that it needs to replay that WAL.
     pub replay_ms: u32,
     /// The number of its logical failover slots; on a standby, of those that are ready.
@@ -150,7 +152,8 @@ impl Member {
 
     /// How far it has the WAL of the primary.
     pub fn shared_wal_end(&self) -> Option<u64> {
-        Some(self.wal_end?.min(self.branch_lsn.unwrap_or(u64::MAX)))
+        let end = self.wal_end.filter(|_| !self.has_foreign_timeline)?;
+        Some(end.min(self.branch_lsn.unwrap_or(u64::MAX)))
     }
 
     /// Whether the server accepts connections, as far as that is known.

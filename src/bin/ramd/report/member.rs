@@ -48,6 +48,8 @@ impl Member {
                 .filter(|timeline| *timeline != 0),
             wal_end: (member.wal_lsn != 0).then_some(member.wal_lsn),
             branch_lsn: page.branch_lsn_of(member.id),
+            has_foreign_timeline: member.pg_role == Some(PgRole::Standby)
+                && page.has_foreign_timeline(member.id),
             host,
             port,
             lag: lag_bytes(status, member.id),

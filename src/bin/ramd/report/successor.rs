@@ -21,6 +21,8 @@ pub enum Obstacle {
     Silent,
     #[error("is a former primary")]
     FormerPrimary,
+    #[error("is on a timeline that no primary of this site has begun")]
+    ForeignTimeline,
     #[error("has no vote yet")]
     NoVote,
     #[error("is a witness")]
@@ -55,6 +57,7 @@ pub fn obstacle(member: &Member) -> Option<Obstacle> {
         Role::Witness => Obstacle::Witness,
         _ if member.voter == Some(false) => Obstacle::NoVote,
         Role::Primary | Role::Deposed => Obstacle::FormerPrimary,
+        _ if member.has_foreign_timeline => Obstacle::ForeignTimeline,
         _ if member.reachable == Some(false) => Obstacle::Silent,
         _ if !member.is_standby() || !member.is_up() => Obstacle::NoServer,
         _ if member.lacks_zone => Obstacle::NoZone,
@@ -91,7 +94,7 @@ mod tests {
     fn the_most_wal_counts_only_among_healthy_standbys_on_the_latest_timeline() {
         // A change of nodes 2 and 3, of which 2 has more WAL; the choices of a plan and of advice.
         type Situation = fn(&mut [Member]);
-        let table: [(Situation, _); 9] = [
+        let table: [(Situation, _); 10] = [
             (|_| {}, [Some(2), Some(2)]),
             (|m| m[0].is_impaired = true, [Some(3), Some(3)]),
             (|m| (m[0].timeline, m[1].timeline) = (Some(2), Some(3)), [Some(3), Some(3)]),
@@ -100,6 +103,7 @@ mod tests {
                 |m| (m[0].timeline, m[0].branch_lsn, m[1].timeline) = (Some(2), Some(1), Some(1)),
                 [Some(3), Some(3)],
             ),
+            (|m| m[0].has_foreign_timeline = true, [Some(3), Some(3)]),
             (|m| m[0].lacks_zone = true, [Some(3), Some(3)]),
             (|m| m[0].voter = Some(false), [Some(3), Some(3)]),
             (|m| (m[0].held_back, m[1].is_impaired) = (true, true), [None, Some(3)]),
