@@ -186,6 +186,30 @@ fn own_files_and_links_survive_a_rewind_and_copies() {
 }
 
 #[test]
+fn a_server_waits_for_its_wal_disk_and_is_copied_to_a_new_one_on_request() {
+    with(formed("setups-wal-disk", ""), |cluster| {
+        const ADVICE: &str = "may not be mounted: pgraftctl reinit node1";
+        cluster.node_mut(1).kill_all();
+        let next = cluster.primary_after(1)?;
+        shell(cluster.node(1), "mv pg_wal ../disk; mkdir ../wal; ln -s ../wal pg_wal")?;
+        let mut ramds = cluster.start_ramds("")?;
+        cluster.node(next).await_output(&["status"], ADVICE)?;
+        shell(cluster.node(1), "mv -T ../disk ../wal")?;
+        await_streams(cluster.node(1), cluster.node(next))?;
+        equal(cluster.node(1).ramd_did("clone", ""), 0, "copies")?;
+
+        cluster.kill_node(&mut ramds[0]);
+        let node = cluster.node(1);
+        shell(node, "rm -r ../wal")?;
+        ramds[0] = node.start_ramd()?;
+        node.await_output(&["status"], ADVICE)?;
+        node.change(&["reinit", "1", "--yes"])?;
+        await_streams(node, cluster.node(next))?;
+        shell(node, "test pg_wal/.. -ef ../wal").map(drop)
+    });
+}
+
+#[test]
 fn a_server_without_its_wal_is_replaced_whatever_it_logs() {
     with(formed("setups-collector", ""), |cluster| {
         let mut ramds = cluster.start_ramds("")?;

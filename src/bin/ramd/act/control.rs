@@ -13,6 +13,7 @@ use pgraft::config::Config;
 use pgraft::node::host::local;
 use pgraft::repair::{Shutdown, Stage};
 use pgraft::sys::{children, is_stopped, pid_in_use};
+use pgraft::wal_files::is_segment_name;
 
 use super::{debian, settings, site, start_options, unarchived};
 use crate::base::daemon::Daemon;
@@ -51,7 +52,7 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     if !server.has_data() {
         return Err(Error::NoDataDirectory(daemon.settings.data.clone()));
     }
-    // On such a disk, the server would crash repeatedly. PostgreSQL reports a missing `pg_wal`.
+    // On such a disk, the server would crash repeatedly.
     let wal = daemon.settings.data.join("pg_wal");
     if wal.exists() && pgraft::node::host::disks::has_failed(&wal) {
         return Err(Error::FailedDisk(wal));
@@ -65,6 +66,7 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     }
     check_libraries(daemon, server)?;
     remove_stale_lock_files(daemon)?;
+    check_wal_is_mounted(server)?;
     if !daemon.state.get().site.follows {
         // This site goes on if the other one does not answer.
         let _ = site::watch::check(daemon);
@@ -84,6 +86,18 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     let Err(Error::StartFailed { reason, .. }) = &started else { return started };
     let other = settings::start_with_other_values(daemon, server, reason, again);
     other.inspect_err(|error| log::warn!("{error}")).ok().flatten().map_or(started, Ok)
+}
+
+/// A start or a copy would fill the mount point, and give up the WAL on the disk.
+fn check_wal_is_mounted(server: &Server) -> Result<()> {
+    let (wal, has) = (server.data().join("pg_wal"), |name| server.data().join(name).exists());
+    let Ok(location) = fs::read_link(&wal) else { return Ok(()) };
+    let is_segment = |file: &fs::DirEntry| file.file_name().to_str().is_some_and(is_segment_name);
+    let is_restored = has("backup_label") || has("recovery.signal");
+    match is_restored || files::entries(&wal)?.iter().any(is_segment) {
+        true => Ok(()),
+        false => Err(Error::NoWalDisk(location)),
+    }
 }
 
 /// If all machines were rolled back, no node knows of the later WAL. The standbys would restore it,

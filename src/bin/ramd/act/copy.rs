@@ -9,7 +9,7 @@ use pgraft::cluster::Address;
 use pgraft::repair::{CopyMethod, Primary, check_backup};
 
 use super::new_directory::{self, OwnSettings};
-use super::own_files::copy_own;
+use super::own_files::{copy_own, create_dir};
 use super::progress::{watch_copy, watch_restore};
 use super::standby::{self, RESTORE_COMMAND};
 use super::swap::copy_dir;
@@ -159,6 +159,7 @@ impl Copier<'_> {
         }
         if let Some(wal) = &to.wal {
             remove_tree(wal)?;
+            wal.parent().into_iter().try_for_each(create_dir)?;
             Program::new(Path::new("mv")).args([&link, wal]).run(self.daemon)?;
             symlink(wal, &link).map_err(Error::file("create", &link))?;
         }

@@ -20,7 +20,7 @@ const OWN_SUFFIXES: [&str; 6] = [".conf", ".crt", ".key", ".pem", ".crl", ".p12"
 const OWN_PREFIX: &str = "pgraft.";
 /// The entries that belong to PostgreSQL's data, or to the state of a server.
 const DATA: &str = "base global lost+found PG_VERSION backup_label backup_label.old \
-    backup_manifest tablespace_map tablespace_map.old postmaster.pid postmaster.opts \
+    backup_manifest pg_wal tablespace_map tablespace_map.old postmaster.pid postmaster.opts \
     standby.signal recovery.signal current_logfiles promote logrotate replaced.pgraft";
 /// The beginnings of other such names. Extensions with their own storage use some.
 const DATA_PREFIXES: [&str; 4] = ["pgsql_tmp", ".s.PGSQL", "orioledb_", "xlogtemp"];

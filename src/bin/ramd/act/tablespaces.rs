@@ -157,10 +157,16 @@ pub fn chosen_by_user(location: &Path) -> &Path {
     location.parent().filter(|_| is_from_copy(location)).unwrap_or(location)
 }
 
-/// Where `pg_wal` leads, if that is outside the data directory.
+/// Where `pg_wal` leads, if that is outside the data directory. A new disk lacks that directory.
 fn wal_location(data: &Path) -> Option<PathBuf> {
     let data = data.canonicalize().ok()?;
-    data.join("pg_wal").canonicalize().ok().filter(|wal| !wal.starts_with(data))
+    let link = data.join("pg_wal");
+    let wal = link.canonicalize().ok().or_else(|| {
+        let target = data.join(fs::read_link(&link).ok()?);
+        let resolve = |it: &Path| Some(it.canonicalize().ok()?.join(target.strip_prefix(it).ok()?));
+        target.ancestors().find_map(resolve)
+    });
+    wal.filter(|wal| !wal.starts_with(data))
 }
 
 /// Removes the WAL of a replaced server. The first location has the directories of later copies.
@@ -168,7 +174,7 @@ fn remove_wal(location: &Path) -> Result<()> {
     if is_from_copy(location) {
         return remove_tree(location);
     }
-    let files = fs::read_dir(location).map_err(Error::file("read", location))?.flatten();
+    let files = entries(location)?.into_iter();
     let mut segments = files.filter(|file| file.file_name().to_str().is_some_and(is_segment_name));
     segments
         .try_for_each(|file| fs::remove_file(file.path()))

@@ -15,6 +15,8 @@ use pgraft::tls::TlsError;
 
 /// The end of the error of a start without data.
 pub const NO_DATA: &str = "is not a data directory";
+/// The end of the text of [`Error::NoWalDisk`].
+pub const NO_WAL_DISK: &str = "has no WAL; its disk may not be mounted";
 pub const NOT_STARTED: &str = "the server did not start";
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -109,6 +111,8 @@ pub enum Error {
     NotListening,
     #[error("{0:?} {NO_DATA}")]
     NoDataDirectory(PathBuf),
+    #[error("{0:?} {NO_WAL_DISK}")]
+    NoWalDisk(PathBuf),
     #[error("{0:?} is read-only, or its disk fails")]
     FailedDisk(PathBuf),
     #[error("the control file is damaged")]
@@ -310,7 +314,7 @@ impl Error {
                  postgresql.auto.conf show where it is set."
             }
             Error::SourceLacksTablespace { .. } => "Mount its disk, or stop its server.",
-            Error::NeededByCommits => "Start another standby first.",
+            Error::NeededByCommits => "Start another standby, or turn synchronous_mode_strict off.",
             Error::CommandTimeout => "GET /api/v1/history will show its outcome.",
             Error::MountPoint(_) => "Use a subdirectory of the mount point as the data directory.",
             _ => "",

@@ -13,7 +13,7 @@ use pgraft::shmem::NodeState;
 use super::confirmers::confirms;
 use super::forecast::misses_wal;
 use super::successor::obstacle;
-use crate::base::error::NO_DATA;
+use crate::base::error::{NO_DATA, NO_WAL_DISK};
 use crate::model::cluster::{Cluster, Writes};
 use crate::model::finding::Finding;
 use crate::model::member::{Member, Role, State};
@@ -291,13 +291,14 @@ pub fn is_refused_login(error: &str) -> bool {
 /// The next command for a member that does not do its work.
 pub fn command(member: &Member) -> String {
     let name = &member.name;
+    let lacks_disk = [NO_DATA, NO_WAL_DISK].iter().any(|text| member.reason.ends_with(text));
     match member.state {
         _ if member.role == Role::Witness => {
             format!("systemctl status 'pgraft-witness@*'  # on {name}")
         }
         _ if member.repair.is_some() => WATCH.to_owned(),
         _ if member.is_stopping => format!("pgraftctl restart {name}  # ends its shutdown"),
-        State::Stopped if member.reason.ends_with(NO_DATA) && !member.is_primary() => {
+        State::Stopped if lacks_disk && !member.is_primary() => {
             format!("pgraftctl reinit {name}  # if its disk is mounted")
         }
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
