@@ -90,7 +90,8 @@ const SQL: &str = "\
     FROM pg_stat_activity WHERE wait_event = 'WalSummarizerError' \
     UNION ALL \
     SELECT format('the server cannot archive %s', last_failed_wal), 'See the log of the server.' \
-    FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') \
+    FROM pg_stat_archiver \
+    WHERE last_failed_time > greatest(last_archived_time, pg_postmaster_start_time()) \
     UNION ALL \
     SELECT format('replication slot %I is not in use and keeps VACUUM from removing dead rows', \
         slot_name), \
