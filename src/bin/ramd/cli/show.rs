@@ -7,6 +7,7 @@ use super::times::local;
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, Role, State};
 use crate::report::roles;
+use crate::report::successor::QUORUM_LOSS;
 use crate::report::verdict::next_step;
 
 /// Servers are asked once a second.
@@ -75,8 +76,10 @@ fn choices(cluster: &Cluster) -> String {
         // Without a majority here, the primary may still be committing.
         let known = cluster.primary_location.filter(|_| cluster.has_quorum);
         let loss = match known.map(|known| known.max(most.unwrap_or(0)) - end) {
-            None => "an unknown amount".to_owned(),
-            Some(0) => "nothing that is known".to_owned(),
+            Some(0) if !cluster.verdict.command.contains(QUORUM_LOSS) => {
+                "nothing that is known".to_owned()
+            }
+            None | Some(0) => "an unknown amount".to_owned(),
             Some(lost) => format!("at least {}", size::format(lost)),
         };
         let wal = if Some(end) == most { "the most WAL," } else { "WAL" };

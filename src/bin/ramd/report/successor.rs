@@ -39,6 +39,9 @@ pub const ON_REQUEST: Option<Obstacle> = Some(Obstacle::HeldBack);
 /// What a failover to a former primary loses.
 pub const RETURN_LOSS: &str = "it is a former primary, so all commits of its successors are lost";
 
+/// The risk of a failover that pgraft does not make by itself with synchronous commits.
+pub const QUORUM_LOSS: &str = "acknowledged commits may be lost";
+
 /// Whether the member runs, is not rewound yet, and could take over if no standby is left.
 pub fn is_former_primary(member: &Member) -> bool {
     member.is_up() && obstacle(member) == Some(Obstacle::FormerPrimary)

@@ -10,7 +10,9 @@ use pgraft::shmem::NodeState;
 use super::confirmers::{awaited_replay, confirms};
 use super::findings;
 use super::member::{NO_CONSENSUS, NO_WAL};
-use super::successor::{ON_REQUEST, RETURN_LOSS, best, is_former_primary, lacks_only_logins};
+use super::successor::{
+    ON_REQUEST, QUORUM_LOSS, RETURN_LOSS, best, is_former_primary, lacks_only_logins,
+};
 use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
@@ -380,6 +382,12 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     // The server that is awaited may never start again.
     if help == Help::Start && command.starts_with(findings::LOGS) && !failover.is_empty() {
         return (true, why, format!("{command}  # or accept the loss: {failover}"));
+    } else if help == Help::Start
+        && cluster.synchronous_mode
+        && next.is_some()
+        && command == failover
+    {
+        return (true, why, format!("{command}  # {QUORUM_LOSS}, so try to start {name} first"));
     } else if is_all_down && command.starts_with(findings::LOGS) {
         return (
             true,
@@ -604,6 +612,8 @@ mod tests {
         let mut cluster = cluster([State::Unreachable, State::Running, State::Streaming]);
         cluster.members[1].role = Role::Deposed;
         assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db3");
+        let quorum = Cluster { synchronous_mode: true, ..cluster.clone() };
+        assert!(verdict(&quorum, "why").2.contains(QUORUM_LOSS));
         (cluster.members[2].wal_end, cluster.members[2].branch_lsn) = (Some(9), Some(5));
         assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover");
         cluster.members[2].state = State::Stopped;

@@ -12,7 +12,8 @@ use crate::model::member::Member;
 use crate::observe::page::Page;
 use crate::report::status::Status;
 use crate::report::successor::{
-    ON_REQUEST, Obstacle, RETURN_LOSS, best, is_former_primary, lacks_only_logins, obstacle,
+    ON_REQUEST, Obstacle, QUORUM_LOSS, RETURN_LOSS, best, is_former_primary, lacks_only_logins,
+    obstacle,
 };
 
 pub(super) fn switchover(
@@ -139,7 +140,10 @@ fn expected_loss(
         ) if node.get() == standby.id => Some(bytes),
         _ => is_known.then(|| most.saturating_sub(shared(standby))),
     };
+    let lacks_quorum = status.snapshot.synchronous
+        && matches!(page.problems.no_primary, Some(NoPrimary::NoCandidate { .. }));
     let mut loss = match bytes {
+        None | Some(0) if lacks_quorum => format!("the loss is unknown, and {QUORUM_LOSS}"),
         Some(0) if silent.is_empty() => {
             "it has all WAL that is known, but commits after the primary's last report are lost"
                 .to_owned()
