@@ -2,10 +2,11 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::check::equal;
-use crate::{Cluster, Failure, Result, wait_for};
+use crate::{Cluster, Failure, Node, Result, wait_for};
 
 const BACKUP: &str = "backup";
 const ROWS: &str = "SELECT count(*) || ' rows, ' || sum(hashtext(w::text)) FROM written w";
@@ -20,7 +21,11 @@ pub fn set_refusing(cluster: &Cluster, refuses: bool) -> Result<()> {
 }
 
 pub fn back_up(cluster: &Cluster, primary: u32) -> Result<()> {
-    let (node, folder) = (cluster.node(primary), cluster.folder().join(BACKUP));
+    back_up_to(cluster.node(primary), &cluster.folder().join(BACKUP))
+}
+
+/// The tablespace gets a folder beside this one, with the suffix `-ts`.
+pub fn back_up_to(node: &Node, folder: &Path) -> Result<()> {
     let arguments = ["-d", &node.conninfo_to(node), "-X", "none", "-c", "fast", "--no-sync", "-D"];
     let folder = folder.display().to_string();
     let sql = "SELECT max(pg_tablespace_location(oid)) FROM pg_tablespace";

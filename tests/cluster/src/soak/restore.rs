@@ -1,10 +1,10 @@
-//! "Restore an earlier state" in backup.md.
+//! "Restore an earlier state" in backup.md, and the test of a backup.
 
 use std::thread::sleep;
 use std::time::Duration;
 
 use super::layout::shell;
-use super::{Loss, Soak, fault};
+use super::{Loss, Soak, archive, fault};
 use crate::check::SOON;
 use crate::clock::now_ns;
 use crate::random::Random;
@@ -17,6 +17,14 @@ const BACK_UP: &str = "tar -cPf ../../backup.tar --exclude './pg_wal/*' \
 const RESTORE: &str = "rm -rf pg_wal/* ../ts/*; rm -rf ./*; tar -xpPf ../../backup.tar; \
     chmod u+w postgresql.auto.conf; sed -i /^recovery_target/d postgresql.auto.conf; \
     touch recovery.signal";
+/// The shutdown archives the first segment of the new timeline.
+const TEST_RESTORE: &str = "cd ../test; rm -f postgresql.auto.conf; touch recovery.signal; \
+    trap 'pg_ctl -D . stop || cat ../test.log; cd ..; rm -rf test test-ts' EXIT; \
+    pg_ctl -D . -l ../test.log start; \
+    timeout 60 sh -c 'until grep -q ^ready postmaster.pid; do sleep 0.1; done'";
+const TEST_SETTINGS: &str = "fsync = off\nhot_standby = off\nshared_preload_libraries = ''\n\
+    listen_addresses = ''\nunix_socket_directories = '.'\nmax_logical_replication_workers = 0\n\
+    recovery_target_timeline = current";
 
 impl Soak<'_> {
     pub(super) fn restore_backup(&mut self, random: &mut Random) -> Result<()> {
@@ -43,7 +51,11 @@ impl Soak<'_> {
         sites.iter().try_for_each(|at| self.insist(*at, "pause"))?;
         self.insist(id, &format!("stop node{id}"))?;
         self.say(id, &format!("# the backup is restored with recovery_target_name = {point}"));
-        let target = format!("recovery_target_name = {point}\nrecovery_target_action = promote");
+        let mut target =
+            format!("recovery_target_name = {point}\nrecovery_target_action = promote");
+        if self.story.has_test_restore() {
+            target += "\nrecovery_target_timeline = current";
+        }
         let node = self.node(id);
         shell(node, &format!("{RESTORE}; echo '{target}' >>postgresql.auto.conf"))?;
         node.account.write_file(&node.data().join("backup_label"), &label)?;
@@ -57,6 +69,21 @@ impl Soak<'_> {
         }
         sleep(Duration::from_millis(random.scaled(1, 5000)));
         sites.iter().try_for_each(|at| self.insist(*at, "resume"))
+    }
+
+    /// Restores a backup beside the cluster, and forgets to turn `archive_mode` off.
+    pub(super) fn test_restore(&self) -> Result<()> {
+        if !self.story.is_restored() {
+            return Ok(());
+        }
+        let node = self.node(self.primary());
+        self.say(node.id(), "# a backup is restored on a test server that uses the same archive");
+        let folder = node.data().with_file_name("test");
+        archive::back_up_to(node, &folder)?;
+        let settings = format!("{}\n{TEST_SETTINGS}", self.story.postgresql_conf());
+        node.account.write_file(&folder.join("postgresql.conf"), &settings)?;
+        node.account.write_file(&folder.join("pg_hba.conf"), "local all all trust")?;
+        shell(node, TEST_RESTORE).map(drop)
     }
 
     /// Returns the label of the backup.

@@ -130,6 +130,7 @@ impl Soak<'_> {
             }
             Action::RestoreSnapshot => self.restore_snapshot(random)?,
             Action::RestoreBackup => self.restore_backup(random)?,
+            Action::TestRestore => self.test_restore()?,
             Action::Shutdown => {
                 self.say(id, "shutdown now");
                 self.allow_loss(!self.round.is_calm);

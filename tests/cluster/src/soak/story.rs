@@ -67,6 +67,8 @@ pub enum Action {
     RestoreSnapshot,
     /// The primary is restored from a backup to an earlier time.
     RestoreBackup,
+    /// A backup is tried on another server, which archives its new timeline.
+    TestRestore,
     /// A shell command damages the data directory of a standby.
     Damage(&'static str),
     /// The witness is killed, or the link between the sites is cut.
@@ -190,8 +192,15 @@ impl Story {
     }
 
     pub(super) fn is_upgraded(&self) -> bool {
-        let mut steps = self.rounds.iter().flat_map(|round| &round.steps);
-        steps.any(|(_, step)| matches!(step.action, Action::Upgrade))
+        self.actions().any(|action| matches!(action, Action::Upgrade))
+    }
+
+    pub(super) fn has_test_restore(&self) -> bool {
+        self.actions().any(|action| matches!(action, Action::TestRestore))
+    }
+
+    fn actions(&self) -> impl Iterator<Item = Action> {
+        self.rounds.iter().flat_map(|round| &round.steps).map(|(_, step)| step.action)
     }
 }
 
@@ -206,6 +215,7 @@ fn actions(random: &mut Random, layout: &Layout, has_archive: bool) -> Vec<Actio
         7 => Some(Action::InterruptPromotion),
         8 => Some(Action::KillWithLock),
         9 if has_archive => Some(Action::RestoreBackup),
+        10 if has_archive => Some(Action::TestRestore),
         _ => None,
     };
     let count = random.between(1, 4) - u64::from(first.is_some());
