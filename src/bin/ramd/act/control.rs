@@ -24,7 +24,7 @@ use crate::observe::configuration::loads_pgraft;
 use crate::observe::page::Page;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
 use crate::observe::sql::Target;
-use crate::observe::{control_data, next_start, rollback, server_log};
+use crate::observe::{checkpoint, control_data, next_start, rollback, server_log};
 
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The processes of a killed postmaster end by themselves, unless they are stopped.
@@ -90,10 +90,11 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
 
 /// A start or a copy would fill the mount point, and give up the WAL on the disk.
 fn check_wal_is_mounted(server: &Server) -> Result<()> {
-    let (wal, has) = (server.data().join("pg_wal"), |name| server.data().join(name).exists());
+    let (data, wal) = (server.data(), server.data().join("pg_wal"));
     let Ok(location) = fs::read_link(&wal) else { return Ok(()) };
     let is_segment = |file: &fs::DirEntry| file.file_name().to_str().is_some_and(is_segment_name);
-    let is_restored = has("backup_label") || has("recovery.signal");
+    let is_restored =
+        checkpoint::read_label(data)?.is_some() || data.join("recovery.signal").exists();
     match is_restored || files::entries(&wal)?.iter().any(is_segment) {
         true => Ok(()),
         false => Err(Error::NoWalDisk(location)),
