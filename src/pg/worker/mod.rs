@@ -168,6 +168,8 @@ struct Worker {
     claim: Option<Claim>,
     /// When to start consensus again, if it should run and does not.
     retry: Backoff,
+    /// When to look again for the identity of a member, whose disk may be mounted late.
+    identity_due_ns: Option<u64>,
     /// Through this queue the other threads send messages.
     queue: MainQueue,
     messages: Receiver<ToMain>,
@@ -219,6 +221,7 @@ impl Worker {
             runtime: None,
             claim: None,
             retry: Backoff::new(recovery::RETRY_MIN, recovery::RETRY_MAX),
+            identity_due_ns: None,
             queue: MainQueue { sender, waker, answer_at_once: requests::answer_at_once },
             messages,
             records,
@@ -265,6 +268,7 @@ impl Worker {
         self.mark_new_member();
         self.stop_if_overdue();
         self.start_if_due();
+        self.start_if_mounted();
         self.reconcile();
         self.release.take_if(|release| release.run());
         self.idle_sessions.end_some();
@@ -363,6 +367,7 @@ impl Worker {
         let stop_ns = self.stopping.as_ref().map(|stopping| stopping.by_ns);
         let due_ns = [
             self.retry.due_ns(),
+            self.identity_due_ns,
             self.reconciliation.due_ns(),
             self.release.as_ref().map(Release::due_ns),
             self.idle_sessions.due_ns(),

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use crate::cluster::{Failure, FailureKind};
 use crate::node::failures::failure;
-use crate::node::host::directory::identity_is_gone;
-use crate::shmem::NodeState;
+use crate::node::host::directory::{identity_is_gone, load_identity};
+use crate::pg::fence;
+use crate::shmem::{FenceMode, NodeState};
 use crate::sys;
 
 use super::Worker;
@@ -43,7 +44,30 @@ impl Worker {
         }
     }
 
+    /// Starts consensus once the identity has appeared that a member lacked at its start.
+    pub(super) fn start_if_mounted(&mut self) {
+        if self.identity_due_ns.take_if(|due_ns| *due_ns <= sys::now_boottime_ns()).is_some()
+            && let (None, Some(config)) = (&self.runtime, &self.config)
+        {
+            match load_identity(&config.data_dir) {
+                Ok(Some(identity)) if identity.started => self.start_if_wanted(),
+                Ok(Some(_)) => {}
+                Ok(None) | Err(_) => self.await_identity(),
+            }
+        }
+    }
+
+    fn await_identity(&mut self) {
+        self.identity_due_ns = Some(sys::now_boottime_ns() + RETRY_MIN.as_nanos() as u64);
+    }
+
     fn start_found(&mut self, found: Result<Found, Failure>) {
+        if let Some(config) = &self.config
+            && matches!(load_identity(&config.data_dir), Ok(None))
+            && fence::mode_at_start() != FenceMode::Off
+        {
+            self.await_identity();
+        }
         let outcome = found.and_then(|Found { config, identity, warnings }| match identity {
             Some(identity) if identity.started => self.start_consensus(config, &warnings),
             None if self.retry.due_ns().is_some() => Err(identity_is_gone(&config.data_dir)),

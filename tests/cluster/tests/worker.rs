@@ -474,3 +474,20 @@ fn a_c_program_reads_the_same_state_as_sql() {
         same(cluster)
     });
 }
+
+#[test]
+fn consensus_starts_when_its_directory_is_mounted_late() {
+    let options = Options { nodes: 1, failover: true, ..Options::default() };
+    with(Cluster::form("worker-mounted", options), |cluster| {
+        cluster.await_primary(SOON)?;
+        let node = cluster.node_mut(1);
+        let disk = node.raft().with_extension("disk");
+        node.stop(Stop::Fast)?;
+        std::fs::rename(node.raft(), &disk).unwrap();
+        node.start()?;
+        expect(node.session()?.run("SELECT pgraft_start()").is_err(), || "it runs".into())?;
+        std::fs::remove_dir_all(node.raft()).unwrap();
+        std::fs::rename(disk, node.raft()).unwrap();
+        cluster.await_primary(SOON).map(drop)
+    });
+}

@@ -282,7 +282,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         .filter(|member| !member.is_up())
         .map(Member::describe_state)
         .collect();
-    let down = down.join(", ");
+    let down = if down.is_empty() { String::new() } else { format!("; {}", down.join(", ")) };
     let is_any_unknown = cluster.members.iter().any(|member| member.state == State::Unknown);
     if cluster.members.is_empty() {
         return (false, "the cluster has not been formed".to_owned(), String::new());
@@ -291,7 +291,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         return (false, "this node was removed from the cluster".to_owned(), String::new());
     }
     if cluster.term.is_none() {
-        return (!is_any_unknown, format!("pgraft runs on no node that answers; {down}"), start());
+        return (!is_any_unknown, format!("pgraft runs on no node that answers{down}"), start());
     }
     if !cluster.has_quorum {
         // The nodes that do not answer may be a majority that works.
@@ -302,8 +302,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
                 true => (false, "no majority of the nodes can be reached from here"),
                 false => (true, "no majority of the nodes can reach each other"),
             };
-        let separator = if down.is_empty() { "" } else { "; " };
-        return (is_known, format!("{why}{separator}{down}"), start());
+        return (is_known, format!("{why}{down}"), start());
     }
     let Some(primary) = cluster.primary_id.and_then(|id| cluster.member(id)) else {
         let (why, command) = without_primary(cluster, reason, help);
