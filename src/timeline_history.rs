@@ -22,6 +22,10 @@ pub const HISTORY_BYTES_MAX: u64 = 512 << 10;
 /// even if that skips received WAL.
 pub const CHECKED_VARIABLE: &str = "PGRAFT_CHECKED_TIMELINE";
 
+/// The file in the data directory in which ramd notes the last timeline in the WAL archive, while
+/// that is later than the primary's.
+pub const ARCHIVED_FILE: &str = "pgraft.archived_timeline";
+
 const MARK: &str = "# pgraft: placeholder";
 
 /// The name of a timeline's history file in `pg_wal`.

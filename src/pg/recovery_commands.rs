@@ -3,10 +3,13 @@
 //! PostgreSQL ends a recovery if `restore_command` or `recovery_end_command` is killed or has a
 //! status above 125, as `ssh` has for a lost host. It ends a promotion if the archive has only a
 //! part of a segment (xlogarchive.c). That protects a restore, but a standby has other sources of
-//! WAL. So pgraft wraps `system()`, and turns these cases into ordinary failures.
+//! WAL. So pgraft wraps `system()`, and turns these cases into ordinary failures. It does the
+//! same with the files of another server's timeline that has the number of a received one.
 
-use std::ffi::{CStr, c_char, c_int};
-use std::fs::File;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ffi::{CStr, CString, c_char, c_int};
+use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -15,10 +18,11 @@ use std::process::ExitStatus;
 use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
-use super::{facts, fence, wal_on_disk, wal_segment};
+use super::{facts, fence, timelines, wal_on_disk, wal_segment};
 use crate::shmem::FenceMode;
 use crate::sys::imports;
-use crate::wal_files::{first_lsn, segment_start};
+use crate::timeline_history;
+use crate::wal_files::{first_lsn, is_segment_name, segment_start};
 
 /// `%p` of `restore_command` for a segment, and for a timeline history file.
 const SEGMENT: &str = "pg_wal/RECOVERYXLOG";
@@ -29,6 +33,13 @@ const FAILED: c_int = 1 << 8;
 unsafe extern "C-unwind" {
     /// postmaster/startup.h: after this call, SIGTERM no longer ends the process at once.
     fn PostRestoreCommand();
+}
+
+thread_local!(static MISSING_FILES: Cell<u64> = const { Cell::new(0) });
+
+/// How often a command of this process has exited with the status for a missing file.
+pub(super) fn missing_files() -> u64 {
+    MISSING_FILES.get()
 }
 
 /// Must run in the postmaster, whose children inherit the wrapper.
@@ -42,15 +53,22 @@ pub(super) fn install() {
 unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
     // SAFETY: the argument is unchanged, and is a string in the startup process. The rest concerns
     // variables of this process.
-    let (status, command) = unsafe {
+    let (status, command, foreign) = unsafe {
         let status = libc::system(command);
         if status == -1 || pg_sys::MyBackendType != pg_sys::BackendType::B_STARTUP {
             return status;
         }
+        let command = CStr::from_ptr(command).to_string_lossy();
+        // This may run the command again, which a shutdown must be able to end.
+        let foreign = (status == 0).then(|| foreign_timeline(&command)).flatten();
         PostRestoreCommand();
-        (status, CStr::from_ptr(command).to_string_lossy())
+        (status, command, foreign)
     };
-    match fault(&command, ExitStatus::from_raw(status)) {
+    if matches!(ExitStatus::from_raw(status).code(), Some(1..=125)) {
+        MISSING_FILES.set(missing_files() + 1);
+    }
+    let foreign = foreign.map(|timeline| format!("the archive has another timeline {timeline}"));
+    match foreign.or_else(|| fault(&command, ExitStatus::from_raw(status))) {
         Some(fault) if is_standby_of_cluster() => {
             pgrx::log!("pgraft: recovery goes on, although {fault}");
             FAILED
@@ -72,9 +90,7 @@ fn fault(command: &str, status: ExitStatus) -> Option<String> {
             if bytes != wal_segment::bytes() {
                 return Some(format!("restore_command has returned a segment of {bytes} bytes"));
             }
-            let words = command.split(|c: char| !c.is_ascii_hexdigit());
-            let mut names = words.filter(|word| word.len() == 24);
-            let name = names.find(|name| has_more(name).unwrap_or(false))?;
+            let name = segment_names(command).find(|name| has_more(name).unwrap_or(false))?;
             Some(format!("restore_command has returned an incomplete or damaged segment {name}"))
         }
         // A full disk leaves such a file. The next timeline would inherit the damage.
@@ -84,6 +100,43 @@ fn fault(command: &str, status: ExitStatus) -> Option<String> {
         Some(0..=125) => None,
         _ => Some(format!("a command for the WAL archive has failed ({status})")),
     }
+}
+
+/// The values of `%f` and `%r`.
+fn segment_names(command: &str) -> impl Iterator<Item = &str> {
+    command.split(|c: char| !c.is_ascii_hexdigit()).filter(|word| is_segment_name(word))
+}
+
+/// The timeline of the file that `command` has restored, if this standby has WAL of another one
+/// with that number. A promotion that cannot reach the archive may take the number of a test
+/// restore.
+fn foreign_timeline(command: &str) -> Option<u32> {
+    thread_local!(static IS_FOREIGN: RefCell<BTreeMap<u32, bool>> = RefCell::default());
+    let (timeline, segment) = if command.contains(SEGMENT) {
+        let name = segment_names(command).max()?;
+        (u32::from_str_radix(&name[..8], 16).ok()?, Some(name))
+    } else {
+        let mut words = command.split(|c: char| !c.is_ascii_hexdigit());
+        let is_named = |it: &u32| command.contains(&timeline_history::file_name(*it));
+        (words.find_map(|word| u32::from_str_radix(word, 16).ok().filter(is_named))?, None)
+    };
+    let compare = || {
+        let own = timelines::history(timeline).filter(|own| !own.is_empty())?;
+        (is_standby_of_cluster() && wal_segment::timelines().contains(&timeline)).then_some(())?;
+        if let Some(name) = segment {
+            let command = command.replace(name, &timeline_history::file_name(timeline));
+            let command = CString::new(command.replace(SEGMENT, HISTORY)).ok()?;
+            let _ = fs::remove_file(HISTORY); // it rarely exists
+            // SAFETY: a null-terminated string.
+            (unsafe { libc::system(command.as_ptr()) } == 0).then_some(())?;
+        }
+        let text = timelines::read(Path::new(HISTORY)).ok().filter(|text| text.ends_with('\n'))?;
+        Some(!timeline_history::is_placeholder(&text) && timeline_history::parse(&text)? != own)
+    };
+    let known = IS_FOREIGN.with_borrow(|known| known.get(&timeline).copied());
+    let is_foreign = known.filter(|_| segment.is_some()).or_else(compare)?;
+    IS_FOREIGN.with_borrow_mut(|known| known.insert(timeline, is_foreign));
+    is_foreign.then_some(timeline)
 }
 
 fn ends_with_line(path: &str) -> bool {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use pgrx::pg_sys::{self, RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_NUMERIC};
 
-use super::{command, damage, facts, fence, guc, shared, timelines};
+use super::{command, damage, facts, fence, guc, recovery_commands, shared, timelines};
 use crate::cluster::NodeRequest;
 use crate::shmem::FenceMode;
 
@@ -58,8 +58,17 @@ fn prepare_timeline(is_standby: bool) -> Result<(), String> {
         }
         pg_sys::recoveryTargetTLI = replayed;
     }
-    // For a promotion, the worker has created the placeholders.
-    if is_standby { Ok(()) } else { timelines::skip(replayed, last_timeline()?, is_archived) }
+    match is_standby {
+        // The worker has created the placeholders for the numbers in the log.
+        true => timelines::skip_archived(replayed, is_gone),
+        false => timelines::skip(replayed, last_timeline()?, is_archived),
+    }
+}
+
+/// False if `restore_command` is turned off or gives no answer.
+fn is_gone(timeline: u32) -> bool {
+    let before = recovery_commands::missing_files();
+    !is_archived(timeline) && recovery_commands::missing_files() > before
 }
 
 fn is_archived(timeline: u32) -> bool {

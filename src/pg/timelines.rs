@@ -73,12 +73,25 @@ pub(super) fn skip(current: u32, last: u32, is_archived: fn(u32) -> bool) -> Res
 pub(super) fn complete(timeline: u32) -> Result<Vec<u32>, String> {
     let parent = history(timeline).and_then(|history| Some(history.last()?.timeline));
     let mut files = files(&folder()).map_err(|error| error.to_string())?;
-    for gap in timeline_history::gaps(&files, parent.unwrap_or(timeline), timeline) {
-        write(&archived_mark(gap), "")?;
-        write(&path(gap), &timeline_history::placeholder(gap))?;
-    }
+    let gaps = timeline_history::gaps(&files, parent.unwrap_or(timeline), timeline);
+    gaps.into_iter().try_for_each(create_archived_placeholder)?;
     files.retain(|&(number, is_placeholder)| is_placeholder && number < timeline);
     Ok(files.into_iter().map(|(number, _)| number).collect())
+}
+
+/// Lets a promotion from timeline `current` skip those that ramd has seen in the WAL archive,
+/// unless the archive answers that they are gone.
+pub(super) fn skip_archived(current: u32, is_gone: fn(u32) -> bool) -> Result<(), String> {
+    const SKIPPED_MAX: usize = 100;
+    let text = read(&guc::data_directory().join(timeline_history::ARCHIVED_FILE));
+    let last = text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    let gaps = (current + 1..=last).filter(|timeline| !path(*timeline).exists()).take(SKIPPED_MAX);
+    gaps.take_while(|timeline| !is_gone(*timeline)).try_for_each(create_archived_placeholder)
+}
+
+fn create_archived_placeholder(timeline: u32) -> Result<(), String> {
+    write(&archived_mark(timeline), "")?;
+    write(&path(timeline), &timeline_history::placeholder(timeline))
 }
 
 fn archived_mark(timeline: u32) -> PathBuf {
@@ -123,7 +136,7 @@ fn files(folder: &Path) -> io::Result<Vec<(u32, bool)>> {
     Ok(found)
 }
 
-fn read(path: &Path) -> io::Result<String> {
+pub(super) fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)?.take(HISTORY_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > HISTORY_BYTES_MAX {

@@ -14,7 +14,9 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::act::commands::Commands;
-use crate::act::{control, hooks, interrupted, join, reconciler, site, stand_in, unarchived};
+use crate::act::{
+    archived_timelines, control, hooks, interrupted, join, reconciler, site, stand_in, unarchived,
+};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::history::History;
@@ -93,6 +95,7 @@ pub fn run(options: &Options) -> Result<()> {
     hooks::start(&daemon, &monitor)?;
     unarchived::start(&daemon)?;
     abandoned::start(&daemon, &monitor)?;
+    archived_timelines::start(&daemon, &monitor)?;
     site::watch::start(&daemon, &monitor)?;
     site::restart_check::start(&daemon, &monitor)?;
     let (commands, receiver) = Commands::new();

@@ -6,10 +6,7 @@ use std::os::unix::fs::symlink;
 use std::time::Duration;
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::chaos::ARCHIVE;
-use pgraft_cluster::check::{
-    SOON, await_did, await_log, await_streams, await_value, equal, expect,
-};
+use pgraft_cluster::check::{SOON, await_did, await_streams, await_value, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, holds_for, wait_for, with};
 
 fn formed(name: &str, postgresql: &str) -> Result<Cluster> {
@@ -189,6 +186,8 @@ fn own_files_and_links_survive_a_rewind_and_copies() {
 fn a_server_waits_for_its_wal_disk_and_is_copied_to_a_new_one_on_request() {
     with(formed("setups-wal-disk", ""), |cluster| {
         const ADVICE: &str = "may not be mounted: pgraftctl reinit node1";
+        let label = cluster.node(1).data().join("backup_label");
+        wait_for("pgraft's label", SOON, || Ok(label.exists().then_some(())))?;
         cluster.node_mut(1).kill_all();
         let next = cluster.primary_after(1)?;
         shell(cluster.node(1), "mv pg_wal ../disk; mkdir ../wal; ln -s ../wal pg_wal")?;
@@ -243,39 +242,5 @@ fn a_rewind_that_fails_for_a_moment_is_repeated_instead_of_a_copy() {
         cluster.node(2).session()?.run(&format!("GRANT {FUNCTION} TO pgraft"))?;
         await_streams(cluster.node(1), cluster.node(2))?;
         equal(cluster.node(1).ramd_did("clone", ""), 0, "copies")
-    });
-}
-
-#[test]
-fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
-    with(formed("setups-promoted", ARCHIVE), |cluster| {
-        let history = cluster.make_folder("archive")?.join("00000002.history");
-        for function in ["pgraft_stop", "pg_promote", "pgraft_start"] {
-            cluster.node(2).session()?.run(&format!("SELECT {function}()"))?;
-        }
-        let name = cluster.node(2).session()?.value("SELECT pg_walfile_name(pg_switch_wal())")?;
-        let files = [history.with_file_name(name.unwrap()), history];
-        let are_archived = || Ok(files.iter().all(|file| file.exists()).then_some(()));
-        wait_for("the timeline is archived", SOON, are_archived)?;
-        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
-        await_value(cluster.node(3), "TABLE t", "1")?;
-        // Its recovery begins before the fork, so it could follow either timeline.
-        cluster.node_mut(3).stop(Stop::Immediate)?;
-        cluster.node_mut(3).start()?;
-        await_value(cluster.node(3), "TABLE t", "1")?;
-        cluster.node(3).worker().expect("the worker runs").kill();
-        await_log(cluster.node(3), "reinitializing")?;
-        await_value(cluster.node(3), "TABLE t", "1")?;
-        cluster.node_mut(3).stop(Stop::Immediate)?;
-        let mut ramds = cluster.start_ramds("")?;
-        cluster.node(1).await_healthy_cluster()?;
-        await_value(cluster.node(2), "TABLE t", "1")?;
-        equal(cluster.node(3).ramd_did("rewind", ""), 0, "rewinds of the standby")?;
-        // They still follow the next timeline of the cluster.
-        cluster.kill_node(&mut ramds[0]);
-        let next = cluster.primary_after_within(1, SOON)?;
-        cluster.node(next).session()?.run("UPDATE t SET a = 2")?;
-        await_value(cluster.node(5 - next), "TABLE t", "2")?;
-        equal([2, 3].map(|id| cluster.node(id).ramd_did("clone", "")), [0, 0], "copies")
     });
 }

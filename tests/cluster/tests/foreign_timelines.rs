@@ -1,0 +1,98 @@
+//! Timelines in the WAL archive that no primary of the cluster has begun.
+
+use std::fs;
+
+use pgraft_cluster::chaos::ARCHIVE;
+use pgraft_cluster::check::{SOON, await_log, await_value, equal};
+use pgraft_cluster::{Cluster, Options, Result, Stop, wait_for, with};
+
+const HISTORY: &str = "00000002.history";
+
+fn formed(name: &str) -> Result<Cluster> {
+    let options = Options { failover: true, postgresql: ARCHIVE.into(), ..Options::default() };
+    Cluster::form_with_table(name, options)
+}
+
+#[test]
+fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
+    with(formed("foreign-promoted"), |cluster| {
+        let history = cluster.make_folder("archive")?.join(HISTORY);
+        for function in ["pgraft_stop", "pg_promote", "pgraft_start"] {
+            cluster.node(2).session()?.run(&format!("SELECT {function}()"))?;
+        }
+        let name = cluster.node(2).session()?.value("SELECT pg_walfile_name(pg_switch_wal())")?;
+        let files = [history.with_file_name(name.unwrap()), history];
+        let are_archived = || Ok(files.iter().all(|file| file.exists()).then_some(()));
+        wait_for("the timeline is archived", SOON, are_archived)?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
+        await_value(cluster.node(3), "TABLE t", "1")?;
+        // Its recovery begins before the fork, so it could follow either timeline.
+        cluster.node_mut(3).stop(Stop::Immediate)?;
+        cluster.node_mut(3).start()?;
+        await_value(cluster.node(3), "TABLE t", "1")?;
+        cluster.node(3).worker().expect("the worker runs").kill();
+        await_log(cluster.node(3), "reinitializing")?;
+        await_value(cluster.node(3), "TABLE t", "1")?;
+        cluster.node_mut(3).stop(Stop::Immediate)?;
+        let mut ramds = cluster.start_ramds("")?;
+        cluster.node(1).await_healthy_cluster()?;
+        await_value(cluster.node(2), "TABLE t", "1")?;
+        equal(cluster.node(3).ramd_did("rewind", ""), 0, "rewinds of the standby")?;
+        // They still follow the next timeline of the cluster.
+        cluster.kill_node(&mut ramds[0]);
+        let next = cluster.primary_after_within(1, SOON)?;
+        cluster.node(next).session()?.run("UPDATE t SET a = 2")?;
+        await_value(cluster.node(5 - next), "TABLE t", "2")?;
+        equal([2, 3].map(|id| cluster.node(id).ramd_did("clone", "")), [0, 0], "copies")
+    });
+}
+
+#[test]
+fn a_failover_skips_an_archived_timeline_although_the_archive_hangs() {
+    with(formed("foreign-hangs"), |cluster| {
+        let history = cluster.make_folder("archive")?.join(HISTORY);
+        cluster.node(1).account.write_file(&history, "1\t0/1000000\ta test\n")?;
+        let ramds = cluster.start_ramds("")?;
+        let is_noted = |id| cluster.node(id).data().join("pgraft.archived_timeline").exists();
+        wait_for("ramd has seen it", SOON, || Ok([2, 3].into_iter().all(is_noted).then_some(())))?;
+        drop(ramds);
+        fs::write(cluster.folder().join("hangs"), "").unwrap();
+        cluster.node_mut(1).kill_all();
+        let next = cluster.primary_after_within(1, SOON)?;
+        let timeline = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
+        await_value(cluster.node(next), timeline, "00000003")?;
+        fs::remove_file(cluster.folder().join("hangs")).unwrap();
+        cluster.node(next).session()?.run("INSERT INTO t VALUES (1)")?;
+        await_value(cluster.node(5 - next), "TABLE t", "1")
+    });
+}
+
+#[test]
+fn a_standby_refuses_the_files_of_another_timeline_with_the_number_of_its_own() {
+    with(formed("foreign-same"), |cluster| {
+        // The cluster sees the files of the test server only after its own switchover.
+        let (archive, hidden) = (cluster.make_folder("archive")?, cluster.make_folder("hidden")?);
+        let test = cluster.add_place()?;
+        cluster.node(test).base_backup(cluster.node(1))?;
+        let settings = ARCHIVE.replace("/archive/", "/hidden/") + "max_worker_processes = 16";
+        cluster.node(test).configure(false, &settings)?;
+        cluster.node_mut(test).start()?;
+        cluster.node(test).session()?.run("SELECT pg_promote()")?;
+        cluster.node(test).session()?.run("INSERT INTO t VALUES (9); SELECT pg_switch_wal()")?;
+        cluster.node_mut(test).stop(Stop::Fast)?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
+        cluster.node(1).session()?.run("SELECT pgraft_transfer_leadership(2)")?;
+        equal(cluster.primary_after(1)?, 2, "the next primary")?;
+        cluster.node(2).session()?.run("UPDATE t SET a = 2")?;
+        await_value(cluster.node(3), "TABLE t", "2")?;
+        wait_for("the history file", SOON, || Ok(archive.join(HISTORY).exists().then_some(())))?;
+        for file in fs::read_dir(hidden).unwrap().flatten() {
+            fs::rename(file.path(), archive.join(file.file_name())).unwrap();
+        }
+
+        cluster.node_mut(3).stop(Stop::Immediate)?;
+        cluster.node_mut(3).start()?;
+        await_value(cluster.node(3), "TABLE t", "2")?;
+        await_log(cluster.node(3), "the archive has another timeline 2").map(drop)
+    });
+}
