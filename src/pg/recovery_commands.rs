@@ -33,6 +33,8 @@ const FAILED: c_int = 1 << 8;
 unsafe extern "C-unwind" {
     /// postmaster/startup.h: after this call, SIGTERM no longer ends the process at once.
     fn PostRestoreCommand();
+    /// storage/pmsignal.h: 0 unless the postmaster has sent SIGQUIT to its children.
+    fn GetQuitSignalReason() -> c_int;
 }
 
 thread_local!(static MISSING_FILES: Cell<u64> = const { Cell::new(0) });
@@ -54,8 +56,11 @@ unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
     // SAFETY: the argument is unchanged, and is a string in the startup process. The rest concerns
     // variables of this process.
     let (status, command, foreign) = unsafe {
-        let status = libc::system(command);
-        if status == -1 || pg_sys::MyBackendType != pg_sys::BackendType::B_STARTUP {
+        if pg_sys::MyBackendType != pg_sys::BackendType::B_STARTUP {
+            return libc::system(command);
+        }
+        let status = system(CStr::from_ptr(command));
+        if status == -1 {
             return status;
         }
         let command = CStr::from_ptr(command).to_string_lossy();
@@ -74,6 +79,19 @@ unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
             FAILED
         }
         _ => status,
+    }
+}
+
+/// Runs a command in the startup process, which ignores SIGQUIT meanwhile. If it outlived a crash
+/// and completed its recovery, the postmaster would go on without resetting shared memory.
+fn system(command: &CStr) -> c_int {
+    // SAFETY: a null-terminated string, a flag in shared memory, and a signal to this process.
+    unsafe {
+        let status = libc::system(command.as_ptr());
+        if GetQuitSignalReason() != 0 {
+            libc::raise(libc::SIGQUIT);
+        }
+        status
     }
 }
 
@@ -127,8 +145,7 @@ fn foreign_timeline(command: &str) -> Option<u32> {
             let command = command.replace(name, &timeline_history::file_name(timeline));
             let command = CString::new(command.replace(SEGMENT, HISTORY)).ok()?;
             let _ = fs::remove_file(HISTORY); // it rarely exists
-            // SAFETY: a null-terminated string.
-            (unsafe { libc::system(command.as_ptr()) } == 0).then_some(())?;
+            (system(&command) == 0).then_some(())?;
         }
         let text = timelines::read(Path::new(HISTORY)).ok().filter(|text| text.ends_with('\n'))?;
         Some(!timeline_history::is_placeholder(&text) && timeline_history::parse(&text)? != own)

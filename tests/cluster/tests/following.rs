@@ -9,7 +9,7 @@ use pgraft_cluster::check::{
     REPAIRED, SOON, await_did, await_log, await_streams, await_trouble, await_value, await_version,
     equal, expect, others, pause_sender,
 };
-use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, wait_for, with};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, chaos, wait_for, with};
 
 const FOLLOWERS: &str =
     "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn = pg_current_wal_flush_lsn()";
@@ -428,4 +428,20 @@ fn a_standby_with_a_conflicting_query_leaves_the_former_primary() {
 #[test]
 fn a_conflicting_query_does_not_delay_synchronous_commits() {
     leave_the_former_primary("synchronous_mode = quorum\n");
+}
+
+#[test]
+fn a_crash_ends_a_recovery_that_waits_for_the_archive() {
+    with(Cluster::form("crash-in-command", options("", chaos::ARCHIVE)), |cluster| {
+        const EVENT: &str =
+            "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'";
+        let node = cluster.node(others(with_table(cluster)?)[0]);
+        fs::write(cluster.folder().join("hangs"), "").unwrap();
+        let primary = cluster.node(cluster.await_primary(SOON)?);
+        primary.session()?.run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
+        await_value(node, EVENT, "RestoreCommand")?;
+        node.worker().expect("the worker runs").kill();
+        await_log(node, "reinitializing")?;
+        expect(!node.log().contains("recovery goes on"), || node.log_tail(20))
+    });
 }
