@@ -48,4 +48,6 @@ pub use store::{Change, Item, KEY_BYTES_MAX, LimitError, RequestId, Store, VALUE
 pub use trial::{Rejection, Trial};
 pub use uuid::Uuid;
 pub use version::Version;
-pub use wal_position::{DAMAGED_WAL, SWITCHES_MAX, Switch, WalPosition, WalPositions};
+pub use wal_position::{
+    DAMAGED_WAL, FOREIGN_TIMELINE, SWITCHES_MAX, Switch, WalPosition, WalPositions,
+};

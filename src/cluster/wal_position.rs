@@ -6,6 +6,8 @@ use std::cmp::Ordering;
 /// Why a standby cannot be promoted, although its position shows all that it has confirmed.
 pub const DAMAGED_WAL: &str = "its WAL is damaged: start a server that has this WAL, or give it up \
                                by removing pgsql_tmp.pgraft_damage from the data directory";
+/// The end of the reason for a standby whose history contradicts the log.
+pub const FOREIGN_TIMELINE: &str = "comes from a manual promotion";
 
 /// The end of a timeline in the history of another one: a line of a `.history` file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,6 +57,12 @@ pub struct WalPositions {
 }
 
 impl WalPosition {
+    /// Whether this history has a timeline with the number of `other` that begins elsewhere.
+    pub fn contradicts(&self, other: &WalPosition) -> bool {
+        let own = self.forks().find(|(timeline, _)| *timeline == other.timeline);
+        own.zip(other.history.last()).is_some_and(|((_, own), theirs)| own != theirs)
+    }
+
     /// Where the timeline branches from its parent; `None` if it is the first.
     pub fn fork(&self) -> Option<Switch> {
         self.history.last().copied()

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
 use crate::cluster::ranking::{self, Contender, Occasion};
-use crate::cluster::{ClusterState, PgRole, WalStatus};
+use crate::cluster::{ClusterState, FOREIGN_TIMELINE, PgRole, WalStatus};
 use crate::raft::NodeId;
 
 /// The next primary.
@@ -92,7 +92,7 @@ pub(super) fn blocker(state: &ClusterState, status: &WalStatus) -> Option<String
     } else if wanted.is_some_and(|wanted| wanted != *system_identifier) {
         Some("its server holds another database cluster".to_owned())
     } else if state.epoch_of(position).is_none() {
-        Some(format!("its timeline {} comes from a manual promotion", position.timeline))
+        Some(format!("its timeline {} {FOREIGN_TIMELINE}", position.timeline))
     } else {
         Some(status.blocker.clone()).filter(|blocker| !blocker.is_empty())
     }

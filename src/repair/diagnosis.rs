@@ -27,6 +27,8 @@ pub struct Recovery {
     pub is_stuck: bool,
     /// `restore_command` is running.
     pub is_restoring: bool,
+    /// It has the history file of another server for a timeline that it has yet to receive.
+    pub has_foreign_history: bool,
 }
 
 /// Whether a standby can follow the primary.
@@ -46,6 +48,10 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
         |goal| Ok(Diagnosis::Needs(goal, format!("it has WAL that {primary} does not have")));
     facts.check_system()?;
     facts.run(Step::DropLostSlot)?;
+    if recovery.has_foreign_history {
+        let reason = format!("it has another history file than {primary}");
+        return Ok(Diagnosis::Needs(Goal::Restart, reason));
+    }
     let needed = if let Some(own) = &recovery.replayed {
         // PostgreSQL replays an older timeline past its end while it lacks the newer segment. The
         // timeline and the position belong together only if the replay has stopped.

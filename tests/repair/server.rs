@@ -183,6 +183,7 @@ fn diagnoses_ask_the_questions_in_their_script() {
             is_paused: case.has("paused"),
             is_stuck: case.has("stuck"),
             is_restoring: case.has("restoring"),
+            has_foreign_history: case.has("foreign_history"),
         };
         result(play(case, |facts| diagnosis::of_standby(facts, &recovery)))
     });

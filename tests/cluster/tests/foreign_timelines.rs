@@ -7,6 +7,7 @@ use pgraft_cluster::check::{SOON, await_log, await_value, equal};
 use pgraft_cluster::{Cluster, Options, Result, Stop, wait_for, with};
 
 const HISTORY: &str = "00000002.history";
+const OF_TEST: &str = "1\t0/1000000\ta test restore\n";
 
 fn formed(name: &str) -> Result<Cluster> {
     let options = Options { failover: true, postgresql: ARCHIVE.into(), ..Options::default() };
@@ -51,7 +52,7 @@ fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
 fn a_failover_skips_an_archived_timeline_although_the_archive_hangs() {
     with(formed("foreign-hangs"), |cluster| {
         let history = cluster.make_folder("archive")?.join(HISTORY);
-        cluster.node(1).account.write_file(&history, "1\t0/1000000\ta test\n")?;
+        cluster.node(1).account.write_file(&history, OF_TEST)?;
         let ramds = cluster.start_ramds("")?;
         let is_noted = |id| cluster.node(id).data().join("pgraft.archived_timeline").exists();
         wait_for("ramd has seen it", SOON, || Ok([2, 3].into_iter().all(is_noted).then_some(())))?;
@@ -94,5 +95,23 @@ fn a_standby_refuses_the_files_of_another_timeline_with_the_number_of_its_own() 
         cluster.node_mut(3).start()?;
         await_value(cluster.node(3), "TABLE t", "2")?;
         await_log(cluster.node(3), "the archive has another timeline 2").map(drop)
+    });
+}
+
+#[test]
+fn a_standby_replaces_a_foreign_history_file_with_the_number_of_the_next_timeline() {
+    with(formed("foreign-history"), |cluster| {
+        let history = cluster.make_folder("archive")?.join(HISTORY);
+        cluster.node_mut(3).stop(Stop::Fast)?;
+        cluster.node(1).session()?.run("SELECT pgraft_transfer_leadership(2)")?;
+        cluster.node(cluster.primary_after(1)?).session()?.run("INSERT INTO t VALUES (1)")?;
+        wait_for("the history file", SOON, || Ok(history.exists().then_some(())))?;
+        cluster.node(1).account.write_file(&history, OF_TEST)?;
+        cluster.node_mut(3).start()?;
+        // A repair of node 1 would archive WAL from after the switchover.
+        cluster.node(3).configure_ramd("")?;
+        let _ramd = cluster.node(3).start_ramd()?;
+        await_value(cluster.node(3), "TABLE t", "1")?;
+        equal(["rewind", "clone"].map(|it| cluster.node(3).ramd_did(it, "")), [0, 0], "repairs")
     });
 }

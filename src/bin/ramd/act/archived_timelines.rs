@@ -9,8 +9,9 @@ use pgraft::timeline_history::ARCHIVED_FILE;
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::base::{files, threads};
-use crate::observe::abandoned;
+use crate::observe::archive;
 use crate::observe::monitor::Monitor;
+use crate::observe::server::Server;
 
 pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let (daemon, monitor) = (daemon.clone(), monitor.clone());
@@ -26,7 +27,9 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
 
 fn update(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let Some(timeline) = followed_timeline(monitor) else { return Ok(()) };
-    let text = abandoned::in_archive(daemon, timeline).map(|last| format!("{last}\n"));
+    let last = archive::search_last_timeline(daemon, &Server::new(daemon), timeline);
+    let Some(last) = last else { return Ok(()) };
+    let text = (last > timeline).then(|| format!("{last}\n"));
     let file = daemon.settings.data.join(ARCHIVED_FILE);
     // A repair may have begun meanwhile.
     if followed_timeline(monitor).is_none() || text == files::read_text(&file)? {

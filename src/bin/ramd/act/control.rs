@@ -89,7 +89,7 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
 }
 
 /// A start or a copy would fill the mount point, and give up the WAL on the disk.
-fn check_wal_is_mounted(server: &Server) -> Result<()> {
+pub fn check_wal_is_mounted(server: &Server) -> Result<()> {
     let (data, wal) = (server.data(), server.data().join("pg_wal"));
     let Ok(location) = fs::read_link(&wal) else { return Ok(()) };
     let is_segment = |file: &fs::DirEntry| file.file_name().to_str().is_some_and(is_segment_name);

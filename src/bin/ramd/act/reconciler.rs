@@ -25,7 +25,7 @@ use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
 use super::{control, join, own_files, settings, standby};
 use crate::base::daemon::Daemon;
-use crate::base::error::{Error, Result};
+use crate::base::error::{Error, NO_WAL_DISK, Result};
 use crate::base::settings::Settings;
 use crate::base::threads;
 use crate::model::change::Command;
@@ -37,7 +37,7 @@ use crate::observe::server::Server;
 use crate::observe::snapshot::{SNAPSHOT_AGE_MAX, Snapshot};
 use crate::observe::trends::Trends;
 use crate::observe::unarchived::first_needed;
-use crate::observe::{control_data, server_log};
+use crate::observe::{control_data, histories, server_log};
 
 /// The time limit for asking one member whether automatic failover is paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -432,6 +432,12 @@ impl Reconciler {
     }
 
     fn start(&mut self, reason: &str) {
+        // Until the next attempt, `status` advises a new copy.
+        if self.daemon.activity().last_error.ends_with(NO_WAL_DISK)
+            && control::check_wal_is_mounted(&self.server).is_ok()
+        {
+            self.start_backoff.reset();
+        }
         if !self.start_backoff.allows(now_boottime_ns()) {
             return;
         }
@@ -576,7 +582,9 @@ impl Reconciler {
                 history: history_of(self.server.data(), timeline),
             }
         });
+        let timelines = histories::after(self.server.data(), 1);
         let recovery = Recovery {
+            has_foreign_history: !histories::foreign(&self.daemon, &primary, &timelines).is_empty(),
             replayed,
             record_timeline: page
                 .and_then(|it| it.presence(it.node_id))

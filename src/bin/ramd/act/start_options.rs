@@ -2,20 +2,19 @@
 //! primary. They are on the command line, so the administrator's files stay as they are.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pgraft::cluster::WalPosition;
 use pgraft::repair::has_diverged;
 use pgraft::timeline_history;
-use pgraft::wal_files::{history_of, is_segment_name};
 
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
+use crate::base::files;
 use crate::base::program::Program;
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
-use crate::observe::{archive, configuration, control_data};
+use crate::observe::{archive, configuration, control_data, histories};
 
 const APPLY_DELAY: &str = "recovery_min_apply_delay";
 
@@ -57,7 +56,14 @@ fn of_recovery(daemon: &Daemon, server: &Server) -> Result<(Vec<String>, u32)> {
         return Ok((options, u32::MAX));
     }
     let own = control.position();
-    let Timelines { target, named, latest } = timelines(daemon, server, &own);
+    let Timelines { target, named, latest, foreign } = timelines(daemon, server, &own);
+    if let Some(first) = foreign.first() {
+        // The standby then gets the real history files from the primary.
+        let path = |it: &u32| server.data().join("pg_wal").join(timeline_history::file_name(*it));
+        foreign.iter().try_for_each(|timeline| files::remove(&path(timeline)))?;
+        options.push(without_archive(*first));
+        return Ok((options, 0));
+    }
     if target != latest {
         log::warn!(
             "starting on timeline {target}, because the latest one may not be the primary's"
@@ -71,13 +77,16 @@ fn of_recovery(daemon: &Daemon, server: &Server) -> Result<(Vec<String>, u32)> {
         // After a rewind, replay begins on an earlier timeline.
         needed.extend(own.history.last().map(|parent| parent.timeline));
     }
-    if let Some(hidden) = needed.into_iter().find(|it| archive::hides(daemon, server, *it)) {
-        log::warn!(
-            "starting without restore_command, because the archive has another timeline {hidden}"
-        );
-        options.push("-c restore_command=".to_owned());
-    }
+    let hidden = needed.into_iter().find(|it| archive::hides(daemon, server, *it));
+    options.extend(hidden.map(without_archive));
     Ok((options, target))
+}
+
+fn without_archive(timeline: u32) -> String {
+    log::warn!(
+        "starting without restore_command, because the archive has another timeline {timeline}"
+    );
+    "-c restore_command=".to_owned()
 }
 
 struct Timelines {
@@ -87,32 +96,27 @@ struct Timelines {
     named: u32,
     /// The one that PostgreSQL would follow.
     latest: u32,
+    /// Those of other servers that have the number of one in the history of the primary.
+    foreign: Vec<u32>,
 }
 
 /// The timeline to follow, if the latest one may come from a manual promotion, a test restore or a
 /// drill. pgraft lets the server go on to later timelines when the log names one.
 fn timelines(daemon: &Daemon, server: &Server, own: &WalPosition) -> Timelines {
     let data = &daemon.settings.data;
-    let files = fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten();
-    let names = Vec::from_iter(files.filter_map(|file| file.file_name().into_string().ok()));
-    let mut later: Vec<WalPosition> = names
-        .iter()
-        .filter_map(|name| timeline_history::of_file_name(name))
-        .filter(|timeline| *timeline > own.timeline)
-        .map(|timeline| WalPosition { timeline, lsn: 0, history: history_of(data, timeline) })
-        .filter(|later| !later.history.is_empty())
-        .collect();
+    let mut later = histories::after(data, own.timeline);
     let known = later.iter().map(|later| later.timeline).max().unwrap_or(own.timeline);
     later.extend(archive::later_timelines(daemon, server, known));
     let Some(latest) = later.iter().map(|later| later.timeline).max() else {
-        return Timelines { target: own.timeline, named: own.timeline, latest: own.timeline };
+        let own = own.timeline;
+        return Timelines { target: own, named: own, latest: own, foreign: Vec::new() };
     };
     // The primary may need the vote of this server before it is one.
-    let named = PrimarySearch::default().find(daemon, None).map(|primary| primary.timeline);
-    let segments = names.iter().filter(|name| is_segment_name(name));
-    let received = segments.filter_map(|name| u32::from_str_radix(&name[..8], 16).ok()).max();
-    let named = named.ok().or(received).unwrap_or(own.timeline);
+    let primary = PrimarySearch::default().find(daemon, None).ok();
+    let foreign = primary.iter().flat_map(|it| histories::foreign(daemon, it, &later)).collect();
+    let named = primary.map(|it| it.timeline).or(histories::received(data).max());
+    let named = named.unwrap_or(own.timeline);
     let usable = later.iter().filter(|later| later.timeline <= named && !has_diverged(own, later));
     let target = usable.map(|later| later.timeline).max().unwrap_or(own.timeline);
-    Timelines { target, named, latest }
+    Timelines { target, named, latest, foreign }
 }

@@ -20,6 +20,8 @@ use crate::base::program::{Program, last_part};
 pub const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
 /// A start does not wait longer for a file.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for a search on which nothing waits.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A command may succeed for any name.
 const TIMELINES_MAX: usize = 100;
 
@@ -40,6 +42,22 @@ pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<W
         Some(WalPosition { timeline, lsn: 0, history })
     };
     (timeline + 1..).take(TIMELINES_MAX).map_while(restore).collect()
+}
+
+/// The last timeline in the archive, or `timeline` if there is no later one. `None` if the archive
+/// does not answer. Only one thread may call this.
+pub fn search_last_timeline(daemon: &Daemon, server: &Server, timeline: u32) -> Option<u32> {
+    let Some(command) = own_restore_command(daemon, server) else { return Some(timeline) };
+    let path = daemon.settings.state.join("searched.history");
+    for next in (timeline + 1..).take(TIMELINES_MAX) {
+        let name = timeline_history::file_name(next);
+        match restore_to(daemon, &command, &name, &path, SEARCH_TIMEOUT)?.code()? {
+            0 if path.exists() => {}
+            0..=125 => return Some(next - 1),
+            _ => return None,
+        }
+    }
+    None
 }
 
 /// Whether the archive has a placeholder or another timeline under the number of this one.
@@ -136,10 +154,19 @@ fn restore<T>(
     static PATH_IN_USE: Mutex<()> = Mutex::new(());
     let _held = PATH_IN_USE.lock();
     let path = daemon.settings.state.join("restored.history");
-    remove(&path).ok()?;
-    let program = program(daemon, command, &path, name);
-    let ended = program.run_with(daemon, RESTORE_TIMEOUT, last_part).ok()?;
-    (!ended.timed_out).then(|| (ended.status, read(&path)))
+    restore_to(daemon, command, name, &path, RESTORE_TIMEOUT).map(|status| (status, read(&path)))
+}
+
+fn restore_to(
+    daemon: &Daemon,
+    command: &str,
+    name: &str,
+    path: &Path,
+    timeout: Duration,
+) -> Option<ExitStatus> {
+    remove(path).ok()?;
+    let ended = program(daemon, command, path, name).run_with(daemon, timeout, last_part).ok()?;
+    (!ended.timed_out).then_some(ended.status)
 }
 
 /// Replaces `%p`, `%f` and `%%`. PostgreSQL's `%p` is relative, so a command may say `$PGDATA/%p`.

@@ -42,10 +42,7 @@ impl LostWal {
 /// The beginning of the last timeline that a standby has followed after the position in its
 /// `control` file, if that is not `theirs`. That file advances only when the standby writes pages.
 pub fn later_timeline(data: &Path, control: &WalPosition, theirs: u32) -> Option<WalPosition> {
-    let timelines = fs::read_dir(data.join("pg_wal")).ok()?.flatten().filter_map(|file| {
-        let name = file.file_name().into_string().ok().filter(|name| is_segment_name(name))?;
-        u32::from_str_radix(&name[..8], 16).ok()
-    });
+    let timelines = super::histories::received(data);
     let later = BTreeSet::from_iter(timelines.filter(|it| *it > control.timeline && *it != theirs));
     later.into_iter().rev().find_map(|timeline| {
         let history = history_of(data, timeline);

@@ -8,6 +8,7 @@ pub mod checkpoint;
 pub mod configuration;
 pub mod control_data;
 mod hint_bits;
+pub mod histories;
 pub mod in_force;
 pub mod lost_wal;
 pub mod monitor;

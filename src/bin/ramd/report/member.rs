@@ -1,6 +1,6 @@
 //! A member in the state of the cluster: what pgraft reports about it, and what its ramd adds.
 
-use pgraft::cluster::{Address, Impairment, PgRole};
+use pgraft::cluster::{Address, FOREIGN_TIMELINE, Impairment, NoPrimary, PgRole};
 use pgraft::lsn::Lsn;
 use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{MemberView, NodeState};
@@ -49,7 +49,7 @@ impl Member {
             wal_end: (member.wal_lsn != 0).then_some(member.wal_lsn),
             branch_lsn: page.branch_lsn_of(member.id),
             has_foreign_timeline: member.pg_role == Some(PgRole::Standby)
-                && page.has_foreign_timeline(member.id),
+                && has_foreign_timeline(page, member.id),
             host,
             port,
             lag: lag_bytes(status, member.id),
@@ -169,6 +169,14 @@ impl Member {
         self.location = postgres.lsn;
         self.lsn = postgres.lsn.map(|lsn| Lsn(lsn).to_string());
     }
+}
+
+/// Only the search for a primary compares histories, and so finds such a timeline with a known
+/// number.
+fn has_foreign_timeline(page: &Page, id: u32) -> bool {
+    page.has_foreign_timeline(id)
+        || matches!(&page.problems.no_primary, Some(NoPrimary::NoCandidate { servers, .. })
+            if servers.iter().any(|(it, why)| it.get() == id && why.ends_with(FOREIGN_TIMELINE)))
 }
 
 /// A new member has not reported its name yet.

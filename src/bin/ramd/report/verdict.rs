@@ -612,7 +612,8 @@ mod tests {
         cluster.members[1].role = Role::Deposed;
         assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db3");
         let quorum = Cluster { synchronous_mode: true, ..cluster.clone() };
-        assert!(verdict(&quorum, "why").2.contains(QUORUM_LOSS));
+        let pgraft = Pgraft { no_primary: Some(("why".into(), Help::Start)), ..Pgraft::default() };
+        assert!(Verdict::of(&quorum, &pgraft).command.contains(QUORUM_LOSS));
         (cluster.members[2].wal_end, cluster.members[2].branch_lsn) = (Some(9), Some(5));
         assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover");
         cluster.members[2].state = State::Stopped;

@@ -1,0 +1,42 @@
+//! The timelines that a standby has in `pg_wal`.
+
+use std::fs;
+use std::path::Path;
+
+use pgraft::cluster::WalPosition;
+use pgraft::repair::Primary;
+use pgraft::timeline_history::of_file_name;
+use pgraft::wal_files::{history_of, is_segment_name};
+
+use super::primary;
+use crate::base::daemon::Daemon;
+
+fn names(data: &Path) -> impl Iterator<Item = String> {
+    let files = fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten();
+    files.filter_map(|file| file.file_name().into_string().ok())
+}
+
+/// The timeline of each segment.
+pub fn received(data: &Path) -> impl Iterator<Item = u32> {
+    let segments = names(data).filter(|name| is_segment_name(name));
+    segments.filter_map(|name| u32::from_str_radix(&name[..8], 16).ok())
+}
+
+/// The timelines after `timeline` that have a history file.
+pub fn after(data: &Path, timeline: u32) -> Vec<WalPosition> {
+    let later = names(data).filter_map(|name| of_file_name(&name)).filter(|it| *it > timeline);
+    let read = |timeline| WalPosition { timeline, lsn: 0, history: history_of(data, timeline) };
+    later.map(read).filter(|later| !later.history.is_empty()).collect()
+}
+
+/// Those of the `timelines` that this standby has not received, and that only share their number
+/// with one of the primary. In a standby site, `act::site::watch` removes such history files.
+pub fn foreign(daemon: &Daemon, primary: &Primary, timelines: &[WalPosition]) -> Vec<u32> {
+    let last = received(&daemon.settings.data).max();
+    let later = || timelines.iter().filter(|it| Some(it.timeline) > last);
+    if later().next().is_none() || daemon.state.get().site.follows {
+        return Vec::new();
+    }
+    let Ok(real) = primary::timeline(daemon, primary) else { return Vec::new() };
+    later().filter(|it| real.contradicts(it)).map(|it| it.timeline).collect()
+}
