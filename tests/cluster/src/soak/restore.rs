@@ -39,7 +39,8 @@ impl Soak<'_> {
         self.say(id, &format!("psql -c \"{sql}\""));
         self.node(id).session()?.run(&sql)?;
         sleep(Duration::from_millis(random.scaled(1, 2000)));
-        if random.coin() && self.change(id, "switchover")?.0 == 0 {
+        let has_switched = random.coin() && self.change(id, "switchover")?.0 == 0;
+        if has_switched {
             self.heal()?;
             if self.change(id, &format!("switchover --to node{id}"))?.0 != 0 {
                 return Ok(());
@@ -53,7 +54,8 @@ impl Soak<'_> {
         self.say(id, &format!("# the backup is restored with recovery_target_name = {point}"));
         let mut target =
             format!("recovery_target_name = {point}\nrecovery_target_action = promote");
-        if self.story.has_test_restore() {
+        // failover.md asks for this until a switchover has begun a later timeline.
+        if self.story.has_test_restore() && !has_switched {
             target += "\nrecovery_target_timeline = current";
         }
         let node = self.node(id);
