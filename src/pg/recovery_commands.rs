@@ -69,7 +69,7 @@ unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
         PostRestoreCommand();
         (status, command, foreign)
     };
-    if matches!(ExitStatus::from_raw(status).code(), Some(1..=125)) {
+    if is_missing(status) {
         MISSING_FILES.set(missing_files() + 1);
     }
     let foreign = foreign.map(|timeline| format!("the archive has another timeline {timeline}"));
@@ -93,6 +93,10 @@ fn system(command: &CStr) -> c_int {
         }
         status
     }
+}
+
+fn is_missing(status: c_int) -> bool {
+    matches!(ExitStatus::from_raw(status).code(), Some(1..=125))
 }
 
 /// Also during a promotion, which removes `standby.signal` before it runs its last commands.
@@ -140,12 +144,17 @@ fn foreign_timeline(command: &str) -> Option<u32> {
     };
     let compare = || {
         let own = timelines::history(timeline).filter(|own| !own.is_empty())?;
-        (is_standby_of_cluster() && wal_segment::timelines().contains(&timeline)).then_some(())?;
+        if !is_standby_of_cluster() || !wal_segment::timelines().contains(&timeline) {
+            return None;
+        }
         if let Some(name) = segment {
             let command = command.replace(name, &timeline_history::file_name(timeline));
             let command = CString::new(command.replace(SEGMENT, HISTORY)).ok()?;
             let _ = fs::remove_file(HISTORY); // it rarely exists
-            (system(&command) == 0).then_some(())?;
+            let status = system(&command);
+            if status != 0 {
+                return is_missing(status).then_some(false);
+            }
         }
         let text = timelines::read(Path::new(HISTORY)).ok().filter(|text| text.ends_with('\n'))?;
         Some(!timeline_history::is_placeholder(&text) && timeline_history::parse(&text)? != own)
