@@ -69,9 +69,13 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
         return Ok(survivor);
     }
     survivor.position.history = history_of(server.data(), timeline);
-    // If the lost primary has locked a catalog, each query would time out, and so would pgraftctl.
-    let is_locked = survivor.is_standby && api.monitor.latest().server.state == ServerState::Hung;
-    let value = |sql| (!is_locked).then(|| local_value(daemon, sql).ok()).flatten();
+    // Logins may wait for a lock or at the fence. If each query did, pgraftctl would time out.
+    let mut answers = api.monitor.latest().server.state != ServerState::Hung;
+    let mut value = |sql| {
+        let value = answers.then(|| local_value(daemon, sql).ok()).flatten();
+        answers = value.is_some();
+        value
+    };
     // The last report of a primary may be older than the positions of its standbys.
     if let Some(end) = value("SELECT pg_current_wal_flush_lsn() WHERE NOT pg_is_in_recovery()") {
         survivor.position.lsn = Lsn::parse(&end).map_or(survivor.position.lsn, |Lsn(end)| end);
