@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 /// Why a standby cannot be promoted, although its position shows all that it has confirmed.
 pub const DAMAGED_WAL: &str = "its WAL is damaged: start a server that has this WAL, or give it up \
                                by removing pgsql_tmp.pgraft_damage from the data directory";
-/// The end of the reason for a standby whose history contradicts the log.
+/// The suffix of the message that refuses to promote a standby whose history contradicts the log.
 pub const FOREIGN_TIMELINE: &str = "comes from a manual promotion";
 
 /// The end of a timeline in the history of another one: a line of a `.history` file.

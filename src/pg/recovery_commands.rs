@@ -3,8 +3,8 @@
 //! PostgreSQL ends a recovery if `restore_command` or `recovery_end_command` is killed or has a
 //! status above 125, as `ssh` has for a lost host. It ends a promotion if the archive has only a
 //! part of a segment (xlogarchive.c). That protects a restore, but a standby has other sources of
-//! WAL. So pgraft wraps `system()`, and turns these cases into ordinary failures. It does the
-//! same with the files of another server's timeline that has the number of a received one.
+//! WAL. So pgraft wraps `system()`, and turns these cases into ordinary failures. It also
+//! rejects the files of a timeline whose history in the archive differs from that in `pg_wal`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

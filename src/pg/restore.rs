@@ -59,13 +59,13 @@ fn prepare_timeline(is_standby: bool) -> Result<(), String> {
         pg_sys::recoveryTargetTLI = replayed;
     }
     match is_standby {
-        // The worker has created the placeholders for the numbers in the log.
+        // The worker has created placeholders for the timelines before the assigned one.
         true => timelines::skip_archived(replayed, is_gone),
         false => timelines::skip(replayed, last_timeline()?, is_archived),
     }
 }
 
-/// False if `restore_command` is turned off or gives no answer.
+/// Whether `restore_command` has run, and has reported that the history file does not exist.
 fn is_gone(timeline: u32) -> bool {
     let before = recovery_commands::missing_files();
     !is_archived(timeline) && recovery_commands::missing_files() > before

@@ -49,8 +49,9 @@ pub(super) fn drop_if_passed() {
     }
 }
 
-/// Runs in the startup process, just before PostgreSQL looks for the latest timeline. Replaces
-/// that by the latest one that contains all received WAL, unless ramd has checked it.
+/// Runs in the startup process, just before PostgreSQL looks for the latest timeline. Sets the
+/// recovery target to the latest timeline that contains all received WAL. Does nothing if ramd has
+/// approved the latest timeline in [`CHECKED_VARIABLE`].
 pub(super) fn keep_received_wal() {
     let applies = wants_latest() && fence::mode_at_start() != FenceMode::Off;
     let Some((reached, lsn)) = reached().filter(|_| applies) else { return };
@@ -60,7 +61,8 @@ pub(super) fn keep_received_wal() {
     let continues = |timeline: &u32| end_of(reached, *timeline) >= Some(lsn);
     let received = wal_segment::timelines().into_iter().rfind(continues).unwrap_or(reached);
     let checked = std::env::var(CHECKED_VARIABLE).ok().and_then(|text| text.parse().ok());
-    // SAFETY: this process does the same next, with its own variables. An error ends it.
+    // SAFETY: PostgreSQL calls the same functions right after this one, and the variables are
+    // local to the startup process. An error terminates that process.
     unsafe {
         pg_sys::ArchiveRecoveryRequested = true;
         let latest = findNewestTimeLine(reached);
@@ -70,7 +72,7 @@ pub(super) fn keep_received_wal() {
         let contains_all = |timeline: &u32| {
             pg_sys::list_free_deep(readTimeLineHistory(*timeline));
             let fork = end_of(received, *timeline).filter(|_| continues(timeline));
-            fork.is_some_and(|fork| !wal_on_disk::goes_on(received, fork))
+            fork.is_some_and(|fork| !wal_on_disk::has_wal_after(received, fork))
         };
         let target = (received + 1..=latest).rfind(contains_all).unwrap_or(received);
         if target != latest {

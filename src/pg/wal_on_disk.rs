@@ -29,7 +29,7 @@ pub(super) fn end() -> Option<(u64, u32)> {
 }
 
 /// Whether this timeline has WAL after the record that ends at `lsn`.
-pub(super) fn goes_on(timeline: u32, lsn: u64) -> bool {
+pub(super) fn has_wal_after(timeline: u32, lsn: u64) -> bool {
     let begin = lsn - lsn % wal_segment::bytes();
     has_segment(timeline, begin + wal_segment::bytes())
         || wal(&[(begin, timeline)].into(), u64::MAX).end_after(lsn).is_some()

@@ -27,7 +27,7 @@ pub struct Recovery {
     pub is_stuck: bool,
     /// `restore_command` is running.
     pub is_restoring: bool,
-    /// It has the history file of another server for a timeline that it has yet to receive.
+    /// The history file of a timeline that it has not received differs from that of the primary.
     pub has_foreign_history: bool,
 }
 
@@ -49,7 +49,7 @@ pub fn of_standby(facts: &Facts, recovery: &Recovery) -> Next<Diagnosis> {
     facts.check_system()?;
     facts.run(Step::DropLostSlot)?;
     if recovery.has_foreign_history {
-        let reason = format!("it has another history file than {primary}");
+        let reason = format!("its timeline history differs from that of {primary}");
         return Ok(Diagnosis::Needs(Goal::Restart, reason));
     }
     let needed = if let Some(own) = &recovery.replayed {

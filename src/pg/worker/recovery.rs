@@ -44,7 +44,7 @@ impl Worker {
         }
     }
 
-    /// Starts consensus once the identity has appeared that a member lacked at its start.
+    /// Starts consensus if the identity file was missing from `raft_data_dir`, and exists now.
     pub(super) fn start_if_mounted(&mut self) {
         if self.identity_due_ns.take_if(|due_ns| *due_ns <= sys::now_boottime_ns()).is_some()
             && let (None, Some(config)) = (&self.runtime, &self.config)

@@ -1,4 +1,4 @@
-//! Notes the last timeline in the WAL archive if it is later than the primary's, as after a test
+//! Records the last timeline in the WAL archive if it is later than the primary's, as after a test
 //! restore. A failover does not wait for a slow archive, but must not use such a number again.
 
 use std::thread::sleep;
@@ -15,7 +15,7 @@ use crate::observe::server::Server;
 
 pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let (daemon, monitor) = (daemon.clone(), monitor.clone());
-    threads::spawn("ramd numbers", move || {
+    threads::spawn("ramd histories", move || {
         while !daemon.is_exiting() {
             sleep(daemon.settings.retry_interval * 20);
             if let Err(error) = update(&daemon, &monitor) {

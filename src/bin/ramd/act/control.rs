@@ -88,7 +88,8 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     other.inspect_err(|error| log::warn!("{error}")).ok().flatten().map_or(started, Ok)
 }
 
-/// A start or a copy would fill the mount point, and give up the WAL on the disk.
+/// Fails if `pg_wal` is a link to a directory without segments, except in a restored backup. A
+/// start would write into the empty mount point, and the WAL on the disk would be lost.
 pub fn check_wal_is_mounted(server: &Server) -> Result<()> {
     let (data, wal) = (server.data(), server.data().join("pg_wal"));
     let Ok(location) = fs::read_link(&wal) else { return Ok(()) };

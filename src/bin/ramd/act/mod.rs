@@ -6,7 +6,7 @@
 //! - `own_files`, `tablespaces`, `slots`, `saved_wal` and `unarchived` keep what a repair would
 //!   destroy
 //! - `interrupted` puts the files in order after ramd was killed in a repair
-//! - `archived_timelines` notes the timelines that a promotion must skip
+//! - `archived_timelines` records the last timeline in the archive, so that no promotion reuses it
 //! - `join` makes a new member
 //! - `site` moves the writes between two sites, and watches the other site
 //! - `hooks` runs the user's programs, and `stand_in` votes while the server cannot

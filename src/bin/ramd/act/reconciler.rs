@@ -432,7 +432,7 @@ impl Reconciler {
     }
 
     fn start(&mut self, reason: &str) {
-        // Until the next attempt, `status` advises a new copy.
+        // Retry as soon as the WAL disk is mounted, so that `status` stops advising `reinit`.
         if self.daemon.activity().last_error.ends_with(NO_WAL_DISK)
             && control::check_wal_is_mounted(&self.server).is_ok()
         {

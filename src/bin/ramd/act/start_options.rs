@@ -96,7 +96,7 @@ struct Timelines {
     named: u32,
     /// The one that PostgreSQL would follow.
     latest: u32,
-    /// Those of other servers that have the number of one in the history of the primary.
+    /// Timelines that begin at another point than the primary's timeline with the same number.
     foreign: Vec<u32>,
 }
 

@@ -157,7 +157,7 @@ pub fn chosen_by_user(location: &Path) -> &Path {
     location.parent().filter(|_| is_from_copy(location)).unwrap_or(location)
 }
 
-/// Where `pg_wal` leads, if that is outside the data directory. A new disk lacks that directory.
+/// Where `pg_wal` leads, if that is outside the data directory. The target need not exist.
 fn wal_location(data: &Path) -> Option<PathBuf> {
     let data = data.canonicalize().ok()?;
     let link = data.join("pg_wal");

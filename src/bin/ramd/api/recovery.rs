@@ -69,7 +69,7 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
         return Ok(survivor);
     }
     survivor.position.history = history_of(server.data(), timeline);
-    // Logins may wait for a lock or at the fence. If each query did, pgraftctl would time out.
+    // Skip the other queries after one fails. Several blocked logins would make pgraftctl time out.
     let mut answers = api.monitor.latest().server.state != ServerState::Hung;
     let mut value = |sql| {
         let value = answers.then(|| local_value(daemon, sql).ok()).flatten();

@@ -15,7 +15,7 @@ use pgraft::tls::TlsError;
 
 /// The end of the error of a start without data.
 pub const NO_DATA: &str = "is not a data directory";
-/// The end of the text of [`Error::NoWalDisk`].
+/// The suffix by which the message of [`Error::NoWalDisk`] is recognized.
 pub const NO_WAL_DISK: &str = "has no WAL; its disk may not be mounted";
 pub const NOT_STARTED: &str = "the server did not start";
 

@@ -20,7 +20,7 @@ use crate::base::program::{Program, last_part};
 pub const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
 /// A start does not wait longer for a file.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for a search on which nothing waits.
+/// The time limit for each file in the background search for timelines.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A command may succeed for any name.
 const TIMELINES_MAX: usize = 100;

@@ -29,8 +29,8 @@ pub fn after(data: &Path, timeline: u32) -> Vec<WalPosition> {
     later.map(read).filter(|later| !later.history.is_empty()).collect()
 }
 
-/// Those of the `timelines` that this standby has not received, and that only share their number
-/// with one of the primary. In a standby site, `act::site::watch` removes such history files.
+/// Returns the `timelines` that this standby has not received, and whose history contradicts that
+/// of the primary. Returns none in a standby site, or if the primary's history cannot be read.
 pub fn foreign(daemon: &Daemon, primary: &Primary, timelines: &[WalPosition]) -> Vec<u32> {
     let last = received(&daemon.settings.data).max();
     let later = || timelines.iter().filter(|it| Some(it.timeline) > last);

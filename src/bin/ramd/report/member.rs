@@ -171,8 +171,8 @@ impl Member {
     }
 }
 
-/// Only the search for a primary compares histories, and so finds such a timeline with a known
-/// number.
+/// Whether no primary of this site has begun the member's timeline. The status page compares only
+/// timeline numbers; the leader also compares histories when it searches for a primary.
 fn has_foreign_timeline(page: &Page, id: u32) -> bool {
     page.has_foreign_timeline(id)
         || matches!(&page.problems.no_primary, Some(NoPrimary::NoCandidate { servers, .. })

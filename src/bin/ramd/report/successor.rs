@@ -39,7 +39,7 @@ pub const ON_REQUEST: Option<Obstacle> = Some(Obstacle::HeldBack);
 /// What a failover to a former primary loses.
 pub const RETURN_LOSS: &str = "it is a former primary, so all commits of its successors are lost";
 
-/// The risk of a failover that pgraft does not make by itself with synchronous commits.
+/// The warning for a manual failover after quorum mode has refused an automatic one.
 pub const QUORUM_LOSS: &str = "acknowledged commits may be lost";
 
 /// Whether the member runs, is not rewound yet, and could take over if no standby is left.

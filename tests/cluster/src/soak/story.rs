@@ -67,7 +67,7 @@ pub enum Action {
     RestoreSnapshot,
     /// The primary is restored from a backup to an earlier time.
     RestoreBackup,
-    /// A backup is tried on another server, which archives its new timeline.
+    /// A backup is restored on a test server, which archives its new timeline.
     TestRestore,
     /// A shell command damages the data directory of a standby.
     Damage(&'static str),
