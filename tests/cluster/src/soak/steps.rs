@@ -105,6 +105,7 @@ impl Soak<'_> {
             }
             Action::AlterSystem => return self.alter_system(id, random),
             Action::Drill => return self.drill(random),
+            Action::ChangePassword => return self.change_password(random),
             Action::Upgrade => return self.upgrade(),
             Action::HoldBack => self.hold_back(random)?,
             Action::Disaster => self.disaster(id)?,
@@ -131,6 +132,7 @@ impl Soak<'_> {
             Action::RestoreSnapshot => self.restore_snapshot(random)?,
             Action::RestoreBackup => self.restore_backup(random)?,
             Action::TestRestore => self.test_restore()?,
+            Action::MountLate => self.mount_late(id, random)?,
             Action::Shutdown => {
                 self.say(id, "shutdown now");
                 self.allow_loss(!self.round.is_calm);
@@ -242,6 +244,30 @@ impl Soak<'_> {
             self.round.running.retain(|typed| typed.at != *id);
         }
         self.cluster.kill_together(ids);
+    }
+
+    /// Until the mount, the directory of the disk is empty. What is written there gets hidden.
+    fn mount_late(&mut self, id: u32, random: &mut Random) -> Result<()> {
+        let mut disks = vec!["../raft"];
+        disks.extend(self.story.has("wal-on-own-disk").then_some("../wal"));
+        disks.extend(self.story.has("tablespace").then_some("../ts"));
+        let disk = random.pick(&disks);
+        let ids = if random.one_in(3) { self.servers() } else { vec![id] };
+        self.kill_machines(&ids);
+        for id in &ids {
+            self.say(*id, &format!("# the machine boots without the disk {disk}"));
+            shell(self.node(*id), &format!("mv {disk} {disk}.disk; mkdir -m 700 {disk}"))?;
+        }
+        self.start_machines()?;
+        let hidden = format!("{disk}.{}", now_ns());
+        for id in &ids {
+            sleep(Duration::from_millis(random.between(500, 15_000) / ids.len() as u64));
+            self.say(*id, &format!("mount {disk}"));
+            shell(self.node(*id), &format!("mv {disk} {hidden}; mv -T {disk}.disk {disk}"))?;
+        }
+        // Two faults may need a copy, or lose a slot.
+        self.round.steps += 1;
+        Ok(())
     }
 
     /// The standbys replay the lock, and then accept no logins until they follow a new primary.
@@ -363,6 +389,21 @@ impl Soak<'_> {
         let ids = Vec::from_iter(lost.iter().map(u32::to_string)).join(",");
         self.round.undo.extend(lost.iter().map(|id| (survivor, *id, "join ID ADDRESS")));
         self.insist(survivor, &format!("recover --give-up {ids} --to {survivor}"))
+    }
+
+    /// "Change the password for replication" in lost.md.
+    fn change_password(&mut self, random: &mut Random) -> Result<()> {
+        let (primary, password) = (self.primary(), format!("password-{}", random.number()));
+        self.insist(primary, "pause --for 10m")?;
+        let sql = format!("ALTER ROLE pgraft PASSWORD '{password}'");
+        self.say(primary, &format!("psql -c \"{sql}\""));
+        self.node(primary).session()?.run(&sql)?;
+        for id in self.servers() {
+            sleep(Duration::from_millis(random.scaled(1, 3000)));
+            self.type_in_shell(id, &format!("echo '*:*:*:pgraft:{password}' >../passfile"))?;
+        }
+        self.insist(primary, "resume")?;
+        self.heal()
     }
 
     /// "A drill" in second-site.md. The next steps of the round happen during the drill.

@@ -69,6 +69,10 @@ pub enum Action {
     RestoreBackup,
     /// A backup is restored on a test server, which archives its new timeline.
     TestRestore,
+    /// One or all machines boot, and get one of their disks some seconds later.
+    MountLate,
+    /// The role of pgraft gets a new password.
+    ChangePassword,
     /// A shell command damages the data directory of a standby.
     Damage(&'static str),
     /// The witness is killed, or the link between the sites is cut.
@@ -142,7 +146,8 @@ impl Story {
         let mut rounds = Vec::from_iter(is_upgraded.then(|| round(random, vec![Action::Upgrade])));
         for _ in 0..random.between(4, 7) {
             let mut actions = actions(random, &layout, has_archive);
-            if random.one_in(4) && !matches!(actions[0], Action::RestoreBackup) {
+            let needs_all = matches!(actions[0], Action::RestoreBackup | Action::ChangePassword);
+            if random.one_in(4) && !needs_all {
                 actions.insert(0, Action::HoldBack);
             }
             rounds.push(round(random, actions));
@@ -216,6 +221,7 @@ fn actions(random: &mut Random, layout: &Layout, has_archive: bool) -> Vec<Actio
         8 => Some(Action::KillWithLock),
         9 if has_archive => Some(Action::RestoreBackup),
         10 if has_archive => Some(Action::TestRestore),
+        11 => Some(random.pick(&[Action::MountLate, Action::MountLate, Action::ChangePassword])),
         _ => None,
     };
     let count = random.between(1, 4) - u64::from(first.is_some());
