@@ -62,10 +62,13 @@ impl Worker {
     }
 
     fn start_found(&mut self, found: Result<Found, Failure>) {
+        let mut why_stopped = String::new();
         if let Some(config) = &self.config
             && matches!(load_identity(&config.data_dir), Ok(None))
             && fence::mode_at_start() != FenceMode::Off
         {
+            let directory = &config.data_dir;
+            why_stopped = format!("raft_data_dir {directory:?} is new, or its disk is not mounted");
             self.await_identity();
         }
         let outcome = found.and_then(|Found { config, identity, warnings }| match identity {
@@ -73,7 +76,7 @@ impl Worker {
             None if self.retry.due_ns().is_some() => Err(identity_is_gone(&config.data_dir)),
             _ => {
                 self.retry.reset();
-                self.show(NodeState::Stopped, "");
+                self.show(NodeState::Stopped, &why_stopped);
                 Ok(())
             }
         });

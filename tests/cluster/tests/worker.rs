@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::check::{
-    SOON, await_voters, await_worker, equal, expect, next_leader_among, others,
+    SOON, await_value, await_voters, await_worker, equal, expect, next_leader_among, others,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, Session, SqlError};
 use pgraft_cluster::{Status, Stop, holds_for, wait_for, with};
@@ -485,6 +485,7 @@ fn consensus_starts_when_its_directory_is_mounted_late() {
         node.stop(Stop::Fast)?;
         std::fs::rename(node.raft(), &disk).unwrap();
         node.start()?;
+        await_value(node, "SELECT last_error ~ 'not mounted' FROM pgraft_status()", "t")?;
         expect(node.session()?.run("SELECT pgraft_start()").is_err(), || "it runs".into())?;
         std::fs::remove_dir_all(node.raft()).unwrap();
         std::fs::rename(disk, node.raft()).unwrap();
