@@ -237,6 +237,10 @@ impl Observer {
             synchronous: in_force.synchronous,
             needs_zones: in_force.needs_standbys() && in_force.spans_zones && is_strict,
             is_strict,
+            lacked_standbys_ns: match page.as_ref().is_ok_and(Page::lacks_standbys) {
+                true => Some(now_ns),
+                false => previous.lacked_standbys_ns,
+            },
             mistakes: self.daemon.settings.mistakes(&self.daemon.current_pgraft_conf()),
             orders: Orders {
                 auto_start: settings.auto_start,

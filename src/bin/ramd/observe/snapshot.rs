@@ -44,6 +44,8 @@ pub struct Snapshot {
     pub synchronous: bool,
     /// Whether commits go on waiting if the synchronous standbys are lost.
     pub is_strict: bool,
+    /// When the status page last showed too few standbys that receive WAL, on `CLOCK_BOOTTIME`.
+    pub lacked_standbys_ns: Option<u64>,
     /// What `ramd --validate` would refuse, although ramd runs.
     pub mistakes: Vec<String>,
     /// The oldest file that the server has not archived as the primary, if it is no longer that.
@@ -76,6 +78,7 @@ impl Default for Snapshot {
             needs_zones: false,
             synchronous: false,
             is_strict: true,
+            lacked_standbys_ns: None,
             mistakes: Vec::new(),
             unarchived_wal: None,
             abandoned_timeline: 0,

@@ -59,7 +59,7 @@ impl Cluster {
             failover_estimate_ms: page.map(|page| page.pace.failover_ms).filter(|ms| *ms > 0),
             brake_bytes: page.map(|page| page.pace.brake).filter(|bytes| *bytes > 0),
             is_strict: snapshot.is_strict,
-            lacks_standbys: page.is_some_and(Page::lacks_standbys),
+            lacks_standbys: page.is_some_and(|page| lacks_standbys(status, page)),
             primary_location: page
                 .filter(|page| page.primary_id == last_primary && lsn != 0)
                 .map(|_| lsn),
@@ -230,6 +230,14 @@ impl Cluster {
     }
 }
 
+/// The status page counts a standby as receiving during each attempt to connect. If ramd cannot log
+/// in to find out more, the standbys must have been receiving for a second.
+fn lacks_standbys(status: &Status, page: &Page) -> bool {
+    let is_recent = |then_ns| status.now_ns.saturating_sub(then_ns) < 1_000_000_000;
+    page.lacks_standbys()
+        || (status.server().is_err() && status.snapshot.lacked_standbys_ns.is_some_and(is_recent))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -370,6 +378,23 @@ mod tests {
             (own.lineage.0, other.lineage.0, other.scope) = (1, lineage, scope.to_owned());
             let merged = own.merge(vec![from(other)]);
             assert_eq!((merged.members.len(), merged.primary_id), (1, None));
+        }
+    }
+
+    #[test]
+    fn without_a_login_standbys_count_when_they_have_been_receiving_for_a_second() {
+        for (can_log_in, age_ms, lacks) in
+            [(false, 0, true), (false, 1000, false), (true, 0, false)]
+        {
+            let mut status = primary();
+            let then_ns = status.now_ns - age_ms * 1_000_000;
+            change_snapshot(&mut status, |snapshot| {
+                snapshot.lacked_standbys_ns = Some(then_ns);
+                if !can_log_in {
+                    (snapshot.server.state, snapshot.server.info) = (ServerState::Rejecting, None);
+                }
+            });
+            assert_eq!(Cluster::seen_by(&status).lacks_standbys, lacks, "{can_log_in}, {age_ms}");
         }
     }
 
