@@ -112,6 +112,27 @@ fn a_standby_replaces_a_foreign_history_file_with_the_number_of_the_next_timelin
         cluster.node(3).configure_ramd("")?;
         let _ramd = cluster.node(3).start_ramd()?;
         await_value(cluster.node(3), "TABLE t", "1")?;
+        cluster.node(3).await_output(&["doctor"], "started without restore_command")?;
         equal(["rewind", "clone"].map(|it| cluster.node(3).ramd_did(it, "")), [0, 0], "repairs")
+    });
+}
+
+#[test]
+fn ramd_gives_up_a_partial_segment_that_another_server_has_archived() {
+    with(formed("foreign-partial"), |cluster| {
+        const NAME: &str = "000000010000000000000001.partial";
+        let (node, archived) = (cluster.node(2), cluster.make_folder("archive")?.join(NAME));
+        node.session()?.run("ALTER SYSTEM SET archive_command = 'false'")?;
+        node.configure_ramd("")?;
+        let ramd = node.start_ramd()?;
+        let kept = node.ramd_state().join("unarchived");
+        node.account.make_folder(&kept)?;
+        node.account.make_folder(&kept.join("archive_status"))?;
+        node.account.write_file(&kept.join(NAME), "own")?;
+        node.account.write_file(&kept.join(format!("archive_status/{NAME}.ready")), "")?;
+        let has_failed = || Ok(ramd.log().contains("could not archive").then_some(()));
+        wait_for("ramd tries to archive it", SOON, has_failed)?;
+        node.account.write_file(&archived, "other")?;
+        wait_for("ramd gives up", SOON, || Ok((!kept.join(NAME).exists()).then_some(())))
     });
 }

@@ -22,7 +22,7 @@ use crate::base::error::{Error, Result};
 use crate::base::files::{if_exists, remove, rename, replace, sync_dir};
 use crate::base::program::Program;
 use crate::base::threads;
-use crate::observe::archive::{hides, program};
+use crate::observe::archive::{examine, hides, program};
 use crate::observe::configuration;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
@@ -205,8 +205,10 @@ fn archive(daemon: &Daemon) -> Result<()> {
     for name in names.into_iter().take_while(|_| !daemon.is_exiting()) {
         let (started, path) = (Instant::now(), kept.join(&name));
         // If the archive takes other files again and refuses this one, it has one of this name.
+        let works = || statistics(daemon, "last_archived_time > last_failed_time");
+        let has_name = || examine(daemon, &Server::new(daemon), &name, |it| it.metadata().ok());
         let is_taken = (is_dispensable(&kept, &name) || is_superseded(daemon, &kept, &name))
-            && statistics(daemon, "last_archived_time > last_failed_time").as_deref() == Some("t");
+            && (works().as_deref() == Some("t") || has_name().is_some());
         // The primary has skipped the timeline of this server, and archives a placeholder for it.
         // A rewind brings that placeholder to `pg_wal`, but a copy does not.
         let is_hidden = |timeline| hides(daemon, &Server::new(daemon), timeline);

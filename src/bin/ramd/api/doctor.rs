@@ -89,6 +89,12 @@ const SQL: &str = "\
       'See the log of the server, or turn summarize_wal off.' \
     FROM pg_stat_activity WHERE wait_event = 'WalSummarizerError' \
     UNION ALL \
+    SELECT 'this server was started without restore_command, so it gets no WAL from the archive', \
+      'Restart it. If that does not help, the archive has another timeline with the number of the \
+       primary''s, so run pgraftctl switchover first, and make a new backup.' \
+    FROM pg_settings WHERE name = 'restore_command' AND setting = '' AND source = 'command line' \
+      AND pg_is_in_recovery() \
+    UNION ALL \
     SELECT format('the server cannot archive %s', last_failed_wal), 'See the log of the server.' \
     FROM pg_stat_archiver \
     WHERE last_failed_time > greatest(last_archived_time, pg_postmaster_start_time()) \
