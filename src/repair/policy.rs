@@ -88,6 +88,8 @@ pub struct Situation {
     pub has_lost_files: bool,
     /// The server refuses logins without pgraft, as after a crash, and cannot write to `pg_wal`.
     pub lacks_wal_disk: bool,
+    /// The startup process has ended after a crash, and the postmaster has not reacted.
+    pub lacks_startup_process: bool,
     /// The server is in a shutdown that has ended its sessions, and sends no WAL that is needed.
     pub may_end_shutdown: bool,
     /// How long the standby has received no WAL that it can replay.
@@ -206,6 +208,9 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
         // Its recovery cannot end, but the leader would wait for it as long as the server answers.
         ServerState::Rejecting if now.lacks_wal_disk && may_restart => {
             Action::Restart("the server cannot write its WAL".to_owned())
+        }
+        ServerState::Rejecting if now.lacks_startup_process && may_restart => {
+            Action::Restart("the server has lost its startup process".to_owned())
         }
         // Commits may wait until this server is back.
         ServerState::Rejecting

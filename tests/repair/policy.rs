@@ -23,6 +23,7 @@ fn action(words: &str) -> String {
             "hung" => (now.server, now.in_state) = (ServerState::Hung, seconds),
             "rejecting" => (now.server, now.in_state) = (ServerState::Rejecting, seconds),
             "promoted" => (now.is_standby, node.role) = (false, Some(PgRole::Primary)),
+            "no_startup" => now.lacks_startup_process = true,
             "may_end" => now.may_end_shutdown = true,
             "standby" => (now.is_standby, node.role) = (false, Some(PgRole::Standby)),
             "ready" => now.is_ready = true,
@@ -83,6 +84,8 @@ fn a_long_shutdown_is_ended_unless_it_is_needed_or_ramd_must_not_act() {
         ("rejecting=5 may_end no_page", "EndShutdown"),
         ("rejecting=4 may_end no_page", "Watch"),
         ("rejecting=5 no_page", "Watch"),
+        ("rejecting=5 no_startup no_page", "Restart"),
+        ("rejecting=5 no_startup no_page paused", "Watch"),
         ("rejecting=5 may_end no_page paused", "Watch"),
         ("rejecting=5 may_end no_page no_start", "Watch"),
     ]);

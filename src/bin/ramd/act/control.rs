@@ -282,6 +282,20 @@ pub fn may_end_shutdown(daemon: &Daemon, server: &Server) -> bool {
             && control_data::read(server).is_ok_and(|control| control.is_shut_down()))
 }
 
+/// Whether the server neither recovers nor has completed its recovery. Since PostgreSQL 18, the
+/// postmaster ignores the end of the startup process between a crash and the next replay.
+pub fn lacks_startup_process(daemon: &Daemon, server: &Server) -> bool {
+    /// At the end of a recovery, the WAL writer starts within this time.
+    const GAP_MAX: Duration = Duration::from_secs(3);
+    let is_usual = || {
+        let postmaster = server.postmaster().filter(|it| !it.is_stopping);
+        let children = postmaster.map(|it| children(it.pid)).unwrap_or_default();
+        let has = |title| children.iter().any(|pid| has_title(*pid, title));
+        !has("checkpointer") || has("startup") || has("walwriter")
+    };
+    !wait_until(daemon, GAP_MAX, is_usual) && !daemon.is_exiting()
+}
+
 fn end_senders(server: &Server) {
     senders(server).for_each(|pid| send(pid, Signal::SIGTERM));
 }

@@ -390,6 +390,9 @@ impl Reconciler {
             lacks_wal_disk: server.state == ServerState::Rejecting
                 && snapshot.page.is_err()
                 && disks::has_failed(&self.server.data().join("pg_wal")),
+            lacks_startup_process: server.state == ServerState::Rejecting
+                && snapshot.page.is_err()
+                && control::lacks_startup_process(&self.daemon, &self.server),
             may_end_shutdown: server.is_stopping
                 && control::may_end_shutdown(&self.daemon, &self.server),
             not_following: self.trends.not_following(snapshot),

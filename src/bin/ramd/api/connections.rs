@@ -80,5 +80,8 @@ pub fn advice_on_login(error: &SqlError) -> Option<&'static str> {
     if error.is_too_many_connections() {
         return Some("End some sessions on that server, or raise its limit on connections.");
     }
+    if matches!(error, SqlError::Server { sqlstate, .. } if sqlstate == "57P03") {
+        return Some("That server is starting or stopping. If that does not end, see its log.");
+    }
     error.to_string().contains("password").then_some(PASSWORD)
 }
