@@ -43,6 +43,7 @@ mod command;
 mod configuration;
 mod damage;
 mod database_copy;
+mod early_commands;
 mod facts;
 mod fence;
 mod first_segment;

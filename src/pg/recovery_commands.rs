@@ -18,7 +18,7 @@ use std::process::ExitStatus;
 use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
-use super::{facts, fence, timelines, wal_on_disk, wal_segment};
+use super::{early_commands, facts, fence, timelines, wal_on_disk, wal_segment};
 use crate::shmem::FenceMode;
 use crate::sys::imports;
 use crate::timeline_history;
@@ -82,9 +82,12 @@ unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
     }
 }
 
-/// Runs a command in the startup process, which ignores SIGQUIT meanwhile. If it outlived a crash
-/// and completed its recovery, the postmaster would go on without resetting shared memory.
+/// Runs a command in the startup process. `libc::system` ignores SIGQUIT. If the process outlived a
+/// crash and completed its recovery, the postmaster would go on without resetting shared memory.
 fn system(command: &CStr) -> c_int {
+    if facts::role().is_none() && is_standby_of_cluster() {
+        return early_commands::run(command).map_or(-1, ExitStatus::into_raw);
+    }
     // SAFETY: a null-terminated string, a flag in shared memory, and a signal to this process.
     unsafe {
         let status = libc::system(command.as_ptr());

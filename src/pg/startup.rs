@@ -12,6 +12,8 @@ use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_RESTORE_COMMAND};
 use super::{facts, shared, wait_events};
 use crate::sys;
 
+pub(super) const ENDING_RESTORE_COMMAND: &str = "ending restore_command, because it takes too long";
+
 /// The request to follow the latest timeline. A positive value is the pid of a child to end.
 const FOLLOW_LATEST: i32 = 0;
 /// The request to install `guard_promotion` as the handler of SIGUSR2, which starts a promotion.
@@ -182,14 +184,14 @@ pub(super) fn end_restore_command() {
     // would never go on if that child were stopped.
     let name = |pid: i32| std::fs::read(format!("/proc/{pid}/comm")).ok();
     for shell in sys::children(startup).into_iter().filter(|child| name(*child) != name(startup)) {
-        log::warn!("ending restore_command, because it takes too long");
+        log::warn!("{ENDING_RESTORE_COMMAND}");
         kill_descendants(shell);
         send(startup, shell);
     }
 }
 
 /// Leaves the process itself stopped, so that it does not see the end of its children.
-fn kill_descendants(pid: i32) {
+pub(super) fn kill_descendants(pid: i32) {
     // SAFETY: signals to processes that the server has started.
     unsafe {
         libc::kill(pid, libc::SIGSTOP);

@@ -96,12 +96,6 @@ fn shared_files() -> SharedFiles {
     SharedFiles { present: Some(present), ledger, restarts, checked: None }
 }
 
-/// Whether the label of a backup is still there. A rewound server has one, too, but also its WAL.
-fn is_backup() -> bool {
-    let label = std::fs::read(guc::data_directory().join("backup_label"));
-    label.is_ok_and(|label| !String::from_utf8_lossy(&label).contains("METHOD: pg_rewind"))
-}
-
 fn recovery(
     role: Option<PgRole>,
     has_reached_end_of_wal: bool,
@@ -111,7 +105,6 @@ fn recovery(
         return Recovery::default();
     }
     let (is_paused, lacks_snapshot) = (facts::recovery_is_paused(), facts::lacks_snapshot());
-    let is_restoring_file = startup::restoring_pid().is_some();
     Recovery {
         is_standby: facts::has_standby_signal(),
         has_reached_end_of_wal,
@@ -121,8 +114,7 @@ fn recovery(
         low_setting: is_paused.then(configuration::low_setting).flatten(),
         has_target: facts::has_recovery_target(),
         has_fixed_timeline: target_timeline::is_fixed(),
-        is_restoring_file,
-        needs_archive: is_restoring_file && is_backup(),
+        is_restoring_file: startup::restoring_pid().is_some(),
         is_replaying: wait_events::is_replaying(),
         has_conflict: wait_events::conflict().is_some(),
         is_delaying: startup::is_delaying(),

@@ -29,10 +29,15 @@ impl RestoreLimit {
         let recovery = &server.recovery;
         let is_awaited =
             matches!(role, DesiredRole::Primary { .. }) || server.saved.restore_command.is_some();
-        let streams = matches!(role, DesiredRole::Standby { .. } | DesiredRole::SiteLeader { .. });
+        let follows = matches!(
+            role,
+            DesiredRole::Standby { .. }
+                | DesiredRole::SiteLeader { .. }
+                | DesiredRole::ArchiveStandby { .. }
+        );
         let applies = server.is_standby()
             && recovery.is_standby
-            && (is_awaited || (streams && recovery.is_restoring_file && !recovery.needs_archive));
+            && (is_awaited || (follows && recovery.is_restoring_file));
         let same = self.waiting.filter(|(lsn, _)| *lsn == server.record_lsn);
         let (lsn, since_ns) = same.unwrap_or((server.record_lsn, server.now_ns));
         self.waiting = applies.then_some((lsn, since_ns));

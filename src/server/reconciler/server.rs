@@ -110,8 +110,6 @@ pub struct Recovery {
     pub is_delaying: bool,
     /// The startup process waits for `restore_command`.
     pub is_restoring_file: bool,
-    /// Recovery of a backup is about to begin, and fails without a file from the archive.
-    pub needs_archive: bool,
     /// The first segments of a new timeline do not fit into `pg_wal`.
     pub lacks_space: bool,
     /// PostgreSQL has accepted a request for promotion, of pgraft or of an operator.

@@ -9,7 +9,9 @@ use pgraft_cluster::check::{
     REPAIRED, SOON, await_did, await_log, await_streams, await_trouble, await_value, await_version,
     equal, expect, others, pause_sender,
 };
-use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, chaos, wait_for, with};
+use pgraft_cluster::{
+    Cluster, Failure, Node, Options, Process, Result, Stop, chaos, wait_for, with,
+};
 
 const FOLLOWERS: &str =
     "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn = pg_current_wal_flush_lsn()";
@@ -443,5 +445,49 @@ fn a_crash_ends_a_recovery_that_waits_for_the_archive() {
         node.worker().expect("the worker runs").kill();
         await_log(node, "reinitializing")?;
         expect(!node.log().contains("recovery goes on"), || node.log_tail(20))
+    });
+}
+
+/// Waits until the startup process of `node` waits for the archive, and returns that process.
+fn await_hung_startup(node: &Node) -> Result<Process> {
+    wait_for("restore_command hangs", SOON, || {
+        let is_hung = |it: &Process| it.title().starts_with("sleep");
+        let all = Process::all_in_folder(&node.data());
+        let startup = all.iter().find(|it| it.title().contains("startup")).copied();
+        Ok(startup.filter(|_| all.iter().any(is_hung)))
+    })
+}
+
+#[test]
+fn a_restore_command_that_hangs_before_the_replay_is_ended() {
+    let settings = [chaos::ARCHIVE, chaos::RESTORE_THAT_STAYS_HUNG].concat();
+    with(Cluster::form("hangs-at-start", options("", &settings)), |cluster| {
+        let primary = with_table(cluster)?;
+        let ([crashed, started], hangs) = (others(primary), cluster.folder().join("hangs"));
+        cluster.node_mut(started).stop(Stop::Fast)?;
+        fs::write(&hangs, "").unwrap();
+        cluster.node_mut(started).spawn()?;
+        cluster.node(crashed).worker().expect("the worker runs").kill();
+        let standbys = [crashed, started].map(|id| cluster.node(id));
+        standbys.iter().try_for_each(|node| await_hung_startup(node).map(drop))?;
+        fs::remove_file(hangs).unwrap();
+        await_value(cluster.node(primary), FOLLOWERS, "2")
+    });
+}
+
+#[test]
+fn a_standby_returns_if_its_startup_process_is_killed_after_a_crash() {
+    let settings = [chaos::ARCHIVE, chaos::RESTORE_THAT_STAYS_HUNG].concat();
+    with(Cluster::form("crash-in-start", options("", &settings)), |cluster| {
+        let primary = with_table(cluster)?;
+        let (node, hangs) = (cluster.node(others(primary)[0]), cluster.folder().join("hangs"));
+        fs::write(&hangs, "").unwrap();
+        node.worker().expect("the worker runs").kill();
+        await_log(node, "reinitializing")?;
+        await_hung_startup(node)?.kill();
+        fs::remove_file(hangs).unwrap();
+        node.configure_ramd("")?;
+        let _ramd = node.start_ramd()?;
+        await_value(cluster.node(primary), FOLLOWERS, "2")
     });
 }

@@ -42,6 +42,10 @@ pub const ARCHIVE: &str = "archive_mode = on\n\
          cp %p ../../archive/%f.$$ && mv ../../archive/%f.$$ ../../archive/%f; }'\n\
      restore_command = 'while test -e ../../hangs; do sleep 0.1; done; cp ../../archive/%f %p'\n";
 
+/// Follows [`ARCHIVE`]. A command that has begun to hang does not end when the archive is back.
+pub const RESTORE_THAT_STAYS_HUNG: &str =
+    "restore_command = 'test -e ../../hangs && sleep 900; cp ../../archive/%f %p'\n";
+
 /// The replication mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {

@@ -120,6 +120,9 @@ impl Story {
         if self.has("slow-copy") {
             own = own.replace("&& mv", "&& sleep 1 && mv");
         }
+        if self.has("dead-connections") && self.has("archive") {
+            own += chaos::RESTORE_THAT_STAYS_HUNG;
+        }
         format!("{own}\n{}", self.lines("conf").join("\n"))
     }
 
