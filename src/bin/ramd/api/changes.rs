@@ -24,10 +24,10 @@ use crate::model::answer::{ApiError, DryRun, OUTCOME_UNKNOWN, OneOperation};
 use crate::model::change::{Change, Command, NodeName};
 use crate::model::member::State;
 use crate::model::state::Scheduled;
-use crate::observe::configuration;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
+use crate::observe::{configuration, next_start};
 use crate::report::plan::{Executor, OwnServers, Plan, runs_as_standby};
 
 /// Longer than `pgraft.command_timeout` (10 s), because pgraft's own error says more.
@@ -76,6 +76,8 @@ pub fn answer(
         let server = Server::new(&api.daemon);
         if let Err(error) = configuration::value(&api.daemon.settings, &server, "port") {
             plan.remark += &format!("; WARNING: the files of PostgreSQL have an error: {error}");
+        } else if let Err(error) = next_start::check(&api.daemon.settings, &server) {
+            plan.remark += &format!("; WARNING: {error}");
         }
     }
     let stopped = match plan.executor {
