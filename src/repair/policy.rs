@@ -90,6 +90,8 @@ pub struct Situation {
     pub lacks_wal_disk: bool,
     /// The startup process has ended after a crash, and the postmaster has not reacted.
     pub lacks_startup_process: bool,
+    /// The postmaster runs `ssl_passphrase_command`, and does nothing else meanwhile.
+    pub awaits_passphrase: bool,
     /// The server is in a shutdown that has ended its sessions, and sends no WAL that is needed.
     pub may_end_shutdown: bool,
     /// How long the standby has received no WAL that it can replay.
@@ -142,6 +144,8 @@ pub enum Action {
     Restart(String),
     /// Let a shutdown wait for nothing but its checkpoint.
     EndShutdown,
+    /// Kill `ssl_passphrase_command`.
+    EndPassphraseCommand,
     /// Stop the server.
     Stop(String),
     /// Restart the server with settings that work, such as those that the WAL of its primary needs.
@@ -160,6 +164,7 @@ pub enum Action {
 pub fn decide(now: &Situation, orders: &Orders) -> Action {
     let watch = |reason: &str| Action::Watch(reason.to_owned());
     let may_restart = orders.auto_start && !orders.paused;
+    let is_overdue = !orders.hung_timeout.is_zero() && now.in_state >= orders.hung_timeout;
     match now.server {
         _ if now.is_joining => Action::Join,
         _ if now.stage != Stage::None => match orders.auto_rejoin {
@@ -173,6 +178,7 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
             }
             (None, _) => Action::Start("the server is down".to_owned()),
         },
+        _ if now.awaits_passphrase && may_restart && is_overdue => Action::EndPassphraseCommand,
         // This applies in any other state, because the bad value may keep ramd from logging in.
         _ if now.has_failed_settings && may_restart => {
             Action::ChangeSettings("the server does not work with its new settings".to_owned())
@@ -189,9 +195,8 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
             watch("logins do not complete, but pgraft reports that the server works")
         }
         ServerState::Hung => {
-            let is_due = !orders.hung_timeout.is_zero() && now.in_state >= orders.hung_timeout;
             let seconds = now.in_state.as_secs();
-            match may_restart && is_due {
+            match may_restart && is_overdue {
                 true => Action::Restart(format!("the server has not responded for {seconds} s")),
                 false => watch("the server does not respond"),
             }

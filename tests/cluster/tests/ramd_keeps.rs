@@ -246,7 +246,17 @@ fn a_standby_with_an_empty_control_file_is_copied() {
 
 #[test]
 fn a_rewind_that_makes_no_progress_is_repeated() {
-    with(Cluster::form_with_table("stalled", options("")), |cluster| {
+    repeats_rewind("stalled", "", "stall_timeout_seconds");
+}
+
+#[test]
+fn a_rewind_is_repeated_sooner_if_it_waits_for_a_command() {
+    repeats_rewind("stalled-command", "restore_command = 'false'", "hung_timeout_seconds");
+}
+
+fn repeats_rewind(name: &str, postgresql: &str, timeout: &str) {
+    let options = Options { postgresql: postgresql.into(), ..options("") };
+    with(Cluster::form_with_table(name, options), |cluster| {
         let programs = cluster.node(1).wrap_programs(|name, real, folder| {
             let once = format!("mkdir {}/once && sleep 600\n", folder.display());
             let hang = if name == "pg_rewind" { once.as_str() } else { "" };
@@ -255,7 +265,7 @@ fn a_rewind_that_makes_no_progress_is_repeated() {
         cluster.node_mut(1).kill_all();
         let (new, old) = (cluster.node(cluster.primary_after(1)?), cluster.node(1));
         let bin = format!("postgresql_bin_directory = {}", programs.display());
-        old.configure_ramd(&format!("{bin}\nstall_timeout_seconds = 3"))?;
+        old.configure_ramd(&format!("{bin}\n{timeout} = 3"))?;
         let _ramd = old.start_ramd()?;
         await_did(old, "rewind", "pg_rewind made no progress")?;
         await_streams(old, new)?;

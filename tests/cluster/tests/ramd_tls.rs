@@ -144,6 +144,7 @@ fn a_new_key_is_reported_and_one_that_others_may_read_prevents_a_restart() {
         node.account.run("/bin/chmod", &["600", &key.to_string_lossy()])?;
         install(node, &Authority::new().cert(), &node.data().join("server.crt"))?;
         node.await_output(&restart, "the key does not match the certificate")?;
+        node.await_output(&["reload", "1", "--dry-run"], "the key does not match")?;
         std::fs::remove_file(node.data().join("server.crt")).expect("a file");
         node.await_output(&restart, "server.crt\": No such file")
     });
@@ -200,5 +201,28 @@ fn the_doctor_finds_that_the_certificate_of_the_server_has_expired() {
         let old = authority.issue(1, |params| params.not_after = rcgen::date_time_ymd(2021, 2, 3));
         install(node, &old.cert, &node.data().join("server.crt"))?;
         node.await_output(&["doctor"], "the certificate of PostgreSQL has expired")
+    });
+}
+
+#[test]
+fn ramd_ends_a_passphrase_command_that_hangs_in_a_reload_or_a_start() {
+    with(formed("ramd-passphrase", 1, &Authority::new()), |cluster| {
+        let (node, marker) = (cluster.node(1), file(cluster.node(1), "hangs"));
+        let encrypt = "cd \"$0\"; openssl pkey -in server.key -aes256 -passout pass:secret -out new; \
+                       chmod 600 new; mv new server.key";
+        node.account.run("/bin/sh", &["-ec", encrypt, &node.data().to_string_lossy()])?;
+        let command = format!("rm {} && sleep 900; echo secret", marker.display());
+        node.session()?.run(&format!("ALTER SYSTEM SET ssl_passphrase_command = '{command}'"))?;
+        node.session()?.run("ALTER SYSTEM SET ssl_passphrase_command_supports_reload = on")?;
+        let limits = "hung_timeout_seconds = 3\npostgresql_start_timeout_seconds = 3";
+        let ramds = cluster.start_healthy(limits)?;
+        for (count, disturb) in (1..).zip([|it: &mut Node| it.reload(), Node::kill_all]) {
+            cluster.node(1).account.write_file(&marker, "")?;
+            disturb(cluster.node_mut(1));
+            let ended = || ramds[0].log().matches("ending ssl_passphrase_command").count();
+            wait_for("ramd ends the command", SOON, || Ok((ended() >= count).then_some(())))?;
+            cluster.node(1).await_healthy_cluster()?;
+        }
+        Ok(())
     });
 }

@@ -20,6 +20,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files;
 use crate::base::program::Program;
+use crate::base::watch::Watch;
 use crate::observe::configuration::loads_pgraft;
 use crate::observe::page::Page;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
@@ -294,6 +295,11 @@ pub fn lacks_startup_process(daemon: &Daemon, server: &Server) -> bool {
         !has("checkpointer") || has("startup") || has("walwriter")
     };
     !wait_until(daemon, GAP_MAX, is_usual) && !daemon.is_exiting()
+}
+
+/// The commands for which the postmaster waits. It runs only `ssl_passphrase_command` itself.
+pub fn passphrase_commands(server: &Server) -> Vec<Watch> {
+    server.postmaster().map(|it| Watch::new(it.pid).commands()).unwrap_or_default()
 }
 
 fn end_senders(server: &Server) {

@@ -274,6 +274,7 @@ impl Reconciler {
                     control::start(&this.daemon, &this.server)
                 })
             }
+            Action::EndPassphraseCommand => self.end_passphrase_command(),
             Action::Stop(reason) => {
                 // The history has the result.
                 let _ = self.act("stop", &reason, Reconciler::stop);
@@ -393,6 +394,8 @@ impl Reconciler {
             lacks_startup_process: server.state == ServerState::Rejecting
                 && snapshot.page.is_err()
                 && control::lacks_startup_process(&self.daemon, &self.server),
+            awaits_passphrase: matches!(server.state, ServerState::Rejecting | ServerState::Hung)
+                && !control::passphrase_commands(&self.server).is_empty(),
             may_end_shutdown: server.is_stopping
                 && control::may_end_shutdown(&self.daemon, &self.server),
             not_following: self.trends.not_following(snapshot),
@@ -465,6 +468,15 @@ impl Reconciler {
         // The history has the result.
         let _ = self.act("restart", reason, action);
         self.start_backoff.schedule(now_boottime_ns());
+    }
+
+    /// A start then fails. After a reload, the server keeps its former certificate.
+    fn end_passphrase_command(&mut self) {
+        if self.start_backoff.allows(now_boottime_ns()) {
+            log::warn!("ending ssl_passphrase_command, because it takes too long");
+            control::passphrase_commands(&self.server).iter().for_each(|command| command.kill());
+            self.start_backoff.schedule(now_boottime_ns());
+        }
     }
 
     fn join(&mut self, member: &str) {

@@ -302,6 +302,7 @@ impl<'a> Rejoin<'a> {
         if standby::has_restore_command(self.daemon, &settings.data) {
             // The command may have paths that begin in the data directory.
             program = program.arg("--restore-target-wal").working_in(&settings.data);
+            program = program.command_timeout(settings.hung_timeout);
         }
         let rewound = program.arg("--progress").args(more).run(self.daemon);
         self.daemon.set_progress(String::new());

@@ -15,4 +15,4 @@ pub mod program;
 pub mod settings;
 pub mod state_file;
 pub mod threads;
-mod watch;
+pub mod watch;

@@ -35,6 +35,8 @@ pub struct Program {
     source: Option<Box<dyn Fn() -> bool>>,
     may_start_services: bool,
     may_finish: bool,
+    /// The time without progress after which it is killed while it runs a command.
+    command_timeout: Option<Duration>,
 }
 
 impl Program {
@@ -47,6 +49,7 @@ impl Program {
             source: None,
             may_start_services: false,
             may_finish: false,
+            command_timeout: None,
         }
     }
 
@@ -93,6 +96,11 @@ impl Program {
     /// Sets the check of the source. Without an answer, a stalled program is killed earlier.
     pub fn needs(self, answers: impl Fn() -> bool + 'static) -> Program {
         Program { source: Some(Box::new(answers)), ..self }
+    }
+
+    /// Kills the program if a command that it runs makes no progress for this time. 0: no limit.
+    pub fn command_timeout(self, timeout: Duration) -> Program {
+        Program { command_timeout: Some(timeout).filter(|it| !it.is_zero()), ..self }
     }
 
     /// The processes that the program starts may outlast it, unless it is killed.
@@ -170,6 +178,8 @@ impl Program {
         let (status, timed_out) = loop {
             if let Some(idle) = watch.idle(|| daemon.activity().progress)
                 && (idle >= daemon.settings.stall_timeout
+                    || self.command_timeout.is_some_and(|timeout| idle >= timeout)
+                        && !watch.commands().is_empty()
                     || idle >= WITHOUT_SOURCE_MAX
                         && self.source.as_ref().is_some_and(|answers| !answers()))
             {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use pgraft::sys::{parent, processes};
+use pgraft::sys::{children, parent, processes};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -43,6 +43,14 @@ impl Watch {
         for pid in self.family() {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL); // it may have ended
         }
+    }
+
+    /// The children of the process that run another program, such as a shell.
+    pub fn commands(&self) -> Vec<Watch> {
+        let program = |pid: i32| fs::read_link(format!("/proc/{pid}/exe")).ok();
+        let is_other =
+            |pid: &i32| program(*pid).zip(program(self.pid)).is_some_and(|(its, own)| its != own);
+        children(self.pid).into_iter().filter(is_other).map(Watch::new).collect()
     }
 
     fn family(&self) -> Vec<i32> {
