@@ -40,10 +40,10 @@
 mod admin;
 mod catalog_locks;
 mod command;
+mod command_limits;
 mod configuration;
 mod damage;
 mod database_copy;
-mod early_commands;
 mod facts;
 mod fence;
 mod first_segment;

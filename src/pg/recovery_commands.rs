@@ -18,7 +18,7 @@ use std::process::ExitStatus;
 use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
-use super::{early_commands, facts, fence, timelines, wal_on_disk, wal_segment};
+use super::{command_limits, facts, fence, startup, timelines, wal_on_disk, wal_segment};
 use crate::shmem::FenceMode;
 use crate::sys::imports;
 use crate::timeline_history;
@@ -53,11 +53,17 @@ pub(super) fn install() {
 }
 
 unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
-    // SAFETY: the argument is unchanged, and is a string in the startup process. The rest concerns
-    // variables of this process.
+    // SAFETY: the argument is unchanged, and is a string in the two processes that read it. The
+    // rest concerns variables of this process.
     let (status, command, foreign) = unsafe {
-        if pg_sys::MyBackendType != pg_sys::BackendType::B_STARTUP {
-            return libc::system(command);
+        match pg_sys::MyBackendType {
+            pg_sys::BackendType::B_STARTUP => {}
+            // While this command runs, the server makes no checkpoints, even after a promotion.
+            pg_sys::BackendType::B_CHECKPOINTER if fence::mode_at_start() != FenceMode::Off => {
+                return command_limits::run("archive_cleanup_command", CStr::from_ptr(command))
+                    .map_or(FAILED, ExitStatus::into_raw);
+            }
+            _ => return libc::system(command),
         }
         let status = system(CStr::from_ptr(command));
         if status == -1 {
@@ -85,8 +91,12 @@ unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
 /// Runs a command in the startup process. `libc::system` ignores SIGQUIT. If the process outlived a
 /// crash and completed its recovery, the postmaster would go on without resetting shared memory.
 fn system(command: &CStr) -> c_int {
-    if facts::role().is_none() && is_standby_of_cluster() {
-        return early_commands::run(command).map_or(-1, ExitStatus::into_raw);
+    if is_standby_of_cluster() {
+        let status = match startup::restoring_pid() {
+            Some(_) => command_limits::restore(command),
+            None => command_limits::run("recovery_end_command", command),
+        };
+        return status.map_or(-1, ExitStatus::into_raw);
     }
     // SAFETY: a null-terminated string, a flag in shared memory, and a signal to this process.
     unsafe {

@@ -12,8 +12,6 @@ use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_RESTORE_COMMAND};
 use super::{facts, shared, wait_events};
 use crate::sys;
 
-pub(super) const ENDING_RESTORE_COMMAND: &str = "ending restore_command, because it takes too long";
-
 /// The request to follow the latest timeline. A positive value is the pid of a child to end.
 const FOLLOW_LATEST: i32 = 0;
 /// The request to install `guard_promotion` as the handler of SIGUSR2, which starts a promotion.
@@ -184,7 +182,7 @@ pub(super) fn end_restore_command() {
     // would never go on if that child were stopped.
     let name = |pid: i32| std::fs::read(format!("/proc/{pid}/comm")).ok();
     for shell in sys::children(startup).into_iter().filter(|child| name(*child) != name(startup)) {
-        log::warn!("{ENDING_RESTORE_COMMAND}");
+        log::warn!("ending restore_command, because it takes too long");
         kill_descendants(shell);
         send(startup, shell);
     }

@@ -1,24 +1,18 @@
-//! Ends a `restore_command` that hangs. The server takes that for a missing file, and goes on with
-//! its own WAL or with streaming.
+//! Ends a `restore_command` that delays a failover. The server takes that for a missing file, and
+//! goes on with its own WAL or with streaming. `pg/command_limits.rs` has the limit at other times.
 
 use super::Server;
 use crate::server::DesiredRole;
 
 /// The limit while a failover waits for this standby: the archive may be lost with the primary.
 const IN_FAILOVER_NS: u64 = 2_000_000_000;
-/// The first limit at other times.
-const OTHERWISE_NS: u64 = 15_000_000_000;
-/// That limit doubles after so many commands, because the archive may only be slow.
-const ENDINGS_PER_LIMIT: u32 = 4;
 /// The time within which PostgreSQL starts the next `restore_command` after one was ended.
 const NEXT_NS: u64 = 300_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct RestoreLimit {
-    /// While a limit applies: the end of the replay, and since when it is there.
+    /// While the limit applies: the end of the replay, and since when it is there.
     waiting: Option<(u64, u64)>,
-    /// The commands that were ended since the server last streamed.
-    endings: u32,
     /// When a command was last ended for a failover.
     ended_ns: Option<u64>,
 }
@@ -29,29 +23,13 @@ impl RestoreLimit {
         let recovery = &server.recovery;
         let is_awaited =
             matches!(role, DesiredRole::Primary { .. }) || server.saved.restore_command.is_some();
-        let follows = matches!(
-            role,
-            DesiredRole::Standby { .. }
-                | DesiredRole::SiteLeader { .. }
-                | DesiredRole::ArchiveStandby { .. }
-        );
-        let applies = server.is_standby()
-            && recovery.is_standby
-            && (is_awaited || (follows && recovery.is_restoring_file));
+        let applies = server.is_standby() && recovery.is_standby && is_awaited;
         let same = self.waiting.filter(|(lsn, _)| *lsn == server.record_lsn);
         let (lsn, since_ns) = same.unwrap_or((server.record_lsn, server.now_ns));
         self.waiting = applies.then_some((lsn, since_ns));
-        if server.receiver.streaming_pid.is_some() {
-            self.endings = 0;
-        }
-        let limit_ns = match is_awaited {
-            true => IN_FAILOVER_NS,
-            false => OTHERWISE_NS << (self.endings / ENDINGS_PER_LIMIT).min(16),
-        };
-        let is_over = applies && recovery.is_restoring_file && server.now_ns - since_ns >= limit_ns;
-        if is_over && !is_awaited {
-            (self.waiting, self.endings) = (None, self.endings + 1);
-        } else if is_over {
+        let is_over =
+            applies && recovery.is_restoring_file && server.now_ns - since_ns >= IN_FAILOVER_NS;
+        if is_over {
             self.ended_ns = Some(server.now_ns);
         }
         is_over

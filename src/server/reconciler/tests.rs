@@ -272,17 +272,6 @@ fn a_promotion_does_not_wait_for_one_slow_restore_command_after_another() {
 }
 
 #[test]
-fn a_hung_restore_command_is_ended_on_a_standby_that_follows_only_the_archive() {
-    let mut server = standby();
-    server.recovery.is_restoring_file = true;
-    let mut reconciler = reconciler(desired(DesiredRole::ArchiveStandby { timeline: 3 }));
-    for (pause_ms, is_ended) in [(0, false), (14_999, false), (1, true)] {
-        server.now_ns += pause_ms * MS;
-        assert_eq!(reconciler.plan(&server).actions.contains(&Action::EndRestoreCommand), is_ended);
-    }
-}
-
-#[test]
 fn a_standby_cannot_begin_a_timeline_below_its_own() {
     let mut reconciler = reconciler(desired(DesiredRole::Primary { timeline: 3 }));
     let plan = reconciler.plan(&standby());

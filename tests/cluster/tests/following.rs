@@ -491,3 +491,29 @@ fn a_standby_returns_if_its_startup_process_is_killed_after_a_crash() {
         await_value(cluster.node(primary), FOLLOWERS, "2")
     });
 }
+
+#[test]
+fn an_archive_cleanup_command_that_hangs_is_ended() {
+    let settings = "archive_cleanup_command = 'sleep 900'";
+    with(Cluster::form("cleanup-hangs", options("", settings)), |cluster| {
+        let primary = cluster.node(with_table(cluster)?);
+        primary.session()?.run("CHECKPOINT")?;
+        await_value(primary, FOLLOWERS, "2")?;
+        let standby = cluster.node(others(primary.id())[0]);
+        standby.session()?.run("SET statement_timeout = '1s'; CHECKPOINT").expect_err("it waits");
+        await_log(standby, "ending archive_cleanup_command")?;
+        Ok(standby.session()?.run("CHECKPOINT")?)
+    });
+}
+
+#[test]
+fn a_failover_ends_although_recovery_end_command_hangs_on_all_standbys() {
+    let settings = "recovery_end_command = 'sleep 900'";
+    with(Cluster::form("end-hangs", options("", settings)), |cluster| {
+        let primary = with_table(cluster)?;
+        cluster.node_mut(primary).kill_all();
+        let next = cluster.node(cluster.primary_after_within(primary, SOON)?);
+        next.session()?.run("INSERT INTO t VALUES (1)")?;
+        await_log(next, "ending recovery_end_command").map(drop)
+    });
+}
