@@ -208,8 +208,8 @@ fn the_doctor_finds_that_the_certificate_of_the_server_has_expired() {
 fn ramd_ends_a_passphrase_command_that_hangs_in_a_reload_or_a_start() {
     with(formed("ramd-passphrase", 1, &Authority::new()), |cluster| {
         let (node, marker) = (cluster.node(1), file(cluster.node(1), "hangs"));
-        let encrypt = "cd \"$0\"; openssl pkey -in server.key -aes256 -passout pass:secret -out new; \
-                       chmod 600 new; mv new server.key";
+        let encrypt = "cd \"$0\"; openssl pkey -in server.key -aes256 -passout pass:secret \
+                       -out new; chmod 600 new; mv new server.key";
         node.account.run("/bin/sh", &["-ec", encrypt, &node.data().to_string_lossy()])?;
         let command = format!("rm {} && sleep 900; echo secret", marker.display());
         node.session()?.run(&format!("ALTER SYSTEM SET ssl_passphrase_command = '{command}'"))?;
