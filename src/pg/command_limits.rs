@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use super::{startup, wal_segment};
+use super::{facts, fence, shared, startup, wal_segment};
 
 const FIRST_LIMIT: Duration = Duration::from_secs(15);
 /// The limit doubles after so many ended commands, because the archive may only be slow.
@@ -48,15 +48,23 @@ pub(super) fn run(setting: &str, command: &CStr) -> io::Result<ExitStatus> {
     status.ok_or(TimedOut.into())
 }
 
-/// Runs `restore_command`. A backup without WAL of its own repeats an ended command.
+/// Runs `restore_command`. An ended command is repeated if the server needs the archive.
 pub(super) fn restore(command: &CStr) -> io::Result<ExitStatus> {
     thread_local!(static LAST_ENDED: Cell<Option<Instant>> = const { Cell::new(None) });
-    let has_no_wal = || wal_segment::timelines().is_empty();
-    while LAST_ENDED.get().is_none_or(|ended| ended.elapsed() >= PAUSE || has_no_wal()) {
+    while LAST_ENDED.get().is_none_or(|ended| ended.elapsed() >= PAUSE || needs_archive()) {
         match run("restore_command", command) {
             Err(error) if error.kind() == TimedOut => LAST_ENDED.set(Some(Instant::now())),
             result => return result,
         }
     }
     Err(TimedOut.into())
+}
+
+/// Whether the archive may be the only source of WAL, as for a restored backup or a node without a
+/// majority. `pgraftctl recover` would take a failed command for the end of that WAL.
+fn needs_archive() -> bool {
+    let has_quorum = shared::get().and_then(|it| it.page().view()).is_some_and(|it| it.has_quorum);
+    // A member begins its replay with its own WAL, and asks the archive again afterwards.
+    let is_starting = || facts::role().is_none() && fence::is_member_by_directory();
+    wal_segment::timelines().is_empty() || !(has_quorum || is_starting())
 }

@@ -73,7 +73,7 @@ pub(in crate::pg) fn mode_at_start() -> FenceMode {
 
 /// Whether the directory in pgraft.conf belongs to a member; the marker may be lost. An identity
 /// file that cannot be read may belong to one.
-pub(super) fn is_member_by_directory() -> bool {
+pub(in crate::pg) fn is_member_by_directory() -> bool {
     let Ok(config) = Config::load(&guc::config_file()) else { return false };
     config.integration_enabled
         && match Identity::load(&config.data_dir) {

@@ -517,3 +517,24 @@ fn a_failover_ends_although_recovery_end_command_hangs_on_all_standbys() {
         await_log(next, "ending recovery_end_command").map(drop)
     });
 }
+
+/// `pgraftctl recover` would take a request to stream for the end of the archive.
+#[test]
+fn a_standby_without_a_majority_repeats_a_restore_command_that_was_ended() {
+    let settings = "restore_command = 'test -e ../../hangs && echo %f >>../asked && sleep 900'";
+    with(Cluster::form("hangs-alone", options("", settings)), |cluster| {
+        let primary = with_table(cluster)?;
+        let [lost, survivor] = others(primary);
+        await_value(cluster.node(primary), FOLLOWERS, "2")?;
+        cluster.node_mut(lost).kill_all();
+        fs::write(cluster.folder().join("hangs"), "").unwrap();
+        cluster.node_mut(primary).kill_all();
+        let node = cluster.node(survivor);
+        let count =
+            || fs::read_to_string(node.data().join("../asked")).map(|it| it.lines().count());
+        wait_for("a second command", SOON, || Ok(count().ok().filter(|count| *count > 1)))?;
+        let log = node.log();
+        let (_, since) = log.split_once("ending restore_command").expect("it was ended");
+        expect(!since.contains("could not connect to the primary"), || node.log_tail(10))
+    });
+}
