@@ -88,6 +88,11 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
         };
         text += &format!("WARNING: the WAL archive has timeline {timeline}. {advice}.\n");
     }
+    if primary.is_archive_silent {
+        text += "WARNING: restore_command does not answer. The archive may have later commits.\n";
+    } else if primary.is_behind_archive && later.is_none() {
+        text += "WARNING: the next primary has not restored all WAL of the archive yet.\n";
+    }
     if given_up != lost {
         let message =
             format!("all lost members must be named; this is the plan:\n{}", text.trim_end());

@@ -78,6 +78,18 @@ fn a_user_names_exactly_the_lost_members() {
 }
 
 #[test]
+fn the_plan_warns_if_the_archive_may_have_more_than_the_next_primary() {
+    let lost = ["1", "2", "3", "5"].map(str::to_owned);
+    for (is_archive_silent, is_behind_archive) in [(false, false), (true, false), (false, true)] {
+        let answers = [Survivor { is_archive_silent, is_behind_archive, ..survivor(4) }];
+        let text = plan(&answers, &lost, None).unwrap().text;
+        let warns =
+            ["restore_command does not answer", "not restored all"].map(|it| text.contains(it));
+        assert_eq!(warns, [is_archive_silent, is_behind_archive], "{text}");
+    }
+}
+
+#[test]
 fn the_plan_names_the_server_that_can_replay_the_archive() {
     let lost = ["1", "2", "3"].map(str::to_owned);
     // The end of the WAL of node 5. Node 4 has more, and the archived timeline begins at 450.

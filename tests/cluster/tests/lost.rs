@@ -210,6 +210,13 @@ fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
         ramds[..2].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
         let (node, _ramd) = (cluster.node(3), cluster.node(3).start_ramd()?);
         refuses(node, &["recover"], "the WAL archive has timeline 2")?;
+        for (command, warning) in [
+            ("cp ../../archive/%f %p && sleep 4", "the WAL archive has timeline 2"),
+            ("exit 255", "restore_command does not answer"),
+        ] {
+            run(node, &format!("ALTER SYSTEM SET restore_command = '{command}'"))?;
+            refuses(node, &["recover"], warning)?;
+        }
         // The last segment cannot be restored until this file is removed.
         let broken = cluster.folder().join(last.unwrap_or_default());
         fs::write(&broken, "").unwrap();

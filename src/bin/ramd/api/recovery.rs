@@ -94,9 +94,7 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     let names = value(OWN_NAMES).filter(|names| !names.is_empty());
     survivor.own_standbys =
         names.map_or(0, |names| NamedStandbys::parse(&names, &[]).count.try_into().unwrap_or(0));
-    let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);
-    let archived = archive::later_timelines(daemon, &server, timeline).into_iter().rfind(is_real);
-    survivor.archived = archived.unwrap_or_default();
+    archive::survey(daemon, &server, &mut survivor);
     Ok(survivor)
 }
 

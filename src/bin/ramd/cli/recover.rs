@@ -13,11 +13,13 @@ use super::change::{confirm, execute};
 use super::client::Client;
 use super::servers::POLL_INTERVAL;
 use super::show::text;
-use super::{Exit, Failure, How, pretty, print};
+use super::{Connection, Exit, Failure, How, pretty, print};
 use crate::model::change::{Change, Whole};
 use crate::model::cluster::{Cluster, Writes};
 
 const SURVEY: &str = "/api/v1/survivor";
+/// A survey may fetch several files from a slow WAL archive.
+const SURVEY_SECONDS: u64 = 180;
 /// For the promotion, which may have much WAL to replay.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(300);
 /// For the other survivors. A rewind may take longer, and goes on without this command.
@@ -106,8 +108,10 @@ impl Options {
     /// Also returns a client for each node that answers.
     fn plan(&self, client: &Client) -> Result<(Plan, BTreeMap<u32, Client>), Failure> {
         let (mut answers, mut nodes) = (BTreeMap::new(), BTreeMap::new());
+        let timeout = self.how.connection.timeout.max(SURVEY_SECONDS);
+        let patient = Client::new(&Connection { timeout, ..self.how.connection.clone() })?;
         for (url, cluster) in client.answers()? {
-            let (node, name) = (client.only(&url), text(&cluster.reported_by.name));
+            let (node, name) = (patient.only(&url), text(&cluster.reported_by.name));
             let named = |it: Failure| Failure { message: format!("{name}: {}", it.message), ..it };
             let survivor: Survivor = node.read(SURVEY).map_err(named)?;
             nodes.insert(survivor.node, node);

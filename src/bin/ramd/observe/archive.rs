@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use pgraft::cluster::{Switch, WalPosition};
+use pgraft::cluster::{Survivor, Switch, WalPosition};
 use pgraft::timeline_history;
 use pgraft::wal_files::{history_of, segment_of};
 
@@ -20,6 +20,8 @@ use crate::base::program::{Program, last_part};
 pub const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
 /// A start does not wait longer for a file.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The limit for each file in `pgraftctl recover`, where the archive may have the last commits.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time limit for each file in the background search for timelines.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A command may succeed for any name.
@@ -36,12 +38,54 @@ pub fn program(daemon: &Daemon, command: &str, path: &Path, name: &str) -> Progr
 
 /// The timelines after `timeline` that recovery would find in the archive, with their histories.
 pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<WalPosition> {
-    let Some(command) = own_restore_command(daemon, server) else { return vec![] };
+    timelines_after(daemon, server, timeline, RESTORE_TIMEOUT).0
+}
+
+/// Also returns whether `restore_command` has answered each time.
+fn timelines_after(
+    daemon: &Daemon,
+    server: &Server,
+    timeline: u32,
+    timeout: Duration,
+) -> (Vec<WalPosition>, bool) {
+    let Some(command) = own_restore_command(daemon, server) else { return (vec![], true) };
+    let mut has_answered = true;
     let restore = |timeline: u32| {
-        let history = timeline_history::parse(&history_file(daemon, &command, timeline)?)?;
-        Some(WalPosition { timeline, lsn: 0, history })
+        let answer = history_file(daemon, &command, timeline, timeout);
+        has_answered = answer.is_some();
+        Some(WalPosition { timeline, lsn: 0, history: timeline_history::parse(&answer??)? })
     };
-    (timeline + 1..).take(TIMELINES_MAX).map_while(restore).collect()
+    ((timeline + 1..).take(TIMELINES_MAX).map_while(restore).collect(), has_answered)
+}
+
+/// Records in `survivor` what the archive has beyond its position.
+pub fn survey(daemon: &Daemon, server: &Server, survivor: &mut Survivor) {
+    let WalPosition { timeline, lsn, .. } = survivor.position;
+    let (later, has_answered) = timelines_after(daemon, server, timeline, RECOVERY_TIMEOUT);
+    let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);
+    survivor.archived = later.into_iter().rfind(is_real).unwrap_or_default();
+    survivor.is_archive_silent = !has_answered;
+    if has_answered
+        && survivor.is_standby
+        && let Some(command) = own_restore_command(daemon, server)
+        && let Ok(bytes) = control_data::read(server).map(|it| it.segment_bytes)
+        && let Some(next) = lsn.checked_next_multiple_of(bytes)
+    {
+        let found = has_segment(daemon, &command, timeline, &segment_of(next, bytes));
+        (survivor.is_behind_archive, survivor.is_archive_silent) =
+            (found == Some(true), found.is_none());
+    }
+}
+
+/// `None` if the archive does not answer.
+fn has_segment(daemon: &Daemon, command: &str, timeline: u32, number: &str) -> Option<bool> {
+    let name = format!("{timeline:08X}{number}");
+    is_found(restore(daemon, command, &name, RECOVERY_TIMEOUT, |_| ())?.0)
+}
+
+/// What the exit status of `restore_command` says about the file. `None`: the command has failed.
+fn is_found(status: ExitStatus) -> Option<bool> {
+    status.code().filter(|code| *code <= 125).map(|code| code == 0)
 }
 
 /// The last timeline in the archive, or `timeline` if there is no later one. `None` if the archive
@@ -51,10 +95,10 @@ pub fn search_last_timeline(daemon: &Daemon, server: &Server, timeline: u32) -> 
     let path = daemon.settings.state.join("searched.history");
     for next in (timeline + 1..).take(TIMELINES_MAX) {
         let name = timeline_history::file_name(next);
-        match restore_to(daemon, &command, &name, &path, SEARCH_TIMEOUT)?.code()? {
-            0 if path.exists() => {}
-            0..=125 => return Some(next - 1),
-            _ => return None,
+        if !(is_found(restore_to(daemon, &command, &name, &path, SEARCH_TIMEOUT)?)?
+            && path.exists())
+        {
+            return Some(next - 1);
         }
     }
     None
@@ -63,7 +107,7 @@ pub fn search_last_timeline(daemon: &Daemon, server: &Server, timeline: u32) -> 
 /// Whether the archive has a placeholder or another timeline under the number of this one.
 pub fn hides(daemon: &Daemon, server: &Server, timeline: u32) -> bool {
     let command = restore_command(daemon, server).filter(|_| timeline > 1);
-    let text = command.and_then(|command| history_file(daemon, &command, timeline));
+    let text = command.and_then(|it| history_file(daemon, &it, timeline, RESTORE_TIMEOUT)?);
     text.is_some_and(|text| is_other_timeline(&text, &history_of(&daemon.settings.data, timeline)))
 }
 
@@ -95,9 +139,10 @@ fn own_restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
 /// Whether `restore_command` fails in a way that does not mean a missing file, as it does without
 /// its program. A standby that streams runs it only when its primary is lost.
 pub fn is_broken(daemon: &Daemon, server: &Server) -> bool {
-    let outcome = restore_command(daemon, server)
-        .and_then(|it| restore(daemon, &it, &timeline_history::file_name(u32::MAX), |_| ()));
-    outcome.is_some_and(|(status, _)| status.code().is_none_or(|code| code > 125))
+    let outcome = restore_command(daemon, server).and_then(|it| {
+        restore(daemon, &it, &timeline_history::file_name(u32::MAX), RESTORE_TIMEOUT, |_| ())
+    });
+    outcome.is_some_and(|(status, _)| is_found(status).is_none())
 }
 
 /// Whether the archive works, and has no more segments of a timeline that is `replayed` from its
@@ -105,11 +150,8 @@ pub fn is_broken(daemon: &Daemon, server: &Server) -> bool {
 pub fn ends_with(daemon: &Daemon, server: &Server, timeline: u32, replayed: Range<u64>) -> bool {
     let Some(command) = restore_command(daemon, server) else { return false };
     let Ok(bytes) = control_data::read(server).map(|it| it.segment_bytes) else { return false };
-    let is_missing = |lsn| {
-        let name = format!("{timeline:08X}{}", segment_of(lsn, bytes));
-        restore(daemon, &command, &name, |_| ())
-            .is_some_and(|it| matches!(it.0.code(), Some(1..=125)))
-    };
+    let is_missing =
+        |lsn| has_segment(daemon, &command, timeline, &segment_of(lsn, bytes)) == Some(false);
     // The server has the whole segment in which it has replayed a record of this timeline.
     (!replayed.is_empty() || is_missing(replayed.end))
         && replayed.end.checked_next_multiple_of(bytes).is_some_and(is_missing)
@@ -126,11 +168,16 @@ pub fn lacks_end_program(daemon: &Daemon, server: &Server) -> bool {
     })
 }
 
-fn history_file(daemon: &Daemon, command: &str, timeline: u32) -> Option<String> {
-    restore(daemon, command, &timeline_history::file_name(timeline), |it| read_text(it).ok()?)
-        .filter(|(status, _)| status.success())?
-        .1
-        .filter(|text| text.ends_with('\n'))
+/// `None` if the archive does not answer, and `Some(None)` if it has no complete file.
+fn history_file(
+    daemon: &Daemon,
+    command: &str,
+    timeline: u32,
+    timeout: Duration,
+) -> Option<Option<String>> {
+    let name = timeline_history::file_name(timeline);
+    let (status, text) = restore(daemon, command, &name, timeout, |it| read_text(it).ok()?)?;
+    is_found(status).map(|is_found| text.filter(|text| is_found && text.ends_with('\n')))
 }
 
 /// What `read` finds in an archived file. `None` if the file cannot be restored in time.
@@ -141,7 +188,7 @@ pub fn examine<T>(
     read: impl FnOnce(&Path) -> Option<T>,
 ) -> Option<T> {
     let command = own_restore_command(daemon, server)?;
-    restore(daemon, &command, name, read).filter(|(status, _)| status.success())?.1
+    restore(daemon, &command, name, RESTORE_TIMEOUT, read).filter(|(status, _)| status.success())?.1
 }
 
 /// Restores a file, and reads it. `None` if the command does not end in time.
@@ -149,12 +196,13 @@ fn restore<T>(
     daemon: &Daemon,
     command: &str,
     name: &str,
+    timeout: Duration,
     read: impl FnOnce(&Path) -> T,
 ) -> Option<(ExitStatus, T)> {
     static PATH_IN_USE: Mutex<()> = Mutex::new(());
     let _held = PATH_IN_USE.lock();
     let path = daemon.settings.state.join("restored.history");
-    restore_to(daemon, command, name, &path, RESTORE_TIMEOUT).map(|status| (status, read(&path)))
+    restore_to(daemon, command, name, &path, timeout).map(|status| (status, read(&path)))
 }
 
 fn restore_to(
