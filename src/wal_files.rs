@@ -70,6 +70,12 @@ pub fn history_of(data: &Path, timeline: u32) -> Vec<Switch> {
         .unwrap_or_default()
 }
 
+/// Whether a segment was restored or received to its end, which gives it an archive status.
+pub fn is_complete(path: &Path) -> bool {
+    let status = path.with_file_name("archive_status").join(path.file_name().unwrap_or_default());
+    ["ready", "done"].iter().any(|suffix| status.with_extension(suffix).exists())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -99,7 +99,7 @@ pub struct Survivor {
     pub own_standbys: u32,
     /// The latest timeline in the WAL archive, if it is later than that of the server.
     pub archived: WalPosition,
-    /// The archive has a later segment of the server's own timeline.
+    /// The archive has WAL of the server's timeline that the server has not restored.
     pub is_behind_archive: bool,
     /// `restore_command` has not answered, so the archive may have more than these fields say.
     pub is_archive_silent: bool,

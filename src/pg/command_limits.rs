@@ -9,6 +9,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
+use pgrx::pg_sys;
+
 use super::{facts, fence, shared, startup, wal_segment};
 
 const FIRST_LIMIT: Duration = Duration::from_secs(15);
@@ -20,6 +22,12 @@ const RESET_AFTER: Duration = Duration::from_secs(3600);
 /// next ones fail at once for this time.
 const PAUSE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+unsafe extern "C-unwind" {
+    /// postmaster/startup.h
+    #[cfg_attr(feature = "pg17", link_name = "HandleStartupProcInterrupts")]
+    fn ProcessStartupProcInterrupts();
+}
 
 /// Runs `command`, which comes from `setting`, and kills it with its children at the limit.
 pub(super) fn run(setting: &str, command: &CStr) -> io::Result<ExitStatus> {
@@ -48,7 +56,8 @@ pub(super) fn run(setting: &str, command: &CStr) -> io::Result<ExitStatus> {
     status.ok_or(TimedOut.into())
 }
 
-/// Runs `restore_command`. An ended command is repeated if the server needs the archive.
+/// Runs `restore_command`. After a timeout, it is retried as long as the server needs the archive
+/// and the setting is unchanged.
 pub(super) fn restore(command: &CStr) -> io::Result<ExitStatus> {
     thread_local!(static LAST_ENDED: Cell<Option<Instant>> = const { Cell::new(None) });
     while LAST_ENDED.get().is_none_or(|ended| ended.elapsed() >= PAUSE || needs_archive()) {
@@ -56,8 +65,22 @@ pub(super) fn restore(command: &CStr) -> io::Result<ExitStatus> {
             Err(error) if error.kind() == TimedOut => LAST_ENDED.set(Some(Instant::now())),
             result => return result,
         }
+        if reload_changes_command() {
+            break;
+        }
     }
     Err(TimedOut.into())
+}
+
+/// Processes a pending configuration reload, and returns whether it changed `restore_command`.
+fn reload_changes_command() -> bool {
+    // SAFETY: this is the startup process, which handles interrupts between any two attempts to
+    // get WAL. The setting is never null.
+    unsafe {
+        let before = CStr::from_ptr(pg_sys::recoveryRestoreCommand).to_owned();
+        ProcessStartupProcInterrupts();
+        *before != *CStr::from_ptr(pg_sys::recoveryRestoreCommand)
+    }
 }
 
 /// Whether the archive may be the only source of WAL, as for a restored backup or a node without a

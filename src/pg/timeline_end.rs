@@ -20,7 +20,7 @@ use pgrx::pg_sys::{self, BackendType};
 use super::{facts, receiver, restore, target_timeline, timelines, wait_events, wal_segment};
 use crate::cluster::PgRole;
 use crate::sys::imports;
-use crate::wal_files::is_segment_name;
+use crate::wal_files::{is_complete, is_segment_name};
 
 /// Must run in the postmaster, whose children inherit the wrapper.
 pub(super) fn install() {
@@ -95,7 +95,7 @@ fn of_replayed_timeline(name: &str) -> Option<PathBuf> {
     // A file that is being streamed may still have less WAL than the file of the former timeline.
     later
         .map(|timeline| wal_segment::path(timeline, lsn))
-        .find(|file| file.exists() && (wal_segment::is_complete(file) || !own.exists()))
+        .find(|file| file.exists() && (is_complete(file) || !own.exists()))
 }
 
 /// If a timeline of this server ends in this segment, the file of the last one that begins there.

@@ -35,12 +35,6 @@ pub(super) fn timelines() -> BTreeSet<u32> {
     segments.filter_map(|name| u32::from_str_radix(name.get(..8)?, 16).ok()).collect()
 }
 
-/// Whether a segment was restored or received to its end, which gives it an archive status.
-pub(super) fn is_complete(path: &Path) -> bool {
-    let status = folder().join("archive_status").join(path.file_name().unwrap_or_default());
-    ["ready", "done"].iter().any(|suffix| status.with_extension(suffix).exists())
-}
-
 /// Whether the two segments that a promotion may create do not fit.
 pub(super) fn lacks_space() -> bool {
     let free = File::open(folder()).ok().and_then(|folder| sys::free_bytes(&folder));

@@ -188,7 +188,8 @@ fn most_advanced<'a>(best: &'a Survivor, survivors: &[&'a Survivor]) -> Known<&'
         return refuse(
             format!("it is not known yet how much WAL the server of {name} has"),
             "Start that server, and wait until it has replayed its WAL. Or choose another one \
-             with --to.",
+             with --to. If its log shows that restore_command hangs, correct or clear that \
+             setting, and reload the server.",
         );
     }
     if bugs::on(Bug::RecoveryByLog) {

@@ -535,6 +535,10 @@ fn a_standby_without_a_majority_repeats_a_restore_command_that_was_ended() {
         wait_for("a second command", SOON, || Ok(count().ok().filter(|count| *count > 1)))?;
         let log = node.log();
         let (_, since) = log.split_once("ending restore_command").expect("it was ended");
-        expect(!since.contains("could not connect to the primary"), || node.log_tail(10))
+        expect(!since.contains("could not connect to the primary"), || node.log_tail(10))?;
+        node.session()?.run("ALTER SYSTEM SET restore_command = 'touch ../changed; false'")?;
+        node.reload();
+        let has_run = || Ok(node.data().join("../changed").exists().then_some(()));
+        wait_for("the new command runs", SOON, has_run)
     });
 }

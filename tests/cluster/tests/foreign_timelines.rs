@@ -124,6 +124,7 @@ fn ramd_gives_up_a_partial_segment_that_another_server_has_archived() {
         let (node, archived) = (cluster.node(2), cluster.make_folder("archive")?.join(NAME));
         node.session()?.run("ALTER SYSTEM SET archive_command = 'false'")?;
         node.configure_ramd("")?;
+        node.account.make_folder(&node.ramd_state())?;
         let ramd = node.start_ramd()?;
         let kept = node.ramd_state().join("unarchived");
         node.account.make_folder(&kept)?;

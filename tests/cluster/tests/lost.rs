@@ -516,3 +516,44 @@ fn a_lone_primary_without_its_log_keeps_its_commits() {
         two.await_healthy_cluster().map(drop)
     });
 }
+
+#[test]
+fn the_plan_warns_until_the_rest_of_the_current_segment_is_restored() {
+    with(archiving("lost-archive-rest"), |cluster| {
+        const WARNING: &str = "has not restored all WAL";
+        run(cluster.node(3), "ALTER SYSTEM SET restore_command = 'false'")?;
+        await_value(cluster.node(3), ROWS, "0")?;
+        cluster.node_mut(3).kill_all();
+        run(cluster.node(1), INSERT)?;
+        await_archived(cluster, cluster.node(1))?;
+        cluster.kill_together(&[1, 2]);
+        let node = cluster.node(3);
+        node.configure_ramd("")?;
+        let _ramd = node.start_ramd()?;
+        await_value(node, ROWS, "0")?;
+        // Until the reload, only ramd can read the archive.
+        run(node, "ALTER SYSTEM RESET restore_command")?;
+        refuses(node, &["recover"], WARNING)?;
+        node.reload();
+        await_value(node, ROWS, "1")?;
+        let text = node.change(&["recover", "--give-up", "1,2", "--dry-run"])?;
+        expect(!text.contains(WARNING), || text.clone())
+    });
+}
+
+#[test]
+fn a_survivor_without_its_log_starts_when_a_hung_restore_command_is_cleared() {
+    with(archiving("lost-archive-hangs"), |cluster| {
+        await_value(cluster.node(3), ROWS, "0")?;
+        cluster.kill_together(&[1, 2, 3]);
+        remove(&cluster.node(3).raft())?;
+        fs::write(cluster.folder().join("hangs"), "").unwrap();
+        cluster.node_mut(3).spawn()?;
+        let node = cluster.node(3);
+        let is_starting = || node.processes().iter().any(|it| it.title().contains("hangs"));
+        wait_for("restore_command hangs", SOON, || Ok(is_starting().then_some(())))?;
+        node.configure(true, "")?;
+        node.reload();
+        await_value(node, ROWS, "0")
+    });
+}

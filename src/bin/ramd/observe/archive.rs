@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pgraft::cluster::{Survivor, Switch, WalPosition};
 use pgraft::timeline_history;
-use pgraft::wal_files::{history_of, segment_of};
+use pgraft::wal_files::{history_of, is_complete, segment_of};
 
 use super::server::Server;
 use super::{configuration, control_data};
@@ -69,9 +69,11 @@ pub fn survey(daemon: &Daemon, server: &Server, survivor: &mut Survivor) {
         && survivor.is_standby
         && let Some(command) = own_restore_command(daemon, server)
         && let Ok(bytes) = control_data::read(server).map(|it| it.segment_bytes)
-        && let Some(next) = lsn.checked_next_multiple_of(bytes)
     {
-        let found = has_segment(daemon, &command, timeline, &segment_of(next, bytes));
+        // The last record of a complete segment may continue in the next one.
+        let current = format!("pg_wal/{timeline:08X}{}", segment_of(lsn, bytes));
+        let needed = lsn + if is_complete(&server.data().join(current)) { bytes } else { 0 };
+        let found = has_segment(daemon, &command, timeline, &segment_of(needed, bytes));
         (survivor.is_behind_archive, survivor.is_archive_silent) =
             (found == Some(true), found.is_none());
     }
