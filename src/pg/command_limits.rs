@@ -1,4 +1,4 @@
-//! Ends the shell commands of a standby that hang, for example on a dead connection. The process
+//! Terminates hung shell commands on a standby, such as `restore_command`. The process
 //! that runs a command does this itself, because after a crash the worker starts only with the
 //! replay. In a failover, the worker has a shorter limit (`server/reconciler/archive.rs`).
 
@@ -87,7 +87,7 @@ fn reload_changes_command() -> bool {
 /// majority. `pgraftctl recover` would take a failed command for the end of that WAL.
 fn needs_archive() -> bool {
     let has_quorum = shared::get().and_then(|it| it.page().view()).is_some_and(|it| it.has_quorum);
-    // A member begins its replay with its own WAL, and asks the archive again afterwards.
+    // A member can start from the WAL in `pg_wal`. It tries the archive again during replay.
     let is_starting = || facts::role().is_none() && fence::is_member_by_directory();
     wal_segment::timelines().is_empty() || !(has_quorum || is_starting())
 }

@@ -113,8 +113,8 @@ extern "C" fn handle(_: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
                 action.sa_sigaction = guard_promotion as *const () as usize;
                 libc::sigaction(libc::SIGUSR2, &action, ptr::null_mut());
             }
-            // If PostgreSQL saw that a signal has ended the command, the server would end, too.
-            // Without the status it gets -1, which is an ordinary failure.
+            // PostgreSQL shuts down if the command was terminated by a signal. Reaping the child
+            // here hides that: PostgreSQL gets the status -1, which is an ordinary failure.
             child if child > 0 && libc::waitpid(child, ptr::null_mut(), libc::WNOHANG) == 0 => {
                 libc::kill(child, libc::SIGKILL);
                 libc::waitpid(child, ptr::null_mut(), 0);

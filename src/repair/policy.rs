@@ -90,7 +90,7 @@ pub struct Situation {
     pub lacks_wal_disk: bool,
     /// The startup process has ended after a crash, and the postmaster has not reacted.
     pub lacks_startup_process: bool,
-    /// The postmaster runs `ssl_passphrase_command`, and does nothing else meanwhile.
+    /// The postmaster is blocked, waiting for `ssl_passphrase_command`.
     pub awaits_passphrase: bool,
     /// The server is in a shutdown that has ended its sessions, and sends no WAL that is needed.
     pub may_end_shutdown: bool,

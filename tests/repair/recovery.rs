@@ -78,7 +78,7 @@ fn a_user_names_exactly_the_lost_members() {
 }
 
 #[test]
-fn the_plan_warns_if_the_archive_may_have_more_than_the_next_primary() {
+fn the_plan_warns_if_the_archive_may_have_more_wal_than_the_next_primary() {
     let lost = ["1", "2", "3", "5"].map(str::to_owned);
     for (is_archive_silent, is_behind_archive) in [(false, false), (true, false), (false, true)] {
         let answers = [Survivor { is_archive_silent, is_behind_archive, ..survivor(4) }];

@@ -1,5 +1,5 @@
-//! Ends a `restore_command` that delays a failover. The server takes that for a missing file, and
-//! goes on with its own WAL or with streaming. `pg/command_limits.rs` has the limit at other times.
+//! Terminates a `restore_command` that delays a failover. The server treats the file as missing,
+//! and continues with `pg_wal` or streaming. For other times, see `pg/command_limits.rs`.
 
 use super::Server;
 use crate::server::DesiredRole;

@@ -507,7 +507,7 @@ fn an_archive_cleanup_command_that_hangs_is_ended() {
 }
 
 #[test]
-fn a_failover_ends_although_recovery_end_command_hangs_on_all_standbys() {
+fn a_failover_completes_although_recovery_end_command_hangs_on_all_standbys() {
     let settings = "recovery_end_command = 'sleep 900'";
     with(Cluster::form("end-hangs", options("", settings)), |cluster| {
         let primary = with_table(cluster)?;

@@ -283,7 +283,7 @@ pub fn may_end_shutdown(daemon: &Daemon, server: &Server) -> bool {
             && control_data::read(server).is_ok_and(|control| control.is_shut_down()))
 }
 
-/// Whether the server neither recovers nor has completed its recovery. Since PostgreSQL 18, the
+/// Whether the startup process has exited without completing recovery. In PostgreSQL 18, the
 /// postmaster ignores the end of the startup process between a crash and the next replay.
 pub fn lacks_startup_process(daemon: &Daemon, server: &Server) -> bool {
     /// At the end of a recovery, the WAL writer starts within this time.
@@ -297,7 +297,7 @@ pub fn lacks_startup_process(daemon: &Daemon, server: &Server) -> bool {
     !wait_until(daemon, GAP_MAX, is_usual) && !daemon.is_exiting()
 }
 
-/// The commands for which the postmaster waits. It runs only `ssl_passphrase_command` itself.
+/// The processes of `ssl_passphrase_command`, the only shell command that the postmaster runs.
 pub fn passphrase_commands(server: &Server) -> Vec<Watch> {
     server.postmaster().map(|it| Watch::new(it.pid).commands()).unwrap_or_default()
 }

@@ -470,7 +470,7 @@ impl Reconciler {
         self.start_backoff.schedule(now_boottime_ns());
     }
 
-    /// A start then fails. After a reload, the server keeps its former certificate.
+    /// This makes a server start fail. In a reload, the server keeps its former certificate.
     fn end_passphrase_command(&mut self) {
         if self.start_backoff.allows(now_boottime_ns()) {
             log::warn!("ending ssl_passphrase_command, because it takes too long");

@@ -81,7 +81,7 @@ pub fn advice_on_login(error: &SqlError) -> Option<&'static str> {
         return Some("End some sessions on that server, or raise its limit on connections.");
     }
     if matches!(error, SqlError::Server { sqlstate, .. } if sqlstate == "57P03") {
-        return Some("That server is starting or stopping. If that does not end, see its log.");
+        return Some("That server is starting or stopping. If this persists, see its log.");
     }
     error.to_string().contains("password").then_some(PASSWORD)
 }

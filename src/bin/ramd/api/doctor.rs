@@ -90,8 +90,8 @@ const SQL: &str = "\
     FROM pg_stat_activity WHERE wait_event = 'WalSummarizerError' \
     UNION ALL \
     SELECT 'this server was started without restore_command, so it gets no WAL from the archive', \
-      'Restart it. If that does not help, the archive has another timeline with the number of the \
-       primary''s, so run pgraftctl switchover first, and make a new backup.' \
+      'Restart it. If that does not help, the archive has a conflicting timeline: run \
+       pgraftctl switchover, take a new base backup, and restart this server again.' \
     FROM pg_settings WHERE name = 'restore_command' AND setting = '' AND source = 'command line' \
       AND pg_is_in_recovery() \
     UNION ALL \

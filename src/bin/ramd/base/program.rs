@@ -35,7 +35,7 @@ pub struct Program {
     source: Option<Box<dyn Fn() -> bool>>,
     may_start_services: bool,
     may_finish: bool,
-    /// The time without progress after which it is killed while it runs a command.
+    /// The program is killed if a subprocess makes no progress for this long.
     command_timeout: Option<Duration>,
 }
 

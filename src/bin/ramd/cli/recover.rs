@@ -18,7 +18,7 @@ use crate::model::change::{Change, Whole};
 use crate::model::cluster::{Cluster, Writes};
 
 const SURVEY: &str = "/api/v1/survivor";
-/// A survey may fetch several files from a slow WAL archive.
+/// The timeout for [`SURVEY`]. A node may have to fetch several files from a slow WAL archive.
 const SURVEY_SECONDS: u64 = 180;
 /// For the promotion, which may have much WAL to replay.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(300);

@@ -41,7 +41,7 @@ pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<W
     timelines_after(daemon, server, timeline, RESTORE_TIMEOUT).0
 }
 
-/// Also returns whether `restore_command` has answered each time.
+/// Like [`later_timelines`], but also returns whether `restore_command` has answered each time.
 fn timelines_after(
     daemon: &Daemon,
     server: &Server,

@@ -230,8 +230,8 @@ impl Cluster {
     }
 }
 
-/// The status page counts a standby as receiving during each attempt to connect. If ramd cannot log
-/// in to find out more, the standbys must have been receiving for a second.
+/// Whether too few synchronous standbys receive WAL. The status page also counts a standby that is
+/// only trying to connect. So if ramd cannot check by SQL, a shortage in the last second counts.
 fn lacks_standbys(status: &Status, page: &Page) -> bool {
     let is_recent = |then_ns| status.now_ns.saturating_sub(then_ns) < 1_000_000_000;
     page.lacks_standbys()

@@ -69,9 +69,9 @@ pub enum Action {
     RestoreBackup,
     /// A backup is restored on a test server, which archives its new timeline.
     TestRestore,
-    /// One or all machines boot, and get one of their disks some seconds later.
+    /// One or all machines boot, and one of their file systems is mounted some seconds late.
     MountLate,
-    /// The role of pgraft gets a new password.
+    /// The password of the database role `pgraft` is changed.
     ChangePassword,
     /// A shell command damages the data directory of a standby.
     Damage(&'static str),
