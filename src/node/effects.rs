@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::{Address, Uuid, WalPositions};
+use crate::primary::Wait;
 use crate::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta};
 use crate::shmem::{ConsensusStatus, Counter, Fence, FenceMode, Histogram, PeerCounters, View};
 use crate::storage::{Identity, StorageError};
@@ -94,8 +95,8 @@ pub trait Effects {
     fn commits_in_progress(&self) -> u32;
     /// Whether new transactions of clients wait at their beginning, and no others run.
     fn is_drained(&self) -> bool;
-    /// Whether a process of this server waits for WAL to be written.
-    fn waits_for_wal(&self) -> bool;
+    /// Whether a process of this server is in this wait.
+    fn waits(&self, wait: Wait) -> bool;
     /// Whether the disks with the server's data have failed or hung since the last call.
     fn have_disks_failed(&self) -> bool;
     /// On a primary, the end of the last commit, which standbys get soon; `None` if not known yet.

@@ -58,7 +58,7 @@ use host::real::Real;
 use host::spawn::Threads;
 use host::ticker::{self, TickPending};
 
-pub use crate::primary::Replacement;
+pub use crate::primary::{Replacement, Wait};
 pub use context::WRONG_DIRECTORY;
 pub use event::{Event, ToMain};
 pub use event_loop::{EventLoop, Start, StartError};
@@ -94,8 +94,8 @@ pub struct Setup {
     pub pages: Pages,
     /// Notices that the machine was stopped, also for backends.
     pub stop_detector: &'static StopDetector,
-    /// Whether a process of the server waits for WAL to be written.
-    pub waits_for_wal: fn() -> bool,
+    /// Whether a process of the server is in this wait.
+    pub waits: fn(Wait) -> bool,
     /// Whether new transactions of its clients wait, and no others run.
     pub is_drained: fn() -> bool,
     /// The end of its replay, and the timeline.
@@ -186,7 +186,7 @@ impl NodeHandle {
         let effects = Real {
             local_answers,
             disks: disks.clone(),
-            waits_for_wal: setup.waits_for_wal,
+            waits: setup.waits,
             is_drained: setup.is_drained,
             replayed: setup.replayed,
             freshness: setup.freshness,

@@ -8,6 +8,8 @@ use pgrx::pg_sys::WaitEventBufferPin::WAIT_EVENT_BUFFER_PIN as WAIT_EVENT_BUFFER
 use pgrx::pg_sys::{self, BuiltinTrancheIds, PG_WAIT_LWLOCK, PGPROC, WaitEventIO};
 use pgrx::pg_sys::{WaitEventActivity, WaitEventIPC, WaitEventTimeout};
 
+use crate::node::Wait;
+
 /// `WALBufMappingLock` and `WALWriteLock` (storage/lwlocklist.h), the same in 17 to 19.
 const WAL_BUF_MAPPING_LOCK: u32 = 7;
 const WAL_WRITE_LOCK: u32 = 8;
@@ -23,9 +25,12 @@ const WRITING_WAL: [u32; 7] = [
     PG_WAIT_LWLOCK | BuiltinTrancheIds::LWTRANCHE_WAL_INSERT,
 ];
 
-/// Whether a process waits for WAL to be written.
-pub(super) fn waits_for_wal() -> bool {
-    from(0).any(|(_, event)| WRITING_WAL.contains(&event))
+/// Whether a process is in this wait.
+pub(super) fn waits(wait: Wait) -> bool {
+    from(0).any(|(_, event)| match wait {
+        Wait::WalWrite => WRITING_WAL.contains(&event),
+        Wait::EndCommand => event == WaitEventIPC::WAIT_EVENT_RECOVERY_END_COMMAND,
+    })
 }
 
 /// Whether the event is the wait for a heavyweight lock. Its first byte is its class.

@@ -14,6 +14,19 @@ use crate::cluster::{Impairment, PgRole, Primary, Version};
 /// Long enough for an election and a search.
 const RESIGNATION_MS: u32 = 5000;
 
+/// For so long, `recovery_end_command` counts as progress: a little longer than its limit in
+/// `pg/command_limits.rs`. The next standby would run the same command.
+const END_COMMAND_MS: u32 = 16_000;
+
+/// What a process of the server may wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// For WAL to be written.
+    WalWrite,
+    /// For `recovery_end_command`.
+    EndCommand,
+}
+
 /// The progress of this node's server.
 #[derive(Debug, Default)]
 pub struct Health {
@@ -24,7 +37,9 @@ pub struct Health {
     /// What it means if the server makes no progress now.
     suspected: Option<Impairment>,
     idle_ms: u32,
-    /// What it has meant, until the server makes progress again.
+    /// For how long `recovery_end_command` has run.
+    end_command_ms: u32,
+    /// What the lack of progress has meant, until the server makes progress again.
     stalled: Option<Impairment>,
     /// The entry that named this server before the node started, until some primary serves.
     interrupted: Option<Primary>,
@@ -44,16 +59,20 @@ impl Health {
         Health { interrupted: named, ..Health::default() }
     }
 
-    /// Time has passed. `waits_for_wal`: whether a process waits for WAL to be written.
-    pub fn tick(&mut self, ms: u32, waits_for_wal: impl Fn() -> bool) {
+    /// Time has passed. `waits`: whether a process of the server is in such a wait.
+    pub fn tick(&mut self, ms: u32, waits: impl Fn(Wait) -> bool) {
         self.resigned_ms = self.resigned_ms.saturating_sub(ms);
         let has_work = match self.suspected {
-            Some(Impairment::WalStalled) => waits_for_wal(),
+            Some(Impairment::WalStalled) => waits(Wait::WalWrite),
+            Some(Impairment::PromotionStalled) if waits(Wait::EndCommand) => {
+                self.end_command_ms = self.end_command_ms.saturating_add(ms);
+                self.end_command_ms > END_COMMAND_MS
+            }
             suspected => suspected.is_some(),
         };
         self.idle_ms = if has_work { self.idle_ms.saturating_add(ms) } else { 0 };
         if let Some((_, waited_ms)) = &mut self.receiver {
-            *waited_ms = if waits_for_wal() { waited_ms.saturating_add(ms) } else { 0 };
+            *waited_ms = if waits(Wait::WalWrite) { waited_ms.saturating_add(ms) } else { 0 };
         }
     }
 
@@ -77,7 +96,9 @@ impl Health {
         if is_overdue {
             self.stalled = self.suspected;
         }
-        let interrupted = self.interrupted.filter(|named| awaits_promotion(now, *named));
+        // A recovery names its primary before the node starts.
+        let interrupted = (self.interrupted)
+            .filter(|named| awaits_promotion(now, *named) && !now.cluster.awaits_primary);
         let would_repeat =
             interrupted.is_some() && interrupted == now.primary() && !self.is_repeated;
         let disks = (self.without_disks_ms >= now.settings.stall_timeout_ms).then_some(

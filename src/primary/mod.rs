@@ -67,7 +67,7 @@ pub use controller::{Action, Controller, Event};
 pub use decoding::Decoding;
 pub use drain::Admission;
 pub use fence::{Fence, FenceInput, FenceMode, fence};
-pub use health::Health;
+pub use health::{Health, Wait};
 pub use observed::{NodeStatus, Observed, Settings};
 pub use operation::{Operation, Outcome, Started};
 pub use pace::Pace;

@@ -191,7 +191,7 @@ impl Failover {
 
     /// So many milliseconds have passed.
     pub(super) fn on_time<E: Effects>(&mut self, cx: &Context<E>, ms: u32) {
-        self.health.tick(ms, || cx.fx.waits_for_wal());
+        self.health.tick(ms, |wait| cx.fx.waits(wait));
         self.health.watch_disks(ms, cx.fx.have_disks_failed());
     }
 

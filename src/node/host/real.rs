@@ -17,6 +17,7 @@ use crate::cluster::{Address, Answer, Ping, Uuid, WalPositions};
 use crate::net::{Gate, Net, NetCounters, probe};
 use crate::node::effects::Effects;
 use crate::node::event::{Event, ToMain};
+use crate::primary::Wait;
 use crate::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta};
 use crate::shmem::{
     ConsensusStatus, Counter, Fence, FenceMode, Freshness, Histogram, Pages, PeerCounters,
@@ -86,8 +87,8 @@ pub struct Real {
     pub stop_detector: &'static StopDetector,
     /// The consensus thread's part of it.
     pub stop_check: StopCheck,
-    /// Whether a process of the server waits for WAL to be written.
-    pub waits_for_wal: fn() -> bool,
+    /// Whether a process of the server is in this wait.
+    pub waits: fn(Wait) -> bool,
     /// See [`Effects::is_drained`].
     pub is_drained: fn() -> bool,
     /// The state of the disks with the server's data.
@@ -310,8 +311,8 @@ impl Effects for Real {
         (self.is_drained)()
     }
 
-    fn waits_for_wal(&self) -> bool {
-        (self.waits_for_wal)()
+    fn waits(&self, wait: Wait) -> bool {
+        (self.waits)(wait)
     }
 
     fn have_disks_failed(&self) -> bool {

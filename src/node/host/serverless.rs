@@ -51,7 +51,7 @@ impl Serverless {
             data_directory: None,
             pages: Pages { in_postgres: page, sysv: None },
             stop_detector: &STOP_DETECTOR,
-            waits_for_wal: || false,
+            waits: |_| false,
             is_drained: || true,
             replayed: || (0, 0),
             freshness: None,

@@ -123,7 +123,7 @@ impl Worker {
             pages: self.open_pages(&config),
             stop_detector: &shared::worker_area().stop_detector,
             main: self.queue.clone(),
-            waits_for_wal: wait_events::waits_for_wal,
+            waits: wait_events::waits,
             is_drained: crate::pg::fence::is_drained,
             replayed: facts::replayed,
             freshness: Some(&shared::worker_area().freshness),

@@ -13,7 +13,7 @@ fn resigns(second: impl Fn(&mut Cluster) -> bool) -> bool {
     cluster.state.version = Version::LATEST;
     (0..10).any(|_| {
         let waits = second(&mut cluster);
-        health.tick(1000, || waits);
+        health.tick(1000, |_| waits);
         health.update(&cluster.observed()).1.is_some()
     })
 }
@@ -44,6 +44,38 @@ fn a_primary_resigns_only_if_it_is_stalled_and_can_be_replaced() {
     }
 }
 
+/// A cluster in which the promotion of node 1 has begun.
+fn in_promotion() -> Cluster {
+    let mut cluster = Cluster::with_primary(1);
+    cluster.state.version = Version::LATEST;
+    cluster.set_role(1, Some(PgRole::Standby));
+    report(&mut cluster, 1).timeline = 0;
+    cluster
+}
+
+#[test]
+fn a_promotion_is_not_stalled_while_recovery_end_command_may_run() {
+    for (wait, expected) in [(Wait::WalWrite, 5), (Wait::EndCommand, 21)] {
+        let (cluster, mut health) = (in_promotion(), Health::default());
+        let seconds = (0..60).find(|_| {
+            health.tick(1000, |it| it == wait);
+            health.update(&cluster.observed()).0.is_some()
+        });
+        assert_eq!(seconds, Some(expected));
+    }
+}
+
+#[test]
+fn the_primary_of_a_recovery_has_not_ended_during_its_promotion() {
+    for (is_recovered, expected) in [(false, Some(Impairment::PromotionInterrupted)), (true, None)]
+    {
+        let mut cluster = in_promotion();
+        cluster.state.awaits_primary = is_recovered;
+        let now = cluster.observed();
+        assert_eq!(Health::new(now.primary()).update(&now).0, expected);
+    }
+}
+
 #[test]
 fn a_standby_is_impaired_while_it_cannot_write_wal() {
     // Whether it waits for its disk, the WAL that it receives in a second, and the result.
@@ -51,7 +83,7 @@ fn a_standby_is_impaired_while_it_cannot_write_wal() {
         let (mut cluster, mut health) = (Cluster::with_primary(2), Health::default());
         let mut second = |waits| {
             report(&mut cluster, 1).wal_lsn += step;
-            health.tick(1000, || waits);
+            health.tick(1000, |_| waits);
             health.update(&cluster.observed())
         };
         let all = Vec::from_iter((0..10).map(|_| second(waits)));

@@ -230,7 +230,8 @@ fn a_delayed_standby_is_promoted_on_request_also_after_its_restart() {
 
 #[test]
 fn an_abandoned_promotion_ends_the_switchover_and_is_found_in_the_archive() {
-    let hangs = "recovery_end_command = 'while test -e ../../slow; do sleep 0.1; done'\n";
+    let hangs = "recovery_end_command = 'kill -STOP $PPID; \
+                 while test -e ../../slow; do sleep 0.1; done; kill -CONT $PPID'\n";
     let postgresql = format!("{}{hangs}", pgraft_cluster::chaos::ARCHIVE);
     let pgraft = "stall_timeout_ms = 2000".into();
     let options = Options { nodes: 2, failover: true, pgraft, postgresql, ..Options::default() };

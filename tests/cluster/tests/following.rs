@@ -514,6 +514,9 @@ fn a_failover_completes_although_recovery_end_command_hangs_on_all_standbys() {
         cluster.node_mut(primary).kill_all();
         let next = cluster.node(cluster.primary_after_within(primary, SOON)?);
         next.session()?.run("INSERT INTO t VALUES (1)")?;
+        // No promotion was given up for another one that would be as slow.
+        let other = cluster.node(6 - primary - next.id());
+        await_value(other, "SELECT received_tli FROM pg_stat_wal_receiver", "2")?;
         await_log(next, "ending recovery_end_command").map(drop)
     });
 }

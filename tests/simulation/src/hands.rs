@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use pgraft::cluster::{Address, Answer, Uuid, Version, WalPositions};
 use pgraft::net::Gate;
-use pgraft::node::ToMain;
 use pgraft::node::effects::Effects;
+use pgraft::node::{ToMain, Wait};
 use pgraft::raft::{Durable, Entry, EntryId, HardState, NodeId, SnapshotMeta, Term};
 use pgraft::shmem::{
     ConsensusStatus, Counter, Fence, FenceMode, Histogram, PeerCounters, RaftRole, View,
@@ -436,8 +436,8 @@ impl Effects for Hands {
         true
     }
 
-    fn waits_for_wal(&self) -> bool {
-        self.disk_hangs.get() && self.under_way.get() > 0
+    fn waits(&self, wait: Wait) -> bool {
+        wait == Wait::WalWrite && self.disk_hangs.get() && self.under_way.get() > 0
     }
 
     fn have_disks_failed(&self) -> bool {
