@@ -34,6 +34,8 @@ use crate::report::plan::{Executor, OwnServers, Plan, runs_as_standby};
 pub const SQL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a change waits for a server that is starting. pgraftctl waits 5 s for the answer.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
+/// Each node reports the state of its server once a second.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// For a check that a server which hangs must not delay.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The SQLSTATE of a server that is starting or stopping.
@@ -64,7 +66,7 @@ pub fn answer(
     let dry_run = flag(request, "dry_run", false)?;
     let wait = flag(request, "wait", waits)?;
     let refusal = wait_for_start(api);
-    let mut plan = forecast::plan(api, &change)?;
+    let mut plan = plan_after_recovery(api, &change)?;
     if let (Executor::LocalServer(_), Some(why)) = (&plan.executor, refusal) {
         return Err(api_error(&SqlError::NoConnection(why)));
     }
@@ -133,6 +135,19 @@ pub fn answer(
     })?;
     let location = format!("/api/v1/operations/{id}");
     Ok(envelope::answer(202, &text, data()).with("Location", &location))
+}
+
+/// Plans a change. The nodes learn of the end of a restore a moment later than its clients do.
+fn plan_after_recovery(api: &Api, change: &Change) -> Result<Plan, ApiError> {
+    let deadline = Instant::now() + REPORT_TIMEOUT;
+    loop {
+        match forecast::plan(api, change) {
+            Err(error) if error.reason == "in_recovery" && Instant::now() < deadline => {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            plan => return plan,
+        }
+    }
 }
 
 /// Fails if the local server says that ramd cannot call the functions of pgraft.
@@ -484,7 +499,7 @@ fn describe(before: &Page, now: &Page, own: u32) -> Vec<String> {
     if now.fence.mode != before.fence.mode {
         match now.fence.mode {
             FenceMode::Paused => steps.push("commits are paused".to_owned()),
-            FenceMode::Open => steps.push(format!("node {own} accepts writes")),
+            FenceMode::Open => steps.push(format!("node {own} may accept writes")),
             FenceMode::Closed => steps.push(format!("node {own} no longer accepts writes")),
             FenceMode::Yielded | FenceMode::Off => {}
         }
