@@ -38,6 +38,7 @@
 //! - `admin` — a process for commands that need a database connection
 
 mod admin;
+mod archive_progress;
 mod catalog_locks;
 mod command;
 mod command_limits;

@@ -5,13 +5,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pgrx::pg_sys;
 
 use super::segment_end::SegmentEnd;
-use super::{damage, facts, startup, wait_events, wal_on_disk, wal_segment};
+use super::{damage, facts, shared, startup, wait_events, wal_on_disk, wal_segment};
 use crate::wal_files::segment_start;
 
 /// Whether the WAL receiver runs or is about to start, so that more WAL may arrive.
 pub(super) fn is_running() -> bool {
     // SAFETY: reads shared memory under its spinlock, and gives up a start that hangs.
     unsafe { pg_sys::WalRcvRunning() }
+}
+
+/// The process id of the WAL receiver.
+pub(super) fn pid() -> Option<i32> {
+    // SAFETY: reads one number in shared memory, which stays mapped.
+    Some(unsafe { (&raw const (*pg_sys::WalRcv).pid).read_volatile() }).filter(|pid| *pid != 0)
 }
 
 /// The process id of a WAL receiver that has connected, and whether it streams. If the primary does
@@ -43,7 +49,7 @@ pub(super) fn last_send_time() -> u64 {
 
 /// Ends the WAL receiver as the startup process does, which then starts another one.
 pub(super) fn end(pid: i32) {
-    if connected().is_some_and(|(present, _)| present == pid) {
+    if self::pid() == Some(pid) {
         // SAFETY: sends a signal to a process of this server.
         unsafe { libc::kill(pid, libc::SIGTERM) };
     }
@@ -57,6 +63,7 @@ pub(super) fn reach_end_of_wal() -> bool {
     let reached = REACHED.load(Ordering::Relaxed)
         || was_requested()
         || startup_waits_for_wal()
+        || shared::worker_area().has_exhausted_archive.load(Ordering::Relaxed)
         || (startup::is_delaying() && wal_on_disk::end().map(set_received).is_some());
     REACHED.store(reached, Ordering::Relaxed);
     reached

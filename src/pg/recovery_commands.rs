@@ -18,7 +18,9 @@ use std::process::ExitStatus;
 use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
-use super::{command_limits, facts, fence, startup, timelines, wal_on_disk, wal_segment};
+use super::{
+    archive_progress, command_limits, facts, fence, startup, timelines, wal_on_disk, wal_segment,
+};
 use crate::shmem::FenceMode;
 use crate::sys::imports;
 use crate::timeline_history;
@@ -79,13 +81,19 @@ unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
         MISSING_FILES.set(missing_files() + 1);
     }
     let foreign = foreign.map(|timeline| format!("the archive has another timeline {timeline}"));
-    match foreign.or_else(|| fault(&command, ExitStatus::from_raw(status))) {
+    let status = match foreign.or_else(|| fault(&command, ExitStatus::from_raw(status))) {
         Some(fault) if is_standby_of_cluster() => {
             pgrx::log!("pgraft: recovery goes on, although {fault}");
             FAILED
         }
         _ => status,
+    };
+    match segment_names(&command).max().filter(|_| command.contains(SEGMENT)) {
+        Some(name) if status == 0 => archive_progress::restored(name),
+        Some(_) => archive_progress::missing(&command),
+        None => {}
     }
+    status
 }
 
 /// Runs a command in the startup process. `libc::system` ignores SIGQUIT. If the process outlived a

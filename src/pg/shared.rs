@@ -87,6 +87,8 @@ pub(super) struct WorkerArea {
     pub(super) target: TargetReset,
     /// Whether the startup process has declined the latest timeline.
     pub(super) has_fixed_timeline: AtomicBool,
+    /// Whether the startup process has come to the end of the archive and of `pg_wal`.
+    pub(super) has_exhausted_archive: AtomicBool,
     /// Whether the startup process ignores a manual promotion.
     pub(super) promotion: PromotionGuard,
     /// Notices that the machine was stopped.

@@ -90,6 +90,8 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
     }
     if primary.is_archive_silent {
         text += "WARNING: restore_command does not answer. The archive may have later commits.\n";
+    } else if primary.is_archive_empty {
+        text += "WARNING: restore_command finds no recent WAL. Check that the archive is there.\n";
     } else if primary.is_behind_archive && later.is_none() {
         text += "WARNING: the next primary has not restored all WAL of the archive yet.\n";
     }

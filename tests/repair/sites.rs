@@ -106,6 +106,7 @@ fn describe(step: &Step, gives_up: bool) -> String {
             let until = format!("{until:?}");
             format!("Await {} until {}", hosts(servers), until.split('(').next().unwrap())
         }
+        Step::AwaitArchive(servers) => format!("AwaitArchive {}", hosts(servers)),
         Step::Prove(server) => format!("Prove {}", server.host()),
         Step::Compare(servers) => format!("Compare {}", hosts(servers)),
         Step::Checkpoint(server) => format!("Checkpoint {}", server.host()),
@@ -148,7 +149,8 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
         let (mut world, facts) =
             (world(case), Facts { servers: servers("west"), unix_ms: 1000, ..Facts::default() });
         let (holds_subscriptions, is_replaced) = (case.has("held"), case.has("replaced"));
-        let facts = Facts { holds_subscriptions, is_replaced, ..facts };
+        let facts =
+            Facts { holds_subscriptions, is_replaced, has_archive: case.has("archive"), ..facts };
         let has_own_wal = world[0].site.end != Some(NO_WAL);
         result(repair::run(
             facts,

@@ -29,6 +29,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
     let (is_running, connected) = (receiver::is_running(), receiver::connected());
     let receiver = WalReceiver {
         is_running,
+        connecting_pid: receiver::pid().filter(|_| connected.is_none()),
         connected_pid: connected.map(|(pid, _)| pid),
         streaming_pid: connected.and_then(|(pid, streams)| streams.then_some(pid)),
         mark: receiver::last_send_time(),

@@ -163,6 +163,10 @@ impl Sites {
         force: bool,
     ) -> Next<String> {
         let Sites { facts, own, .. } = self;
+        if !is_reached && facts.has_archive {
+            facts.run(Step::AwaitArchive(own.servers.clone()))?;
+            *own = facts.wait(&own.servers, Until::Leader)?;
+        }
         let (mut generation, mut timeline) = (claim.generation, own.used_timeline());
         let (mut complete, mut end_of_other) = (None, None);
         // The link may have returned meanwhile.

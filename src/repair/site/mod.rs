@@ -185,6 +185,8 @@ pub struct Facts {
     pub holds_subscriptions: bool,
     /// Whether the other site is paired with another cluster that has the name of this one.
     pub is_replaced: bool,
+    /// Whether this server has a `restore_command`.
+    pub has_archive: bool,
     /// For [`Step::Ask`] and [`Step::Await`].
     pub views: Answers<SiteView>,
     /// For [`Step::Prove`].
@@ -217,6 +219,8 @@ pub enum Step {
     HoldSubscriptions,
     /// Remove `pgraft.hold_subscriptions` from the settings of this site.
     ReleaseSubscriptions,
+    /// Wait while the leader among these servers replays what the WAL archive has.
+    AwaitArchive(Vec<Address>),
     /// Tell the user.
     Report(String),
 }

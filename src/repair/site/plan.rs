@@ -168,6 +168,12 @@ impl Sites {
             _ if best.has_not_followed() => {
                 format!("all its commits since its promotion are lost{time}")
             }
+            Err(_) if self.facts.has_archive => {
+                format!(
+                    "its WAL after {}{known} is lost, unless the archive has it{time}",
+                    best.lsn
+                )
+            }
             _ => format!("its WAL after {}{known} is lost{time}", best.lsn),
         };
         for warning in warnings {

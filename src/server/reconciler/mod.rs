@@ -534,6 +534,7 @@ impl Reconciler {
                 // only after it has replayed what it has, and no site accepts writes meanwhile.
                 if !needs_primary {
                     unblock_replay(server, to_do);
+                    self.replication.limit_connecting(server, to_do);
                 }
                 to_do.check_soon |= !needs_primary || self.replication.is_waiting(server.now_ns);
                 Some(Retention::KeepWal)

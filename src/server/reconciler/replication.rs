@@ -28,6 +28,8 @@ const REPORTED_AFTER_NS: u64 = Duration::from_secs(5).as_nanos() as u64;
 /// The pause between two attempts to start a WAL receiver. PostgreSQL's own pause,
 /// `wal_retrieve_retry_interval`, is 5 s.
 const RETRY_EVERY_NS: u64 = Duration::from_millis(500).as_nanos() as u64;
+/// See [`Replication::limit_connecting`].
+const CONNECT_NS_MAX: u64 = Duration::from_secs(5).as_nanos() as u64;
 /// If the startup process does not confirm that it has applied the settings, so much time without a
 /// WAL receiver proves it: the process checks the settings many times in it.
 const QUIET_NS: u64 = Duration::from_secs(1).as_nanos() as u64;
@@ -79,6 +81,8 @@ pub(super) struct Replication {
     quiet: Option<(u64, u64)>,
     /// The process id of the streaming WAL receiver, and since when it streams.
     streaming: Option<(i32, u64)>,
+    /// The same for one that tries to connect.
+    connecting: Option<(i32, u64)>,
     /// The WAL receiver that was connected when `primary_conninfo` was changed.
     former_receiver: Option<i32>,
     /// When WAL last arrived, or when the present primary was set.
@@ -89,6 +93,8 @@ pub(super) struct Replication {
     /// not receive more of it: what it confirms would release synchronous commits.
     diverged_in: Option<u64>,
     retried_ns: u64,
+    /// Since when each observation has found `restore_command` running.
+    restoring_since_ns: Option<u64>,
 }
 
 impl Replication {
@@ -145,6 +151,19 @@ impl Replication {
         }
     }
 
+    /// Ends an attempt to connect that hangs. PostgreSQL does not use the archive meanwhile.
+    pub(super) fn limit_connecting(&mut self, server: &Server, to_do: &mut Changes) {
+        let (pid, now_ns) = (server.receiver.connecting_pid, server.now_ns);
+        let same = self.connecting.filter(|(known, _)| Some(*known) == pid);
+        self.connecting = same.or(pid.map(|pid| (pid, now_ns)));
+        if let Some((pid, since_ns)) = same
+            && now_ns >= since_ns + CONNECT_NS_MAX
+            && !server.settings.restore_command.is_empty()
+        {
+            to_do.actions.push(Action::EndWalReceiver(pid));
+        }
+    }
+
     /// Whether WAL does not arrive yet.
     pub(super) fn is_waiting(&self, now_ns: u64) -> bool {
         self.source.is_none() || self.received_ns < now_ns
@@ -181,9 +200,12 @@ impl Replication {
             }
             to_do.actions.push(Action::WakeStartupProcess);
         }
+        let since_ns = self.restoring_since_ns.unwrap_or(now_ns);
+        self.restoring_since_ns = server.recovery.is_restoring_file.then_some(since_ns);
         if self.lacks_wal(now_ns) {
             let why = match server.recovery.is_paused {
                 true => "because its replay is paused",
+                false if now_ns >= since_ns + REPORTED_AFTER_NS => "and waits for restore_command",
                 false => "see its log",
             };
             to_do.blocker = format!("does not receive WAL from {}, {why}", primary.name);

@@ -76,6 +76,8 @@ pub struct Server {
 pub struct WalReceiver {
     /// It runs, or the server is about to start it: more WAL may arrive.
     pub is_running: bool,
+    /// Its process id while it tries to connect.
+    pub connecting_pid: Option<i32>,
     /// Its process id, once it has connected.
     pub connected_pid: Option<i32>,
     /// Its process id while it streams. An idle WAL receiver is connected, but does not stream.

@@ -22,6 +22,7 @@ pub(super) fn standby() -> Server {
         system_identifier: 7,
         role: Some(PgRole::Standby),
         receiver: WalReceiver {
+            connecting_pid: None,
             is_running: true,
             connected_pid: Some(50),
             streaming_pid: Some(50),
@@ -611,6 +612,16 @@ fn a_standby_without_a_wal_receiver_tries_again_twice_a_second() {
     assert!(!wakes(&server).0, "a receiver is starting");
     server.receiver.connected_pid = Some(50);
     assert!(wakes(&server).0, "it has connected during the promotion, and found no WAL");
+}
+
+#[test]
+fn a_standby_names_a_restore_command_that_keeps_it_from_streaming() {
+    let (mut server, mut reconciler) = (standby(), reconciler(follow("db1", 3)));
+    (server.receiver, server.recovery.is_restoring_file) = (WalReceiver::default(), true);
+    reconciler.plan(&server);
+    server.now_ns += 5000 * MS;
+    let plan = reconciler.plan(&server);
+    assert!(blocker_text(&plan).is_some_and(|text| text.contains("restore_command")), "{plan:?}");
 }
 
 /// The primary ends the connection after the receiver has begun to stream.

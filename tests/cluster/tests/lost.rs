@@ -213,6 +213,7 @@ fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
         for (command, warning) in [
             ("cp ../../archive/%f %p && sleep 4", "the WAL archive has timeline 2"),
             ("exit 255", "restore_command does not answer"),
+            ("cp ../../unmounted/%f %p", "restore_command finds no recent WAL"),
         ] {
             run(node, &format!("ALTER SYSTEM SET restore_command = '{command}'"))?;
             refuses(node, &["recover"], warning)?;
@@ -220,14 +221,21 @@ fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
         // The last segment cannot be restored until this file is removed.
         let broken = cluster.folder().join(last.unwrap_or_default());
         fs::write(&broken, "").unwrap();
-        let command = "test -e ../../%f && exit 255; cp ../../archive/%f %p";
+        // The server never waits between two attempts, because each takes longer than the interval.
+        run(node, "ALTER SYSTEM SET wal_retrieve_retry_interval = 100")?;
+        let command = "sleep 0.2; test -e ../../%f && exit 255; cp ../../archive/%f %p";
         run(node, &format!("ALTER SYSTEM SET restore_command = '{command}'"))?;
         std::thread::scope(|scope| {
             let arguments = ["recover", "--give-up", "1,2", "--from-archive", "--yes"];
             let recovery = scope.spawn(move || node.change(&arguments));
             pgraft_cluster::check::await_log(node, "a command for the WAL archive has failed")?;
             std::thread::sleep(std::time::Duration::from_secs(3));
+            // Then the whole archive is gone for a while, which looks like missing files.
+            let [archive, away] = ["archive", "away"].map(|name| cluster.folder().join(name));
+            fs::rename(&archive, &away).unwrap();
             fs::remove_file(broken).unwrap();
+            std::thread::sleep(std::time::Duration::from_secs(4));
+            fs::rename(&away, &archive).unwrap();
             recovery.join().expect("the command ends")
         })?;
         run(node, INSERT)?;

@@ -275,6 +275,7 @@ impl World {
             system_identifier: 1,
             role: pg.role,
             receiver: WalReceiver {
+                connecting_pid: None,
                 is_running: pg.receiver.is_some(),
                 connected_pid: pg.receiver.map(|receiver| receiver.stream as i32),
                 streaming_pid: pg.receiver.map(|receiver| receiver.stream as i32),

@@ -13,7 +13,7 @@ use pgraft::node::host::local;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteView;
 use pgraft::storage::Identity;
-use pgraft::wal_files::history_of;
+use pgraft::wal_files::{history_of, last_segment};
 
 use super::changes::{SQL_TIMEOUT, api_error, send_command};
 use super::operations::{Outcome, Running};
@@ -134,10 +134,12 @@ fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(),
     let restarted = send_command(api, Command::Demote, requester, operation);
     api.daemon.follows_archive.store(false, Relaxed);
     restarted?;
-    let (server, mut last) = (Server::new(&api.daemon), (0, Instant::now()));
+    let (server, mut last) = (Server::new(&api.daemon), ((0, None), Instant::now()));
     loop {
         let now = ask_pgraft(api).or_else(|| without_pgraft(api).ok()).unwrap_or_default();
         let replayed = Startup::timeline(&server);
+        // PostgreSQL may fetch many segments before it replays the first one.
+        let progress = (now.position.lsn, last_segment(&server.data().join("pg_wal")));
         if replayed.max(now.position.timeline) >= timeline
             && waits_for_wal(&api.daemon).is_ok_and(|it| it)
             // The server also waits if the archive has failed before its end.
@@ -147,8 +149,8 @@ fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(),
             && archive::ends_with(&api.daemon, &server, timeline, begins..end)
         {
             return Ok(());
-        } else if now.position.lsn != last.0 {
-            last = (now.position.lsn, Instant::now());
+        } else if progress != last.0 {
+            last = (progress, Instant::now());
         } else if last.1.elapsed() >= TIMEOUT {
             let message = format!("the server does not reach the end of timeline {timeline}");
             return Err(refused(message).hint("See `pgraftctl logs`."));

@@ -63,20 +63,30 @@ pub fn survey(daemon: &Daemon, server: &Server, survivor: &mut Survivor) {
     let WalPosition { timeline, lsn, .. } = survivor.position;
     let (later, has_answered) = timelines_after(daemon, server, timeline, RECOVERY_TIMEOUT);
     let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);
-    survivor.archived = later.into_iter().rfind(is_real).unwrap_or_default();
+    survivor.archived = later.iter().rfind(|it| is_real(it)).cloned().unwrap_or_default();
     survivor.is_archive_silent = !has_answered;
-    if has_answered
-        && survivor.is_standby
-        && let Some(command) = own_restore_command(daemon, server)
-        && let Ok(bytes) = control_data::read(server).map(|it| it.segment_bytes)
-    {
+    let Some(command) = own_restore_command(daemon, server).filter(|_| has_answered) else {
+        return;
+    };
+    let Ok(bytes) = control_data::read(server).map(|it| it.segment_bytes) else { return };
+    let has = |lsn| has_segment(daemon, &command, timeline, &segment_of(lsn, bytes));
+    if survivor.is_standby {
         // The last record of a complete segment may continue in the next one.
         let current = format!("pg_wal/{timeline:08X}{}", segment_of(lsn, bytes));
-        let needed = lsn + if is_complete(&server.data().join(current)) { bytes } else { 0 };
-        let found = has_segment(daemon, &command, timeline, &segment_of(needed, bytes));
+        let found = has(lsn + if is_complete(&server.data().join(current)) { bytes } else { 0 });
         (survivor.is_behind_archive, survivor.is_archive_silent) =
             (found == Some(true), found.is_none());
     }
+    let is_known = survivor.is_archive_silent || survivor.is_behind_archive || !later.is_empty();
+    survivor.is_archive_empty = !is_known
+        && !has_history(daemon, &command, timeline)
+        && has(lsn.saturating_sub(bytes)) != Some(true);
+}
+
+/// A file that is found proves that the archive works. If it is not mounted, `cp` only reports
+/// missing files.
+fn has_history(daemon: &Daemon, command: &str, timeline: u32) -> bool {
+    timeline > 1 && history_file(daemon, command, timeline, RECOVERY_TIMEOUT).flatten().is_some()
 }
 
 /// `None` if the archive does not answer.
@@ -125,7 +135,7 @@ fn restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
 }
 
 /// The administrator's `restore_command`, also while pgraft has turned it off for a failover.
-fn own_restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
+pub fn own_restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
     restore_command(daemon, server).or_else(|| {
         let settings = &daemon.settings;
         let saved = read_text(&settings.data.join(SAVED_RESTORE_COMMAND)).ok()??;
@@ -154,9 +164,12 @@ pub fn ends_with(daemon: &Daemon, server: &Server, timeline: u32, replayed: Rang
     let Ok(bytes) = control_data::read(server).map(|it| it.segment_bytes) else { return false };
     let is_missing =
         |lsn| has_segment(daemon, &command, timeline, &segment_of(lsn, bytes)) == Some(false);
+    // The archive may fail or return in between.
+    let works = || has_history(daemon, &command, timeline);
+    works()
     // The server has the whole segment in which it has replayed a record of this timeline.
-    (!replayed.is_empty() || is_missing(replayed.end))
-        && replayed.end.checked_next_multiple_of(bytes).is_some_and(is_missing)
+    && (!replayed.is_empty() || is_missing(replayed.end))
+        && replayed.end.checked_next_multiple_of(bytes).is_some_and(is_missing) && works()
 }
 
 /// Whether the shell cannot find the program of `recovery_end_command`. The command itself may

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use pgraft::lsn::Lsn;
+use pgraft::server::END_OF_ARCHIVE;
 use pgraft::server::settings::STANDBY_LIMITS;
 use pgraft::sys::parent;
 use pgraft::wal_files::{first_lsn, is_segment_name, segment_start};
@@ -15,15 +16,23 @@ use super::sql::{Target, first_value, query};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 
-/// The wait events of a startup process that has found no more WAL in `pg_wal`, in the archive, and
-/// on the primary. It has others while `recovery_min_apply_delay` or a query delays the replay, and
-/// while `restore_command` runs.
-const WAITING_FOR_WAL: [&str; 2] = ["RecoveryWalStream", "RecoveryRetrieveRetryInterval"];
-const SQL: &str = "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'";
+/// The end of a query about the startup process.
+const STARTUP: &str = "FROM pg_stat_activity WHERE backend_type = 'startup'";
 
-/// Whether the recovery of a server that accepts connections waits for WAL.
+/// Whether a server that accepts connections has found no more WAL in `pg_wal`, in the archive, and
+/// on the primary. That is false while `recovery_min_apply_delay` or a query delays the replay.
 pub fn waits_for_wal(daemon: &Daemon) -> Result<bool> {
-    Ok(WAITING_FOR_WAL.contains(&local_value(daemon, SQL)?.as_str()))
+    let sql = format!(
+        "SELECT wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval') \
+         OR wait_event = 'RestoreCommand' AND application_name = '{END_OF_ARCHIVE}' {STARTUP}"
+    );
+    Ok(local_value(daemon, &sql)? == "t")
+}
+
+/// A text that changes with each segment that a server restores, even before it is replayed.
+pub fn last_restored(daemon: &Daemon, server: &Target) -> Option<String> {
+    let sql = format!("SELECT application_name {STARTUP}");
+    first_value(query(server, &sql, daemon.settings.probe_timeout).ok()?)
 }
 
 /// Whether the running server has a lower limit, such as `max_connections`, than its WAL needs.

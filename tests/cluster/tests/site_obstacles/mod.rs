@@ -78,3 +78,29 @@ fn a_recovery_target_prevents_a_move() {
         east.write(2)
     });
 }
+
+#[test]
+fn a_forced_promotion_first_replays_a_slow_archive() {
+    let options = Options { postgresql: "archive_mode = on".to_owned(), ..alone() };
+    with_sites("slow-archive", options, |east, west| {
+        let archive = east.cluster.make_folder("archive")?.display().to_string();
+        let store = format!("archive_command=cp %p ../%f && mv ../%f {archive}");
+        east.first().change(&["config", "set", &store])?;
+        let restore = format!("restore_command=cp {archive}/%f %p && sleep 3");
+        west.first().change(&["config", "set", &restore])?;
+        // The link hangs: first the stream, and then each attempt to connect.
+        let sender = east.first().session()?.value("SELECT pid FROM pg_stat_replication")?;
+        Process { pid: sender.unwrap().parse().unwrap() }.pause();
+        for row in 1..=3 {
+            east.write(row)?;
+            east.first().session()?.run("SELECT pg_switch_wal()")?;
+        }
+        let ready = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name ~ 'ready'";
+        await_value(east.first(), ready, "0")?;
+        east.ramds.clear();
+        east.first().pause();
+        west.first().change(FORCE)?;
+        east.cluster.node_mut(1).kill_all();
+        equal(west.first().session()?.value(ROWS)?.as_deref(), Some("1 2 3"), "the rows")
+    });
+}

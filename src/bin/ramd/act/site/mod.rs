@@ -1,6 +1,7 @@
 //! Executes the changes of the two sites. [`pgraft::repair::site`] chooses their steps.
 
 mod addresses;
+mod archived_wal;
 pub mod restart_check;
 mod subscriptions;
 pub mod watch;
@@ -19,6 +20,8 @@ use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::model::cluster::SiteLink;
+use crate::observe::archive::own_restore_command;
+use crate::observe::server::Server;
 use crate::observe::settings::{common, differences, in_log};
 use crate::observe::site::{ask_with_history, proven_servers};
 use crate::observe::sql::{Target, literal, query};
@@ -66,6 +69,7 @@ fn attempt(
         last_differences,
         is_replaced,
         holds_subscriptions: subscriptions::are_held(daemon),
+        has_archive: own_restore_command(daemon, &Server::new(daemon)).is_some(),
         ..Facts::default()
     };
     let ask = |servers: &[Address]| {
@@ -100,6 +104,10 @@ fn attempt(
             Step::Inherit(_) => Ok(()),
             Step::HoldSubscriptions => subscriptions::hold(daemon, &own.addresses),
             Step::ReleaseSubscriptions => subscriptions::release(daemon),
+            Step::AwaitArchive(servers) => {
+                let leader = || wait(daemon, || ask(&servers), Until::Leader);
+                archived_wal::await_replay(daemon, leader, report)
+            }
             Step::Report(text) => {
                 report(text);
                 Ok(())

@@ -95,7 +95,12 @@ impl Plan {
 
     /// Identifies what a user has read and confirmed.
     pub fn id(&self) -> String {
-        format!("{:08x}", crc32c::crc32c(self.text.as_bytes()))
+        let mut text = self.text.clone();
+        // A standby site may replay more WAL meanwhile, which changes the positions and times.
+        if matches!(self.executor, Executor::Site(..)) {
+            text.retain(|c| !matches!(c, '0'..='9' | 'A'..='F'));
+        }
+        format!("{:08x}", crc32c::crc32c(text.as_bytes()))
     }
 
     /// Fails if the user has confirmed another plan.
