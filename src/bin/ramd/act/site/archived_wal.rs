@@ -52,6 +52,8 @@ pub fn await_replay(
         if !has_more && !may_return {
             if found.is_archive_silent {
                 warn("restore_command does not answer");
+            } else if let later @ 1.. = found.archived.timeline {
+                warn(&format!("this site has replayed past the beginning of timeline {later}"));
             }
             return Ok(());
         } else if !std::mem::replace(&mut is_awaited, true) {
