@@ -38,7 +38,7 @@
 //! - `admin` — a process for commands that need a database connection
 
 mod admin;
-mod archive_progress;
+mod archive_end;
 mod catalog_locks;
 mod command;
 mod command_limits;

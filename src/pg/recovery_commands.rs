@@ -19,7 +19,7 @@ use pgrx::pg_sys;
 
 use super::wal_reader::Wal;
 use super::{
-    archive_progress, command_limits, facts, fence, startup, timelines, wal_on_disk, wal_segment,
+    archive_end, command_limits, facts, fence, startup, timelines, wal_on_disk, wal_segment,
 };
 use crate::shmem::FenceMode;
 use crate::sys::imports;
@@ -88,10 +88,8 @@ unsafe extern "C-unwind" fn run(command: *const c_char) -> c_int {
         }
         _ => status,
     };
-    match segment_names(&command).max().filter(|_| command.contains(SEGMENT)) {
-        Some(name) if status == 0 => archive_progress::restored(name),
-        Some(_) => archive_progress::missing(&command),
-        None => {}
+    if command.contains(SEGMENT) && segment_names(&command).next().is_some() {
+        archive_end::observe(&command, status == 0);
     }
     status
 }

@@ -162,8 +162,9 @@ impl Sites {
         may_lack_commits: bool,
         force: bool,
     ) -> Next<String> {
+        let needs_archive = force && self.may_need_archive();
         let Sites { facts, own, .. } = self;
-        if !is_reached && facts.has_archive {
+        if needs_archive {
             facts.run(Step::AwaitArchive(own.servers.clone()))?;
             *own = facts.wait(&own.servers, Until::Leader)?;
         }

@@ -364,6 +364,12 @@ impl Sites {
         Ok(Sites { facts, own, other, is_stranger })
     }
 
+    /// Whether the archive may have WAL that no server of the other site can send.
+    fn may_need_archive(&self) -> bool {
+        let can_send_all = |other: &SiteView| Until::Named.holds(other) && !other.has_no_end();
+        self.facts.has_archive && !self.other.as_ref().is_ok_and(can_send_all)
+    }
+
     /// Whether the promotion of this server would undo commits of the other site, which answers.
     fn is_rival(&self, server: &SiteView) -> bool {
         let is_known = |view: &SiteView| view.timeline == 1 || !view.history.is_empty();

@@ -168,7 +168,7 @@ impl Sites {
             _ if best.has_not_followed() => {
                 format!("all its commits since its promotion are lost{time}")
             }
-            Err(_) if self.facts.has_archive => {
+            _ if self.may_need_archive() => {
                 format!(
                     "its WAL after {}{known} is lost, unless the archive has it{time}",
                     best.lsn

@@ -60,33 +60,36 @@ fn timelines_after(
 
 /// Records in `survivor` what the archive has beyond its position.
 pub fn survey(daemon: &Daemon, server: &Server, survivor: &mut Survivor) {
-    let WalPosition { timeline, lsn, .. } = survivor.position;
-    let (later, has_answered) = timelines_after(daemon, server, timeline, RECOVERY_TIMEOUT);
-    let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);
-    survivor.archived = later.iter().rfind(|it| is_real(it)).cloned().unwrap_or_default();
-    survivor.is_archive_silent = !has_answered;
-    let Some(command) = own_restore_command(daemon, server).filter(|_| has_answered) else {
-        return;
-    };
-    let Ok(bytes) = control_data::read(server).map(|it| it.segment_bytes) else { return };
-    let has = |lsn| has_segment(daemon, &command, timeline, &segment_of(lsn, bytes));
-    if survivor.is_standby {
-        // The last record of a complete segment may continue in the next one.
-        let current = format!("pg_wal/{timeline:08X}{}", segment_of(lsn, bytes));
-        let found = has(lsn + if is_complete(&server.data().join(current)) { bytes } else { 0 });
-        (survivor.is_behind_archive, survivor.is_archive_silent) =
-            (found == Some(true), found.is_none());
+    if let Some(command) = own_restore_command(daemon, server) {
+        survivor.is_archive_silent = search(daemon, server, &command, survivor).is_none();
     }
-    let is_known = survivor.is_archive_silent || survivor.is_behind_archive || !later.is_empty();
-    survivor.is_archive_empty = !is_known
-        && !has_history(daemon, &command, timeline)
-        && has(lsn.saturating_sub(bytes)) != Some(true);
 }
 
-/// A file that is found proves that the archive works. If it is not mounted, `cp` only reports
-/// missing files.
-fn has_history(daemon: &Daemon, command: &str, timeline: u32) -> bool {
-    timeline > 1 && history_file(daemon, command, timeline, RECOVERY_TIMEOUT).flatten().is_some()
+/// Does the work of [`survey`], and ends with `None` if the archive does not answer.
+fn search(daemon: &Daemon, server: &Server, command: &str, survivor: &mut Survivor) -> Option<()> {
+    let WalPosition { timeline, lsn, .. } = survivor.position;
+    let bytes = control_data::read(server).ok()?.segment_bytes;
+    let has = |lsn| has_segment(daemon, command, timeline, &segment_of(lsn, bytes));
+    // If the archive is not mounted, `cp` only reports missing files. So a miss counts only between
+    // two files that are found.
+    let works = || Some(has_history(daemon, command, timeline)? || has(lsn.saturating_sub(bytes))?);
+    let has_worked = works();
+    let (later, has_answered) = timelines_after(daemon, server, timeline, RECOVERY_TIMEOUT);
+    let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);
+    survivor.archived = later.into_iter().rfind(is_real).unwrap_or_default();
+    let has_worked = has_worked.filter(|_| has_answered)?;
+    // The last record of a complete segment may continue in the next one.
+    let current = server.data().join(format!("pg_wal/{timeline:08X}{}", segment_of(lsn, bytes)));
+    let needed = lsn + if is_complete(&current) { bytes } else { 0 };
+    survivor.is_behind_archive = survivor.is_standby && has(needed)?;
+    let has_more = survivor.is_behind_archive || survivor.archived.timeline != 0;
+    survivor.is_archive_empty = !(has_more || (has_worked && works()?));
+    Some(())
+}
+
+/// `None` if the archive does not answer.
+fn has_history(daemon: &Daemon, command: &str, timeline: u32) -> Option<bool> {
+    Some(timeline > 1 && history_file(daemon, command, timeline, RECOVERY_TIMEOUT)?.is_some())
 }
 
 /// `None` if the archive does not answer.
@@ -165,7 +168,7 @@ pub fn ends_with(daemon: &Daemon, server: &Server, timeline: u32, replayed: Rang
     let is_missing =
         |lsn| has_segment(daemon, &command, timeline, &segment_of(lsn, bytes)) == Some(false);
     // The archive may fail or return in between.
-    let works = || has_history(daemon, &command, timeline);
+    let works = || has_history(daemon, &command, timeline) == Some(true);
     works()
     // The server has the whole segment in which it has replayed a record of this timeline.
     && (!replayed.is_empty() || is_missing(replayed.end))

@@ -16,23 +16,15 @@ use super::sql::{Target, first_value, query};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 
-/// The end of a query about the startup process.
-const STARTUP: &str = "FROM pg_stat_activity WHERE backend_type = 'startup'";
-
 /// Whether a server that accepts connections has found no more WAL in `pg_wal`, in the archive, and
 /// on the primary. That is false while `recovery_min_apply_delay` or a query delays the replay.
 pub fn waits_for_wal(daemon: &Daemon) -> Result<bool> {
     let sql = format!(
         "SELECT wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval') \
-         OR wait_event = 'RestoreCommand' AND application_name = '{END_OF_ARCHIVE}' {STARTUP}"
+         OR wait_event = 'RestoreCommand' AND application_name = '{END_OF_ARCHIVE}' \
+         FROM pg_stat_activity WHERE backend_type = 'startup'"
     );
     Ok(local_value(daemon, &sql)? == "t")
-}
-
-/// A text that changes with each segment that a server restores, even before it is replayed.
-pub fn last_restored(daemon: &Daemon, server: &Target) -> Option<String> {
-    let sql = format!("SELECT application_name {STARTUP}");
-    first_value(query(server, &sql, daemon.settings.probe_timeout).ok()?)
 }
 
 /// Whether the running server has a lower limit, such as `max_connections`, than its WAL needs.

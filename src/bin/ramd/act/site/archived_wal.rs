@@ -1,26 +1,27 @@
 //! Waits until a standby site has replayed the WAL that the lost site has archived. In the
 //! promotion itself, pgraft would end a slow `restore_command`.
 
-use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::{Survivor, WalPosition};
 use pgraft::repair::has_diverged;
 use pgraft::repair::site::SiteView;
-use pgraft::wal_files::last_segment;
+use pgraft::wal_files::{is_complete, segment_start, used_segments};
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::observe::archive;
-use crate::observe::recovery::last_restored;
 use crate::observe::server::Server;
-use crate::observe::sql::Target;
+use crate::observe::sql::{Target, first_value, query};
+use crate::observe::{archive, control_data};
 
 /// The other site may still be adding to the archive.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// Enough to give up a connection, and to fetch a history file and a segment.
+/// The time without progress once the archive is known to have more WAL. It is enough to give up a
+/// connection, and to fetch a history file and a segment.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
+/// The same if this node cannot tell. The archive may return, or work only for the leader.
+const DOUBT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `ask` returns the answer of the site's leader. `report` gets what the user should see.
@@ -30,37 +31,63 @@ pub fn await_replay(
     report: &dyn Fn(String),
 ) -> Result<()> {
     let (server, began) = (Server::new(daemon), Instant::now());
-    let (mut seen, mut progressed, mut is_awaited) = (BTreeSet::new(), began, false);
     let warn = |why: &str| report(format!("WARNING: {why}; the archive may have more WAL"));
+    let (mut position, mut progressed) = (fetched(daemon, &server, ask()?), began);
+    let mut patience = DOUBT_TIMEOUT;
     while began.elapsed() < TIMEOUT && !daemon.is_exiting() {
-        let SiteView { address, timeline, lsn, history, .. } = ask()?;
-        // If the leader accepts no logins, it is this server, and its files show the progress.
-        let restored = last_restored(daemon, &Target::member(daemon, &address));
-        if seen.insert((lsn, restored, last_segment(&server.data().join("pg_wal")))) {
-            progressed = Instant::now();
-        } else if progressed.elapsed() >= STALL_TIMEOUT {
-            warn("the replay makes no progress");
-            return Ok(());
-        }
-        let position = WalPosition { timeline, lsn: lsn.0, history };
         let mut found = Survivor { position, is_standby: true, ..Survivor::default() };
         archive::survey(daemon, &server, &mut found);
-        let has_more = found.is_behind_archive
-            || (found.archived.timeline != 0 && !has_diverged(&found.position, &found.archived));
-        // An archive that has worked a moment ago gets time to return.
-        let may_return = is_awaited && (found.is_archive_silent || found.is_archive_empty);
-        if !has_more && !may_return {
-            if found.is_archive_silent {
-                warn("restore_command does not answer");
-            } else if let later @ 1.. = found.archived.timeline {
-                warn(&format!("this site has replayed past the beginning of timeline {later}"));
+        let later = Some(&found.archived).filter(|it| it.timeline != 0);
+        let can_follow = later.is_some_and(|it| !has_diverged(&found.position, it));
+        let problem = if found.is_behind_archive || can_follow {
+            if std::mem::replace(&mut patience, STALL_TIMEOUT) != STALL_TIMEOUT {
+                report("replaying the WAL archive; to skip that, clear restore_command".into());
+            }
+            "the replay makes no progress"
+        } else if found.is_archive_silent {
+            "restore_command does not answer"
+        } else if found.is_archive_empty {
+            "restore_command finds no recent WAL"
+        } else {
+            if let Some(WalPosition { timeline, .. }) = later {
+                warn(&format!("this site has replayed past the beginning of timeline {timeline}"));
             }
             return Ok(());
-        } else if !std::mem::replace(&mut is_awaited, true) {
-            report(format!("replaying the WAL archive from {lsn}"));
-        }
+        };
         sleep(POLL_INTERVAL);
+        position = fetched(daemon, &server, ask()?);
+        if position != found.position {
+            progressed = Instant::now();
+        } else if progressed.elapsed() >= patience {
+            warn(problem);
+            return Ok(());
+        }
     }
     let hint = "Repeat the command. To give up that WAL, first clear restore_command.";
     Err(Error::Refused(("this site is still replaying the WAL archive", hint).into()))
+}
+
+/// How far the leader has WAL. PostgreSQL may restore many segments before it replays the first
+/// one, and the last one may end within a record.
+fn fetched(daemon: &Daemon, server: &Server, leader: SiteView) -> WalPosition {
+    let SiteView { address, node, timeline, lsn, history, .. } = leader;
+    let prefix = format!("{timeline:08X}");
+    // A leader that accepts no logins is always this server.
+    let last = if node == daemon.pgraft.node_id.get() {
+        let wal = server.data().join("pg_wal");
+        let names = used_segments(&wal).map(|(name, _)| name);
+        names.filter(|name| name.starts_with(&prefix) && is_complete(&wal.join(name))).max()
+    } else {
+        let sql = format!(
+            "SELECT max(left(name, 24) COLLATE \"C\") FROM pg_ls_archive_statusdir() \
+             WHERE name ~ '^{prefix}[0-9A-F]{{16}}.(done|ready)$'"
+        );
+        let rows = query(&Target::member(daemon, &address), &sql, daemon.settings.probe_timeout);
+        rows.ok().and_then(first_value)
+    };
+    let end = last.and_then(|name| {
+        let bytes = control_data::read(server).ok()?.segment_bytes;
+        Some(segment_start(&name[8..], bytes)? + bytes)
+    });
+    WalPosition { timeline, lsn: lsn.0.max(end.unwrap_or(0)), history }
 }
