@@ -110,3 +110,31 @@ fn the_history_files_of_a_drill_do_not_hide_the_next_timeline_of_the_other_site(
         west.has("1 2 3")
     });
 }
+
+/// The servers have the history files of a drill, but none of its WAL.
+#[test]
+fn the_placeholders_of_a_drill_do_not_hide_a_timeline_of_the_other_site() {
+    with_sites("drill-placeholders", Options { nodes: 2, ..alone() }, |east, west| {
+        west.first().change(&["site", "detach", "--yes"])?;
+        await_value(west.cluster.node(west.leader()?), "SHOW primary_conninfo", "")?;
+        east.first().change(&["site", "detach", "--yes"])?;
+        east.first().change(&["switchover", "--yes"])?;
+        east.write(1)?;
+        let placeholder = pgraft::timeline_history::placeholder(2);
+        for node in west.cluster.nodes() {
+            for (timeline, text) in [(2, placeholder.as_str()), (3, "1\t0/1000000\tdrill\n")] {
+                let path = node.data().join(format!("pg_wal/{timeline:08X}.history"));
+                node.account.write_file(&path, text)?;
+            }
+        }
+        east.first().await_healthy_cluster()?;
+        west.first().change(&[
+            "site",
+            "demote",
+            "--follow",
+            &east.first().pg_address(),
+            "--yes",
+        ])?;
+        west.has("1")
+    });
+}

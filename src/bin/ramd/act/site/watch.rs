@@ -9,7 +9,7 @@ use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
 use pgraft::cluster::{Address, PgRole, Site, SiteRole, Version};
 use pgraft::lsn::Lsn;
 use pgraft::repair::site::{PAIR_AGAIN, SiteView, end_after_following};
-use pgraft::timeline_history::of_file_name;
+use pgraft::timeline_history::{file_name, is_placeholder, of_file_name};
 
 use super::addresses::Listing;
 use crate::act::{control, site};
@@ -22,9 +22,9 @@ use crate::model::state::SiteAddresses;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
-use crate::observe::settings;
 use crate::observe::site::{ask_other, later_generation};
 use crate::observe::sql::{Target, query};
+use crate::observe::{primary, settings};
 
 /// The slot advances by segments of the default size.
 const STEP_BYTES: u64 = 16 << 20;
@@ -72,9 +72,10 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 if let Some(other) = other.as_ref().filter(|other| !other.site.follows())
                     && page.site.role == SiteRole::Standby
                     && page.pg_role == Some(PgRole::Standby)
-                    && own_timeline == other.timeline
+                    && (1..=other.timeline).contains(&own_timeline)
                     && let Err(error) =
                         remove_later_histories(&daemon.settings.data, other.timeline, asked)
+                            .and_then(|()| remove_false_placeholders(&daemon, own_timeline, other))
                 {
                     log::warn!("{error}");
                 }
@@ -141,6 +142,20 @@ pub fn remove_later_histories(data: &Path, timeline: u32, asked: SystemTime) -> 
         }
     }
     Ok(())
+}
+
+/// Removes the placeholders for timelines after `own` that the other site has used. A drill leaves
+/// them, and a WAL receiver does not fetch a history file that seems to exist.
+fn remove_false_placeholders(daemon: &Daemon, own: u32, other: &SiteView) -> Result<()> {
+    if own == other.timeline {
+        return Ok(());
+    }
+    let history = primary::history(daemon, &other.address, other.timeline).unwrap_or_default();
+    let used = history.iter().map(|switch| switch.timeline).chain([other.timeline]);
+    used.filter(|timeline| *timeline > own)
+        .map(|timeline| daemon.settings.data.join("pg_wal").join(file_name(timeline)))
+        .filter(|path| matches!(files::read_text(path), Ok(Some(text)) if is_placeholder(&text)))
+        .try_for_each(|path| files::remove(&path))
 }
 
 /// On the leader, corrects the addresses that the other site has of this one. Returns false if
