@@ -24,7 +24,8 @@ pub(super) fn observe(command: &str, is_found: bool) {
     let is_at_end = !is_found && !failed.insert(command.to_owned()) && replayed != 0;
     FAILED.set((replayed, failed));
     shared::worker_area().has_exhausted_archive.fetch_or(is_at_end, Relaxed);
-    let name = CString::new(if is_at_end { END_OF_ARCHIVE } else { "" }).expect("plain text");
+    let name = if is_at_end { format!("{END_OF_ARCHIVE} {replayed}") } else { String::new() };
+    let name = CString::new(name).expect("plain text");
     // SAFETY: PostgreSQL copies the string to the entry of this process.
     unsafe { pg_sys::pgstat_report_appname(name.as_ptr()) };
 }

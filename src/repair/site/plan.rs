@@ -169,10 +169,7 @@ impl Sites {
                 format!("all its commits since its promotion are lost{time}")
             }
             _ if self.may_need_archive() => {
-                format!(
-                    "its WAL after {}{known} is lost, unless the archive has it{time}",
-                    best.lsn
-                )
+                format!("its WAL after {} is lost, unless the archive has it{time}", best.lsn)
             }
             _ => format!("its WAL after {}{known} is lost{time}", best.lsn),
         };

@@ -331,8 +331,10 @@ fn a_restore_finds_a_prepared_transaction_at_the_end_of_a_timeline() {
         await_value(node, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
         node.session()?.run("CHECKPOINT")?;
         node.session()?.run("SELECT pg_wal_replay_resume()")?;
-        node.await_output(&["status"], "Writes OK on node1")?;
+        // The other nodes do not know this yet.
+        await_value(node, "SELECT pg_is_in_recovery()", "f")?;
         node.change(&["resume"])?;
+        node.await_output(&["status"], "Writes OK on node1")?;
         node.session()?.run("COMMIT PREPARED 'p'")?;
         node.session()?.run("COMMIT PREPARED 'q'")?;
         await_rows(cluster, "1,3")

@@ -74,7 +74,9 @@ fn search(daemon: &Daemon, server: &Server, command: &str, survivor: &mut Surviv
     // two files that are found.
     let works = || Some(has_history(daemon, command, timeline)? || has(lsn.saturating_sub(bytes))?);
     let has_worked = works();
-    let (later, has_answered) = timelines_after(daemon, server, timeline, RECOVERY_TIMEOUT);
+    // The small history files may arrive even if a segment does not.
+    let timeout = if has_worked.is_some() { RECOVERY_TIMEOUT } else { RESTORE_TIMEOUT };
+    let (later, has_answered) = timelines_after(daemon, server, timeline, timeout);
     let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);
     survivor.archived = later.into_iter().rfind(is_real).unwrap_or_default();
     let has_worked = has_worked.filter(|_| has_answered)?;

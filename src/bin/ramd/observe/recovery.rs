@@ -21,7 +21,8 @@ use crate::base::error::{Error, Result};
 pub fn waits_for_wal(daemon: &Daemon) -> Result<bool> {
     let sql = format!(
         "SELECT wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval') \
-         OR wait_event = 'RestoreCommand' AND application_name = '{END_OF_ARCHIVE}' \
+         OR wait_event = 'RestoreCommand' \
+         AND application_name = concat('{END_OF_ARCHIVE} ', pg_last_wal_replay_lsn() - '0/0') \
          FROM pg_stat_activity WHERE backend_type = 'startup'"
     );
     Ok(local_value(daemon, &sql)? == "t")

@@ -113,6 +113,12 @@ pub fn proven_servers(daemon: &Daemon, server: &Address) -> Result<Vec<Address>>
     let (target, timeout) =
         (Target::member(daemon, server).for_stranger(), daemon.settings.probe_timeout);
     let answer = query(&target, &format!("SELECT pgraft_prove_site('{challenge}')"), timeout);
+    let hint = match answer {
+        Err(SqlError::NoConnection(_) | SqlError::Timeout) => {
+            "Check that it runs. If it needs a cleartext password, set \"follow\" in ramd.conf."
+        }
+        _ => "That needs the extension of pgraft 1.3 there. Or set \"follow\" in ramd.conf.",
+    };
     let why = match answer.map(first_value).as_ref().map(|text| text.as_ref()?.split_once(' ')) {
         Ok(Some((servers, proof))) if proof == site_proof::of(&nonce, &challenge, servers) => {
             return Ok(addresses(servers).into_iter().map(|own| reachable(own, server)).collect());
@@ -121,7 +127,6 @@ pub fn proven_servers(daemon: &Daemon, server: &Address) -> Result<Vec<Address>>
         Err(error) => error.to_string(),
     };
     let why = format!("{server} has not proven that it is a site of this cluster: {why}");
-    let hint = "That needs the extension of pgraft 1.3 there. Or set \"follow\" in ramd.conf.";
     Err(Error::Refused((why, hint).into()))
 }
 

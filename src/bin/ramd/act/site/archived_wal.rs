@@ -31,7 +31,6 @@ pub fn await_replay(
     report: &dyn Fn(String),
 ) -> Result<()> {
     let (server, began) = (Server::new(daemon), Instant::now());
-    let warn = |why: &str| report(format!("WARNING: {why}; the archive may have more WAL"));
     let (mut position, mut progressed) = (fetched(daemon, &server, ask()?), began);
     let mut patience = DOUBT_TIMEOUT;
     while began.elapsed() < TIMEOUT && !daemon.is_exiting() {
@@ -50,7 +49,10 @@ pub fn await_replay(
             "restore_command finds no recent WAL"
         } else {
             if let Some(WalPosition { timeline, .. }) = later {
-                warn(&format!("this site has replayed past the beginning of timeline {timeline}"));
+                report(format!(
+                    "WARNING: this site cannot follow timeline {timeline} of the archive; unless \
+                     that comes from a test, its commits are lost"
+                ));
             }
             return Ok(());
         };
@@ -59,7 +61,7 @@ pub fn await_replay(
         if position != found.position {
             progressed = Instant::now();
         } else if progressed.elapsed() >= patience {
-            warn(problem);
+            report(format!("WARNING: {problem}; the archive may have more WAL"));
             return Ok(());
         }
     }

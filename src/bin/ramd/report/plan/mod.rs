@@ -680,4 +680,13 @@ mod tests {
             assert_eq!(check(&status).unwrap_err().reason, "plan_changed", "{change:?}");
         }
     }
+
+    #[test]
+    fn a_confirmed_promotion_stays_valid_while_the_site_replays() {
+        let plan = Change::PromoteSite { force: true }.plan(&standby()).unwrap();
+        let id = |text: &str| Plan { text: text.to_owned(), ..plan.clone() }.id();
+        let confirmed = id("its WAL after 0/958B30 is lost");
+        assert_eq!(confirmed, id("its WAL after 0/1A00000 is lost"));
+        assert_ne!(confirmed, id("its WAL after 0/958B30 is lost; WARNING: node 2 has more"));
+    }
 }
