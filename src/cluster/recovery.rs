@@ -103,7 +103,7 @@ pub struct Survivor {
     pub is_behind_archive: bool,
     /// `restore_command` has not answered, so the archive may have more than these fields say.
     pub is_archive_silent: bool,
-    /// It has not found any file, not even one that precedes the server's position.
+    /// `restore_command` has found no file, not even one before the server's position.
     pub is_archive_empty: bool,
 }
 

@@ -13,7 +13,7 @@ use super::{facts, shared};
 use crate::server::END_OF_ARCHIVE;
 
 /// Takes the outcome of a `restore_command` for a segment. PostgreSQL repeats a failed one only if
-/// it has replayed everything, and neither `pg_wal` nor the primary has had more WAL.
+/// it has replayed everything, and neither `pg_wal` nor the primary has provided more WAL.
 pub(super) fn observe(command: &str, is_found: bool) {
     // A replay position, and the commands that have failed in a row at it.
     thread_local!(static FAILED: Cell<(u64, BTreeSet<String>)> = Cell::default());

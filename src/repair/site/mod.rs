@@ -219,7 +219,7 @@ pub enum Step {
     HoldSubscriptions,
     /// Remove `pgraft.hold_subscriptions` from the settings of this site.
     ReleaseSubscriptions,
-    /// Wait while the leader among these servers replays what the WAL archive has.
+    /// Wait until the leader among these servers has restored the archived WAL.
     AwaitArchive(Vec<Address>),
     /// Tell the user.
     Report(String),

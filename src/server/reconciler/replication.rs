@@ -28,7 +28,7 @@ const REPORTED_AFTER_NS: u64 = Duration::from_secs(5).as_nanos() as u64;
 /// The pause between two attempts to start a WAL receiver. PostgreSQL's own pause,
 /// `wal_retrieve_retry_interval`, is 5 s.
 const RETRY_EVERY_NS: u64 = Duration::from_millis(500).as_nanos() as u64;
-/// See [`Replication::limit_connecting`].
+/// The time limit for a connection attempt while the site is being promoted.
 const CONNECT_NS_MAX: u64 = Duration::from_secs(5).as_nanos() as u64;
 /// If the startup process does not confirm that it has applied the settings, so much time without a
 /// WAL receiver proves it: the process checks the settings many times in it.
@@ -81,7 +81,7 @@ pub(super) struct Replication {
     quiet: Option<(u64, u64)>,
     /// The process id of the streaming WAL receiver, and since when it streams.
     streaming: Option<(i32, u64)>,
-    /// The same for one that tries to connect.
+    /// The process id of a WAL receiver that is connecting, and when it was first seen.
     connecting: Option<(i32, u64)>,
     /// The WAL receiver that was connected when `primary_conninfo` was changed.
     former_receiver: Option<i32>,

@@ -76,7 +76,7 @@ pub struct Server {
 pub struct WalReceiver {
     /// It runs, or the server is about to start it: more WAL may arrive.
     pub is_running: bool,
-    /// Its process id while it tries to connect.
+    /// The process id of the WAL receiver while it is connecting.
     pub connecting_pid: Option<i32>,
     /// Its process id, once it has connected.
     pub connected_pid: Option<i32>,

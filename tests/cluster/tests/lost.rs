@@ -221,7 +221,7 @@ fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
         // The last segment cannot be restored until this file is removed.
         let broken = cluster.folder().join(last.unwrap_or_default());
         fs::write(&broken, "").unwrap();
-        // The server never waits between two attempts, because each takes longer than the interval.
+        // Each attempt exceeds the retry interval, so the startup process never sleeps.
         run(node, "ALTER SYSTEM SET wal_retrieve_retry_interval = 100")?;
         let command = "sleep 0.2; test -e ../../%f && exit 255; cp ../../archive/%f %p";
         run(node, &format!("ALTER SYSTEM SET restore_command = '{command}'"))?;

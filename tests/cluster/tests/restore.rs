@@ -331,7 +331,7 @@ fn a_restore_finds_a_prepared_transaction_at_the_end_of_a_timeline() {
         await_value(node, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
         node.session()?.run("CHECKPOINT")?;
         node.session()?.run("SELECT pg_wal_replay_resume()")?;
-        // The other nodes do not know this yet.
+        // Resume before the node has reported the end of its recovery.
         await_value(node, "SELECT pg_is_in_recovery()", "f")?;
         node.change(&["resume"])?;
         node.await_output(&["status"], "Writes OK on node1")?;

@@ -34,7 +34,7 @@ use crate::report::plan::{Executor, OwnServers, Plan, runs_as_standby};
 pub const SQL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a change waits for a server that is starting. pgraftctl waits 5 s for the answer.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
-/// Each node reports the state of its server once a second.
+/// How long to wait for the next status report of a node, which is sent once a second.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// For a check that a server which hangs must not delay.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);

@@ -74,7 +74,7 @@ fn search(daemon: &Daemon, server: &Server, command: &str, survivor: &mut Surviv
     // two files that are found.
     let works = || Some(has_history(daemon, command, timeline)? || has(lsn.saturating_sub(bytes))?);
     let has_worked = works();
-    // The small history files may arrive even if a segment does not.
+    // History files are small, so try them briefly even after a timeout.
     let timeout = if has_worked.is_some() { RECOVERY_TIMEOUT } else { RESTORE_TIMEOUT };
     let (later, has_answered) = timelines_after(daemon, server, timeline, timeout);
     let is_real = |it: &WalPosition| it.fork().is_some_and(|fork| fork.ends > 1);

@@ -17,14 +17,14 @@ use crate::observe::{archive, control_data};
 
 /// The other site may still be adding to the archive.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The time without progress once the archive is known to have more WAL. It is enough to give up a
-/// connection, and to fetch a history file and a segment.
+/// How long to wait for progress if the archive has more WAL. This allows for a failed connection
+/// attempt, and for fetching a history file and a segment.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
-/// The same if this node cannot tell. The archive may return, or work only for the leader.
+/// How long to wait for progress if this node cannot read the archive. The leader might be able to.
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// `ask` returns the answer of the site's leader. `report` gets what the user should see.
+/// `ask` queries the leader of this site. `report` receives progress messages and warnings.
 pub fn await_replay(
     daemon: &Daemon,
     ask: impl Fn() -> Result<SiteView>,
