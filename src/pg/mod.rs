@@ -20,6 +20,7 @@
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `target_timeline` — keeps a starting standby off timelines that lack its WAL
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
+//! - `superseded_wal` — keeps a former primary from archiving WAL after the fork
 //! - `restore` — corrects the number and the parent of the timeline after a recovery
 //! - `timeline_end` — finds the end of a timeline for the WAL summarizer and prepared transactions
 //! - `two_phase` — keeps a recovery from losing a prepared transaction
@@ -69,6 +70,7 @@ mod site_generation;
 mod slots;
 mod snapshots;
 mod startup;
+mod superseded_wal;
 mod synchronous;
 mod target_timeline;
 mod timeline_end;
@@ -111,6 +113,7 @@ pub fn init() {
         recovery_commands::install();
         restore::install();
         startup::install();
+        superseded_wal::install();
         timeline_end::install();
         two_phase::install();
         worker::register();

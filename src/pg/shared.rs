@@ -89,6 +89,8 @@ pub(super) struct WorkerArea {
     pub(super) has_fixed_timeline: AtomicBool,
     /// Whether the startup process has come to the end of the archive and of `pg_wal`.
     pub(super) has_exhausted_archive: AtomicBool,
+    /// On a former primary, where the history of the present one leaves its timeline; otherwise 0.
+    pub(super) superseded_lsn: AtomicU64,
     /// Whether the startup process ignores a manual promotion.
     pub(super) promotion: PromotionGuard,
     /// Notices that the machine was stopped.

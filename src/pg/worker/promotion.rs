@@ -55,7 +55,7 @@ pub(super) fn complete_history(archive: bool) {
 
 /// If a server crashes as it completes a segment, PostgreSQL archives that only when it is about to
 /// be removed. Until then, which a slot may postpone for ever, the archive has a gap.
-fn archive_complete_segments() {
+pub(super) fn archive_complete_segments() {
     let ((lsn, timeline), bytes) = (facts::flushed(), wal_segment::bytes());
     let earlier = (0..lsn / bytes).rev().map(|number| wal_segment::path(timeline, number * bytes));
     for path in earlier.take_while(|path| path.exists()) {

@@ -10,8 +10,8 @@ use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::{
-    configuration, facts, receiver, sender, shared, slots, startup, synchronous, timeline_end,
-    timelines, wait_events, wal_on_disk,
+    configuration, facts, receiver, sender, shared, slots, startup, superseded_wal, synchronous,
+    timeline_end, timelines, wait_events, wal_on_disk,
 };
 use crate::raft::NodeId;
 use crate::server::reconciler::{Action, AdminWorker, Reconciler, Server};
@@ -142,11 +142,21 @@ impl Reconciliation {
             wal_on_disk::keep_replayed_timeline();
             wal_on_disk::keep_commits_of_site();
         }
+        self.limit_archive(&server);
         let plan = self.reconciler.plan(&server);
         self.due_ns = plan.check_at_ns;
         let mut actions = plan.actions.into_iter();
         let outcome = actions.try_for_each(|action| self.carry_out(action, config, &server, node));
         self.reconciler.plan_ended(outcome);
+    }
+
+    fn limit_archive(&self, server: &Server) {
+        let desired = self.reconciler.desired_state();
+        if let Some(desired) = desired.filter(|_| server.is_primary() && server.archives_wal)
+            && superseded_wal::set_fork(desired.branch_lsns.get(&server.timeline).copied())
+        {
+            promotion::archive_complete_segments();
+        }
     }
 
     fn carry_out(

@@ -255,7 +255,7 @@ pub struct Reconciler {
     /// The server is a primary, and its history files are complete.
     is_promoted: bool,
     /// The segment in which the timeline of this primary begins is not archived yet. The former
-    /// primary archives its own version of that segment when it shuts down. A standby that restores
+    /// primary does not archive its own version, unless it is cut off. A standby that restores
     /// that version replays WAL that the new timeline does not have.
     must_switch_wal: bool,
     confirmation: Confirmation,

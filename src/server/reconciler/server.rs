@@ -232,7 +232,8 @@ impl Server {
         self.role == Some(PgRole::Standby)
     }
 
-    pub(super) fn is_primary(&self) -> bool {
+    /// Whether the server has completed its recovery.
+    pub fn is_primary(&self) -> bool {
         self.role == Some(PgRole::Primary)
     }
 

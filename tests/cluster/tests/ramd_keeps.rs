@@ -4,7 +4,8 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::time::Duration;
 
-use pgraft_cluster::check::{SOON, await_did, await_streams, await_value, equal, expect};
+use pgraft_cluster::check::{SOON, await_did, await_log, await_streams};
+use pgraft_cluster::check::{await_value, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, holds_for, wait_for, with};
 
 fn options(postgresql: &str) -> Options {
@@ -101,6 +102,25 @@ fn the_last_segment_of_a_former_timeline_does_not_stop_the_archiver() {
         })?;
         let kept = old.ramd_state().join("unarchived").join(&last);
         wait_for("ramd gives the segment up", SOON, || Ok((!kept.exists()).then_some(())))
+    });
+}
+
+#[test]
+fn a_former_primary_archives_wal_after_the_fork_only_if_it_takes_over_again() {
+    let settings = "archive_mode = on\narchive_command = 'cp %p ../../archive/%f'";
+    let options = Options { nodes: 2, witness: true, ..options(settings) };
+    with(Cluster::form_with_table("after-fork", options), |cluster| {
+        let (archive, _ramds) = (cluster.make_folder("archive")?, cluster.start_healthy("")?);
+        let old = cluster.node(1);
+        old.change(&["pause", "--yes"])?;
+        old.change(&["switchover", "--yes"])?;
+        await_log(old, "no longer archives WAL")?;
+        let segment = archive.join(value(old, "SELECT pg_walfile_name(pg_switch_wal() - 1)")?);
+        holds_for("it is not archived", Duration::from_secs(1), || Ok(!segment.exists()))?;
+        old.change(&["stop", "2", "--yes"])?;
+        old.await_output(&["failover", "--to", "1", "--dry-run"], "its successors are lost")?;
+        old.change(&["failover", "--to", "1", "--yes"])?;
+        wait_for("the segment is archived", SOON, || Ok(segment.exists().then_some(())))
     });
 }
 
