@@ -37,6 +37,7 @@ fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
         has_logical_slots: false,
         shares_subscriptions: false,
         has_failed_disk: false,
+        has_archive: false,
         roles: Roles::default(),
     }
 }

@@ -88,6 +88,8 @@ pub struct SiteView {
     pub shares_subscriptions: bool,
     /// Whether its data directory or a tablespace has failed, so that it would not start again.
     pub has_failed_disk: bool,
+    /// Whether it has a `restore_command`.
+    pub has_archive: bool,
     /// The roles of its node that concern a promotion.
     pub roles: Roles,
 }
@@ -367,7 +369,8 @@ impl Sites {
     /// Whether the archive may have WAL that no server of the other site can send.
     fn may_need_archive(&self) -> bool {
         let can_send_all = |other: &SiteView| Until::Named.holds(other) && !other.has_no_end();
-        self.facts.has_archive && !self.other.as_ref().is_ok_and(can_send_all)
+        (self.facts.has_archive || self.own.has_archive)
+            && !self.other.as_ref().is_ok_and(can_send_all)
     }
 
     /// Whether the promotion of this server would undo commits of the other site, which answers.

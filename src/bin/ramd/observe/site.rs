@@ -32,7 +32,7 @@ const SQL: &str = "\
         (SELECT restart_lsn - '0/0' FROM pg_replication_slots WHERE slot_name = 'pgraft_site'), \
         EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical'), \
         failover_priority, (extract(epoch FROM apply_delay) * 1000)::bigint, replicate_from, \
-        s.last_error, pg_last_wal_replay_lsn() \
+        s.last_error, pg_last_wal_replay_lsn(), current_setting('restore_command') <> '' \
     FROM pgraft_get_site() t, pgraft_status() s LEFT JOIN \
         (SELECT node_id, failover_priority, apply_delay, replicate_from FROM pgraft_get_roles()) r \
         USING (node_id)";
@@ -190,7 +190,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
     let ([end_timeline, end, timeline, lsn], rest) = rest.split_first_chunk()?;
     let ([name, node, system, servers, is_named, is_standby, replayed, kept, logical], rest) =
         rest.split_first_chunk()?;
-    let [priority, delay_ms, source, error, replayed_lsn] = *rest else { return None };
+    let [priority, delay_ms, source, error, replayed_lsn, has_archive] = *rest else { return None };
     let end = end_timeline
         .parse()
         .ok()
@@ -224,6 +224,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         has_logical_slots: *logical == "t",
         shares_subscriptions: false,
         has_failed_disk: error.contains(Impairment::DiskFailed.name()),
+        has_archive: has_archive == "t",
         roles: Roles {
             priority: priority.parse().unwrap_or(0),
             delay_ms: delay_ms.parse().unwrap_or(0),

@@ -79,28 +79,70 @@ fn a_recovery_target_prevents_a_move() {
     });
 }
 
+/// Lets `east` archive its WAL, and returns a `restore_command` for that archive.
+fn share_archive(east: &Site) -> Result<String> {
+    let archive = east.cluster.make_folder("archive")?.display().to_string();
+    let store = format!("archive_command=cp %p ../%f && mv ../%f {archive}");
+    east.first().change(&["config", "set", &store])?;
+    Ok(format!("cp {archive}/%f %p"))
+}
+
+fn archive_all(primary: &Node) -> Result<()> {
+    primary.session()?.run("SELECT pg_switch_wal()")?;
+    let ready = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name ~ 'ready'";
+    await_value(primary, ready, "0")
+}
+
+#[test]
+fn a_forced_promotion_first_replays_a_slow_archive_that_only_the_leader_can_read() {
+    let options = Options { nodes: 2, postgresql: "archive_mode = on".to_owned(), ..alone() };
+    with_sites("leader-archive", options, |east, west| {
+        let leader = west.leader()?;
+        force_after_slow_archive(east, west, leader, 3 - leader)
+    });
+}
+
 #[test]
 fn a_forced_promotion_first_replays_a_slow_archive() {
     let options = Options { postgresql: "archive_mode = on".to_owned(), ..alone() };
-    with_sites("slow-archive", options, |east, west| {
-        let archive = east.cluster.make_folder("archive")?.display().to_string();
-        let store = format!("archive_command=cp %p ../%f && mv ../%f {archive}");
-        east.first().change(&["config", "set", &store])?;
-        let restore = format!("restore_command=cp {archive}/%f %p && sleep 3");
+    with_sites("slow-archive", options, |east, west| force_after_slow_archive(east, west, 1, 1));
+}
+
+/// Only `leader` has a `restore_command`. The promotion is requested on the node `at`.
+fn force_after_slow_archive(east: &mut Site, west: &Site, leader: u32, at: u32) -> Result<()> {
+    let restore = format!("restore_command={} && sleep 3", share_archive(east)?);
+    west.first().change(&["config", "set", "--node", &leader.to_string(), &restore])?;
+    // The link hangs: first the stream, and then each attempt to connect.
+    let sender = "SELECT pid FROM pg_stat_replication WHERE application_name = 'pgraft_site'";
+    Process { pid: east.first().session()?.value(sender)?.unwrap().parse().unwrap() }.pause();
+    for row in 1..=3 {
+        east.write(row)?;
+        archive_all(east.first())?;
+    }
+    east.ramds.clear();
+    east.cluster.nodes().iter().for_each(Node::pause);
+    west.cluster.node(at).change(FORCE)?;
+    east.cluster.kill_together(&Vec::from_iter(east.cluster.nodes().iter().map(Node::id)));
+    let primary = west.cluster.node(west.cluster.await_primary(SOON)?);
+    equal(primary.session()?.value(ROWS)?.as_deref(), Some("1 2 3"), "the rows")
+}
+
+#[test]
+fn a_site_that_is_behind_in_the_archive_follows_a_switchover() {
+    let options = Options { nodes: 2, postgresql: "archive_mode = on".to_owned(), ..alone() };
+    with_sites("archive-fork", options, |east, west| {
+        let restore = format!("restore_command={}", share_archive(east)?);
+        west.first().change(&["site", "demote", "--archive-only", "--yes"])?;
+        await_value(east.first(), "SELECT count(*) FROM pg_stat_replication", "1")?;
+        // With a slot of its own, the former primary gets a fast shutdown and a rewind.
+        east.first().session()?.run("SELECT pg_create_physical_replication_slot('tape')")?;
+        east.write(1)?;
+        east.first().change(&["switchover", "--yes"])?;
+        await_did(east.cluster.node(1), "rewind", "\"ok")?;
+        east.write(2)?;
+        archive_all(east.cluster.node(2))?;
         west.first().change(&["config", "set", &restore])?;
-        // The link hangs: first the stream, and then each attempt to connect.
-        let sender = east.first().session()?.value("SELECT pid FROM pg_stat_replication")?;
-        Process { pid: sender.unwrap().parse().unwrap() }.pause();
-        for row in 1..=3 {
-            east.write(row)?;
-            east.first().session()?.run("SELECT pg_switch_wal()")?;
-        }
-        let ready = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name ~ 'ready'";
-        await_value(east.first(), ready, "0")?;
-        east.ramds.clear();
-        east.first().pause();
-        west.first().change(FORCE)?;
-        east.cluster.node_mut(1).kill_all();
-        equal(west.first().session()?.value(ROWS)?.as_deref(), Some("1 2 3"), "the rows")
+        west.has("1 2")?;
+        equal(west.did("rewind"), 0, "rewinds")
     });
 }

@@ -277,6 +277,7 @@ impl World {
             has_logical_slots: false,
             shares_subscriptions: false,
             has_failed_disk: false,
+            has_archive: false,
             roles: Roles::default(),
         }
     }

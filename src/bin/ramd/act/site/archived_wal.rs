@@ -31,7 +31,9 @@ pub fn await_replay(
     report: &dyn Fn(String),
 ) -> Result<()> {
     let (server, began) = (Server::new(daemon), Instant::now());
-    let (mut position, mut progressed) = (fetched(daemon, &server, ask()?), began);
+    let leader = ask()?;
+    let leader_has_archive = leader.has_archive;
+    let (mut position, mut progressed) = (fetched(daemon, &server, leader), began);
     let mut patience = DOUBT_TIMEOUT;
     while began.elapsed() < TIMEOUT && !daemon.is_exiting() {
         let mut found = Survivor { position, is_standby: true, ..Survivor::default() };
@@ -47,6 +49,8 @@ pub fn await_replay(
             "restore_command does not answer"
         } else if found.is_archive_empty {
             "restore_command finds no recent WAL"
+        } else if leader_has_archive && archive::own_restore_command(daemon, &server).is_none() {
+            "only the leader has a restore_command, and its replay makes no progress"
         } else {
             if let Some(WalPosition { timeline, .. }) = later {
                 report(format!(
