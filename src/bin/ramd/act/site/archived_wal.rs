@@ -32,7 +32,9 @@ pub fn await_replay(
 ) -> Result<()> {
     let (server, began) = (Server::new(daemon), Instant::now());
     let leader = ask()?;
-    let leader_has_archive = leader.has_archive;
+    // This node cannot tell where an archive ends that only the leader can read.
+    let may_have_more =
+        leader.has_archive && archive::own_restore_command(daemon, &server).is_none();
     let (mut position, mut progressed) = (fetched(daemon, &server, leader), began);
     let mut patience = DOUBT_TIMEOUT;
     while began.elapsed() < TIMEOUT && !daemon.is_exiting() {
@@ -40,7 +42,7 @@ pub fn await_replay(
         archive::survey(daemon, &server, &mut found);
         let later = Some(&found.archived).filter(|it| it.timeline != 0);
         let can_follow = later.is_some_and(|it| !has_diverged(&found.position, it));
-        let problem = if found.is_behind_archive || can_follow {
+        let problem = if found.is_behind_archive || can_follow || may_have_more {
             if std::mem::replace(&mut patience, STALL_TIMEOUT) != STALL_TIMEOUT {
                 report("replaying the WAL archive; to skip that, clear restore_command".into());
             }
@@ -49,8 +51,6 @@ pub fn await_replay(
             "restore_command does not answer"
         } else if found.is_archive_empty {
             "restore_command finds no recent WAL"
-        } else if leader_has_archive && archive::own_restore_command(daemon, &server).is_none() {
-            "only the leader has a restore_command, and its replay makes no progress"
         } else {
             if let Some(WalPosition { timeline, .. }) = later {
                 report(format!(
