@@ -100,8 +100,10 @@ pub struct Situation {
     pub without_wal: Duration,
     /// How long its replay has waited for higher settings.
     pub with_low_settings: Option<Duration>,
-    /// The restore of a backup has paused at WAL that needs higher settings.
-    pub restores_with_low_settings: bool,
+    /// The server itself says so. In a promotion, pgraft reports only the lack of progress.
+    pub is_paused_by_settings: bool,
+    /// Its recovery, if any, restores a backup, or replays the archive for `pgraftctl recover`.
+    pub is_restoring: bool,
     /// The node is being added to a cluster.
     pub is_joining: bool,
     /// The stage of an earlier repair.
@@ -230,8 +232,10 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
             Action::Stop("the server of a member runs without pgraft".to_owned())
         }
         // This also applies while automatic failover is paused, as it usually is for a restore.
-        ServerState::Running if now.restores_with_low_settings && orders.auto_start => {
-            Action::ChangeSettings("the restore needs higher settings".to_owned())
+        ServerState::Running
+            if now.is_paused_by_settings && is_next_primary(now) && orders.auto_start =>
+        {
+            Action::ChangeSettings("the next primary needs higher settings".to_owned())
         }
         ServerState::Running if let Some(node) = &now.node => running(now, node, orders),
         ServerState::Unknown | ServerState::Rejecting | ServerState::Running => watch(&now.reason),
@@ -245,6 +249,11 @@ fn standby_without_login(now: &Situation, orders: &Orders) -> Option<Action> {
         now.node.filter(|node| node.role == Some(PgRole::Standby) && !node.has_failed_disk)?;
     let action = running(&Situation { is_standby: true, ..now.clone() }, &node, orders);
     (now.is_ready && !matches!(action, Action::Watch(_))).then_some(action)
+}
+
+/// Whether the cluster waits for the end of this server's recovery.
+fn is_next_primary(now: &Situation) -> bool {
+    now.is_restoring || now.node.is_some_and(|it| it.primary == it.id && !it.in_standby_site)
 }
 
 fn is_primary_of_standby_site(now: &Situation) -> bool {
@@ -279,7 +288,20 @@ fn running(now: &Situation, node: &Node, orders: &Orders) -> Action {
     if node.in_standby_site && !now.is_standby {
         return if node.is_current { Action::Demote } else { nothing };
     }
-    if !node.is_member || primary == 0 || (primary == node.id && !node.in_standby_site) {
+    if primary == node.id && !node.in_standby_site {
+        return nothing;
+    }
+    // This needs no primary: the survivor of a disaster may get such WAL from the archive.
+    if let Some(waited) = now.with_low_settings.filter(|_| now.is_standby) {
+        let reason = "the standby has lower settings than the primary".to_owned();
+        let is_needed = node.is_needed_for_majority && node.is_current;
+        let is_due = !is_needed && waited >= RESTARTS_APART * node.earlier_standbys;
+        return match orders.auto_start && !orders.paused && is_due {
+            true => Action::ChangeSettings(reason),
+            false => Action::Watch(reason),
+        };
+    }
+    if !node.is_member || primary == 0 {
         return nothing;
     }
     if !now.is_standby {
@@ -288,15 +310,6 @@ fn running(now: &Situation, node: &Node, orders: &Orders) -> Action {
             (true, false) => Action::Rejoin(reason),
             (false, _) => Action::Watch(format!("{reason}; auto_rejoin_enabled is off")),
             (_, true) => Action::Watch(format!("{reason}; automatic failover is paused")),
-        };
-    }
-    if let Some(waited) = now.with_low_settings {
-        let reason = "the standby has lower settings than the primary".to_owned();
-        let is_due =
-            !node.is_needed_for_majority && waited >= RESTARTS_APART * node.earlier_standbys;
-        return match orders.auto_start && !orders.paused && is_due {
-            true => Action::ChangeSettings(reason),
-            false => Action::Watch(reason),
         };
     }
     match now.not_following >= CHECK_STANDBY_AFTER && may_rejoin(orders) {

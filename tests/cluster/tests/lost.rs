@@ -198,6 +198,26 @@ fn a_delayed_survivor_replays_the_archive_on_request() {
 }
 
 #[test]
+fn a_survivor_replays_archived_wal_that_needs_higher_settings() {
+    with(archiving("lost-archive-limits"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.kill_node(&mut ramds[2]);
+        run(cluster.node(2), "ALTER SYSTEM SET max_connections = 150")?;
+        cluster.node(2).change(&["restart", "2", "--yes"])?;
+        cluster.node(1).await_output(&["switchover", "--to", "2", "--dry-run"], "without data")?;
+        cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
+        run(cluster.node(2), INSERT)?;
+        await_archived(cluster, cluster.node(2))?;
+        ramds[..2].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        let (node, _ramd) = (cluster.node(3), cluster.node(3).start_ramd()?);
+        refuses(node, &["recover"], "the WAL archive has timeline 2")?;
+        node.change(&["recover", "--give-up", "1,2", "--from-archive", "--yes"])?;
+        run(node, INSERT)?;
+        await_value(node, ROWS, "2")
+    });
+}
+
+#[test]
 fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
     with(archiving("lost-archive"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;

@@ -401,9 +401,10 @@ impl Reconciler {
             not_following: self.trends.not_following(snapshot),
             without_wal: self.trends.without_wal(snapshot),
             with_low_settings: self.trends.with_low_settings(snapshot),
-            restores_with_low_settings: server.info.as_ref().is_some_and(|it| it.replay_paused)
-                && self.server.is_standby().is_ok_and(|is_standby| !is_standby)
+            is_paused_by_settings: server.info.as_ref().is_some_and(|it| it.replay_paused)
                 && has_low_settings(&self.daemon, &self.server).unwrap_or(false),
+            is_restoring: self.daemon.follows_archive.load(Relaxed)
+                || self.server.is_standby().is_ok_and(|is_standby| !is_standby),
             is_joining: state.joining.is_some(),
             stage: state.progress.stage,
             node: snapshot.page.as_ref().ok().map(node),

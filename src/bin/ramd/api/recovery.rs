@@ -130,10 +130,16 @@ fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(),
         return Err(error.hint("Check restore_command."));
     }
     operation.add_step(format!("replaying timeline {timeline} from the WAL archive"));
+    // The server restarts again if the WAL needs a higher `max_connections` or the like.
     api.daemon.follows_archive.store(true, Relaxed);
-    let restarted = send_command(api, Command::Demote, requester, operation);
+    let replayed = send_command(api, Command::Demote, requester, operation)
+        .and_then(|_| await_end_of_archive(api, timeline, begins));
     api.daemon.follows_archive.store(false, Relaxed);
-    restarted?;
+    replayed
+}
+
+/// `begins` is the first LSN of `timeline`.
+fn await_end_of_archive(api: &Api, timeline: u32, begins: u64) -> Result<(), ApiError> {
     let (server, mut last) = (Server::new(&api.daemon), ((0, None), Instant::now()));
     loop {
         let now = ask_pgraft(api).or_else(|| without_pgraft(api).ok()).unwrap_or_default();

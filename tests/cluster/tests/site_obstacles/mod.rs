@@ -67,6 +67,19 @@ fn the_writes_stay_at_a_primary_that_would_not_restart() {
 }
 
 #[test]
+fn a_paused_site_is_promoted_although_the_other_one_has_raised_a_limit() {
+    with_sites("raised-limit", alone(), |east, west| {
+        west.first().change(&["pause", "--yes"])?;
+        east.first().change(&["config", "set", "max_connections=150"])?;
+        east.first().change(&["restart", "1", "--in-place", "--yes"])?;
+        await_value(west.first(), "SELECT pg_is_wal_replay_paused()", "t")?;
+        east.kill(1);
+        west.first().change(FORCE)?;
+        west.write(1)
+    });
+}
+
+#[test]
 fn a_recovery_target_prevents_a_move() {
     with_sites("target", alone(), |east, west| {
         west.first().session()?.run("ALTER SYSTEM SET recovery_target_name = 'drill'")?;
