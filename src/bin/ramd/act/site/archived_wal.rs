@@ -31,11 +31,9 @@ pub fn await_replay(
     report: &dyn Fn(String),
 ) -> Result<()> {
     let (server, began) = (Server::new(daemon), Instant::now());
-    let leader = ask()?;
     // This node cannot tell where an archive ends that only the leader can read.
-    let may_have_more =
-        leader.has_archive && archive::own_restore_command(daemon, &server).is_none();
-    let (mut position, mut progressed) = (fetched(daemon, &server, leader), began);
+    let may_have_more = archive::own_restore_command(daemon, &server).is_none();
+    let (mut position, mut progressed) = (fetched(daemon, &server, ask()?), began);
     let mut patience = DOUBT_TIMEOUT;
     while began.elapsed() < TIMEOUT && !daemon.is_exiting() {
         let mut found = Survivor { position, is_standby: true, ..Survivor::default() };
