@@ -409,13 +409,13 @@ impl Repair<'_> {
         if self.facts.ask(Question::Restores)?? {
             return Ok(None);
         }
-        let own = self.facts.control()??.timeline;
-        let history = self.facts.primary_timeline()?.unwrap_or_default().history;
-        let Some(fork) = history.iter().find(|switch| switch.timeline == own) else {
+        let (own, theirs) = (self.facts.control()??.position(), self.facts.primary_timeline()?);
+        let theirs = theirs.ok().filter(|_| own.timeline == 1 || !own.history.is_empty());
+        let Some((_, fork)) = theirs.and_then(|theirs| departure(&own, &theirs)) else {
             return Ok(None);
         };
-        let has_wal = self.facts.ask(Question::PrimaryHasWal(Lsn(fork.ends)))?;
-        Ok((has_wal == Ok(false)).then_some(Lsn(fork.ends)))
+        let has_wal = self.facts.ask(Question::PrimaryHasWal(Lsn(fork)))?;
+        Ok((has_wal == Ok(false)).then_some(Lsn(fork)))
     }
 
     fn configure(&mut self) -> Next<()> {

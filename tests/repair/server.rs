@@ -28,13 +28,14 @@ pub fn position(timeline: u32, lsn: u64, ends: &[u64]) -> WalPosition {
 }
 
 /// The control file of a server that is `crashed`, `stopped`, `behind` the fork, on a timeline with
-/// the `same_number` as the primary's, on a `later` one, `foreign`, `rewound` to the primary,
-/// or `writing` on the primary's own timeline.
+/// the `same_number` as the primary's, on a `later` one, on that of a `drill`, `foreign`,
+/// `rewound` to the primary, or `writing` on the primary's own timeline.
 pub fn control(kind: &str) -> Control {
     let WalPosition { timeline, lsn, history } = match kind {
         "behind" => position(1, 0x50, &[]),
         "same_number" => position(2, 0x200, &[0x180]),
         "rewound" | "writing" => position(2, 0x200, &[0x100]),
+        "drill" => position(33, 0x300, &[0x80]),
         "later" => position(3, 0x300, &[0x100, 0x200]),
         _ => position(1, 0x200, &[]),
     };

@@ -258,7 +258,9 @@ impl Lag {
         }
         if let Some(other) = other {
             *others = (other.timeline, other.lsn.0);
-            if self.mark.is_none_or(|(mark, _)| mark <= self.received) {
+            // A later timeline, such as that of a drill, has none of the primary's WAL.
+            let has = |mark| mark <= self.received && self.received.0 <= self.written.0;
+            if self.mark.is_none_or(|(mark, _)| has(mark)) {
                 self.mark = Some((self.written, Instant::now()));
             }
         }
