@@ -3,15 +3,20 @@
 //! Its shutdown, or `archive_timeout`, completes the segment in which the next timeline begins.
 //! PostgreSQL looks for a later timeline only when it runs out of WAL, so a standby that restores
 //! this segment replays past the fork, and cannot follow any more. So pgraft wraps `fopen()`, and
-//! prevents the file that marks such a segment as ready. PostgreSQL keeps a segment without a mark.
+//! marks such a segment as `.withheld` instead of `.ready`. A rewind removes both files.
 
-use std::ffi::{CStr, c_char};
+use std::ffi::{CStr, CString, c_char};
+use std::fs;
 use std::sync::atomic::Ordering::SeqCst;
 
-use super::{shared, wal_segment};
+use super::{facts, shared, timelines, wal_segment};
+use crate::cluster::WalPosition;
 use crate::lsn::Lsn;
 use crate::sys::imports;
 use crate::wal_files::{is_segment_name, segment_start};
+
+const STATUS: &str = "pg_wal/archive_status/";
+const WITHHELD: &str = ".withheld";
 
 /// Must run in the postmaster, whose children inherit the wrapper.
 pub(super) fn install() {
@@ -21,8 +26,8 @@ pub(super) fn install() {
     }
 }
 
-/// Sets where the history of the primary leaves the timeline of this server. Returns whether
-/// segments may lack a mark that they need now, because this server has taken over again.
+/// Sets where the history of the primary leaves the timeline of this server. Returns whether this
+/// server has taken over again.
 pub(super) fn set_fork(fork: Option<u64>) -> bool {
     let former = shared::worker_area().superseded_lsn.swap(fork.unwrap_or(0), SeqCst);
     if let Some(lsn) = fork.filter(|lsn| *lsn != former).map(Lsn) {
@@ -31,18 +36,44 @@ pub(super) fn set_fork(fork: Option<u64>) -> bool {
     former != 0 && fork.is_none()
 }
 
+/// Calls `archive` for each withheld segment that is in the history of this primary. The server
+/// may have been promoted to a new timeline since.
+pub(super) fn release(archive: fn(&str)) {
+    let (lsn, timeline) = facts::flushed();
+    let own = timelines::history(timeline).map(|history| WalPosition { timeline, lsn, history });
+    for mark in fs::read_dir(STATUS).into_iter().flatten().flatten() {
+        let name = mark.file_name();
+        let Some(name) = name.to_str().and_then(|it| it.strip_suffix(WITHHELD)) else { continue };
+        let Some(last) = last_lsn(name) else { continue };
+        let is_needed =
+            |own: &WalPosition| wal_segment::path(own.timeline_at(last), last).ends_with(name);
+        if own.as_ref().is_none_or(is_needed) {
+            archive(name);
+        }
+        // A mark that remains does no harm.
+        let _ = fs::remove_file(mark.path());
+    }
+}
+
 /// Also runs in critical sections, so it must not raise an error.
 unsafe extern "C-unwind" fn fopen(path: *const c_char, mode: *const c_char) -> *mut libc::FILE {
     // SAFETY: all strings are null-terminated.
     unsafe {
-        let is_withheld = !path.is_null() && marks_superseded(CStr::from_ptr(path)) == Some(true);
-        libc::fopen(if is_withheld { c"/dev/null".as_ptr() } else { path }, mode)
+        let other = if path.is_null() { None } else { substitute(CStr::from_ptr(path)) };
+        libc::fopen(other.as_deref().map_or(path, CStr::as_ptr), mode)
     }
 }
 
-fn marks_superseded(path: &CStr) -> Option<bool> {
-    let name = path.to_str().ok()?.strip_prefix("pg_wal/archive_status/")?.strip_suffix(".ready");
-    let name = name.filter(|name| is_segment_name(name) && shared::get().is_some())?;
-    let (fork, bytes) = (shared::worker_area().superseded_lsn.load(SeqCst), wal_segment::bytes());
-    Some(fork != 0 && fork < segment_start(&name[8..], bytes)? + bytes)
+/// The mark to create instead of `path`.
+fn substitute(path: &CStr) -> Option<CString> {
+    let name = path.to_str().ok()?.strip_prefix(STATUS)?.strip_suffix(".ready")?;
+    let fork = shared::get().map(|_| shared::worker_area().superseded_lsn.load(SeqCst))?;
+    let is_superseded = fork != 0 && fork <= last_lsn(name)?;
+    is_superseded.then(|| CString::new(format!("{STATUS}{name}{WITHHELD}")).ok())?
+}
+
+/// The position of the last byte of a segment. `None` if this is not the name of one.
+fn last_lsn(name: &str) -> Option<u64> {
+    let (number, bytes) = (is_segment_name(name).then(|| &name[8..])?, wal_segment::bytes());
+    Some(segment_start(number, bytes)? + (bytes - 1))
 }

@@ -6,7 +6,7 @@ use std::fs::File;
 
 use pgrx::pg_sys;
 
-use crate::pg::{facts, fence, first_segment, guc, timelines, wal_segment};
+use crate::pg::{facts, fence, first_segment, guc, superseded_wal, timelines, wal_segment};
 use crate::timeline_history;
 
 unsafe extern "C-unwind" {
@@ -50,12 +50,13 @@ pub(super) fn complete_history(archive: bool) {
     if archive {
         placeholders.into_iter().for_each(|it| archive_once(&timeline_history::file_name(it)));
         archive_complete_segments();
+        superseded_wal::release(archive_once);
     }
 }
 
 /// If a server crashes as it completes a segment, PostgreSQL archives that only when it is about to
 /// be removed. Until then, which a slot may postpone for ever, the archive has a gap.
-pub(super) fn archive_complete_segments() {
+fn archive_complete_segments() {
     let ((lsn, timeline), bytes) = (facts::flushed(), wal_segment::bytes());
     let earlier = (0..lsn / bytes).rev().map(|number| wal_segment::path(timeline, number * bytes));
     for path in earlier.take_while(|path| path.exists()) {
@@ -63,7 +64,7 @@ pub(super) fn archive_complete_segments() {
     }
 }
 
-fn archive_once(name: &str) {
+pub(super) fn archive_once(name: &str) {
     let name = CString::new(name).expect("digits and letters");
     // SAFETY: the name is only read; the main thread of a process with a PGPROC.
     unsafe {

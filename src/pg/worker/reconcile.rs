@@ -155,7 +155,7 @@ impl Reconciliation {
         if let Some(desired) = desired.filter(|_| server.is_primary() && server.archives_wal)
             && superseded_wal::set_fork(desired.branch_lsns.get(&server.timeline).copied())
         {
-            promotion::archive_complete_segments();
+            superseded_wal::release(promotion::archive_once);
         }
     }
 

@@ -198,6 +198,23 @@ fn a_delayed_survivor_replays_the_archive_on_request() {
 }
 
 #[test]
+fn a_former_primary_that_is_recovered_leaves_no_gap_in_the_archive() {
+    with(archiving("lost-withheld"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["pause", "--yes"])?;
+        cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
+        pgraft_cluster::check::await_log(cluster.node(1), "no longer archives WAL")?;
+        ramds[1..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        let node = cluster.node(1);
+        let segment = node.session()?.value("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
+        refuses(node, &["recover"], "--give-up node2,node3")?;
+        node.change(&["recover", "--give-up", "2,3", "--yes"])?;
+        let segment = cluster.folder().join("archive").join(segment.unwrap_or_default());
+        wait_for("the segment is archived", SOON, || Ok(segment.exists().then_some(())))
+    });
+}
+
+#[test]
 fn a_survivor_replays_archived_wal_that_needs_higher_settings() {
     with(archiving("lost-archive-limits"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
