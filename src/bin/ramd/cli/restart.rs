@@ -13,7 +13,7 @@ use crate::base::error::NOT_STARTED;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, Command, NodeName, Whole};
 use crate::model::cluster::Cluster;
-use crate::model::member::{Member, State};
+use crate::model::member::{Member, Role, State};
 use crate::report::successor::{Obstacle, obstacle};
 
 /// How long a restarted server may need until it does its work again.
@@ -41,7 +41,10 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
     let cluster = client.cluster()?;
     let is_single = only.is_some_and(|only| only.len() == 1);
     let restart = Restart { client, how, is_single };
-    if cluster.pause && !in_place {
+    let is_named = |member: &Member| only.is_none_or(|only| only.contains(&member.id));
+    let has_former_primary =
+        cluster.members.iter().any(|member| is_named(member) && member.role == Role::Deposed);
+    if cluster.pause && (has_former_primary || !in_place) {
         // ramd would not make the old primary a standby.
         return Err(Failure::new(Exit::Refused, "automatic failover is paused")
             .hint("First run `pgraftctl resume`."));
@@ -56,8 +59,7 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
     for Member { name, .. } in standbys.iter().filter(|it| is_kept(it)) {
         notice!("{name} is delayed and stays stopped. `pgraftctl start {name}` starts it.");
     }
-    let is_due =
-        |member: &&&Member| !is_kept(member) && only.is_none_or(|only| only.contains(&member.id));
+    let is_due = |member: &&&Member| !is_kept(member) && is_named(member);
     let primary = primary.iter().find(is_due);
     standbys.iter().filter(is_due).try_for_each(|standby| restart.check(standby).map(drop))?;
     let changes = primary.map_or(Ok(Vec::new()), |primary| restart.check(primary))?;
