@@ -7,6 +7,7 @@
 
 use std::ffi::{CStr, CString, c_char};
 use std::fs;
+use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::{facts, shared, timelines, wal_segment};
@@ -26,14 +27,17 @@ pub(super) fn install() {
     }
 }
 
-/// Sets where the history of the primary leaves the timeline of this server. Returns whether this
-/// server has taken over again.
-pub(super) fn set_fork(fork: Option<u64>) -> bool {
+/// Sets where the history of the primary leaves the timeline of this server.
+pub(super) fn set_fork(fork: Option<u64>) {
     let former = shared::worker_area().superseded_lsn.swap(fork.unwrap_or(0), SeqCst);
     if let Some(lsn) = fork.filter(|lsn| *lsn != former).map(Lsn) {
         log::info!("this server no longer archives WAL after {lsn}, where its timeline has ended");
     }
-    former != 0 && fork.is_none()
+}
+
+/// Whether the segment has the mark of a former primary.
+pub(super) fn is_withheld(name: &str) -> bool {
+    Path::new(&format!("{STATUS}{name}{WITHHELD}")).exists()
 }
 
 /// Calls `archive` for each withheld segment that is in the history of this primary. The server

@@ -50,7 +50,6 @@ pub(super) fn complete_history(archive: bool) {
     if archive {
         placeholders.into_iter().for_each(|it| archive_once(&timeline_history::file_name(it)));
         archive_complete_segments();
-        superseded_wal::release(archive_once);
     }
 }
 
@@ -60,7 +59,10 @@ fn archive_complete_segments() {
     let ((lsn, timeline), bytes) = (facts::flushed(), wal_segment::bytes());
     let earlier = (0..lsn / bytes).rev().map(|number| wal_segment::path(timeline, number * bytes));
     for path in earlier.take_while(|path| path.exists()) {
-        archive_once(&path.file_name().unwrap_or_default().to_string_lossy());
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if !superseded_wal::is_withheld(&name) {
+            archive_once(&name);
+        }
     }
 }
 

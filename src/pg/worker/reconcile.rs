@@ -37,6 +37,8 @@ pub(super) struct Reconciliation {
     /// Settings that would make a failover fail are reported once. A server without standbys does
     /// not need them.
     has_warned: bool,
+    /// Whether [`superseded_wal::release`] has run since this server became the primary.
+    has_released_wal: bool,
     /// When to observe the server; 0: now.
     due_ns: u64,
     /// The result of the last check of the configuration files, and when the next one is due.
@@ -150,11 +152,14 @@ impl Reconciliation {
         self.reconciler.plan_ended(outcome);
     }
 
-    fn limit_archive(&self, server: &Server) {
+    /// Withholds the WAL of a former primary from the archive, until it takes over again.
+    fn limit_archive(&mut self, server: &Server) {
         let desired = self.reconciler.desired_state();
-        if let Some(desired) = desired.filter(|_| server.is_primary() && server.archives_wal)
-            && superseded_wal::set_fork(desired.branch_lsns.get(&server.timeline).copied())
-        {
+        let Some(desired) = desired.filter(|_| server.is_primary()) else { return };
+        let fork = desired.branch_lsns.get(&server.timeline).copied();
+        superseded_wal::set_fork(fork.filter(|_| server.archives_wal));
+        let serves = self.wants_primary() && fork.is_none();
+        if !std::mem::replace(&mut self.has_released_wal, serves) && serves {
             superseded_wal::release(promotion::archive_once);
         }
     }

@@ -116,6 +116,8 @@ fn a_former_primary_archives_wal_after_the_fork_only_if_it_takes_over_again() {
         old.change(&["switchover", "--yes"])?;
         await_log(old, "no longer archives WAL")?;
         let segment = archive.join(value(old, "SELECT pg_walfile_name(pg_switch_wal() - 1)")?);
+        old.await_output(&["restart", "1", "--in-place", "--dry-run"], "pgraftctl resume")?;
+        old.change(&["restart", "1", "--yes"])?;
         holds_for("it is not archived", Duration::from_secs(1), || Ok(!segment.exists()))?;
         old.change(&["stop", "2", "--yes"])?;
         old.await_output(&["failover", "--to", "1", "--dry-run"], "its successors are lost")?;
