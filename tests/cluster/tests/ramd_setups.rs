@@ -149,6 +149,25 @@ fn standbys_get_the_limits_that_only_the_primary_has_raised() {
 }
 
 #[test]
+fn a_primary_keeps_an_inherited_limit_that_its_prepared_transactions_need() {
+    with(formed("setups-prepared", ""), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let (old, new) = (cluster.node(1), cluster.node(2));
+        new.alter("max_prepared_transactions = 0")?;
+        old.alter("max_prepared_transactions = 25")?;
+        old.change(&["restart", "1", "--in-place", "--yes"])?;
+        await_value(new, "SHOW max_prepared_transactions", "25")?;
+        await_value(cluster.node(3), "SHOW max_prepared_transactions", "25")?;
+        old.await_healthy_cluster()?;
+        old.change(&["switchover", "--to", "2", "--yes"])?;
+        new.session()?.run("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'kept'")?;
+        old.await_healthy_cluster()?;
+        new.change(&["restart", "2", "--in-place", "--yes"])?;
+        Ok(new.session()?.run("COMMIT PREPARED 'kept'")?)
+    });
+}
+
+#[test]
 fn own_files_and_links_survive_a_rewind_and_copies() {
     const LIST: &str = "grep -R . conf.d local linked.d/; readlink linked.d";
     with(formed("setups-files", ""), |cluster| {

@@ -1,17 +1,20 @@
-//! The settings without which a restore would not end, or a standby would not start or follow its
+//! The settings without which a restore would not end, or a server would not start or follow its
 //! primary. They are on the command line, so the administrator's files stay as they are.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pgraft::cluster::WalPosition;
-use pgraft::repair::has_diverged;
+use pgraft::repair::{Control, has_diverged};
+use pgraft::server::settings::STANDBY_LIMITS;
 use pgraft::timeline_history;
 
+use super::settings;
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::base::files;
 use crate::base::program::Program;
+use crate::model::settings::Limit;
 use crate::observe::primary::PrimarySearch;
 use crate::observe::server::Server;
 use crate::observe::{archive, configuration, control_data, histories};
@@ -31,10 +34,11 @@ fn of_recovery(daemon: &Daemon, server: &Server) -> Result<(Vec<String>, u32)> {
     let mut options = Vec::new();
     let has = |name| daemon.settings.data.join(name).exists();
     let is_standby = has("standby.signal");
+    let control = control_data::read(server)?;
     if !is_standby && !has("recovery.signal") {
+        options.extend(for_prepared_transactions(daemon, server, &control)?);
         return Ok((options, 0));
     }
-    let control = control_data::read(server)?;
     for (name, limit) in configuration::limits(&daemon.settings, server)? {
         if limit.configured < limit.primary {
             log::warn!("starting with {name} = {}, the value of the primary", limit.primary);
@@ -80,6 +84,30 @@ fn of_recovery(daemon: &Daemon, server: &Server) -> Result<(Vec<String>, u32)> {
     let hidden = needed.into_iter().find(|it| archive::hides(daemon, server, *it));
     options.extend(hidden.map(without_archive));
     Ok((options, target))
+}
+
+/// A primary may have inherited a higher limit from its predecessor than its own files have. It
+/// would not start with more prepared transactions than those allow.
+fn for_prepared_transactions(
+    daemon: &Daemon,
+    server: &Server,
+    control: &Control,
+) -> Result<Option<String>> {
+    const NAME: &str = "max_prepared_transactions";
+    // After a crash, the WAL may have further ones.
+    let stored = files::entries(&server.data().join("pg_twophase"))?.len() as u32;
+    let needed = if control.needs_crash_recovery() { u32::MAX } else { stored };
+    let is_unused = STANDBY_LIMITS.into_iter().zip(control.limits).any(|it| it == (NAME, 0));
+    // A value on trial has to fail, so that it is taken back.
+    if needed == 0 || is_unused || !settings::ledger(daemon).proven.is_empty() {
+        return Ok(None);
+    }
+    let limits = configuration::limits(&daemon.settings, server)?;
+    let limit = limits.get(NAME).filter(|it| it.configured < it.primary.min(needed));
+    Ok(limit.map(|Limit { primary, .. }| {
+        log::warn!("starting with {NAME} = {primary}, which prepared transactions may need");
+        format!("-c {NAME}={primary}")
+    }))
 }
 
 fn without_archive(timeline: u32) -> String {
