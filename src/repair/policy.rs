@@ -102,7 +102,7 @@ pub struct Situation {
     pub with_low_settings: Option<Duration>,
     /// The server itself says so. In a promotion, pgraft reports only the lack of progress.
     pub is_paused_by_settings: bool,
-    /// Its recovery, if any, restores a backup, or replays the archive for `pgraftctl recover`.
+    /// Its recovery, if any, restores a backup.
     pub is_restoring: bool,
     /// The node is being added to a cluster.
     pub is_joining: bool,
@@ -291,12 +291,12 @@ fn running(now: &Situation, node: &Node, orders: &Orders) -> Action {
     if primary == node.id && !node.in_standby_site {
         return nothing;
     }
-    // This needs no primary: the survivor of a disaster may get such WAL from the archive.
+    // Nothing else lets the replay go on, so this applies during a pause and without a primary.
     if let Some(waited) = now.with_low_settings.filter(|_| now.is_standby) {
         let reason = "the standby has lower settings than the primary".to_owned();
         let is_needed = node.is_needed_for_majority && node.is_current;
         let is_due = !is_needed && waited >= RESTARTS_APART * node.earlier_standbys;
-        return match orders.auto_start && !orders.paused && is_due {
+        return match orders.auto_start && is_due {
             true => Action::ChangeSettings(reason),
             false => Action::Watch(reason),
         };

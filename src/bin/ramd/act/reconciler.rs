@@ -403,8 +403,7 @@ impl Reconciler {
             with_low_settings: self.trends.with_low_settings(snapshot),
             is_paused_by_settings: server.info.as_ref().is_some_and(|it| it.replay_paused)
                 && has_low_settings(&self.daemon, &self.server).unwrap_or(false),
-            is_restoring: self.daemon.follows_archive.load(Relaxed)
-                || self.server.is_standby().is_ok_and(|is_standby| !is_standby),
+            is_restoring: self.server.is_standby().is_ok_and(|is_standby| !is_standby),
             is_joining: state.joining.is_some(),
             stage: state.progress.stage,
             node: snapshot.page.as_ref().ok().map(node),

@@ -72,7 +72,8 @@ fn a_paused_site_is_promoted_although_the_other_one_has_raised_a_limit() {
         west.first().change(&["pause", "--yes"])?;
         east.first().change(&["config", "set", "max_connections=150"])?;
         east.first().change(&["restart", "1", "--in-place", "--yes"])?;
-        await_value(west.first(), "SELECT pg_is_wal_replay_paused()", "t")?;
+        await_value(west.first(), "SHOW max_connections", "150")?;
+        west.first().await_output(DRY_RUN, "without data loss")?;
         east.kill(1);
         west.first().change(FORCE)?;
         west.write(1)
