@@ -39,6 +39,10 @@ impl Standbys {
         let was_alone = now.cluster.rule.as_ref().is_some_and(|rule| rule.needed == 0);
         let is_current = !was_alone && now.voters.contains(&node);
         let progress = self.0.entry(node).or_insert_with(|| from_now(is_current));
+        // A promotion drops an incomplete record, which may be long.
+        if awaited_lsn != 0 {
+            progress.awaited_lsn = progress.awaited_lsn.min(awaited_lsn);
+        }
         let limit_ms = now.settings.stall_timeout_ms.max(now.settings.demand.loss_ms);
         let limit_ns = u64::from(limit_ms) * 1_000_000;
         let is_late = now.now_ns >= progress.since_ns + limit_ns;

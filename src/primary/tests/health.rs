@@ -19,6 +19,21 @@ fn resigns(second: impl Fn(&mut Cluster) -> bool) -> bool {
 }
 
 #[test]
+fn a_standby_keeps_up_although_the_promotion_has_dropped_an_incomplete_record() {
+    let (mut cluster, mut standbys) = (Cluster::with_primary(1), progress::Standbys::default());
+    let mut keeps_up = |seconds: u64, own_lsn, lsn| {
+        cluster.now_ns += seconds * 1000 * MS;
+        (report(&mut cluster, 1).wal_lsn, report(&mut cluster, 2).wal_lsn) = (own_lsn, lsn);
+        standbys.keeps_up(&cluster.observed(), id(2))
+    };
+    keeps_up(0, 9000, 0);
+    assert!(!keeps_up(10, 100, 50));
+    assert!(!keeps_up(1, 0, 50) && !keeps_up(1, 0, 50), "the end of the WAL is unknown");
+    keeps_up(1, 200, 200);
+    assert!(keeps_up(1, 200, 200));
+}
+
+#[test]
 fn a_primary_resigns_only_if_it_is_stalled_and_can_be_replaced() {
     assert!(resigns(|_| true));
     assert!(!resigns(|_| false), "an idle primary");
