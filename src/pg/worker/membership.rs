@@ -4,7 +4,7 @@
 use crate::cluster::{PgRole, StateCopy, Version};
 use crate::config::Config;
 use crate::pg::fence::{self, Marker};
-use crate::pg::{facts, guc, shared};
+use crate::pg::{facts, guc, shared, superseded_wal};
 use crate::shmem::{Fence, FenceMode, NodeState};
 use crate::storage::Identity;
 
@@ -24,8 +24,12 @@ impl Worker {
             log::warn!("{error}; the fence is closed again when the server restarts");
             false
         });
-        // Nothing updates the number any more.
+        // Nothing updates these any more.
         shared::worker_area().need_standbys(0);
+        superseded_wal::set_fork(None);
+        if facts::role() == Some(PgRole::Primary) {
+            superseded_wal::release(super::promotion::archive_once);
+        }
         let page = self.shared.page();
         if removed || page.fence().mode != FenceMode::Off {
             log::info!("{why}: pgraft blocks no commits");

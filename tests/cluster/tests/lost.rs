@@ -197,20 +197,40 @@ fn a_delayed_survivor_replays_the_archive_on_request() {
     });
 }
 
-#[test]
-fn a_former_primary_that_is_recovered_leaves_no_gap_in_the_archive() {
-    with(archiving("lost-withheld"), |cluster| {
-        let mut ramds = cluster.start_healthy("")?;
-        cluster.node(1).change(&["pause", "--yes"])?;
-        cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
-        pgraft_cluster::check::await_log(cluster.node(1), "no longer archives WAL")?;
-        ramds[1..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
-        let node = cluster.node(1);
+/// Makes node 1 a former primary, and checks that it archives its present segment after `go_on`.
+fn archives_after(name: &str, go_on: impl FnOnce(&mut Cluster, &mut [Ramd]) -> Result<()>) {
+    with(archiving(name), |cluster| {
+        let (mut ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        node.change(&["pause", "--yes"])?;
+        node.change(&["switchover", "--to", "2", "--yes"])?;
+        pgraft_cluster::check::await_log(node, "no longer archives WAL")?;
         let segment = node.session()?.value("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
-        refuses(node, &["recover"], "--give-up node2,node3")?;
-        node.change(&["recover", "--give-up", "2,3", "--yes"])?;
+        go_on(cluster, &mut ramds)?;
         let segment = cluster.folder().join("archive").join(segment.unwrap_or_default());
         wait_for("the segment is archived", SOON, || Ok(segment.exists().then_some(())))
+    });
+}
+
+#[test]
+fn a_former_primary_that_is_recovered_leaves_no_gap_in_the_archive() {
+    archives_after("lost-withheld", |cluster, ramds| {
+        ramds[1..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        refuses(cluster.node(1), &["recover"], "--give-up node2,node3")?;
+        let text = cluster.node(1).change(&["recover", "--give-up", "2,3", "--yes"])?;
+        expect(!text.contains("default_transaction_read_only"), || text.clone())
+    });
+}
+
+#[test]
+fn a_former_primary_that_leaves_its_cluster_archives_again() {
+    archives_after("lost-withheld-leave", |cluster, _| {
+        let node = cluster.node(1);
+        let context = format!("ramd_config_file = {}", node.ramd_conf().display());
+        let context = node.write_private("ctl.conf", &context)?.display().to_string();
+        let (code, text) =
+            node.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &["leave", "--yes"])?;
+        expect(code == 0, || text)?;
+        run(node, "SELECT pg_switch_wal()")
     });
 }
 

@@ -89,8 +89,9 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     {
         (survivor.position.lsn, survivor.is_replaying) = (survivor.position.lsn.max(end), false);
     }
-    let read_only = value("SHOW default_transaction_read_only");
-    survivor.is_read_only = read_only.is_some_and(|value| value == "on");
+    // Not by `SHOW`, because pgraft turns the setting on in the sessions of a former primary.
+    survivor.is_read_only =
+        api.monitor.latest().server.info.as_ref().is_some_and(|it| it.is_read_only);
     let names = value(OWN_NAMES).filter(|names| !names.is_empty());
     survivor.own_standbys =
         names.map_or(0, |names| NamedStandbys::parse(&names, &[]).count.try_into().unwrap_or(0));
