@@ -162,6 +162,7 @@ fn a_primary_keeps_an_inherited_limit_that_its_prepared_transactions_need() {
         old.change(&["switchover", "--to", "2", "--yes"])?;
         new.session()?.run("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'kept'")?;
         old.await_healthy_cluster()?;
+        new.change(&["config", "set", "--node", "2", "shared_buffers=40MB"])?;
         new.change(&["restart", "2", "--in-place", "--yes"])?;
         Ok(new.session()?.run("COMMIT PREPARED 'kept'")?)
     });

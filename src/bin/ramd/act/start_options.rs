@@ -99,7 +99,7 @@ fn for_prepared_transactions(
     let needed = if control.needs_crash_recovery() { u32::MAX } else { stored };
     let is_unused = STANDBY_LIMITS.into_iter().zip(control.limits).any(|it| it == (NAME, 0));
     // A value on trial has to fail, so that it is taken back.
-    if needed == 0 || is_unused || !settings::ledger(daemon).proven.is_empty() {
+    if needed == 0 || is_unused || settings::ledger(daemon).proven.contains_key(NAME) {
         return Ok(None);
     }
     let limits = configuration::limits(&daemon.settings, server)?;
