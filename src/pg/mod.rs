@@ -22,7 +22,7 @@
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
 //! - `superseded_wal` — keeps a former primary from archiving WAL after the fork
 //! - `restore` — corrects the number and the parent of the timeline after a recovery
-//! - `timeline_end` — finds the end of a timeline for the WAL summarizer and prepared transactions
+//! - `timeline_end` — finds the end of a timeline for those who read replayed WAL again
 //! - `two_phase` — keeps a recovery from losing a prepared transaction
 //! - `wal_segment` — the files of WAL segments
 //! - `wal_on_disk`, `wal_reader` — the WAL that a standby has not replayed

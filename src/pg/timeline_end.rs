@@ -1,19 +1,21 @@
 //! Finds the file with the last WAL of a timeline when PostgreSQL reads replayed WAL again.
 //!
 //! After a rewind, or with WAL from the archive, a server may have that end only in the first
-//! segment of the next timeline. Recovery knows that, but two other readers do not:
+//! segment of the next timeline. Recovery knows that, but other readers do not:
 //!
 //! - The WAL summarizer (`summarize_wal`) fails for ever. The server then keeps all WAL, and its
 //!   promotion waits for the summaries.
 //! - The record of a prepared transaction is not found, which stops the server in each attempt to
 //!   end its recovery there.
+//! - A WAL sender reads the file of the very next timeline. If that ends in the same segment, a
+//!   promotion has renamed the file for the archive, and the standby never catches up.
 //!
 //! So pgraft wraps `open()`, and gives these readers the file that recovery has read. The wrapper
 //! also calls [`receiver::before_writing`] and [`target_timeline::keep_received_wal`].
 
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use pgrx::pg_sys::{self, BackendType};
 
@@ -72,6 +74,9 @@ fn substitute(path: &CStr) -> Option<CString> {
     let (process, context) = unsafe { (pg_sys::MyBackendType, pg_sys::error_context_stack) };
     let file = match process {
         BackendType::B_WAL_SUMMARIZER => of_passed_timeline(name),
+        BackendType::B_WAL_SENDER if !Path::new("pg_wal").join(name).exists() => {
+            of_passed_timeline(name)
+        }
         BackendType::B_CHECKPOINTER => of_replayed_timeline(name),
         // The startup process has an error context while it applies a record. Between records, it
         // looks for new WAL, and must get the file that it names.

@@ -545,3 +545,24 @@ fn a_standby_without_a_majority_repeats_a_restore_command_that_was_ended() {
         wait_for("the new command runs", SOON, has_run)
     });
 }
+
+#[test]
+fn a_standby_follows_two_timelines_that_begin_in_one_segment() {
+    with(Cluster::form("two-in-one", options("", "")), |cluster| {
+        let (first, mut ramds) = (with_table(cluster)?, cluster.start_healthy("")?);
+        cluster.kill_node(&mut ramds[2]);
+        for to in [3 - first, first] {
+            let switchover = ["switchover", "--to", &to.to_string(), "--yes"];
+            await_streams(cluster.node(to), cluster.node(3 - to))?;
+            wait_for("the switchover", SOON, || cluster.node(to).change(&switchover).map(Some))?;
+        }
+        let mut session = cluster.node(first).session()?;
+        let name = session.value("SELECT pg_walfile_name(pg_current_wal_lsn())")?.unwrap();
+        // With an archive, the promotion has done this.
+        let last = cluster.node(first).data().join(format!("pg_wal/00000002{}", &name[8..]));
+        fs::rename(&last, last.with_extension("partial")).expect("the segment of timeline 2");
+        session.run("INSERT INTO t VALUES (1)")?;
+        cluster.node_mut(3).start()?;
+        await_value(cluster.node(3), "TABLE t", "1")
+    });
+}
