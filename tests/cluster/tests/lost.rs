@@ -73,6 +73,12 @@ fn refuses(node: &Node, arguments: &[&str], why: &str) -> Result<()> {
     })
 }
 
+fn leave(node: &Node) -> Result<(i32, String)> {
+    let context = format!("ramd_config_file = {}", node.ramd_conf().display());
+    let context = node.write_private("ctl.conf", &context)?.display().to_string();
+    node.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &["leave", "--yes"])
+}
+
 fn remove(path: &std::path::Path) -> Result<()> {
     fs::remove_dir_all(path).map_err(Failure::while_doing("remove a directory"))
 }
@@ -224,13 +230,21 @@ fn a_former_primary_that_is_recovered_leaves_no_gap_in_the_archive() {
 #[test]
 fn a_former_primary_that_leaves_its_cluster_archives_again() {
     archives_after("lost-withheld-leave", |cluster, _| {
-        let node = cluster.node(1);
-        let context = format!("ramd_config_file = {}", node.ramd_conf().display());
-        let context = node.write_private("ctl.conf", &context)?.display().to_string();
-        let (code, text) =
-            node.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &["leave", "--yes"])?;
-        expect(code == 0, || text)?;
-        run(node, "SELECT pg_switch_wal()")
+        equal(leave(cluster.node(1))?.0, 0, "the exit status")?;
+        run(cluster.node(1), "SELECT pg_switch_wal()")
+    });
+}
+
+#[test]
+fn a_server_leaves_only_after_the_repair_that_follows_a_switchover() {
+    with(Cluster::form_with_table("lost-leave-early", options(3, "")), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        // With a slot of its own, the former primary needs a rewind.
+        run(node, "SELECT pg_create_physical_replication_slot('tape')")?;
+        node.change(&["switchover", "--yes"])?;
+        wait_for("the server leaves", SOON, || Ok((leave(node)?.0 == 0).then_some(())))?;
+        equal(node.ramd_did("rewind", "\"ok"), 1, "rewinds")?;
+        await_value(node, "SELECT pg_is_in_recovery()", "t")
     });
 }
 
@@ -460,16 +474,6 @@ fn a_member_finds_one_that_has_moved_just_before_a_power_cut() {
 fn a_member_and_a_backup_become_plain_servers() {
     with(Cluster::form_with_table("lost-leave", options(4, QUORUM)), |cluster| {
         let mut ramds = furnish(cluster)?;
-        let context = |node: &Node| {
-            node.write_private(
-                "ctl.conf",
-                &format!("ramd_config_file = {}", node.ramd_conf().display()),
-            )
-        };
-        let leave = |node: &Node| {
-            let context = context(node)?.display().to_string();
-            node.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &["leave", "--yes"])
-        };
         let (code, text) = leave(cluster.node(1))?;
         expect(code == 1 && text.contains("is the primary"), || text.clone())?;
         cluster.node(1).change(&["node", "4", "--apply-delay", "1h", "--yes"])?;

@@ -12,6 +12,7 @@ use nix::unistd::Pid;
 use pgraft::cluster::StateCopy;
 use pgraft::cluster::site::HOLD_SUBSCRIPTIONS;
 use pgraft::config::Config;
+use pgraft::repair::Stage;
 use pgraft::server::release::LEFT_FILE;
 
 use super::change::{confirm, dry_run, execute};
@@ -23,12 +24,14 @@ use super::servers::POLL_INTERVAL;
 use super::{Exit, Failure, How, print};
 use crate::act::standby::alter;
 use crate::base::error::Error;
-use crate::base::files::replace;
+use crate::base::files::{read_json, replace};
 use crate::base::lock::{LockFile, lock_data_directory};
 use crate::base::settings::Settings;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
+use crate::model::member::Role;
+use crate::model::state::State;
 use crate::observe::server::Server;
 use crate::observe::unarchived;
 
@@ -64,7 +67,9 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     }
     let is_own = |own: Settings| own.data.canonicalize().ok() == data.canonicalize().ok();
     let removal = match &settings {
-        Some(settings) => options.removal(settings)?,
+        Some(settings) => {
+            options.await_repair(settings).and_then(|()| options.removal(settings))?
+        }
         None if !Settings::load(&ramd_conf).is_ok_and(is_own)
             && lock_data_directory(&data).is_ok() =>
         {
@@ -108,6 +113,10 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     }
     if let Some(settings) = &settings {
         stop_ramd(settings, &ramd_conf)?;
+        if is_incomplete(settings)? {
+            return Err(refused("a repair has just begun, so the data directory is incomplete")
+                .hint("Start ramd, add the node again, and repeat the command after the repair."));
+        }
     }
     if holds {
         hold_subscriptions(&data, Some("on"))?;
@@ -151,6 +160,12 @@ fn as_owner(data: &Path, write: impl FnOnce() -> Result<(), Error>) -> Result<()
     Ok(as_owner_of(data, || Ok(write())).map_err(Error::file("write", data))??)
 }
 
+/// Whether a repair has begun to change the data directory.
+fn is_incomplete(settings: &Settings) -> Result<bool, Failure> {
+    let state: State = read_json(&settings.state.join("state.json"))?;
+    Ok(state.progress.stage != Stage::None)
+}
+
 /// The host of a member, unless it is an address of this machine.
 fn runs_elsewhere(cluster: &Cluster, node: u32) -> Option<&str> {
     let host = cluster.member(node)?.host.as_deref()?;
@@ -165,6 +180,20 @@ impl Options {
         cluster.ok().zip(own.ok()).is_some_and(|(cluster, own)| {
             cluster.verdict.node_id == Some(own) && runs_elsewhere(&cluster, own).is_none()
         })
+    }
+
+    /// Waits while ramd repairs the server, or is about to, as after a switchover.
+    fn await_repair(&self, settings: &Settings) -> Result<(), Failure> {
+        let own = Config::load(&settings.pgraft_config).map_err(refused)?.node_id.get();
+        let is_due = |cluster: Cluster| {
+            let may_rejoin = settings.auto_rejoin && !cluster.pause;
+            let member = cluster.member(own);
+            member.is_some_and(|it| it.repair.is_some() || (it.role == Role::Deposed && may_rejoin))
+        };
+        let cluster = || Client::new(&self.how.connection).and_then(|client| client.cluster());
+        let is_idle =
+            || Ok(!is_incomplete(settings)? && (self.force || !cluster().is_ok_and(is_due)));
+        wait("ramd is repairing this server", is_idle)
     }
 
     /// The request that removes this node, if it is one of several members.
