@@ -23,10 +23,12 @@ const MARK: &str = "pgraft.standby";
 /// Runs before each recovery. Ends the postmaster if this standby has written WAL. A primary whose
 /// data directory was replaced by an older snapshot is started as a standby.
 pub(in crate::pg) fn keep_standby() {
-    // SAFETY: set when the process starts. It is false in single-user mode.
-    if !unsafe { pg_sys::IsPostmasterEnvironment } || has_left() {
+    // SAFETY: both are set when the process starts. The first is false in single-user mode, and
+    // `pg_upgrade` starts an empty database with the configuration of the member.
+    if unsafe { !pg_sys::IsPostmasterEnvironment || pg_sys::IsBinaryUpgrade } || has_left() {
         return;
     }
+    let is_same_database = !is_member_by_directory() || record_database() != Some(false);
     if has("backup_label") || has("recovery.signal") {
         // The mark is that of another data directory.
         forget_standby();
@@ -37,11 +39,13 @@ pub(in crate::pg) fn keep_standby() {
             Some(DBState::DB_IN_ARCHIVE_RECOVERY) if has(MARK) => restore_signal(),
             None | Some(DBState::DB_IN_ARCHIVE_RECOVERY) => {}
             Some(_) if has(SIGNAL) && has(MARK) => report::fail_with_own_wal(),
-            Some(_) if !has(SIGNAL) && is_older_copy() == Some(true) => start_as_standby(
-                "pgraft: this data directory lacks WAL that the server has written",
-                "The server starts as a standby. To go back to an earlier state, use \
+            Some(_) if !has(SIGNAL) && is_same_database && is_older_copy() == Some(true) => {
+                start_as_standby(
+                    "pgraft: this data directory lacks WAL that the server has written",
+                    "The server starts as a standby. To go back to an earlier state, use \
                  \"recovery.signal\".",
-            ),
+                )
+            }
             Some(_) => {}
         }
     }
@@ -57,6 +61,20 @@ fn restore_signal() {
 fn start_as_standby(message: &'static str, detail: &str) {
     create(SIGNAL).unwrap_or_else(|error| pgrx::error!("pgraft: {error}"));
     report::warn(message, detail);
+}
+
+/// Records the system identifier in `raft_data_dir`, and returns whether the last start had the
+/// same one. If not, the positions there are those of the other side of a major upgrade.
+fn record_database() -> Option<bool> {
+    let path = Config::load(&guc::config_file()).ok()?.data_dir.join("system_identifier");
+    let own = format!("{}\n", facts::control_file()?.system_identifier);
+    let is_same = std::fs::read_to_string(&path).ok().map(|former| former == own);
+    if is_same != Some(true)
+        && let Err(error) = replace_file(&path, &own, 0o600)
+    {
+        pgrx::log!("pgraft: {error}");
+    }
+    is_same
 }
 
 /// Compares the WAL with what `raft_data_dir` remembers. `None` if that is unknown.

@@ -169,6 +169,38 @@ fn a_primary_keeps_an_inherited_limit_that_its_prepared_transactions_need() {
 }
 
 #[test]
+fn another_database_cluster_is_not_taken_for_an_older_copy_of_the_primary() {
+    with(formed("setups-upgrade", ""), |cluster| {
+        let node = cluster.node(1);
+        let mut session = node.session()?;
+        (0..3).try_for_each(|_| session.run("INSERT INTO t VALUES (1); SELECT pg_switch_wal()"))?;
+        session.run("INSERT INTO t VALUES (1)")?;
+        wait_for("a position in a later segment is stored", SOON, || {
+            let text = shell(node, "grep own_lsn ../raft/wal | tr -dc 0-9")?;
+            Ok(text.parse().is_ok_and(|lsn: u64| lsn > 4 << 24).then_some(()))
+        })?;
+        cluster.node_mut(1).kill_all();
+        let bin = cluster.node(1).install.bin.display().to_string();
+        shell(cluster.node(1), &format!("{bin}/initdb -D ../new --no-sync"))?;
+        let starts_as_primary = |node: &Node, mode: &str| {
+            let options = format!(
+                "{mode} -h '' -k . -c shared_preload_libraries=pgraft -c pgraft.config_file={}",
+                node.conf_file().display()
+            );
+            let control = format!("{bin}/pg_ctl -D ../new -l ../new.log");
+            shell(node, &format!("{control} -o \"{options}\" start; {control} stop"))?;
+            shell(node, "test ! -e ../new/standby.signal").map(drop)
+        };
+        // `pg_upgrade` starts its new server in this mode.
+        starts_as_primary(cluster.node(1), "-b")?;
+        // As in the return to the old version, another database cluster has been started last.
+        cluster.node_mut(1).start()?;
+        cluster.node_mut(1).kill_all();
+        starts_as_primary(cluster.node(1), "")
+    });
+}
+
+#[test]
 fn own_files_and_links_survive_a_rewind_and_copies() {
     const LIST: &str = "grep -R . conf.d local linked.d/; readlink linked.d";
     with(formed("setups-files", ""), |cluster| {
