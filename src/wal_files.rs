@@ -4,8 +4,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::cluster::Switch;
+use crate::cluster::{Switch, WalPosition};
 use crate::timeline_history;
+
+/// The suffix in `archive_status` of a segment that a former primary has completed after the fork.
+pub const WITHHELD: &str = ".withheld";
 
 /// A WAL page begins with magic number, flags, timeline, and its LSN.
 const PAGE_HEADER_BYTES: usize = 16;
@@ -70,6 +73,25 @@ pub fn history_of(data: &Path, timeline: u32) -> Vec<Switch> {
         .unwrap_or_default()
 }
 
+/// The segments in this directory that are marked as [`WITHHELD`].
+pub fn withheld(wal: &Path) -> Vec<String> {
+    let marks = fs::read_dir(wal.join("archive_status")).into_iter().flatten().flatten();
+    let name = |mark: fs::DirEntry| Some(mark.file_name().to_str()?.strip_suffix(WITHHELD)?.into());
+    marks.filter_map(name).filter(|name: &String| is_segment_name(name)).collect()
+}
+
+/// The LSN of the last byte of a segment. `None` if this is not the name of one.
+pub fn last_lsn(name: &str, segment_bytes: u64) -> Option<u64> {
+    let number = is_segment_name(name).then(|| &name[8..])?;
+    Some(segment_start(number, segment_bytes)? + (segment_bytes - 1))
+}
+
+/// Whether a recovery to the timeline of `target` reads this segment.
+pub fn is_in_history(name: &str, segment_bytes: u64, target: &WalPosition) -> bool {
+    let timeline = last_lsn(name, segment_bytes).map(|last| target.timeline_at(last));
+    timeline.is_some_and(|timeline| name.starts_with(&format!("{timeline:08X}")))
+}
+
 /// Whether a segment was restored or received to its end, which gives it an archive status.
 pub fn is_complete(path: &Path) -> bool {
     let status = path.with_file_name("archive_status").join(path.file_name().unwrap_or_default());
@@ -81,6 +103,15 @@ mod tests {
     use super::*;
 
     const MB: u64 = 1 << 20;
+
+    #[test]
+    fn the_segment_in_which_a_timeline_ends_is_read_from_the_next_one() {
+        for (ends, is_read) in [(3 * MB + 8, false), (4 * MB - 8, false), (4 * MB, true)] {
+            let history = vec![Switch { timeline: 1, ends }];
+            let target = WalPosition { timeline: 2, lsn: 0, history };
+            assert_eq!(is_in_history("000000010000000000000003", MB, &target), is_read, "{ends}");
+        }
+    }
 
     #[test]
     fn segment_names_follow_the_segment_size() {

@@ -3,7 +3,8 @@
 //! Its shutdown, or `archive_timeout`, completes the segment in which the next timeline begins.
 //! PostgreSQL looks for a later timeline only when it runs out of WAL, so a standby that restores
 //! this segment replays past the fork, and cannot follow any more. So pgraft wraps `fopen()`, and
-//! marks such a segment as `.withheld` instead of `.ready`. A rewind removes both files.
+//! marks such a segment as `.withheld` instead of `.ready`. It is archived after all if a later
+//! primary descends from it: by this server, or by ramd before a repair.
 
 use std::ffi::{CStr, CString, c_char};
 use std::fs;
@@ -14,10 +15,9 @@ use super::{facts, shared, timelines, wal_segment};
 use crate::cluster::WalPosition;
 use crate::lsn::Lsn;
 use crate::sys::imports;
-use crate::wal_files::{is_segment_name, segment_start};
+use crate::wal_files::{WITHHELD, is_in_history, last_lsn, withheld};
 
 const STATUS: &str = "pg_wal/archive_status/";
-const WITHHELD: &str = ".withheld";
 
 /// Must run in the postmaster, whose children inherit the wrapper.
 pub(super) fn install() {
@@ -37,7 +37,7 @@ pub(super) fn set_fork(fork: Option<u64>) {
 
 /// Whether the segment has the mark of a former primary.
 pub(super) fn is_withheld(name: &str) -> bool {
-    Path::new(&format!("{STATUS}{name}{WITHHELD}")).exists()
+    Path::new(&mark(name)).exists()
 }
 
 /// Calls `archive` for each withheld segment that is in the history of this primary. The server
@@ -45,18 +45,17 @@ pub(super) fn is_withheld(name: &str) -> bool {
 pub(super) fn release(archive: fn(&str)) {
     let (lsn, timeline) = facts::flushed();
     let own = timelines::history(timeline).map(|history| WalPosition { timeline, lsn, history });
-    for mark in fs::read_dir(STATUS).into_iter().flatten().flatten() {
-        let name = mark.file_name();
-        let Some(name) = name.to_str().and_then(|it| it.strip_suffix(WITHHELD)) else { continue };
-        let Some(last) = last_lsn(name) else { continue };
-        let is_needed =
-            |own: &WalPosition| wal_segment::path(own.timeline_at(last), last).ends_with(name);
-        if own.as_ref().is_none_or(is_needed) {
-            archive(name);
+    for name in withheld(Path::new("pg_wal")) {
+        if own.as_ref().is_none_or(|own| is_in_history(&name, wal_segment::bytes(), own)) {
+            archive(&name);
         }
         // A mark that remains does no harm.
-        let _ = fs::remove_file(mark.path());
+        let _ = fs::remove_file(mark(&name));
     }
+}
+
+fn mark(name: &str) -> String {
+    format!("{STATUS}{name}{WITHHELD}")
 }
 
 /// Also runs in critical sections, so it must not raise an error.
@@ -72,12 +71,6 @@ unsafe extern "C-unwind" fn fopen(path: *const c_char, mode: *const c_char) -> *
 fn substitute(path: &CStr) -> Option<CString> {
     let name = path.to_str().ok()?.strip_prefix(STATUS)?.strip_suffix(".ready")?;
     let fork = shared::get().map(|_| shared::worker_area().superseded_lsn.load(SeqCst))?;
-    let is_superseded = fork != 0 && fork <= last_lsn(name)?;
-    is_superseded.then(|| CString::new(format!("{STATUS}{name}{WITHHELD}")).ok())?
-}
-
-/// The position of the last byte of a segment. `None` if this is not the name of one.
-fn last_lsn(name: &str) -> Option<u64> {
-    let (number, bytes) = (is_segment_name(name).then(|| &name[8..])?, wal_segment::bytes());
-    Some(segment_start(number, bytes)? + (bytes - 1))
+    let is_superseded = fork != 0 && fork <= last_lsn(name, wal_segment::bytes())?;
+    is_superseded.then(|| CString::new(mark(name)).ok())?
 }

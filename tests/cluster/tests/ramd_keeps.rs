@@ -127,6 +127,26 @@ fn a_former_primary_archives_wal_after_the_fork_only_if_it_takes_over_again() {
 }
 
 #[test]
+fn a_repair_keeps_a_withheld_segment_that_is_in_the_history_of_the_primary() {
+    let settings = "archive_mode = on\narchive_command = 'cp %p ../../archive/%f'";
+    with(Cluster::form_with_table("withheld-needed", options(settings)), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let switch = "INSERT INTO t VALUES (1); SELECT pg_walfile_name(pg_switch_wal() - 1)";
+        let segment = value(cluster.node(1), switch)?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (2)")?;
+        await_value(cluster.node(2), "SELECT max(a) FROM t", "2")?;
+        cluster.kill_node(&mut ramds[0]);
+        cluster.primary_after(1)?;
+        // As if the segment had been completed after an earlier failover.
+        let mark = cluster.node(1).data().join(format!("pg_wal/archive_status/{segment}.ready"));
+        fs::rename(&mark, mark.with_extension("withheld")).expect("a mark");
+        let archived = cluster.make_folder("archive")?.join(segment);
+        ramds[0] = cluster.node(1).start_ramd()?;
+        wait_for("the segment is archived", SOON, || Ok(archived.exists().then_some(())))
+    });
+}
+
+#[test]
 fn a_switchover_and_the_exit_of_ramd_leave_no_part_of_a_segment_in_the_archive() {
     let settings = "archive_mode = on\narchive_command = 'test ! -f ../../archive/%f && \
                     (head -c 8M; sleep 2; cat) <%p >../../archive/%f'";

@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
 use pgraft::cluster::PgRole;
-use pgraft::repair::Stage;
+use pgraft::repair::{Primary, Stage};
 use pgraft::timeline_history::of_file_name;
-use pgraft::wal_files::{history_of, is_segment_name, segment_start, used_segments};
+use pgraft::wal_files::{history_of, is_in_history, is_segment_name};
+use pgraft::wal_files::{segment_start, used_segments, withheld};
 
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -23,11 +24,11 @@ use crate::base::files::{if_exists, remove, rename, replace, sync_dir};
 use crate::base::program::Program;
 use crate::base::threads;
 use crate::observe::archive::{examine, hides, program};
-use crate::observe::configuration;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
 use crate::observe::unarchived::{STATUS, directory, is_dispensable, waiting};
+use crate::observe::{configuration, primary};
 
 /// The maximum time to wait for a running `archive_command` before an immediate shutdown or the
 /// exit of ramd. Killing the command could leave an incomplete file in the archive.
@@ -43,6 +44,18 @@ pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
     let is_standby = server.is_standby().map_err(Error::file("read", server.data()))?;
     if names.is_empty() || (is_standby && !may_archive_as_standby(daemon, server)) {
         return Ok(());
+    }
+    names.iter().try_for_each(|name| keep_file(&wal, &kept, name))
+}
+
+/// Keeps the withheld segments that are in the history of `primary`. A standby may have received
+/// them from this server, and may have been promoted since.
+pub fn keep_withheld(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<()> {
+    let (wal, kept) = (server.data().join("pg_wal"), directory(&daemon.settings));
+    let mut names = withheld(&wal);
+    if !names.is_empty() {
+        let theirs = primary::timeline(daemon, primary)?;
+        names.retain(|name| is_in_history(name, primary.segment_bytes, &theirs));
     }
     names.iter().try_for_each(|name| keep_file(&wal, &kept, name))
 }
