@@ -100,7 +100,8 @@ pub struct Situation {
     pub without_wal: Duration,
     /// How long its replay has waited for higher settings.
     pub with_low_settings: Option<Duration>,
-    /// The server itself says so. In a promotion, pgraft reports only the lack of progress.
+    /// A query shows that its replay waits for higher settings. Unlike `with_low_settings`, this is
+    /// also known in a restore or a promotion.
     pub is_paused_by_settings: bool,
     /// Its recovery, if any, restores a backup.
     pub is_restoring: bool,

@@ -28,7 +28,10 @@ pub(in crate::pg) fn keep_standby() {
     if unsafe { !pg_sys::IsPostmasterEnvironment || pg_sys::IsBinaryUpgrade } || has_left() {
         return;
     }
-    let is_same_database = !is_member_by_directory() || record_database() != Some(false);
+    // An empty database in place of the lost one has no marker, and must not become the primary.
+    let undoes_upgrade = is_member_by_directory()
+        && record_database() == Some(false)
+        && Marker::of_server().exists();
     if has("backup_label") || has("recovery.signal") {
         // The mark is that of another data directory.
         forget_standby();
@@ -39,11 +42,11 @@ pub(in crate::pg) fn keep_standby() {
             Some(DBState::DB_IN_ARCHIVE_RECOVERY) if has(MARK) => restore_signal(),
             None | Some(DBState::DB_IN_ARCHIVE_RECOVERY) => {}
             Some(_) if has(SIGNAL) && has(MARK) => report::fail_with_own_wal(),
-            Some(_) if !has(SIGNAL) && is_same_database && is_older_copy() == Some(true) => {
+            Some(_) if !has(SIGNAL) && !undoes_upgrade && is_older_copy() == Some(true) => {
                 start_as_standby(
                     "pgraft: this data directory lacks WAL that the server has written",
                     "The server starts as a standby. To go back to an earlier state, use \
-                 \"recovery.signal\".",
+                     \"recovery.signal\".",
                 )
             }
             Some(_) => {}
@@ -64,7 +67,7 @@ fn start_as_standby(message: &'static str, detail: &str) {
 }
 
 /// Records the system identifier in `raft_data_dir`, and returns whether the last start had the
-/// same one. If not, the positions there are those of the other side of a major upgrade.
+/// same one. It differs when an administrator returns to the old version after `pg_upgrade`.
 fn record_database() -> Option<bool> {
     let path = Config::load(&guc::config_file()).ok()?.data_dir.join("system_identifier");
     let own = format!("{}\n", facts::control_file()?.system_identifier);

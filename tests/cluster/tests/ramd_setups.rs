@@ -169,7 +169,7 @@ fn a_primary_keeps_an_inherited_limit_that_its_prepared_transactions_need() {
 }
 
 #[test]
-fn another_database_cluster_is_not_taken_for_an_older_copy_of_the_primary() {
+fn the_servers_of_a_major_upgrade_start_as_primaries_unlike_an_empty_database() {
     with(formed("setups-upgrade", ""), |cluster| {
         let node = cluster.node(1);
         let mut session = node.session()?;
@@ -189,14 +189,19 @@ fn another_database_cluster_is_not_taken_for_an_older_copy_of_the_primary() {
             );
             let control = format!("{bin}/pg_ctl -D ../new -l ../new.log");
             shell(node, &format!("{control} -o \"{options}\" start; {control} stop"))?;
-            shell(node, "test ! -e ../new/standby.signal").map(drop)
+            Result::Ok(fs::remove_file(node.data().with_file_name("new/standby.signal")).is_err())
         };
         // `pg_upgrade` starts its new server in this mode.
-        starts_as_primary(cluster.node(1), "-b")?;
+        equal(starts_as_primary(cluster.node(1), "-b")?, true, "a primary for pg_upgrade")?;
         // As in the return to the old version, another database cluster has been started last.
-        cluster.node_mut(1).start()?;
-        cluster.node_mut(1).kill_all();
-        starts_as_primary(cluster.node(1), "")
+        // Only the old version has the marker of a member.
+        for (command, is_primary) in [("true", false), ("touch ../new/pgraft.member", true)] {
+            shell(cluster.node(1), &format!("rm -r ../new; {bin}/initdb -D ../new -N; {command}"))?;
+            cluster.node_mut(1).start()?;
+            cluster.node_mut(1).kill_all();
+            equal(starts_as_primary(cluster.node(1), "")?, is_primary, command)?;
+        }
+        Ok(())
     });
 }
 
