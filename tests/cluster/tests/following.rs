@@ -244,8 +244,8 @@ const ARCHIVE: &str = "archive_mode = on\n\
     restore_command = 'cp ../../archive/%f %p'\n";
 
 /// Switches over while a standby is down. Then the old primary becomes a standby, by ramd or
-/// manually; its shutdown archives the last segment of its timeline. Returns the new primary and
-/// the node that is down.
+/// manually. In the second case, the archive gets the last segment of its timeline, as from a
+/// primary that is cut off. Returns the new primary and the node that is down.
 fn switch_over_without_a_standby(cluster: &mut Cluster, ramd: bool) -> Result<(u32, u32)> {
     let old = with_table(cluster)?;
     await_version(cluster.node(old))?;
@@ -257,6 +257,13 @@ fn switch_over_without_a_standby(cluster: &mut Cluster, ramd: bool) -> Result<(u
     cluster.node(old).session()?.run(&sql)?;
     cluster.primary_after(old)?;
     if ramd.is_none() {
+        await_log(cluster.node(old), "no longer archives WAL")?;
+        let switch = "SELECT pg_walfile_name(pg_switch_wal() - 1)";
+        let last = cluster.node(old).session()?.value(switch)?.unwrap_or_default();
+        let archived = cluster.make_folder("archive")?.join(&last);
+        let segment = cluster.node(old).data().join("pg_wal").join(last);
+        fs::copy(segment, &archived).expect("a segment");
+        fs::set_permissions(archived, fs::Permissions::from_mode(0o644)).expect("a file");
         cluster.rejoin(old, new)?;
     }
     await_streams(cluster.node(old), cluster.node(new))?;
