@@ -196,7 +196,12 @@ fn a_stopped_primary_reports_its_unarchived_wal_also_after_its_removal() {
         new.await_output(&["doctor"], "the stopped server has not archived its WAL from")?;
         let text = new.change(&["remove", "1", "--yes"])?;
         expect(text.contains("WARNING: only node1 has WAL from"), || text.clone())?;
-        old.await_output(&["status"], "only node1 has WAL from")
+        old.await_output(&["status"], "only node1 has WAL from")?;
+        let context = format!("ramd_config_file = {}\n", old.ramd_conf().display());
+        let context = old.write_private("context", &context)?.display().to_string();
+        let leave = ["leave", "--force", "--yes"];
+        let (_, text) = old.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &leave)?;
+        expect(text.contains("the archive lacks WAL") && text.contains("It is down"), || text)
     });
 }
 

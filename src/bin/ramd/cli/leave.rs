@@ -82,9 +82,11 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         if removal.is_some() { "remove this node from its cluster, " } else { "" },
         if settings.is_some() { "stop ramd, and " } else { "" }
     );
-    if let Some(kept) = settings.as_ref().map(unarchived::directory)
-        && let Some(first) = unarchived::first_needed(&kept)
-    {
+    // The archiver of a running server may be about to take its files.
+    let own_wal =
+        (settings.is_some() && server.postmaster().is_none()).then(|| data.join("pg_wal"));
+    let mut places = settings.iter().map(unarchived::directory).chain(own_wal);
+    if let Some((first, kept)) = places.find_map(|it| Some((unarchived::first_needed(&it)?, it))) {
         what += &format!("; WARNING: the archive lacks WAL from {first} on, which is in {kept:?}");
         if options.how.mode.yes && !options.how.mode.dry_run {
             notice!("{what}");
@@ -140,7 +142,9 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if settings.is_none() {
         print("If it was a member, run `pgraftctl remove` in its cluster.\n");
     }
-    if server.is_standby().unwrap_or(false) {
+    if settings.is_some() && server.postmaster().is_none() {
+        print("It is down, and ramd no longer starts it.\n");
+    } else if server.is_standby().unwrap_or(false) {
         print("It is a standby. To let it accept writes, run SELECT pg_promote().\n");
     } else if settings.is_some() {
         print("It accepts writes.\n");
