@@ -80,7 +80,7 @@ pub fn withheld(wal: &Path) -> Vec<String> {
     marks.filter_map(name).filter(|name: &String| is_segment_name(name)).collect()
 }
 
-/// The LSN of the last byte of a segment. `None` if this is not the name of one.
+/// The LSN of the last byte of a segment. `None` if `name` is not a segment name.
 pub fn last_lsn(name: &str, segment_bytes: u64) -> Option<u64> {
     let number = is_segment_name(name).then(|| &name[8..])?;
     Some(segment_start(number, segment_bytes)? + (segment_bytes - 1))

@@ -35,7 +35,7 @@ pub(super) fn set_fork(fork: Option<u64>) {
     }
 }
 
-/// Whether the segment has the mark of a former primary.
+/// Whether the segment is marked as `.withheld`.
 pub(super) fn is_withheld(name: &str) -> bool {
     Path::new(&mark(name)).exists()
 }
@@ -58,7 +58,7 @@ fn mark(name: &str) -> String {
     format!("{STATUS}{name}{WITHHELD}")
 }
 
-/// Also runs in critical sections, so it must not raise an error.
+/// PostgreSQL also calls this wrapper in critical sections, so it must not raise an error.
 unsafe extern "C-unwind" fn fopen(path: *const c_char, mode: *const c_char) -> *mut libc::FILE {
     // SAFETY: all strings are null-terminated.
     unsafe {

@@ -103,7 +103,7 @@ pub struct Situation {
     /// A query shows that its replay waits for higher settings. Unlike `with_low_settings`, this is
     /// also known in a restore or a promotion.
     pub is_paused_by_settings: bool,
-    /// Its recovery, if any, restores a backup.
+    /// The server has no `standby.signal`, so a recovery in progress is the restore of a backup.
     pub is_restoring: bool,
     /// The node is being added to a cluster.
     pub is_joining: bool,

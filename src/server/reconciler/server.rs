@@ -232,7 +232,7 @@ impl Server {
         self.role == Some(PgRole::Standby)
     }
 
-    /// Whether the server has completed its recovery.
+    /// Whether the server runs as a primary, even as a former one.
     pub fn is_primary(&self) -> bool {
         self.role == Some(PgRole::Primary)
     }
