@@ -214,6 +214,11 @@ impl World {
     fn begin(&mut self, at: usize, task: Task) {
         self.note(|| format!("m{at} begins {task:?}"));
         let facts = Facts::new(self.find_primary(at));
+        if let (Task::Repair(..), Ok(source @ Primary { is_standby: true, .. })) =
+            (&task, &facts.primary)
+        {
+            self.check_leader_as_source(at, machine_at(&source.address));
+        }
         self.ramd(at).was_standby = self.machines[at].data.is_standby;
         self.ramd(at).task = Some((task, facts));
     }

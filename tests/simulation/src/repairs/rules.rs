@@ -162,6 +162,21 @@ impl World {
         );
     }
 
+    /// A server of a standby site is about to be repaired from the leader of its site.
+    pub(super) fn check_leader_as_source(&self, at: usize, leader: usize) {
+        let has_all =
+            |one: usize, of: usize| self.machines[one].data.holds(self.machines[of].data.last());
+        let primary = self.logs[1 - self.machines[at].site].named;
+        let is_known = self.logs.iter().all(|log| !log.site.other.is_empty())
+            && self.machines[at].log.site == self.logs[self.machines[at].site].site
+            && self.is_open(primary)
+            && self.reaches(at, primary);
+        assert!(
+            !is_known || !has_all(primary, at) || has_all(leader, at) || has_all(primary, leader),
+            "no repair leads away from the primary: m{at} would follow m{leader}"
+        );
+    }
+
     pub(super) fn check_site_can_start(&self, at: usize) {
         let members = self.members(self.machines[at].site);
         let can_start = |at: &usize| {
