@@ -118,7 +118,9 @@ impl Story {
     pub(super) fn postgresql_conf(&self) -> String {
         let mut own = chaos::options(1, Mode::Async, self.has("archive")).postgresql;
         if self.has("slow-copy") {
-            own = own.replace("&& mv", "&& sleep 1 && mv");
+            // The archive must keep up with the WAL of `huge-records`.
+            let seconds = if self.has("small-segments") { 0.1 } else { 1.0 };
+            own = own.replace("&& mv", &format!("&& sleep {seconds} && mv"));
         }
         if self.has("dead-connections") && self.has("archive") {
             own += chaos::RESTORE_THAT_STAYS_HUNG;
