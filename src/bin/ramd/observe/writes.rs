@@ -86,9 +86,8 @@ impl Outage {
 /// Why no server accepts writes; `None` if one does.
 fn cause(page: &Page, now_ns: u64) -> Option<Cause> {
     let is_own = page.primary_id == page.node_id;
-    let is_primary = page
-        .member(page.primary_id)
-        .is_some_and(|primary| primary.pg_role == Some(PgRole::Primary));
+    let role = page.member(page.primary_id).and_then(|primary| primary.pg_role);
+    let is_primary = role == Some(PgRole::Primary);
     let serves = match is_own {
         true => page.may_commit(now_ns) || page.fence.mode == FenceMode::Off,
         false => page.leader == page.primary_id,
@@ -97,9 +96,24 @@ fn cause(page: &Page, now_ns: u64) -> Option<Cause> {
         page.lacks_standbys().then_some(Cause::NoStandby)
     } else if !page.has_quorum && (page.reachable <= page.voters / 2 || is_own && is_primary) {
         Some(Cause::NoMajority)
-    } else if page.paused {
+    } else if page.paused && page.leaving == 0 && role != Some(PgRole::Standby) {
+        // A pause delays neither a switchover nor a promotion.
         Some(Cause::Paused)
     } else {
         Some(Cause::NoPrimary)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_is_not_the_cause_of_a_switchover() {
+        let mut page = Page { primary_id: 1, ..Page::default() };
+        (page.view.paused, page.view.consensus.has_quorum) = (true, true);
+        assert_eq!(cause(&page, 0), Some(Cause::Paused));
+        page.view.leaving = 1;
+        assert_eq!(cause(&page, 0), Some(Cause::NoPrimary));
     }
 }
