@@ -88,7 +88,9 @@ impl Release {
     fn step(&mut self) -> Result<bool, String> {
         let (data, mut saved) = (guc::data_directory(), observe::saved_settings());
         // A standby that has left keeps its delay. Without it, all WAL would be replayed at once.
-        saved.apply_delay.take_if(|_| has_left() && facts::has_standby_signal());
+        // The file stays, too, so that the delay ends if the server joins a cluster again.
+        let keeps_delay = has_left() && facts::has_standby_signal();
+        saved.apply_delay.take_if(|_| keeps_delay);
         let text = fs::read(data.join(auto_conf::FILE)).unwrap_or_default();
         let present = auto_conf::values(&String::from_utf8_lossy(&text));
         let changes = release::settings(&present, &saved, has_left());
@@ -103,8 +105,9 @@ impl Release {
             return Ok(false);
         }
         // Without the ledger, the settings of the cluster are the server's own.
-        let saved = [RestoreCommand, ApplyDelay, Slots, Ledger];
-        let files = saved.map(configuration::saved_file).into_iter();
+        let delay = (!keeps_delay).then_some(ApplyDelay);
+        let saved = [RestoreCommand, Slots, Ledger].into_iter().chain(delay);
+        let files = saved.map(configuration::saved_file);
         for file in files.chain([data.join(StateCopy::FILE)]) {
             // Most of them do not exist.
             let _ = fs::remove_file(file);

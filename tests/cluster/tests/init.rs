@@ -469,10 +469,14 @@ fn a_standby_is_adopted_only_if_it_can_follow_and_stops_no_logical_replication()
     db2.as_root(&join)?;
 
     let leave = "pgraftctl leave -y; rm -r /etc/pgraft/pgraft.conf /var/lib/pgraft/*";
+    let is_delayed = "SELECT current_setting('recovery_min_apply_delay') <> '0'";
+    db1.as_root("pgraftctl node db2 --apply-delay 1h")?;
+    db2.await_true("postgres", is_delayed)?;
     db2.as_root(leave)?;
     db2.await_true("postgres", "SELECT current_setting('pgraft.hold_subscriptions')::bool")?;
     db2.as_root(&join)?;
     equal(&*db2.sql("postgres", "SHOW pgraft.hold_subscriptions")?, "off", "the hold")?;
+    db2.await_true("postgres", &is_delayed.replace("<>", "="))?;
 
     db2.as_root(leave)?;
     db2.as_owner("pg_ctl promote; touch $PGDATA/standby.signal; pg_ctl restart -l $PGDATA.log")?;

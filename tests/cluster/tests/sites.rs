@@ -394,7 +394,7 @@ fn the_writes_do_not_move_to_a_site_that_could_not_commit() {
         leader.await_output(&["doctor"], &problem)?;
         east.cluster.node(2).accept_replication()?;
         leader.change(&["node", &standby, "--failover-priority", "0"])?;
-        leader.await_output(&["doctor"], "the roles let no other server of the site replace it")?;
+        leader.await_output(&["doctor"], "the roles let no other server replace it")?;
         let set_read_only = |site: &Site| {
             let mut session = site.cluster.node(site.cluster.leader()?.0).session()?;
             session.run("ALTER SYSTEM SET default_transaction_read_only = on")?;

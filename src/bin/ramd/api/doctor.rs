@@ -37,8 +37,7 @@ use crate::report::forecast::{
     MORE_CONFIRMERS, NAMED_ADVICE, Severity, of as consequences, without_primary,
 };
 use crate::report::status::Status;
-use crate::report::successor::Obstacle::{HeldBack, IsPrimary, NoPriority, NoZone};
-use crate::report::successor::obstacle;
+use crate::report::successor::{none_by_roles, obstacle};
 
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Less free space is a finding.
@@ -342,6 +341,7 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
         let problem = format!("if {} fails, commits will wait for it", standby.name);
         Finding::new(problem, cluster.standbys_needed.map_or(NAMED_ADVICE, |_| MORE_CONFIRMERS))
     }));
+    found.extend(none_by_roles(&cluster));
     let able = cluster.members.iter().filter(|it| obstacle(it).is_none());
     for next in able.filter(|it| facts.servers.contains_key(&it.id)) {
         found.extend(without_primary(&cluster, next, api.daemon.pgraft_in_force().spans_zones));
@@ -363,14 +363,7 @@ fn site_promotion(api: &Api, status: &Status) -> Vec<Finding> {
     let other = forecast::primary_of_other_site(api, status);
     let consequences = forecast::site_promotion(api, other).into_iter();
     let outages = consequences.filter(|(severity, _)| *severity == Severity::Outage);
-    let members = api.cluster().members;
-    let is_excluded = |member: &Member| {
-        matches!(obstacle(member), Some(IsPrimary | HeldBack | NoPriority | NoZone))
-    };
-    let is_alone = members.len() > 1 && members.iter().all(is_excluded);
-    let problem = "if this server fails, the roles let no other server of the site replace it";
-    let alone = is_alone.then(|| Finding::new(problem, "See pgraftctl node --help."));
-    outages.map(|(_, finding)| finding).chain(alone).collect()
+    outages.map(|(_, finding)| finding).chain(none_by_roles(&api.cluster())).collect()
 }
 
 /// Any candidate may become the leader of a site that follows only the archive.

@@ -113,12 +113,14 @@ pub fn line(member: &Member) -> Option<String> {
         number => format!("failover priority {number}"),
     };
     let delay = |ms| format!("delayed by {:#}", SignedDuration::from_millis(ms));
+    let has_own_delay = member.held_back && roles.replicate_from.as_deref() != Some("archive");
+    let own_delay = has_own_delay.then(|| "delayed by recovery_min_apply_delay".to_owned());
     let parts = [
         roles.zone.as_ref().map(|zone| format!("zone {zone}")),
         roles.failover_priority.map(priority),
         (roles.synchronous == Some(false)).then(|| "never synchronous".to_owned()),
         (roles.load_balance == Some(false)).then(|| "not for load balancers".to_owned()),
-        roles.apply_delay_ms.map(u64::cast_signed).map(delay),
+        roles.apply_delay_ms.map(u64::cast_signed).map(delay).or(own_delay),
         roles.replicate_from.as_ref().map(|source| format!("replicates from {source}")),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();

@@ -4,6 +4,7 @@ use pgraft::cluster::Roles;
 use pgraft::cluster::ranking::{self, Contender, Occasion};
 
 use crate::model::cluster::Cluster;
+use crate::model::finding::Finding;
 use crate::model::member::{Member, Role};
 
 /// Why a member is not promoted automatically, from the least serious reason on.
@@ -70,6 +71,17 @@ pub fn obstacle(member: &Member) -> Option<Obstacle> {
     })
 }
 
+/// Reports a primary, or the leader of a standby site, that no automatic failover could replace.
+pub fn none_by_roles(cluster: &Cluster) -> Option<Finding> {
+    use Obstacle::{HeldBack, IsPrimary, NoPriority, NoZone};
+    let is_excluded = |member: &Member| {
+        matches!(obstacle(member), Some(IsPrimary | HeldBack | NoPriority | NoZone))
+    };
+    let problem = "if this server fails, the roles let no other server replace it";
+    (cluster.members.len() > 1 && cluster.members.iter().all(is_excluded))
+        .then(|| Finding::new(problem, "pgraftctl status shows them. See pgraftctl node --help."))
+}
+
 /// The best of the members with the least obstacle, unless that is more than `tolerated`.
 pub fn best(cluster: &Cluster, occasion: Occasion, tolerated: Option<Obstacle>) -> Option<&Member> {
     let least = cluster.members.iter().map(obstacle).min().filter(|least| *least <= tolerated)?;
@@ -92,6 +104,17 @@ pub fn best(cluster: &Cluster, occasion: Occasion, tolerated: Option<Obstacle>) 
 mod tests {
     use super::*;
     use crate::report::samples::primary;
+
+    #[test]
+    fn a_delay_without_a_role_is_shown_and_counts_against_a_failover() {
+        let mut cluster = Cluster::seen_by(&primary());
+        cluster.members[1].held_back = true;
+        assert_eq!(none_by_roles(&cluster), None);
+        let shown = crate::report::roles::line(&cluster.members[1]);
+        assert_eq!(shown.unwrap(), "node2: delayed by recovery_min_apply_delay");
+        cluster.members[2].roles.failover_priority = Some(0);
+        assert!(none_by_roles(&cluster).is_some());
+    }
 
     #[test]
     fn the_most_wal_counts_only_among_healthy_standbys_on_the_latest_timeline() {
