@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod config;
 pub mod conninfo;
 pub mod http;
+pub mod label_file;
 pub mod lsn;
 pub mod metrics;
 pub mod net;

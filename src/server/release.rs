@@ -9,7 +9,7 @@ use crate::cluster::{SettingChanges, SettingValues};
 pub const LEFT_FILE: &str = "pgraft.left";
 
 /// Whether this is the name of a member's slot or connection, or that of the other site.
-fn is_ours(name: &str) -> bool {
+pub fn is_ours(name: &str) -> bool {
     name.strip_prefix("pgraft_").is_some_and(|id| id == "site" || id.parse::<u32>().is_ok())
 }
 

@@ -12,22 +12,16 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
-use std::time::UNIX_EPOCH;
 
 use pgrx::pg_sys;
 
 use crate::cluster::Version;
+use crate::label_file::{NAME, TEXT, identity, is_original};
 use crate::pg::{facts, guc, report, shared};
 use crate::storage::remove_file;
-
-const TEXT: &str = "\
-This server belongs to a pgraft cluster, and does not start without pgraft.
-Add pgraft to shared_preload_libraries.
-To use the server outside the cluster, delete this file and pgraft.member.
-";
 
 /// Whether [`Label::backups`] counts this session.
 static IS_COUNTED: AtomicBool = AtomicBool::new(false);
@@ -56,7 +50,7 @@ impl Label {
             write(self.has_identity.load(SeqCst))?;
         }
         // A backup may have begun meanwhile.
-        if !is_due() && read().is_some() {
+        if !is_due() && is_original(&guc::data_directory()).is_some() {
             remove_file(&path()).map_err(io::Error::other)?;
         }
         Ok(())
@@ -64,13 +58,7 @@ impl Label {
 }
 
 fn path() -> PathBuf {
-    guc::data_directory().join("backup_label")
-}
-
-/// What follows `TEXT` in the file; `None` if there is none. The label of a backup is never
-/// touched.
-fn read() -> Option<String> {
-    Some(fs::read_to_string(path()).ok()?.strip_prefix(TEXT)?.to_owned())
+    guc::data_directory().join(NAME)
 }
 
 fn write(has_identity: bool) -> io::Result<()> {
@@ -85,24 +73,10 @@ fn write(has_identity: bool) -> io::Result<()> {
     File::open(guc::data_directory())?.sync_all()
 }
 
-/// A line that identifies this file, and is different for any copy of it.
-fn identity(file: &fs::Metadata) -> String {
-    match file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
-        Some(time) => format!("This file was created at {} ns.\n", time.as_nanos()),
-        None => format!("This file has inode {}.\n", file.ino()),
-    }
-}
-
 /// Removes the file before recovery. Ends the postmaster if the file may have replaced the label of
 /// a backup.
 pub(in crate::pg) fn allow_start() {
-    let Some(recorded) = read() else { return };
-    let is_original = match recorded.is_empty() {
-        // Every start writes `postmaster.opts`, and backup programs omit it. So a directory without
-        // it was restored from a backup.
-        true => guc::data_directory().join("postmaster.opts").exists(),
-        false => fs::metadata(path()).is_ok_and(|file| identity(&file) == recorded),
-    };
+    let Some(is_original) = is_original(&guc::data_directory()) else { return };
     // No backup of a running server has this state.
     if !is_original && control_state() != Some(pg_sys::DBState::DB_SHUTDOWNED) {
         report::fail_with_copied_label();

@@ -249,6 +249,28 @@ fn a_server_leaves_only_after_the_repair_that_follows_a_switchover() {
 }
 
 #[test]
+fn servers_that_leave_while_they_are_down_work_without_pgraft() {
+    with(Cluster::form_with_table("lost-leave-down", options(3, QUORUM)), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let traces = "SELECT current_setting('synchronous_standby_names') || \
+            current_setting('primary_conninfo') || count(*) FROM pg_replication_slots";
+        // First the primary, and then a standby.
+        cluster.node(1).change(&["node", "3", "--failover-priority", "0", "--yes"])?;
+        for id in [1, 3] {
+            cluster.node(2).change(&["stop", &id.to_string(), "--yes"])?;
+            let node = cluster.node_mut(id);
+            wait_for("the server leaves", SOON, || Ok((leave(node)?.0 == 0).then_some(())))?;
+            node.configure(false, "max_worker_processes = 16")?;
+            node.start()?;
+            run(node, "SELECT pg_promote() WHERE pg_is_in_recovery()")?;
+            await_value(node, traces, "0")?;
+            run(node, INSERT)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_survivor_replays_archived_wal_that_needs_higher_settings() {
     with(archiving("lost-archive-limits"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;

@@ -28,7 +28,7 @@ mod replaced;
 mod saved_wal;
 pub mod settings;
 pub mod site;
-mod slots;
+pub mod slots;
 pub mod stand_in;
 pub mod standby;
 mod start_options;

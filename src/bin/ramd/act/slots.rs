@@ -1,11 +1,12 @@
 //! Keeps the positions of permanent slots and of the members' slots through a rewind. `pg_rewind`
-//! removes all slots, and a new one cannot begin in the past.
+//! removes all slots, and a new one cannot begin in the past. Also drops them for `pgraftctl leave`.
 
 use std::fs;
 use std::path::Path;
 
 use pgraft::cluster::settings::slot_names;
 use pgraft::server::reconciler::slot_owner;
+use pgraft::server::release::is_ours;
 
 use crate::base::error::{Error, Result};
 use crate::base::files::{entries, read, read_text, remove_tree, rename, replace};
@@ -44,13 +45,35 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Drops the physical slots of pgraft in a directory on which no server runs.
+pub fn drop_all(data: &Path) -> Result<()> {
+    let permanent = read_text(&data.join(LIST))?.unwrap_or_default();
+    for entry in entries(&data.join("pg_replslot"))? {
+        let (name, slot) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+        if (is_ours(&name) || slot_names(&permanent).any(|it| it == name))
+            && read(&slot.join("state"))?.is_some_and(|state| is_physical(&state))
+        {
+            // PostgreSQL does not start with a slot that lacks its file.
+            let aside = slot.with_added_extension("tmp");
+            remove_tree(&aside)?;
+            rename(&slot, &aside)?;
+            remove_tree(&aside)?;
+        }
+    }
+    Ok(())
+}
+
+fn is_physical(state: &[u8]) -> bool {
+    state.get(DATABASE) == Some(&[0; 4])
+}
+
 /// Returns the state of a slot with a `restart_lsn` of at most `lsn_max`, and without the old
 /// transaction ids of its client, which a standby would report to the primary for ever.
 /// `None`: this is not an intact physical slot.
 fn adapted(mut state: Vec<u8>, lsn_max: u64) -> Option<Vec<u8>> {
     let checksum = |state: &[u8]| crc32c::crc32c(&state[CHECKSUM.end..]).to_ne_bytes();
     let lsn = u64::from_ne_bytes(state.get(RESTART_LSN)?.try_into().ok()?);
-    (state[CHECKSUM] == checksum(&state) && state[DATABASE] == [0; 4]).then_some(())?;
+    (state[CHECKSUM] == checksum(&state) && is_physical(&state)).then_some(())?;
     state[XMINS].fill(0);
     state[RESTART_LSN].copy_from_slice(&lsn.min(lsn_max).to_ne_bytes());
     let new = checksum(&state);

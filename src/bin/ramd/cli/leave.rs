@@ -12,8 +12,11 @@ use nix::unistd::Pid;
 use pgraft::cluster::StateCopy;
 use pgraft::cluster::site::HOLD_SUBSCRIPTIONS;
 use pgraft::config::Config;
+use pgraft::label_file;
 use pgraft::repair::Stage;
-use pgraft::server::release::LEFT_FILE;
+use pgraft::server::auto_conf;
+use pgraft::server::reconciler::SavedSettings;
+use pgraft::server::release::{self, LEFT_FILE};
 
 use super::change::{confirm, dry_run, execute};
 use super::client::Client;
@@ -22,9 +25,10 @@ use super::init::access::as_owner_of;
 use super::init::systemd;
 use super::servers::POLL_INTERVAL;
 use super::{Exit, Failure, How, print};
+use crate::act::slots;
 use crate::act::standby::alter;
 use crate::base::error::Error;
-use crate::base::files::{read_json, replace};
+use crate::base::files::{read, read_json, read_text, remove, replace};
 use crate::base::lock::{LockFile, lock_data_directory};
 use crate::base::settings::Settings;
 use crate::model::answer::DryRun;
@@ -32,6 +36,7 @@ use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::member::Role;
 use crate::model::state::State;
+use crate::observe::archive::SAVED_RESTORE_COMMAND;
 use crate::observe::server::Server;
 use crate::observe::unarchived;
 
@@ -261,9 +266,26 @@ fn release(server: &Server) -> Result<(), Failure> {
     let (data, path) = (server.data(), server.data().join(LEFT_FILE));
     wait("pgraft does not release the server, which may still be a member", || {
         as_owner(data, || replace(&path, ""))?;
-        let Some(postmaster) = server.postmaster() else { return Ok(true) };
+        let Some(postmaster) = server.postmaster() else {
+            return as_owner(data, || release_stopped(data)).map(|()| true);
+        };
         kill(Pid::from_raw(postmaster.pid), Signal::SIGHUP).map_err(refused)?;
         sleep(POLL_INTERVAL);
         Ok(["pgraft.member", StateCopy::FILE].iter().all(|name| !data.join(name).exists()))
     })
+}
+
+/// The next start may be without pgraft, so this does what the server needs to start and to commit.
+fn release_stopped(data: &Path) -> Result<(), Error> {
+    let text = read(&data.join(auto_conf::FILE))?.unwrap_or_default();
+    let restore_command = read_text(&data.join(SAVED_RESTORE_COMMAND))?;
+    let saved = SavedSettings { restore_command, ..SavedSettings::default() };
+    let present = auto_conf::values(&String::from_utf8_lossy(&text));
+    let changes = release::settings(&present, &saved, true);
+    alter(data, changes.iter().map(|(name, value)| (name.as_str(), value.clone())))?;
+    slots::drop_all(data)?;
+    match label_file::is_original(data) {
+        Some(true) => remove(&data.join(label_file::NAME)),
+        _ => Ok(()),
+    }
 }
