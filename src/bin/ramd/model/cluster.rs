@@ -99,7 +99,8 @@ impl Cluster {
     /// The mode of replication in a word.
     pub fn mode(&self) -> &'static str {
         // The log promises nothing before the first standby has caught up.
-        let awaits_first = self.synchronous_mode && self.lacks_named_standbys;
+        let commits_wait = self.verdict.writes == Writes::None && self.verdict.node_id.is_some();
+        let awaits_first = self.synchronous_mode && commits_wait;
         if self.is_synchronous() || awaits_first { "synchronous" } else { "asynchronous" }
     }
 
