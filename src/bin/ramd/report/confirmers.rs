@@ -64,6 +64,11 @@ pub fn effect_on_commits(
     let (mut after, mut values) = (cluster.clone(), shared.clone());
     match change {
         Change::RemoveNode { node: NodeName(node), .. } => {
+            let removed = cluster.members.iter().find(|it| is_named(it, node));
+            for member in &mut after.members {
+                let source = &mut member.roles.replicate_from;
+                source.take_if(|source| removed.is_some_and(|it| is_named(it, source)));
+            }
             after.members.retain(|it| !is_named(it, node));
             after.witnesses.retain(|it| !is_named(it, node));
         }
@@ -167,14 +172,19 @@ mod tests {
     use crate::model::named_standbys::NamedStandbys;
     use serde_json::{Value, json};
 
-    /// db1 is the primary, db1 and db2 are in one zone, and db4 is stopped.
+    /// db1 is the primary, db1 and db2 are in one zone, and db4 is stopped. If the settings end
+    /// with `cascade`, db2 follows db3.
     fn effect(settings: &str, change: Value) -> Option<&'static str> {
         let member = |(id, zone): (u32, &str)| Member {
             id,
             name: format!("db{id}"),
             role: if id == 1 { Role::Leader } else { Role::Replica },
             state: if id == 4 { State::Stopped } else { State::Streaming },
-            roles: RoleValues { zone: Some(zone.to_owned()), ..RoleValues::default() },
+            roles: RoleValues {
+                zone: Some(zone.to_owned()),
+                replicate_from: (id == 2 && settings.ends_with("cascade")).then(|| "db3".into()),
+                ..RoleValues::default()
+            },
             ..Member::default()
         };
         let members = (1..).zip(["a", "a", "b", "b"]).map(member).collect();
@@ -269,6 +279,7 @@ mod tests {
             (ZONES, json!({ "synchronous_node_count": "2" }), true),
             (ZONES, json!({ "synchronous_zones": null, "work_mem": "1MB" }), false),
             ("synchronous_zones=2", json!("db3"), false),
+            ("synchronous_mode=quorum synchronous_node_count=1 cascade", json!("db3"), false),
             ("max_loss=1s synchronous_zones=2 synchronous_mode_strict=false", json!("3"), false),
             ("synchronous_node_count=3", json!({ "max_loss": "1s" }), true),
         ] {
