@@ -27,6 +27,7 @@ pub fn settings(present: &SettingValues, saved: &SavedSettings, has_left: bool) 
             names_members(value)
         }
         "recovery_min_apply_delay" => saved.apply_delay.is_some(),
+        "sync_replication_slots" => has_left,
         _ => false,
     };
     let own = present.iter().filter(|(name, value)| is_of_cluster(name, value));

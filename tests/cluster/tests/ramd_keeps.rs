@@ -64,9 +64,9 @@ fn a_rewind_keeps_wal_for_the_archive_logs_settings_and_slots() {
         new.await_output(&["remove", "1", "--dry-run"], "WARNING: only node1 has WAL from")?;
         let context = format!("ramd_config_file = {}\n", old.ramd_conf().display());
         let context = old.write_private("context", &context)?.display().to_string();
-        let (_, text) =
-            old.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &["leave", "--dry-run"])?;
-        expect(text.contains("WARNING: the archive lacks WAL"), || text.clone())?;
+        let (code, text) =
+            old.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &["leave", "--yes"])?;
+        expect(code == 1 && text.contains("the archive lacks WAL"), || text.clone())?;
         old.copy_folder(&old.data().join("pg_twophase"), &archive)?;
         wait_for("the archive has the segments", SOON, || {
             Ok(segments.iter().all(|name| archive.join(name).exists()).then_some(()))
@@ -201,7 +201,8 @@ fn a_stopped_primary_reports_its_unarchived_wal_also_after_its_removal() {
         let context = old.write_private("context", &context)?.display().to_string();
         let leave = ["leave", "--force", "--yes"];
         let (_, text) = old.pgraftctl_with(&[("PGRAFT_CONTEXT", &context)], &leave)?;
-        expect(text.contains("the archive lacks WAL") && text.contains("It is down"), || text)
+        let says = ["the archive lacks WAL", "It is down", "may accept writes, too"];
+        expect(says.iter().all(|part| text.contains(part)), || text)
     });
 }
 

@@ -48,8 +48,8 @@ pub struct Options {
     /// The data directory of a restored backup. Default: that of this machine's ramd.
     #[arg(short = 'D', long, value_name = "DIRECTORY")]
     pgdata: Option<PathBuf>,
-    /// Also if no majority answers, or on a clone of a member's machine. The node is then not
-    /// removed from its cluster.
+    /// Also if the archive lacks WAL of this server, if no majority answers, or on a clone of a
+    /// member's machine. In the last two cases, the node is not removed from its cluster.
     #[arg(long, conflicts_with = "pgdata")]
     force: bool,
     #[command(flatten)]
@@ -87,12 +87,12 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         if removal.is_some() { "remove this node from its cluster, " } else { "" },
         if settings.is_some() { "stop ramd, and " } else { "" }
     );
-    // The archiver of a running server may be about to take its files.
-    let own_wal =
-        (settings.is_some() && server.postmaster().is_none()).then(|| data.join("pg_wal"));
-    let mut places = settings.iter().map(unarchived::directory).chain(own_wal);
-    if let Some((first, kept)) = places.find_map(|it| Some((unarchived::first_needed(&it)?, it))) {
-        what += &format!("; WARNING: the archive lacks WAL from {first} on, which is in {kept:?}");
+    if let Some(gap) = settings.as_ref().and_then(|settings| gap_in_archive(settings, &server)) {
+        if !options.force {
+            return Err(refused(gap)
+                .hint("Let ramd and the server run until they have archived it, or add --force."));
+        }
+        what += &format!("; WARNING: {gap}");
         if options.how.mode.yes && !options.how.mode.dry_run {
             notice!("{what}");
         }
@@ -115,8 +115,8 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if !options.how.mode.yes {
         confirm(&what)?;
     }
-    if let Some((client, change)) = removal {
-        execute(&client, &change)?;
+    if let Some((client, change)) = &removal {
+        execute(client, change)?;
     }
     if let Some(settings) = &settings {
         stop_ramd(settings, &ramd_conf)?;
@@ -144,8 +144,11 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
              {HOLD_SUBSCRIPTIONS}, and reload the configuration.\n"
         ));
     }
-    if settings.is_none() {
-        print("If it was a member, run `pgraftctl remove` in its cluster.\n");
+    if settings.is_none() || (options.force && removal.is_none()) {
+        print(
+            "Its cluster is unchanged, and may accept writes, too. If this server is still a \
+             member there, and not a copy of one, run `pgraftctl remove`.\n",
+        );
     }
     if settings.is_some() && server.postmaster().is_none() {
         print("It is down, and ramd no longer starts it.\n");
@@ -158,6 +161,16 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         print("Remove it from the hosts of the cluster's clients.\n");
     }
     Ok(Exit::Success)
+}
+
+/// Describes the WAL that only this machine has, and that nothing would archive afterwards.
+fn gap_in_archive(settings: &Settings, server: &Server) -> Option<String> {
+    // The archiver of a running server may be about to take its files.
+    let own_wal = server.postmaster().is_none().then(|| settings.data.join("pg_wal"));
+    [unarchived::directory(settings)].into_iter().chain(own_wal).find_map(|kept| {
+        let first = unarchived::first_needed(&kept)?;
+        Some(format!("the archive lacks WAL from {first} on, which is in {kept:?}"))
+    })
 }
 
 /// Two servers with the same subscription would each get a part of its changes.
