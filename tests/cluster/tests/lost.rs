@@ -493,6 +493,23 @@ fn a_member_finds_one_that_has_moved_just_before_a_power_cut() {
 }
 
 #[test]
+fn a_new_raft_port_must_be_advertised_and_applies_to_the_stand_in() {
+    with(Cluster::form_with_table("lost-port", options(3, "")), |cluster| {
+        let (_ramds, spare) = (cluster.start_healthy("")?, cluster.add_place()?);
+        let (node, address) = (cluster.node(2), cluster.node(spare).raft_address());
+        let port = cluster.node(spare).place.raft_port.to_string();
+        node.write_pgraft_conf(&node.pgraft_conf_with(&[("raft_port", &port)])?)?;
+        refuses(node, &["restart", "--all", "--yes"], "raft_advertise_address")?;
+        node.write_pgraft_conf(&node.pgraft_conf_with(&[("raft_advertise_address", &address)])?)?;
+        node.change(&["stop", "2", "--yes"])?;
+        let moved = "SELECT port FROM pgraft_get_nodes() WHERE node_id = 2";
+        await_value(cluster.node(1), moved, &port)?;
+        node.change(&["start", "2", "--yes"])?;
+        node.await_healthy_cluster()
+    });
+}
+
+#[test]
 fn a_member_and_a_backup_become_plain_servers() {
     with(Cluster::form_with_table("lost-leave", options(4, QUORUM)), |cluster| {
         let mut ramds = furnish(cluster)?;

@@ -111,6 +111,7 @@ pub fn answer(
             check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(|error| {
                 ApiError::new(409, "refused", error.to_string()).hint(&error.hint())
             })?;
+            check_raft_port(api)?;
         }
         let limits = is_restart.then(|| doctor::limits(api)).flatten();
         let (would, candidate) = (plan.text.clone() + &plan.remark, plan.candidate);
@@ -148,6 +149,22 @@ fn plan_after_recovery(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             plan => return plan,
         }
     }
+}
+
+/// Fails if the other nodes would look for this one at a port on which it no longer listens.
+fn check_raft_port(api: &Api) -> Result<(), ApiError> {
+    let (old, new) = (api.daemon.pgraft.port, api.daemon.current_pgraft_conf());
+    let snapshot = api.monitor.latest();
+    let page = snapshot.page.as_ref().ok().filter(|page| page.members.len() > 1);
+    let Some(own) = page.and_then(|page| page.member(page.node_id)) else { return Ok(()) };
+    let known = new.advertise_address.as_ref().map_or(own.port, Address::port);
+    if new.port == old || known != old {
+        return Ok(());
+    }
+    let message =
+        format!("raft_port is now {}, but the other nodes would connect to {old}", new.port);
+    Err(ApiError::new(409, "refused", message)
+        .hint("Name the new port in raft_advertise_address, too."))
 }
 
 /// Fails if the local server says that ramd cannot call the functions of pgraft.

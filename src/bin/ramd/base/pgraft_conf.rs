@@ -1,5 +1,6 @@
 //! The node's `pgraft.conf` while ramd runs. Settings that PostgreSQL applies at a reload follow
-//! the file, as they do in pgraft. The others stay as they were when ramd started.
+//! the file, as they do in pgraft. So do the node's addresses, which the stand-in would otherwise
+//! take back after a move. The others stay as they were when ramd started.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -44,7 +45,12 @@ impl PgraftConf {
                     new.node_id,
                     new.cluster_id
                 ),
-                Ok(new) => latest.config = Arc::new(latest.config.reloaded(new).0),
+                Ok(new) => {
+                    let Config { port, bind_address, advertise_address, .. } = new.clone();
+                    let rest = latest.config.reloaded(new).0;
+                    latest.config =
+                        Arc::new(Config { port, bind_address, advertise_address, ..rest });
+                }
                 Err(error) => log::warn!("{error}; ramd keeps the previous settings"),
             }
         }

@@ -282,7 +282,9 @@ fn is_standby_again(cluster: &Cluster, id: u32, is_single: bool) -> bool {
     let primary = cluster.primary_id.and_then(|id| cluster.member(id));
     let need_not_stream = is_promoted(cluster, id)
         || is_single && primary.is_some_and(|primary| primary.state == State::Stopped);
-    cluster.member(id).is_some_and(|member| takes_part(member) || need_not_stream && member.is_up())
+    // The leader may have last heard from the stand-in of the node, and not from its server.
+    let is_back = |it: &Member| takes_part(it) && (is_single || it.held_back || !it.is_cut_off);
+    cluster.member(id).is_some_and(|member| is_back(member) || need_not_stream && member.is_up())
 }
 
 /// Whether the standby streams, and its node answers the leader.
@@ -304,6 +306,16 @@ mod tests {
             let cluster = Cluster { members, primary_id: Some(1), ..Cluster::default() };
             assert_eq!(is_standby_again(&cluster, 2, true), has_ended, "{state:?}");
             assert!(!is_standby_again(&cluster, 2, false), "{state:?}");
+        }
+    }
+
+    #[test]
+    fn a_rolling_restart_waits_until_the_standby_has_heard_from_the_leader() {
+        for is_cut_off in [true, false] {
+            let (state, reachable) = (State::Streaming, Some(true));
+            let members = vec![Member { id: 2, state, reachable, is_cut_off, ..Member::default() }];
+            let cluster = Cluster { members, ..Cluster::default() };
+            assert_eq!(is_standby_again(&cluster, 2, false), !is_cut_off);
         }
     }
 
