@@ -19,21 +19,25 @@ pub fn names_members(value: &str) -> bool {
     list.split(',').all(|name| is_ours(name.trim_matches([' ', '"'])))
 }
 
-/// The changes of `postgresql.auto.conf`, which has the `present` values. A standby that `has_left`
+/// The changes of `postgresql.auto.conf`, which has the `present` values. A standby that `is_leaving`
 /// also stops following its cluster.
-pub fn settings(present: &SettingValues, saved: &SavedSettings, has_left: bool) -> SettingChanges {
+pub fn settings(
+    present: &SettingValues,
+    saved: &SavedSettings,
+    is_leaving: bool,
+) -> SettingChanges {
     let is_of_cluster = |name: &str, value: &str| match name {
         SYNCHRONOUS_STANDBY_NAMES | "synchronized_standby_slots" | "primary_slot_name" => {
             names_members(value)
         }
         "recovery_min_apply_delay" => saved.apply_delay.is_some(),
-        "sync_replication_slots" => has_left,
+        "sync_replication_slots" => is_leaving,
         _ => false,
     };
     let own = present.iter().filter(|(name, value)| is_of_cluster(name, value));
     let mut changes: SettingChanges = own.map(|(name, _)| (name.clone(), None)).collect();
     // A reset would bring back the value of another configuration file.
-    if has_left && present.get("primary_conninfo").is_some_and(|value| !value.is_empty()) {
+    if is_leaving && present.get("primary_conninfo").is_some_and(|value| !value.is_empty()) {
         changes.insert("primary_conninfo".to_owned(), Some(String::new()));
     }
     let is_off = present.get("restore_command").is_some_and(String::is_empty);

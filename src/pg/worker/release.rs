@@ -20,6 +20,8 @@ const PAUSE_NS_MAX: u64 = 60_000_000_000;
 
 /// A release that is not complete.
 pub(super) struct Release {
+    /// Whether the server has just left. Later, its source of WAL is the administrator's choice.
+    is_leaving: bool,
     admin_worker: Option<AdminProcess>,
     pause_ns: u64,
     due_ns: u64,
@@ -53,6 +55,10 @@ impl Worker {
                 !config.integration_enabled && identity.is_ok_and(|it| !it.is_some_and(is_member))
             }
         };
+        let is_leaving = has_left()
+            && (Marker::of_server().exists()
+                || guc::data_directory().join(StateCopy::FILE).exists()
+                || self.release.as_ref().is_some_and(|release| release.is_leaving));
         if has_left() {
             self.lift_fence("this server has left its cluster");
             if let Err(error) = shared::worker_area().label.want(false, None) {
@@ -60,7 +66,8 @@ impl Worker {
             }
         }
         let is_alone = has_left() || (is_copy && !Marker::of_server().exists());
-        let release = Release { admin_worker: None, pause_ns: CHECK_EVERY_NS, due_ns: 0 };
+        let release =
+            Release { is_leaving, admin_worker: None, pause_ns: CHECK_EVERY_NS, due_ns: 0 };
         self.release = is_alone.then_some(release);
     }
 }
@@ -93,7 +100,7 @@ impl Release {
         saved.apply_delay.take_if(|_| keeps_delay);
         let text = fs::read(data.join(auto_conf::FILE)).unwrap_or_default();
         let present = auto_conf::values(&String::from_utf8_lossy(&text));
-        let changes = release::settings(&present, &saved, has_left());
+        let changes = release::settings(&present, &saved, self.is_leaving);
         if !changes.is_empty() {
             let names = Vec::from_iter(changes.keys().map(String::as_str)).join(", ");
             log::info!("this server belongs to no cluster: resetting {names}");

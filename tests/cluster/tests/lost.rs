@@ -531,6 +531,9 @@ fn a_member_and_a_backup_become_plain_servers() {
 
         await_value(cluster.node(4), "SHOW primary_conninfo", "")?;
         await_value(cluster.node(4), "SHOW recovery_min_apply_delay", "1h")?;
+        // From now on, its source is the administrator's choice.
+        run(cluster.node(4), "ALTER SYSTEM SET primary_conninfo = 'host=/nowhere'")?;
+        run(cluster.node(4), "SELECT pg_reload_conf()")?;
 
         let copy = cluster.add_place()?;
         cluster.node(copy).base_backup(cluster.node(1))?;
@@ -550,7 +553,7 @@ fn a_member_and_a_backup_become_plain_servers() {
                 "the marker is left".to_owned()
             })?;
         }
-        Ok(())
+        await_value(cluster.node(4), "SHOW primary_conninfo", "host=/nowhere")
     });
 }
 
