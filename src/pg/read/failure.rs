@@ -69,7 +69,7 @@ unsafe fn describe(failure: Failure) {
         }
         errcode(sqlstate("57R01"));
         errmsg_internal(c"data on this server may be older than pgraft.read allows".as_ptr());
-        errhint(c"Try another server.".as_ptr());
+        errhint(c"Try another server, or set pgraft.read to any.".as_ptr());
     }
     shared::get().inspect(|shared| shared.page().add(Counter::ReadFailures, 1));
 }
