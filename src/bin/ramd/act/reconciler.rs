@@ -140,7 +140,7 @@ impl Reconciler {
 
     fn restart_in_order(&self) -> Result<String> {
         control::check_restart(&self.daemon, &self.server)?;
-        control::drain(&self.daemon.pgraft);
+        control::drain(&self.daemon.current_pgraft_conf());
         let was_running = self.server.postmaster().is_some();
         let stopped = control::stop_for_restart(&self.daemon, &self.server)?;
         let has_crashed = control_data::read(&self.server).is_ok_and(|it| !it.is_shut_down());
@@ -167,7 +167,7 @@ impl Reconciler {
     }
 
     fn stop(&self) -> Result<String> {
-        control::drain(&self.daemon.pgraft);
+        control::drain(&self.daemon.current_pgraft_conf());
         let mut done = control::stop(&self.daemon, &self.server, Shutdown::Fast)?;
         if let Some(first) = first_needed(&self.server.data().join("pg_wal")) {
             done += &format!("; WARNING: its WAL from {first} on is not archived, so keep pg_wal");

@@ -190,7 +190,8 @@ pub fn await_proof(daemon: &Daemon, before: &Ledger) -> Ledger {
 
 /// Tells the worker how ramd logs in.
 pub fn publish_login(daemon: &Daemon) -> Result<()> {
-    let (path, text) = (daemon.pgraft.data_dir.join(LOGINS_FILE), login_parameters(daemon));
+    let (path, text) =
+        (daemon.current_pgraft_conf().data_dir.join(LOGINS_FILE), login_parameters(daemon));
     let is_due = path.with_file_name("identity").exists()
         && fs::read_to_string(&path).ok().as_ref() != Some(&text);
     if is_due { replace(&path, &text) } else { Ok(()) }

@@ -1,6 +1,7 @@
 //! Votes for this node while its server has no worker: while it is stopped, recovers from a crash,
 //! or is rewound, copied or upgraded (docs/decisions/vote-without-server.md).
 
+use std::path::Path;
 use std::time::Duration;
 
 use pgraft::backoff::Backoff;
@@ -36,19 +37,20 @@ impl StandIn {
     fn run(mut self) {
         let settings = self.daemon.settings.clone();
         let mut backoff = Backoff::new(settings.retry_interval, settings.retry_interval_max);
-        let dir = self.daemon.pgraft.data_dir.clone();
         // `pgraft_stop()` ends the vote, too.
-        let votes = || {
+        let votes = |dir: &Path| {
             matches!(
-                Identity::load(&dir),
+                Identity::load(dir),
                 Ok(Some(Identity { started: true, cluster: Some(_), .. }))
             )
         };
         while !self.daemon.is_exiting() {
+            let config = self.daemon.current_pgraft_conf();
             // An error is reported when the secrets are needed.
-            let _ = self.read_security(&self.daemon.current_pgraft_conf());
-            let vacancy = Vacancy::wait(&dir).ok().filter(|_| votes());
-            match vacancy.map(|vacancy| self.vote(&vacancy)) {
+            let _ = self.read_security(&config);
+            let dir = &config.data_dir;
+            let vacancy = Vacancy::wait(dir).ok().filter(|_| votes(dir));
+            match vacancy.map(|vacancy| self.vote(&vacancy, dir)) {
                 None => std::thread::sleep(IDLE_INTERVAL),
                 Some(Ok(())) => backoff.reset(),
                 Some(Err(why)) => {
@@ -60,8 +62,11 @@ impl StandIn {
     }
 
     /// Votes until a worker claims the directory, or `pgraft.conf` or a file that it names changes.
-    fn vote(&mut self, vacancy: &Vacancy) -> std::result::Result<(), String> {
+    fn vote(&mut self, vacancy: &Vacancy, dir: &Path) -> std::result::Result<(), String> {
         let config = self.daemon.current_pgraft_conf();
+        if config.data_dir != dir {
+            return Ok(());
+        }
         let modified = config.security.modified();
         let node = match Serverless::start(
             (*config).clone(),

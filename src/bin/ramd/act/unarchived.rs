@@ -117,7 +117,7 @@ fn adopt(daemon: &Daemon) -> Result<()> {
     let wal = daemon.settings.data.join("pg_wal");
     let mut names = waiting(&wal)?;
     let present_timeline = || {
-        let page = PageReader::new(&daemon.settings, &daemon.pgraft).read().ok()?;
+        let page = PageReader::new(&daemon.settings, &daemon.current_pgraft_conf()).read().ok()?;
         let follows = page.pg_role == Some(PgRole::Standby) && page.primary_id != page.node_id;
         Some(format!("{:08X}", page.presence(page.primary_id).filter(|_| follows)?.timeline))
     };

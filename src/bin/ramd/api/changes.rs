@@ -372,7 +372,11 @@ fn begin<'a>(api: &'a Api, plan: &Plan, operation: &'a Running) -> (Progress<'a>
 fn call_node(api: &Api, plan: &Plan, request: &AdminRequest, operation: &Running) -> Outcome {
     let (mut progress, old) = begin(api, plan, operation);
     let unknown = |message| ApiError::new(504, OUTCOME_UNKNOWN, message).hint(UNKNOWN_HINT);
-    match local::ask(&api.daemon.pgraft.data_dir, &request.clone().into(), SQL_TIMEOUT) {
+    match local::ask(
+        &api.daemon.current_pgraft_conf().data_dir,
+        &request.clone().into(),
+        SQL_TIMEOUT,
+    ) {
         Ok(Ok(_)) if let Some(old) = old => progress.wait_for_primary(old, plan.candidate),
         Ok(Ok(_)) => Ok("done".to_owned()),
         Ok(Err(why)) if why.kind == FailureKind::OutcomeUnknown => Err(unknown(why.message)),

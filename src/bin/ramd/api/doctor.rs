@@ -221,7 +221,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(site_promotion(api, &status));
     found.extend(archive_for_site(api, &status, &server));
     found.extend(repairs::findings(daemon, &server));
-    found.extend(full_file_systems(&daemon.settings.data, &daemon.pgraft.data_dir));
+    found.extend(full_file_systems(&daemon.settings.data, &daemon.current_pgraft_conf().data_dir));
     found.extend(certificates(api));
     found.extend(later_timeline(api, &status));
     found.extend(removed_wal(api, &status).unwrap_or_default());

@@ -45,7 +45,11 @@ fn refused(message: impl ToString) -> ApiError {
 
 /// `None`: consensus does not run.
 fn ask_pgraft(api: &Api) -> Option<Survivor> {
-    let answer = local::ask(&api.daemon.pgraft.data_dir, &NodeRequest::Survey, SURVEY_TIMEOUT);
+    let answer = local::ask(
+        &api.daemon.current_pgraft_conf().data_dir,
+        &NodeRequest::Survey,
+        SURVEY_TIMEOUT,
+    );
     let Found::Survivor(survivor) = answer.ok()?.ok()?.found else { return None };
     Some(*survivor)
 }
@@ -169,7 +173,7 @@ fn await_end_of_archive(api: &Api, timeline: u32, begins: u64) -> Result<(), Api
 fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
     let (daemon, status) = (&api.daemon, Status::now(api));
     let data = &daemon.settings.data;
-    let identity = Identity::load(&daemon.pgraft.data_dir);
+    let identity = Identity::load(&daemon.current_pgraft_conf().data_dir);
     if !identity.is_ok_and(|identity| identity.is_none_or(|known| known.cluster.is_none())) {
         let why = status.page.as_ref().map_or_else(ToString::to_string, |it| it.last_error.clone());
         return Err(refused(format!("consensus does not run on this node: {why}")).hint(
@@ -227,7 +231,7 @@ pub fn execute(
     }
     let request = NodeRequest::Recover(recovery.clone());
     loop {
-        match local::ask(&api.daemon.pgraft.data_dir, &request, SQL_TIMEOUT) {
+        match local::ask(&api.daemon.current_pgraft_conf().data_dir, &request, SQL_TIMEOUT) {
             Ok(Ok(done)) => return Ok(done.notice),
             Ok(Err(why)) if why.kind == FailureKind::Unavailable && Instant::now() < deadline => {
                 sleep(POLL_INTERVAL);

@@ -105,11 +105,14 @@ fn wait(api: &Api, request: &Request) -> Result<Response, ApiError> {
 
 fn next(api: &Api, since: Option<&str>, deadline: Instant) -> Watch {
     let mut watch = Watch::default();
-    PageReader::new(&api.daemon.settings, &api.daemon.pgraft).watch(CHECK_INTERVAL, |page| {
-        let page = page.or_else(|| Page::of_stand_in(api.daemon.stand_in_page));
-        watch = Watch::of(page.as_ref(), now_boottime_ns());
-        since != Some(&watch.version) || Instant::now() >= deadline
-    });
+    PageReader::new(&api.daemon.settings, &api.daemon.current_pgraft_conf()).watch(
+        CHECK_INTERVAL,
+        |page| {
+            let page = page.or_else(|| Page::of_stand_in(api.daemon.stand_in_page));
+            watch = Watch::of(page.as_ref(), now_boottime_ns());
+            since != Some(&watch.version) || Instant::now() >= deadline
+        },
+    );
     watch
 }
 
@@ -130,8 +133,11 @@ pub fn run(api: &Api) {
         let now = waited.ok().and_then(|(mut all, _)| paused_for(&mut all));
         if now.or(told).is_some() {
             // Without an answer, a switchover waits for its time limit at worst.
-            let _ =
-                local::ask(&api.daemon.pgraft.data_dir, &NodeRequest::Followers(now), TELL_TIMEOUT);
+            let _ = local::ask(
+                &api.daemon.current_pgraft_conf().data_dir,
+                &NodeRequest::Followers(now),
+                TELL_TIMEOUT,
+            );
         }
         told = now;
     }

@@ -33,7 +33,8 @@ pub struct Daemon {
     pub abandoned_timeline: Arc<AtomicU32>,
     /// The page on which the stand-in publishes.
     pub stand_in_page: &'static StatusPage,
-    pgraft_conf: Arc<PgraftConf>,
+    /// `pgraft.conf` as it is now.
+    pub pgraft_conf: Arc<PgraftConf>,
     activity: Arc<Mutex<Activity>>,
     site_link: Arc<Mutex<SiteLink>>,
     exiting: Arc<AtomicBool>,

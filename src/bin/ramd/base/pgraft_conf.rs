@@ -1,10 +1,11 @@
 //! The node's `pgraft.conf` while ramd runs. Settings that PostgreSQL applies at a reload follow
-//! the file, as they do in pgraft. So do the node's addresses, which the stand-in would otherwise
-//! take back after a move. The others stay as they were when ramd started.
+//! the file, as they do in pgraft. So do the node's name and addresses, which the stand-in would
+//! otherwise take back. Its directory and its key follow once pgraft has stopped using the former
+//! ones. The others stay as they were when ramd started.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use pgraft::config::Config;
@@ -22,12 +23,14 @@ struct Latest {
     /// The version that was read last, valid or not.
     version: Option<Version>,
     config: Arc<Config>,
+    /// The file's `raft_data_dir` and `postgresql_shmem_key`, if `config` has others.
+    moved: Option<(PathBuf, i32)>,
 }
 
 impl PgraftConf {
     pub fn new(config: Arc<Config>) -> PgraftConf {
         // The file may have changed since it was read, so its version is unknown.
-        PgraftConf(Mutex::new(Latest { version: None, config }))
+        PgraftConf(Mutex::new(Latest { version: None, config, moved: None }))
     }
 
     /// Reads the file again if it has changed. A file that is invalid, or belongs to another node,
@@ -46,16 +49,34 @@ impl PgraftConf {
                     new.cluster_id
                 ),
                 Ok(new) => {
-                    let Config { port, bind_address, advertise_address, .. } = new.clone();
-                    let rest = latest.config.reloaded(new).0;
-                    latest.config =
-                        Arc::new(Config { port, bind_address, advertise_address, ..rest });
+                    let mut config = latest.config.reloaded(new.clone()).0;
+                    let has_moved =
+                        new.data_dir != config.data_dir || new.shmem_key != config.shmem_key;
+                    latest.moved = has_moved.then_some((new.data_dir, new.shmem_key));
+                    (config.port, config.bind_address) = (new.port, new.bind_address);
+                    (config.advertise_address, config.node_name) =
+                        (new.advertise_address, new.node_name);
+                    latest.config = Arc::new(config);
                 }
                 Err(error) => log::warn!("{error}; ramd keeps the previous settings"),
             }
         }
         latest.version = version;
         latest.config.clone()
+    }
+
+    /// Takes the file's directory and key, unless pgraft may still run with the former ones.
+    /// `has_page`: it publishes under the former key. Returns whether they have changed.
+    pub fn follow_move(&self, has_page: bool) -> bool {
+        let former = self.latest();
+        if threads::lock(&self.0).moved.is_none() || (has_page && former.data_dir.exists()) {
+            return false;
+        }
+        let mut latest = threads::lock(&self.0);
+        let Some((data_dir, shmem_key)) = latest.moved.take() else { return false };
+        log::info!("pgraft now uses directory {data_dir:?} and shared memory key {shmem_key}");
+        latest.config = Arc::new(Config { data_dir, shmem_key, ..Config::clone(&latest.config) });
+        true
     }
 }
 
@@ -91,6 +112,8 @@ mod tests {
         write(1, "synchronous_mode = quorum\npostgresql_shmem_key = 77");
         let latest = conf.latest();
         assert!(latest.synchronous && latest.shmem_key != 77, "{latest:?}");
+        assert!(conf.follow_move(false) && conf.latest().shmem_key == 77);
+        assert!(!conf.follow_move(false));
         write(1, "nonsense = 1");
         assert!(conf.latest().synchronous, "an invalid file is ignored");
         write(2, "");

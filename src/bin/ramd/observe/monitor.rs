@@ -54,7 +54,7 @@ impl Monitor {
     pub fn new(daemon: &Daemon) -> Monitor {
         Monitor(Arc::new(Shared {
             latest: Mutex::default(),
-            page: Mutex::new(PageReader::new(&daemon.settings, &daemon.pgraft)),
+            page: Mutex::new(PageReader::new(&daemon.settings, &daemon.current_pgraft_conf())),
             failovers: AtomicU64::new(0),
         }))
     }
@@ -195,6 +195,10 @@ impl Observer {
         loop {
             let started = Instant::now();
             let (page, now_ns) = (self.monitor.read_page(), now_boottime_ns());
+            if self.daemon.pgraft_conf.follow_move(page.is_ok()) {
+                *threads::lock(&self.monitor.0.page) =
+                    PageReader::new(&self.daemon.settings, &self.daemon.current_pgraft_conf());
+            }
             let postmaster = self.server.postmaster();
             let probe = threads::lock(latest).clone();
             self.publish(page, server_status(postmaster.as_ref(), probe), now_ns);
@@ -232,7 +236,7 @@ impl Observer {
         let (in_force, is_strict) = (self.daemon.pgraft_in_force(), self.daemon.is_strict());
         let mut new = Snapshot {
             node_id: pgraft.node_id.get(),
-            node_name: pgraft.node_name.clone(),
+            node_name: any_page.map_or(&in_force.node_name, |page| &page.node_name).clone(),
             cluster_id: pgraft.cluster_id.clone(),
             synchronous: in_force.synchronous,
             needs_zones: in_force.needs_standbys() && in_force.spans_zones && is_strict,

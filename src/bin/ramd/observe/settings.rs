@@ -21,14 +21,16 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The settings in this node's log, and whether it has applied all of that. This needs no server.
 pub fn in_log(daemon: &Daemon) -> Option<(SharedSettings, bool)> {
     let done =
-        local::ask(&daemon.pgraft.data_dir, &NodeRequest::Settings, READ_TIMEOUT).ok()?.ok()?;
+        local::ask(&daemon.current_pgraft_conf().data_dir, &NodeRequest::Settings, READ_TIMEOUT)
+            .ok()?
+            .ok()?;
     let Found::Settings(settings) = done.found else { return None };
     Some((*settings, done.value))
 }
 
 /// Requests a change without a login, and so without a check of privileges.
 pub fn ask(daemon: &Daemon, request: AdminRequest) -> Result<Answer> {
-    local::ask(&daemon.pgraft.data_dir, &request.into(), CHANGE_TIMEOUT)
+    local::ask(&daemon.current_pgraft_conf().data_dir, &request.into(), CHANGE_TIMEOUT)
         .map_err(|error| Error::Settings(format!("pgraft does not answer on this node: {error}")))
 }
 

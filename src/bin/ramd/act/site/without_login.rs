@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// What the first of these servers would say. `None` unless it is a standby of this site, and this
 /// node has the lease.
 pub fn view(daemon: &Daemon, servers: &[Address]) -> Option<SiteView> {
-    let page = PageReader::new(&daemon.settings, &daemon.pgraft).read().ok()?;
+    let page = PageReader::new(&daemon.settings, &daemon.current_pgraft_conf()).read().ok()?;
     let address = |member: &MemberView| Address::parse(&member.pg_address).ok();
     let member = page.members.iter().find(|it| address(it).as_ref() == servers.first())?;
     let has_lease = (page.lease_start_ns..page.lease_expires_ns).contains(&now_boottime_ns());
@@ -74,7 +74,7 @@ pub fn set(daemon: &Daemon, site: Site, primary: Option<(u32, u32)>) -> Result<(
 }
 
 fn ask(daemon: &Daemon, request: &NodeRequest) -> Result<Done> {
-    let answer = local::ask(&daemon.pgraft.data_dir, request, TIMEOUT);
+    let answer = local::ask(&daemon.current_pgraft_conf().data_dir, request, TIMEOUT);
     let answer = answer.map_err(Error::system("ask pgraft"))?;
     answer.map_err(|why| Error::Refused((why.message, why.hint.as_str()).into()))
 }
