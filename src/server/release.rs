@@ -19,8 +19,8 @@ pub fn names_members(value: &str) -> bool {
     list.split(',').all(|name| is_ours(name.trim_matches([' ', '"'])))
 }
 
-/// The changes of `postgresql.auto.conf`, which has the `present` values. A standby that `is_leaving`
-/// also stops following its cluster.
+/// The changes of `postgresql.auto.conf`, which has the `present` values. A standby that
+/// `is_leaving` also stops following its cluster.
 pub fn settings(
     present: &SettingValues,
     saved: &SavedSettings,

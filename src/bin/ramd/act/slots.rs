@@ -1,5 +1,5 @@
 //! Keeps the positions of permanent slots and of the members' slots through a rewind. `pg_rewind`
-//! removes all slots, and a new one cannot begin in the past. Also drops them for `pgraftctl leave`.
+//! removes all slots, and a new one cannot begin in the past. Also drops them for `leave`.
 
 use std::fs;
 use std::path::Path;
