@@ -52,6 +52,12 @@ impl Claim {
         Ok(Claim { file: open(&dir.join("CLAIM"), true)? })
     }
 
+    /// Whether a worker has a claim to this directory.
+    pub fn exists(dir: &Path) -> bool {
+        let file = open(&dir.join("CLAIM"), false);
+        file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
     /// Claims the directory, and locks it as soon as a stand-in has ended. The claim outlasts an
     /// error, because a slow stand-in would start again before the next attempt.
     pub fn take_over(&self, dir: &Path) -> Result<DirLock, StorageError> {

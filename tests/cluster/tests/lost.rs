@@ -510,15 +510,19 @@ fn a_new_raft_port_must_be_advertised_and_applies_to_the_stand_in() {
 }
 
 #[test]
-fn ramd_follows_a_raft_directory_that_is_moved() {
+fn ramd_follows_a_raft_directory_when_it_is_moved() {
     with(Cluster::form_with_table("lost-directory", options(3, "")), |cluster| {
-        let (_ramds, spare) = (cluster.start_healthy("")?, cluster.add_place()?);
+        let (mut ramds, spare) = (cluster.start_healthy("")?, cluster.add_place()?);
         let new = cluster.node(2).raft().with_file_name("moved");
         let (node, key) = (cluster.node(2), cluster.node(spare).place.shmem_key.to_string());
-        run(node, "SELECT pgraft_stop()")?;
-        fs::rename(node.raft(), &new).map_err(Failure::while_doing("move the directory"))?;
         let changes = [("raft_data_dir", &*new.to_string_lossy()), ("postgresql_shmem_key", &key)];
         node.write_pgraft_conf(&node.pgraft_conf_with(&changes)?)?;
+        ramds[1].kill();
+        ramds[1] = node.start_ramd()?;
+        node.await_healthy_cluster()?;
+
+        run(node, "SELECT pgraft_stop()")?;
+        fs::rename(node.raft(), &new).map_err(Failure::while_doing("move the directory"))?;
         run(node, "SELECT pgraft_start()")?;
         node.await_healthy_cluster()?;
         // Node 1 keeps its majority only by the stand-in of node 2.

@@ -43,11 +43,10 @@ pub struct Daemon {
 
 impl Daemon {
     pub fn new(settings: Settings, pgraft: Config, state: StateFile, history: History) -> Daemon {
-        let pgraft = Arc::new(pgraft);
         Daemon {
             settings: Arc::new(settings),
-            pgraft_conf: Arc::new(PgraftConf::new(pgraft.clone())),
-            pgraft,
+            pgraft_conf: Arc::new(PgraftConf::new(pgraft.clone(), state.get().pgraft_place)),
+            pgraft: Arc::new(pgraft),
             state: Arc::new(state),
             history: Arc::new(history),
             follows_archive: Arc::default(),

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use pgraft::config::Config;
+use pgraft::storage::Claim;
 
 use super::threads;
 
@@ -28,9 +29,13 @@ struct Latest {
 }
 
 impl PgraftConf {
-    pub fn new(config: Arc<Config>) -> PgraftConf {
+    /// `former` has the directory and the key with which pgraft was last seen to run.
+    pub fn new(mut config: Config, former: Option<(PathBuf, i32)>) -> PgraftConf {
+        if let Some(place) = former.filter(|(dir, _)| Claim::exists(dir)) {
+            (config.data_dir, config.shmem_key) = place;
+        }
         // The file may have changed since it was read, so its version is unknown.
-        PgraftConf(Mutex::new(Latest { version: None, config, moved: None }))
+        PgraftConf(Mutex::new(Latest { version: None, config: Arc::new(config), moved: None }))
     }
 
     /// Reads the file again if it has changed. A file that is invalid, or belongs to another node,
@@ -69,7 +74,7 @@ impl PgraftConf {
     /// `has_page`: it publishes under the former key. Returns whether they have changed.
     pub fn follow_move(&self, has_page: bool) -> bool {
         let former = self.latest();
-        if threads::lock(&self.0).moved.is_none() || (has_page && former.data_dir.exists()) {
+        if threads::lock(&self.0).moved.is_none() || (has_page && Claim::exists(&former.data_dir)) {
             return false;
         }
         let mut latest = threads::lock(&self.0);
@@ -107,7 +112,7 @@ mod tests {
             fs::rename(&new, &path).unwrap();
         };
         write(1, "");
-        let conf = PgraftConf::new(Arc::new(Config::load(&path).unwrap()));
+        let conf = PgraftConf::new(Config::load(&path).unwrap(), None);
         assert!(!conf.latest().synchronous);
         write(1, "synchronous_mode = quorum\npostgresql_shmem_key = 77");
         let latest = conf.latest();

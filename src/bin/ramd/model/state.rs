@@ -22,6 +22,8 @@ pub struct State {
     pub stopped_by_user: bool,
     /// The members when the status page was last read.
     pub members: Vec<KnownMember>,
+    /// The `raft_data_dir` and `postgresql_shmem_key` with which pgraft ran then.
+    pub pgraft_place: Option<(PathBuf, i32)>,
     /// The lineage of the cluster at that time.
     pub lineage: Lineage,
     /// Whether the cluster had a witness beside them.

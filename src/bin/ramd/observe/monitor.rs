@@ -293,7 +293,9 @@ impl Observer {
                 pg_address: member.pg_address.clone(),
             })
             .collect();
+        let pgraft = self.daemon.current_pgraft_conf();
         let saved = self.daemon.state.update(|state| {
+            state.pgraft_place = Some((pgraft.data_dir.clone(), pgraft.shmem_key));
             (state.members, state.lineage) = (members, Lineage(page.lineage));
             state.has_witness = page.members.iter().any(|member| page.is_witness(member.id));
             // An old part of the log must not end a pause.
