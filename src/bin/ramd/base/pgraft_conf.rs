@@ -1,7 +1,7 @@
 //! The node's `pgraft.conf` while ramd runs. Settings that PostgreSQL applies at a reload follow
-//! the file, as they do in pgraft. So do the node's name and addresses, which the stand-in would
-//! otherwise take back. Its directory and its key follow once pgraft has stopped using the former
-//! ones. The others stay as they were when ramd started.
+//! the file, as they do in pgraft. So do the node's name, its addresses and
+//! `postgresql_integration_enabled`, because the stand-in starts with them. Its directory and its
+//! key follow once pgraft has stopped using the former ones. The others stay as they were.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -48,7 +48,8 @@ impl PgraftConf {
         if version.is_some() && version != latest.version {
             match Config::load(&latest.config.path) {
                 Ok(new) if !is_same_node(&latest.config, &new) => log::warn!(
-                    "ignoring \"{}\", which now belongs to node {} of cluster \"{}\"",
+                    "ignoring \"{}\", which now belongs to node {} of cluster \"{}\"; if that is \
+                     intended, restart ramd",
                     new.path.display(),
                     new.node_id,
                     new.cluster_id
@@ -61,6 +62,7 @@ impl PgraftConf {
                     (config.port, config.bind_address) = (new.port, new.bind_address);
                     (config.advertise_address, config.node_name) =
                         (new.advertise_address, new.node_name);
+                    config.integration_enabled = new.integration_enabled;
                     latest.config = Arc::new(config);
                 }
                 Err(error) => log::warn!("{error}; ramd keeps the previous settings"),

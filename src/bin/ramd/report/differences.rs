@@ -21,6 +21,8 @@ pub struct Report {
     pub own: Examination,
 }
 
+const INTEGRATION: &str = "postgresql_integration_enabled";
+
 pub fn of(reports: &[Report]) -> Vec<Finding> {
     let version = |name: &str| {
         let versions = values(reports, |own| own.versions.get(name)?.clone())?;
@@ -39,9 +41,14 @@ pub fn of(reports: &[Report]) -> Vec<Finding> {
             format!("{name} differs: {}", values(reports, |own| own.pgraft.get(name).cloned())?);
         Some(Finding::new(problem, format!("Run pgraftctl config set {name}=VALUE.")))
     };
+    let integration = values(reports, |own| own.pgraft.get(INTEGRATION).cloned()).map(|values| {
+        let problem = format!("{INTEGRATION} differs, so a failover may never end: {values}");
+        Finding::new(problem, "Turn it on in each pgraft.conf, and restart those servers.")
+    });
     let found = (["PostgreSQL", "pgraft", "ramd"].map(version).into_iter())
         .chain(STANDBY_LIMITS.map(limit))
         .chain(SHARED_KEYS.map(key))
+        .chain([integration])
         .chain(AUTH_FILES.map(|(name, _)| rule(reports, name)));
     clocks(reports).chain(found.flatten().map(|finding| finding.on("cluster"))).collect()
 }
@@ -112,6 +119,17 @@ mod tests {
         assert!(problems(&[(10_000, None), (11_500, None)]).is_empty());
         let expected = "db2: its clock is at least 1001 ms ahead of another node's";
         assert_eq!(problems(&[(10_000, None), (11_501, None)]), [expected]);
+    }
+
+    #[test]
+    fn a_node_that_does_not_manage_its_server_is_found() {
+        let report = |value: &str| {
+            let pgraft = [(INTEGRATION.to_owned(), value.to_owned())].into();
+            let own = Examination { pgraft, ..Examination::default() };
+            Report { node: value.to_owned(), asked_unix_ms: 0, answered_unix_ms: 0, own }
+        };
+        assert_eq!(of(&["true", "true"].map(report)).len(), 0);
+        assert_eq!(of(&["true", "false"].map(report)).len(), 1);
     }
 
     #[test]

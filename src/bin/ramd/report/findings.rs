@@ -184,7 +184,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             }
             None if member.is_up() => {
                 let problem = format!("the ramd of {name} does not answer");
-                add(&problem, &format!("sudo systemctl start ramd  # on {name}"));
+                add(&problem, &format!("sudo systemctl restart ramd  # on {name}"));
             }
             None => {}
         }
