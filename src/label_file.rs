@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// Its name in the data directory.
+/// The name of the label file in the data directory.
 pub const NAME: &str = "backup_label";
 
-/// The text with which it begins.
+/// The text at the beginning of each label file that pgraft writes.
 pub const TEXT: &str = "\
 This server belongs to a pgraft cluster, and does not start without pgraft.
 Add pgraft to shared_preload_libraries.

@@ -20,7 +20,8 @@ const PAUSE_NS_MAX: u64 = 60_000_000_000;
 
 /// A release that is not complete.
 pub(super) struct Release {
-    /// Whether the server has just left. Later, its source of WAL is the administrator's choice.
+    /// Whether this is the first release since the server left its cluster. Only that one resets
+    /// `primary_conninfo`, because the administrator may set it afterwards.
     is_leaving: bool,
     admin_worker: Option<AdminProcess>,
     pause_ns: u64,

@@ -210,7 +210,8 @@ impl Cluster {
             let what = format!("node {} has the extension", node.id());
             let sql = "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'pgraft')";
             wait_for(&what, LEADER_AT_MOST, || Ok(node.session()?.is_true(sql)?.then_some(())))?;
-            // Otherwise a standby accepts sessions after a crash before it has the extension again.
+            // Without a checkpoint, a standby that has crashed accepts sessions before it has
+            // replayed CREATE EXTENSION again.
             if node.id() != 1 && self.options.standbys {
                 node.session()?.run("CHECKPOINT")?;
             }

@@ -1,5 +1,7 @@
 //! Keeps the positions of permanent slots and of the members' slots through a rewind. `pg_rewind`
-//! removes all slots, and a new one cannot begin in the past. Also drops them for `leave`.
+//! removes all slots, and a new one cannot begin in the past.
+//!
+//! Also drops pgraft's slots on a stopped server that leaves its cluster.
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,8 @@
-//! The node's `pgraft.conf` while ramd runs. Settings that PostgreSQL applies at a reload follow
-//! the file, as they do in pgraft. So do the node's name, its addresses and
-//! `postgresql_integration_enabled`, because the stand-in starts with them. Its directory and its
-//! key follow once pgraft has stopped using the former ones. The others stay as they were.
+//! The node's `pgraft.conf` while ramd runs. A change of the file takes effect at once for settings
+//! that PostgreSQL applies at a reload, and for those that the stand-in needs: the node's name, its
+//! addresses and `postgresql_integration_enabled`. A change of `raft_data_dir` or
+//! `postgresql_shmem_key` takes effect when pgraft no longer uses the old value. Any other change
+//! requires a restart of ramd.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -29,7 +30,7 @@ struct Latest {
 }
 
 impl PgraftConf {
-    /// `former` has the directory and the key with which pgraft was last seen to run.
+    /// `former` is the last known `raft_data_dir` and `postgresql_shmem_key` of the running server.
     pub fn new(mut config: Config, former: Option<(PathBuf, i32)>) -> PgraftConf {
         if let Some(place) = former.filter(|(dir, _)| Claim::exists(dir)) {
             (config.data_dir, config.shmem_key) = place;
@@ -72,8 +73,9 @@ impl PgraftConf {
         latest.config.clone()
     }
 
-    /// Takes the file's directory and key, unless pgraft may still run with the former ones.
-    /// `has_page`: it publishes under the former key. Returns whether they have changed.
+    /// Applies a change of `raft_data_dir` or `postgresql_shmem_key`, unless pgraft still uses the
+    /// old values. `has_page` is true if the status page can be read under the old key. Returns
+    /// whether a change was applied.
     pub fn follow_move(&self, has_page: bool) -> bool {
         let former = self.latest();
         if threads::lock(&self.0).moved.is_none() || (has_page && Claim::exists(&former.data_dir)) {

@@ -163,7 +163,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     Ok(Exit::Success)
 }
 
-/// Describes the WAL that only this machine has, and that nothing would archive afterwards.
+/// Describes the WAL on this machine that would never be archived if the server left now.
 fn gap_in_archive(settings: &Settings, server: &Server) -> Option<String> {
     // The archiver of a running server may be about to take its files.
     let own_wal = server.postmaster().is_none().then(|| settings.data.join("pg_wal"));
@@ -288,7 +288,8 @@ fn release(server: &Server) -> Result<(), Failure> {
     })
 }
 
-/// The next start may be without pgraft, so this does what the server needs to start and to commit.
+/// Removes pgraft's settings, slots and label from a stopped server, which may next start without
+/// pgraft.
 fn release_stopped(data: &Path) -> Result<(), Error> {
     let text = read(&data.join(auto_conf::FILE))?.unwrap_or_default();
     let restore_command = read_text(&data.join(SAVED_RESTORE_COMMAND))?;

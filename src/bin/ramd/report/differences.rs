@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_manage_its_server_is_found() {
+    fn different_values_of_postgresql_integration_enabled_are_found() {
         let report = |value: &str| {
             let pgraft = [(INTEGRATION.to_owned(), value.to_owned())].into();
             let own = Examination { pgraft, ..Examination::default() };

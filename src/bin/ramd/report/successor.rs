@@ -106,7 +106,7 @@ mod tests {
     use crate::report::samples::primary;
 
     #[test]
-    fn a_delay_without_a_role_is_shown_and_counts_against_a_failover() {
+    fn a_standby_with_its_own_delay_is_reported_and_is_no_candidate() {
         let mut cluster = Cluster::seen_by(&primary());
         cluster.members[1].held_back = true;
         assert_eq!(none_by_roles(&cluster), None);
