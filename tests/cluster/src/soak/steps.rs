@@ -106,6 +106,8 @@ impl Soak<'_> {
             Action::AlterSystem => return self.alter_system(id, random),
             Action::Drill => return self.drill(random),
             Action::ChangePassword => return self.change_password(random),
+            Action::MoveNode if random.coin() => return self.change_raft_port(id),
+            Action::MoveNode => return self.move_raft_directory(id),
             Action::Upgrade => return self.upgrade(),
             Action::HoldBack => self.hold_back(random)?,
             Action::Disaster => self.disaster(id)?,
@@ -395,15 +397,55 @@ impl Soak<'_> {
     fn change_password(&mut self, random: &mut Random) -> Result<()> {
         let (primary, password) = (self.primary(), format!("password-{}", random.number()));
         self.insist(primary, "pause --for 10m")?;
-        let sql = format!("ALTER ROLE pgraft PASSWORD '{password}'");
-        self.say(primary, &format!("psql -c \"{sql}\""));
-        self.node(primary).session()?.run(&sql)?;
+        self.type_sql(primary, &format!("ALTER ROLE pgraft PASSWORD '{password}'"))?;
         for id in self.servers() {
             sleep(Duration::from_millis(random.scaled(1, 3000)));
             self.type_in_shell(id, &format!("echo '*:*:*:pgraft:{password}' >../passfile"))?;
         }
         self.insist(primary, "resume")?;
         self.heal()
+    }
+
+    /// `raft_port` in configuration.md. Each machine has its own network, so the port is free.
+    fn change_raft_port(&mut self, id: u32) -> Result<()> {
+        let old = self.node(id).raft_address();
+        self.cluster.node_mut(id).place.raft_port += 1000;
+        let node = self.node(id);
+        let (port, new) = (node.place.raft_port.to_string(), node.raft_address());
+        self.edit_pgraft_conf(id, &[("raft_port", &port), ("raft_advertise_address", &new)])?;
+        // A node that has lost its log finds the others by `raft_peer_addresses`.
+        for other in self.site(id).into_iter().chain(self.story.layout.witness) {
+            let text = self.node(other).pgraft_conf_with(&[])?;
+            self.node(other).write_pgraft_conf(&text.replace(&old, &new))?;
+        }
+        self.insist(id, &format!("restart node{id} --in-place"))?;
+        self.heal()
+    }
+
+    /// Moves the directory, and then back, because the faults of disks depend on its path.
+    fn move_raft_directory(&mut self, id: u32) -> Result<()> {
+        let usual = self.node(id).raft().display().to_string();
+        let other = format!("{usual}-moved");
+        for (from, to) in [(&usual, &other), (&other, &usual)] {
+            self.type_sql(id, "SELECT pgraft_stop()")?;
+            self.type_in_shell(id, &format!("mv {from} {to}"))?;
+            self.edit_pgraft_conf(id, &[("raft_data_dir", to)])?;
+            self.type_sql(id, "SELECT pgraft_start()")?;
+            self.heal()?;
+        }
+        Ok(())
+    }
+
+    fn edit_pgraft_conf(&self, id: u32, changes: &[(&str, &str)]) -> Result<()> {
+        for (key, value) in changes {
+            self.say(id, &format!("$EDITOR pgraft.conf  # {key} = {value}"));
+        }
+        self.node(id).write_pgraft_conf(&self.node(id).pgraft_conf_with(changes)?)
+    }
+
+    fn type_sql(&self, id: u32, sql: &str) -> Result<()> {
+        self.say(id, &format!("psql -c \"{sql}\""));
+        Ok(self.node(id).session()?.run(sql)?)
     }
 
     /// "A drill" in second-site.md. The next steps of the round happen during the drill.
@@ -441,7 +483,6 @@ impl Soak<'_> {
             self.insist(site[0], "restart --all")?;
         }
         self.heal()?;
-        self.say(self.primary(), "psql -c 'ALTER EXTENSION pgraft UPDATE'");
-        Ok(self.node(self.primary()).session()?.run("ALTER EXTENSION pgraft UPDATE")?)
+        self.type_sql(self.primary(), "ALTER EXTENSION pgraft UPDATE")
     }
 }

@@ -73,6 +73,8 @@ pub enum Action {
     MountLate,
     /// The password of the database role `pgraft` is changed.
     ChangePassword,
+    /// A node gets another `raft_port`, or its `raft_data_dir` is moved.
+    MoveNode,
     /// A shell command damages the data directory of a standby.
     Damage(&'static str),
     /// The witness is killed, or the link between the sites is cut.
@@ -146,7 +148,10 @@ impl Story {
         let mut rounds = Vec::from_iter(is_upgraded.then(|| round(random, vec![Action::Upgrade])));
         for _ in 0..random.between(4, 7) {
             let mut actions = actions(random, &layout, has_archive);
-            let needs_all = matches!(actions[0], Action::RestoreBackup | Action::ChangePassword);
+            let needs_all = matches!(
+                actions[0],
+                Action::RestoreBackup | Action::ChangePassword | Action::MoveNode
+            );
             if random.one_in(4) && !needs_all {
                 actions.insert(0, Action::HoldBack);
             }
@@ -221,6 +226,7 @@ fn actions(random: &mut Random, layout: &Layout, has_archive: bool) -> Vec<Actio
         8 => Some(Action::KillWithLock),
         9 if has_archive => Some(Action::RestoreBackup),
         10 if has_archive => Some(Action::TestRestore),
+        10 => Some(Action::MoveNode),
         11 => Some(random.pick(&[Action::MountLate, Action::MountLate, Action::ChangePassword])),
         _ => None,
     };
