@@ -40,6 +40,8 @@ numbered! {
         ReplayStalled = 10 "its replay makes no progress",
         /// ramd makes a new copy for this standby, perhaps because its data is damaged.
         BeingReplaced = 11 "its data is being replaced",
+        /// Unlike the other members, it would not be promoted, and would not follow a new primary.
+        NoIntegration = 12 "postgresql_integration_enabled is off",
     }
 }
 
@@ -101,6 +103,13 @@ pub struct ServerReport {
     /// On a standby, the WAL that it has not replayed. On a primary with `max_loss`, the WAL that
     /// its standbys have not confirmed.
     pub backlog: Backlog,
+}
+
+impl ServerReport {
+    /// Whether pgraft manages the servers of other members, but not this one.
+    pub fn lacks_integration(&self) -> bool {
+        self.impairment == Some(Impairment::NoIntegration)
+    }
 }
 
 /// WAL that is still to be replayed or received. The default is none.

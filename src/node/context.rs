@@ -182,6 +182,11 @@ impl<E: Effects> Context<E> {
         self.runner_of(node).is_some_and(|runner| runner != Runner::Worker)
     }
 
+    /// Whether `node` has no server, or one that pgraft does not manage, unlike the others.
+    pub(super) fn only_votes(&self, node: NodeId) -> bool {
+        self.is_serverless(node) || self.report_of(node).is_some_and(|it| it.lacks_integration())
+    }
+
     /// Whether this node runs in a PostgreSQL server.
     pub(super) fn has_server(&self) -> bool {
         !self.is_serverless(self.identity.node)
@@ -194,7 +199,7 @@ impl<E: Effects> Context<E> {
             *node != self.identity.node
                 && voters.contains(node)
                 && progress.recent_active
-                && !self.is_serverless(*node)
+                && !self.only_votes(*node)
         });
         able.map(|(node, progress)| (node, progress.matched))
     }

@@ -192,6 +192,15 @@ pub(super) fn not_a_voter(node: NodeId) -> Failure {
     )
 }
 
+pub(super) fn lacks_integration(node: NodeId) -> Failure {
+    failure(
+        FailureKind::WrongState,
+        format!("node {node} cannot be promoted, because postgresql_integration_enabled is off"),
+        "",
+        "Turn it on in the pgraft.conf of that node, and restart its server.",
+    )
+}
+
 pub(super) fn is_the_primary(node: NodeId) -> Failure {
     failure(
         FailureKind::WrongState,

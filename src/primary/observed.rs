@@ -49,6 +49,8 @@ pub struct Observed<'a> {
     pub nodes: BTreeMap<NodeId, NodeStatus>,
     /// The peers for which a stand-in votes.
     pub stand_ins: BTreeSet<NodeId>,
+    /// Whether the primary is another server, whose `postgresql_integration_enabled` is off.
+    pub primary_is_unfenced: bool,
     /// The latest version that all peers support, as far as they are connected.
     pub common_version: Version,
     /// The former leader's lease may last until then.
@@ -164,7 +166,8 @@ impl Observed<'_> {
     /// Whether the server of `node` may be promoted without a request.
     pub fn is_candidate(&self, node: NodeId) -> bool {
         let by_roles = self.cluster.members.candidates().any(|candidate| candidate == node);
-        (by_roles && !self.report_of(node).is_delayed && !self.lacks_zone(node))
+        let report = self.report_of(node);
+        (by_roles && !report.is_delayed && !report.lacks_integration() && !self.lacks_zone(node))
             || bugs::on(Bug::RolesIgnored)
     }
 
@@ -184,6 +187,7 @@ impl Observed<'_> {
             roles if roles.delay_ms > 0 || self.report_of(node).is_delayed => Some("it is delayed"),
             roles if roles.is_held_back() => Some("it follows only the WAL archive"),
             _ if self.lacks_zone(node) => Some("it has no zone, which synchronous_zones needs"),
+            _ if self.report_of(node).lacks_integration() => Some(Impairment::NoIntegration.name()),
             _ => Some("it has no vote yet"),
         }
     }

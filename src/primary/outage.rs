@@ -187,6 +187,14 @@ impl Outage {
                 is_paused: now.cluster.paused,
             }));
         }
+        if self.manual_failover(now).is_none() && now.primary_is_unfenced {
+            self.search = None;
+            let text = format!(
+                "the primary, node {node}, is lost, but may still commit, because its \
+                 postgresql_integration_enabled is off: stop it before a manual failover"
+            );
+            return Next::Wait(Some(NoPrimary::Other { text }));
+        }
         if self.search.is_some() && self.was_started_again(now, node, cause, actions) {
             // The leader waits for its worker, as for that of a server that never stopped.
             (self.search, self.since_ns) = (None, now.now_ns);

@@ -180,6 +180,8 @@ pub enum Packet {
         reason: Option<NoPrimary>,
         /// What the sender remembers of the WAL of its server and of the primary.
         positions: WalPositions,
+        /// The sender's `postgresql_integration_enabled`.
+        integration: Option<bool>,
     },
     /// The members of the cluster, for a node that has not applied their latest change.
     Members(Directories),
@@ -307,6 +309,7 @@ enums! {
         2 = Report {
             report, no_primary, applied, synchronous since V1_1, demand since V1_1,
             primary_wal since V1_2, reason since V1_2, positions since V1_3,
+            integration since V1_3,
         },
         3 = Forward { request_id, request },
         4 = Answer { request_id, index, answer },
@@ -363,6 +366,7 @@ enums! {
         9 = DiskFailed since V1_3,
         10 = ReplayStalled since V1_3,
         11 = BeingReplaced since V1_3,
+        12 = NoIntegration since V1_3,
     };
 }
 

@@ -386,6 +386,7 @@ impl<E: Effects> Operator<'_, E> {
                     _ => refused(failures::not_alive(node)),
                 }
             }
+            Some(_) if cx.only_votes(node) => refused(failures::lacks_integration(node)),
             Some(_) if cx.config.integration_enabled && !cx.cluster.site.follows() => {
                 self.move_primary(node)
             }

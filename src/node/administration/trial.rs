@@ -31,7 +31,7 @@ pub(crate) fn plan<E: Effects>(
     let report = |id: NodeId| cx.report_of(id).unwrap_or_default();
     let runs = |id: &NodeId| {
         (*id == cx.identity.node || cx.is_alive(*id) && report(*id).pg_role.is_some())
-            && !cx.is_serverless(*id)
+            && !cx.only_votes(*id)
             && node.is_none_or(|node| node == *id)
     };
     let awaited: BTreeSet<NodeId> = cluster.members.data_nodes().filter(runs).collect();

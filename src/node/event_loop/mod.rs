@@ -364,9 +364,11 @@ impl<E: Effects> EventLoop<E> {
             self.admin.serve(cx, &mut self.failover);
             self.writes.serve(cx);
             self.reads.serve(cx);
-            match cx.has_server() {
-                true => self.failover.run(cx),
-                false => self.abdication.run(cx),
+            if cx.has_server() {
+                self.failover.run(cx);
+            }
+            if !cx.has_server() || self.failover.integration.only_votes(cx) {
+                self.abdication.run(cx);
             }
             self.end_lost_lease();
             let Some(ready) = self.cx.raft.ready() else { break };

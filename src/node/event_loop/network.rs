@@ -139,6 +139,7 @@ impl<E: Effects> EventLoop<E> {
                 primary_wal,
                 reason,
                 positions,
+                integration,
             } => {
                 let sentence =
                     (!no_primary.is_empty()).then_some(NoPrimary::Other { text: no_primary });
@@ -151,6 +152,7 @@ impl<E: Effects> EventLoop<E> {
                 (peer.no_primary, peer.applied) = (no_primary, applied);
                 if is_accepted {
                     self.failover.learn_positions(from, positions);
+                    self.failover.integration.hear(&cx.cluster, from, integration);
                 }
                 match cx.is_serverless(from) {
                     _ if !is_accepted => {}

@@ -1,5 +1,5 @@
 //! A node without a server leads only if nobody else can, and only until another node has its log.
-//! It decides nothing about the primary.
+//! It decides nothing about the primary. The same applies to a member that lacks the integration.
 
 use crate::node::context::Context;
 use crate::node::effects::Effects;

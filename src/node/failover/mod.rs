@@ -2,6 +2,7 @@
 //! does what it decides.
 
 pub(super) mod abdication;
+mod integration;
 pub(super) mod known_wal;
 pub(super) mod lease;
 pub(super) mod server_messages;
@@ -28,6 +29,7 @@ use crate::server::reconciler::Blocker;
 use crate::server::{DIVERGED, OwnServer, Supply};
 use crate::shmem::{Fence, FenceMode, Verdict};
 use crate::wire::Packet;
+use integration::Integration;
 use known_wal::KnownWal;
 
 /// ramd tells of its followers every second.
@@ -67,6 +69,7 @@ pub struct Failover {
     /// What ramd has last said of its followers, and when.
     followers: (Option<u32>, u64),
     pub(super) pace: Pace,
+    pub(super) integration: Integration,
 }
 
 impl Failover {
@@ -86,6 +89,7 @@ impl Failover {
             shown: None,
             followers: (None, 0),
             pace: Pace::default(),
+            integration: Integration::default(),
         }
     }
 
@@ -145,7 +149,10 @@ impl Failover {
     /// Decides and acts on what has changed.
     pub(super) fn run<E: Effects>(&mut self, cx: &mut Context<E>) {
         if !cx.config.integration_enabled {
-            return;
+            let is_impaired =
+                self.integration.only_votes(cx) && cx.cluster.version >= Version::V1_3;
+            let impairment = is_impaired.then_some(Impairment::NoIntegration);
+            return self.set_report(cx, ServerReport { impairment, ..cx.report });
         }
         let mut now = self.observe(cx);
         // After a start, the node may read of a time before the promotion of its site.
@@ -284,6 +291,7 @@ impl Failover {
                 .iter()
                 .filter_map(|(node, peer)| (peer.hello.runner() == Runner::StandIn).then_some(node))
                 .collect(),
+            primary_is_unfenced: self.integration.is_primary_unfenced(&cx.cluster),
             common_version: cx
                 .peers
                 .iter()
@@ -503,7 +511,9 @@ impl Failover {
         from: NodeId,
         request: WalStatusRequest,
     ) {
-        if cx.has_server() && self.own_server.accept(&self.observe(cx), from, &request) {
+        // The leader chooses only among the servers that answer.
+        let answers = cx.has_server() && !self.integration.only_votes(cx);
+        if answers && self.own_server.accept(&self.observe(cx), from, &request) {
             // First the new state. Otherwise the server could resume replication after the answer.
             self.update_server(cx);
             cx.fx.to_main(ToMain::WantWalStatus(request));
@@ -615,6 +625,7 @@ impl Failover {
             synchronous: Some(cx.config.needs_standbys()),
             demand: cx.config.demand(&cx.cluster.members),
             primary_wal: self.controller.primary_wal(),
+            integration: Some(cx.config.integration_enabled),
         }
     }
 
@@ -655,6 +666,7 @@ impl Failover {
             .into_iter()
             .filter(|part| !part.is_empty())
             .map(str::to_owned)
+            .chain(self.integration.problem(cx))
             .chain(self.goal_finder.hanging(&now))
             .chain(self.own_server.blocker.warnings.iter().cloned())
             .chain(cx.config.conninfo_error.clone())
@@ -681,7 +693,7 @@ impl Failover {
         let input = FenceInput {
             now_ns: cx.fx.now_ns(),
             node: cx.identity.node,
-            enabled: cx.config.integration_enabled,
+            enabled: cx.config.integration_enabled || self.integration.only_votes(cx),
             has_failed: cx.failed.is_some(),
             is_removed: cx.removed || cx.is_superseded(),
             is_member: cx.confirmed && !voters.is_empty(),

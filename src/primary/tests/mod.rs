@@ -147,6 +147,7 @@ impl Cluster {
             voters: &self.voters,
             nodes: self.nodes.clone(),
             stand_ins: self.stand_ins.clone(),
+            primary_is_unfenced: false,
             common_version: self.state.version,
             lease_starts_ns: self.lease_starts_ns,
             lease_ends_ns: u64::MAX,

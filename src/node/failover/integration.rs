@@ -1,0 +1,52 @@
+//! A cluster whose members have different values of `postgresql_integration_enabled`.
+//!
+//! pgraft does not promote a server without the integration, so its node only votes. If that server
+//! is the primary, it has no fence, and must not be replaced automatically.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::ClusterState;
+use crate::node::context::Context;
+use crate::node::effects::Effects;
+use crate::raft::NodeId;
+
+/// The value that each other node has reported last. It outlasts the connection, because it
+/// matters most when that node is lost.
+#[derive(Debug, Default)]
+pub struct Integration(BTreeMap<NodeId, bool>);
+
+impl Integration {
+    /// `is_enabled` is `None` in the reports of versions before 1.3.
+    pub(crate) fn hear(&mut self, cluster: &ClusterState, node: NodeId, is_enabled: Option<bool>) {
+        self.0.retain(|other, _| *other != node && cluster.members.contains_key(other));
+        self.0.extend(is_enabled.map(|value| (node, value)));
+    }
+
+    /// Another member with the integration, if this member lacks it.
+    fn enabled_elsewhere<E: Effects>(&self, cx: &Context<E>) -> Option<NodeId> {
+        if cx.config.integration_enabled || !cx.is_member() {
+            return None;
+        }
+        cx.cluster.members.data_nodes().find(|node| self.0.get(node) == Some(&true))
+    }
+
+    /// Whether this node leaves leadership and the role of the primary to the other members.
+    pub(crate) fn only_votes<E: Effects>(&self, cx: &Context<E>) -> bool {
+        self.enabled_elsewhere(cx).is_some()
+            && cx.cluster.primary.is_some_and(|primary| primary.node != cx.identity.node)
+    }
+
+    /// Whether the primary is another server, which would go on committing after a failover.
+    pub(super) fn is_primary_unfenced(&self, cluster: &ClusterState) -> bool {
+        cluster.primary.is_some_and(|primary| self.0.get(&primary.node) == Some(&false))
+    }
+
+    /// The problem of a primary without the integration. Other servers report an impairment.
+    pub(super) fn problem<E: Effects>(&self, cx: &Context<E>) -> Option<String> {
+        let node = self.enabled_elsewhere(cx).filter(|_| !self.only_votes(cx))?;
+        Some(format!(
+            "postgresql_integration_enabled is off on this node, but not on node {node}: there is \
+             no fence, and no automatic failover"
+        ))
+    }
+}
