@@ -143,6 +143,7 @@ fn a_dropped_extension_is_reported_before_and_after_a_failover() {
     with(Cluster::form("doctor-dropped", options), |cluster| {
         let _ramds = cluster.start_healthy("")?;
         run(cluster.node(1), "DROP EXTENSION pgraft")?;
+        cluster.node(1).await_output(&["status"], "lacks the extension")?;
         doctor_says(cluster, 4, |text| has(text, ("pgraft_status() does not exist", "Run ")))?;
         cluster.node(1).await_output(&["pause", "--dry-run"], "does not exist")?;
         cluster.node_mut(1).kill_all();

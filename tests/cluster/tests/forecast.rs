@@ -397,7 +397,7 @@ fn status_advises_to_resume_a_paused_standby_that_has_lost_its_connection() {
         await_value(cluster.node(2), "SELECT pg_get_wal_replay_pause_state()", "paused")?;
         run(node, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
         node.await_output(&["doctor"], "), because its replay is paused")?;
-        node.await_output(&["status"], "-> psql -c 'SELECT pg_wal_replay_resume()'  # on node2")?;
+        node.await_output(&["status"], "read=any -c 'SELECT pg_wal_replay_resume()'  # on node2")?;
         run(cluster.node(2), "SELECT pg_wal_replay_resume()")?;
         node.await_healthy_cluster()
     });

@@ -520,6 +520,7 @@ fn ramd_follows_a_raft_directory_when_it_is_moved() {
         ramds[1].kill();
         ramds[1] = node.start_ramd()?;
         node.await_healthy_cluster()?;
+        refuses(node, &["restart", "--all", "--yes"], "its files are in")?;
 
         run(node, "SELECT pgraft_stop()")?;
         fs::rename(node.raft(), &new).map_err(Failure::while_doing("move the directory"))?;

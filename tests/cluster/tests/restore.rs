@@ -67,7 +67,7 @@ fn a_cluster_can_be_restored_to_an_earlier_time() {
         node.change(&["start", "node1"])?;
         let (code, text) = node.pgraftctl(&["resume"])?;
         expect(code != 0 && text.contains("is in recovery"), || text)?;
-        node.await_output(&["status"], "-> psql -c 'SELECT pg_wal_replay_resume()'")?;
+        node.await_output(&["status"], "read=any -c 'SELECT pg_wal_replay_resume()'")?;
         // If failover is resumed by SQL, the leader waits for the end of the recovery.
         let other = cluster.node(2);
         other.session()?.run("SELECT pgraft_resume()")?;

@@ -135,6 +135,12 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         return Err(ApiError::new(409, "refused", message).hint("First run `pgraftctl resume`."));
     }
     plan.remark = long_transactions(api, &cluster).unwrap_or_default();
+    let replaced = plan.replaces.and_then(|id| cluster.member(id));
+    if let Some(Member { name, rejoin_is_off: true, .. }) = replaced {
+        plan.remark += &format!(
+            "; WARNING: {name} does not become a standby, because its auto_rejoin_enabled is off"
+        );
+    }
     for follower in cluster.followers.iter().filter(|it| it.is_silent || it.is_failing) {
         plan.remark +=
             &format!("; WARNING: follower {} may not redirect its clients", follower.name);

@@ -168,6 +168,9 @@ fn gap_in_archive(settings: &Settings, server: &Server) -> Option<String> {
     // The archiver of a running server may be about to take its files.
     let own_wal = server.postmaster().is_none().then(|| settings.data.join("pg_wal"));
     [unarchived::directory(settings)].into_iter().chain(own_wal).find_map(|kept| {
+        if let Err(error) = unarchived::waiting(&kept) {
+            return Some(format!("the archive may lack WAL: {error}"));
+        }
         let first = unarchived::first_needed(&kept)?;
         Some(format!("the archive lacks WAL from {first} on, which is in {kept:?}"))
     })

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use pgraft::cluster::Impairment;
 use serde_json::json;
 
 use super::client::Client;
@@ -88,6 +89,13 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
         Some(primary) if in_place => {
             restart_standbys()?;
             restart.primary_in_place(primary, &[])?;
+        }
+        Some(Member { name, rejoin_is_off: true, .. }) => {
+            let message = format!(
+                "{name} would not become a standby after the switchover, because its \
+                 auto_rejoin_enabled is off"
+            );
+            return Err(Failure::new(Exit::Refused, message).hint(IN_PLACE));
         }
         Some(primary) => {
             restart.check_switchover(&cluster)?;
@@ -291,7 +299,7 @@ fn is_standby_again(cluster: &Cluster, id: u32, is_single: bool) -> bool {
 fn takes_part(member: &Member) -> bool {
     (member.state == State::Streaming || member.is_up() && member.held_back)
         && member.reachable == Some(true)
-        && member.reason.is_empty()
+        && (member.reason.is_empty() || member.reason.ends_with(Impairment::NoIntegration.name()))
 }
 
 #[cfg(test)]

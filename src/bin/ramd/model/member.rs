@@ -94,6 +94,11 @@ pub struct Member {
     pub lacks_zone: bool,
     /// Whether pgraft finds that its server would be a poor primary.
     pub is_impaired: bool,
+    /// Whether its `postgresql_integration_enabled` is off, unlike that of other members.
+    #[serde(skip)]
+    pub lacks_integration: bool,
+    /// Whether `auto_rejoin_enabled` is off in its ramd.
+    pub rejoin_is_off: bool,
     /// Whether its server is being shut down, which may wait for sessions.
     pub is_stopping: bool,
     /// Whether it is one of the standbys in the rule for commits.

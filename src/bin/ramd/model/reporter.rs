@@ -31,6 +31,10 @@ pub struct Reporter {
     pub keeps_vote: bool,
     /// Whether it starts its server by itself when that is down.
     pub starts_server: bool,
+    /// Whether `auto_rejoin_enabled` is off.
+    pub rejoin_is_off: bool,
+    /// Whether its server is a primary without the extension in the database of ramd.
+    pub lacks_extension: bool,
     /// What is wrong with its files.
     pub mistakes: Vec<String>,
     /// The oldest file that its server has not archived as the primary, if it is no longer that.

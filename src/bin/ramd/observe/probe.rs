@@ -65,7 +65,8 @@ const SQL: &str = "\
       WHERE current_setting('recovery_target' || kind) <> ''), \
     r AND NOT streams AND EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
       WHERE backend_type = 'startup' \
-        AND wait_event ~ '^(relation|Buffer(Pin|Cleanup)|RecoveryConflict)') \
+        AND wait_event ~ '^(relation|Buffer(Pin|Cleanup)|RecoveryConflict)'), \
+    NOT r AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'pgraft') \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
@@ -135,6 +136,7 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         is_delaying: text(19) == Some("t"),
         has_recovery_target: text(20) == Some("t"),
         awaits_query: text(21) == Some("t"),
+        lacks_extension: text(22) == Some("t"),
         is_idle: false,
         misses_segment: false,
         segment_bytes: text(18)?.parse().ok()?,

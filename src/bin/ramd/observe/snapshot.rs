@@ -141,6 +141,8 @@ pub struct ServerInfo {
     pub pending_restart: bool,
     /// Whether it was started without pgraft. `false` if ramd may not read that setting.
     pub lacks_pgraft: bool,
+    /// Whether it is a primary without the extension in the database of ramd.
+    pub lacks_extension: bool,
     /// Why pgraft could not start consensus.
     pub consensus_error: Option<String>,
     /// The databases and roles for which `synchronous_commit` is `off` or `local`.

@@ -42,7 +42,8 @@ pub fn of(reports: &[Report]) -> Vec<Finding> {
         Some(Finding::new(problem, format!("Run pgraftctl config set {name}=VALUE.")))
     };
     let integration = values(reports, |own| own.pgraft.get(INTEGRATION).cloned()).map(|values| {
-        let problem = format!("{INTEGRATION} differs, so a failover may never end: {values}");
+        let problem =
+            format!("{INTEGRATION} differs, so some servers take no part in a failover: {values}");
         Finding::new(problem, "Turn it on in each pgraft.conf, and restart those servers.")
     });
     let found = (["PostgreSQL", "pgraft", "ramd"].map(version).into_iter())

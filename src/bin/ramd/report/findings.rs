@@ -26,6 +26,8 @@ pub const WATCH: &str = "pgraftctl status --watch";
 pub const DOCTOR: &str = "pgraftctl doctor";
 /// The command for a member whose problem only its log explains.
 pub const LOGS: &str = "pgraftctl logs";
+/// Connects to a standby even if its data is older than `pgraft.read` allows.
+pub const PSQL: &str = "psql options=-cpgraft.read=any";
 /// The command that begins a later timeline.
 const MOVE: &str = "pgraftctl switchover";
 
@@ -168,6 +170,12 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 {
                     add(&format!("{name}: {}", misleads_restore(later)), MOVE);
                 }
+                if own.lacks_extension && member.is_primary() {
+                    add(
+                        "the database of ramd lacks the extension, so repairs and commands fail",
+                        DOCTOR,
+                    );
+                }
                 for mistake in &own.mistakes {
                     add(
                         &format!("{name}: {mistake}"),
@@ -304,9 +312,13 @@ pub fn command(member: &Member) -> String {
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
         State::Rejecting if is_refused_login(&member.reason) => DOCTOR.to_owned(),
+        _ if member.lacks_integration => {
+            format!("pgraftctl restart {name}  # after you have corrected its pgraft.conf")
+        }
         _ if member.holds_replay() && !member.held_back => resume_replay(member),
         _ if member.awaits_query => format!(
-            "psql -c 'TABLE pg_stat_activity'  # on {name}; end the query that holds up its replay"
+            "{PSQL} -c 'TABLE pg_stat_activity'  # on {name}; end the query that holds up its \
+             replay"
         ),
         _ => format!("{LOGS} {name}"),
     }
@@ -322,11 +334,11 @@ pub fn resume_replay(member: &Member) -> String {
         format!("pgraftctl node {name} --apply-delay 0")
     } else if *held_back {
         format!(
-            "psql -c 'ALTER SYSTEM SET recovery_min_apply_delay = 0' -c 'SELECT pg_reload_conf()'  \
-             # on {name}"
+            "{PSQL} -c 'ALTER SYSTEM SET recovery_min_apply_delay = 0' \
+             -c 'SELECT pg_reload_conf()'  # on {name}"
         )
     } else {
-        format!("psql -c 'SELECT pg_wal_replay_resume()'  # on {name}")
+        format!("{PSQL} -c 'SELECT pg_wal_replay_resume()'  # on {name}")
     }
 }
 

@@ -35,6 +35,8 @@ impl Member {
                 && standing.is_some_and(|it| it.roles.zone.is_empty())
                 && page.standings.iter().any(|it| !it.roles.zone.is_empty()),
             is_impaired: standing.is_some_and(|standing| standing.impairment.is_some()),
+            lacks_integration: standing
+                .is_some_and(|it| it.impairment == Some(Impairment::NoIntegration)),
             confirms_commits: standing.map(|standing| standing.is_synchronous),
             name: name_of(member.id, &member.name),
             role: role(status, page, member),
@@ -80,7 +82,7 @@ impl Member {
     /// Takes over what the node knows about itself.
     pub fn update(&mut self, own: &Reporter, primary_id: Option<u32>, synchronous: bool) {
         let postgres = &own.postgres;
-        self.keeps_vote = own.keeps_vote;
+        (self.keeps_vote, self.rejoin_is_off) = (own.keeps_vote, own.rejoin_is_off);
         self.named_standbys.clone_from(&postgres.named_standbys);
         (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);
         self.awaited_lsn = postgres.awaited_lsn;
@@ -151,6 +153,8 @@ impl Member {
             let state = pgraft.state.map_or("unknown", NodeState::name);
             let why = if pgraft.last_error.is_empty() { state } else { &pgraft.last_error };
             self.reason = format!("{NO_CONSENSUS}: {why}");
+        } else if self.lacks_integration {
+            self.reason = format!("is impaired: {}", Impairment::NoIntegration.name());
         } else if self.is_standby() && !postgres.streaming && should_stream && !is_paused {
             self.reason = NO_WAL.to_owned();
         } else if let Some(impairment) = &pgraft.impairment {

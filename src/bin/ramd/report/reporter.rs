@@ -22,6 +22,8 @@ impl Reporter {
             activity: status.activity.clone(),
             keeps_vote: status.keeps_vote,
             starts_server: snapshot.orders.keep_down().is_none(),
+            rejoin_is_off: !snapshot.orders.auto_rejoin,
+            lacks_extension: snapshot.server.info.as_ref().is_some_and(|it| it.lacks_extension),
             mistakes: snapshot.mistakes.clone(),
             unarchived_wal: snapshot.unarchived_wal.clone(),
             abandoned_timeline: Some(snapshot.abandoned_timeline).filter(|timeline| *timeline > 0),

@@ -24,6 +24,8 @@ pub enum Obstacle {
     FormerPrimary,
     #[error("is on a timeline that no primary of this site has begun")]
     ForeignTimeline,
+    #[error("has postgresql_integration_enabled = false")]
+    NoIntegration,
     #[error("has no vote yet")]
     NoVote,
     #[error("is a witness")]
@@ -60,6 +62,7 @@ pub fn obstacle(member: &Member) -> Option<Obstacle> {
         _ if member.roles.failover_priority == Some(0) => Obstacle::NoPriority,
         Role::Witness => Obstacle::Witness,
         _ if member.voter == Some(false) => Obstacle::NoVote,
+        _ if member.lacks_integration => Obstacle::NoIntegration,
         Role::Primary | Role::Deposed => Obstacle::FormerPrimary,
         _ if member.has_foreign_timeline => Obstacle::ForeignTimeline,
         _ if member.reachable == Some(false) => Obstacle::Silent,

@@ -440,7 +440,7 @@ fn without_primary(cluster: &Cluster, reason: &str, help: Help) -> (String, Stri
         }
         (_, Some(Member { id, name, .. })) => (
             format!("{REMOVED}; {reason}"),
-            format!("psql -c 'SELECT pgraft_transfer_leadership({id})'  # on {name}"),
+            format!("{} -c 'SELECT pgraft_transfer_leadership({id})'  # on {name}", findings::PSQL),
         ),
         (_, None) => (REMOVED.to_owned(), String::new()),
     }
