@@ -497,7 +497,17 @@ fn a_new_raft_port_must_be_advertised_and_applies_to_the_stand_in() {
     with(Cluster::form_with_table("lost-port", options(3, "")), |cluster| {
         let (_ramds, spare) = (cluster.start_healthy("")?, cluster.add_place()?);
         let (node, address) = (cluster.node(2), cluster.node(spare).raft_address());
-        let port = cluster.node(spare).place.raft_port.to_string();
+        let (port, good) =
+            (cluster.node(spare).place.raft_port.to_string(), node.pgraft_conf_with(&[])?);
+        for (key, value) in [
+            ("raft_bind_address", "127.0.0.99"),
+            ("raft_advertise_address", &address),
+            ("postgresql_shmem_key", "0"),
+        ] {
+            node.write_pgraft_conf(&node.pgraft_conf_with(&[(key, value)])?)?;
+            refuses(node, &["restart", "--all", "--dry-run"], key)?;
+            node.write_pgraft_conf(&good)?;
+        }
         node.write_pgraft_conf(&node.pgraft_conf_with(&[("raft_port", &port)])?)?;
         refuses(node, &["restart", "--all", "--yes"], "raft_advertise_address")?;
         node.write_pgraft_conf(&node.pgraft_conf_with(&[("raft_advertise_address", &address)])?)?;

@@ -12,7 +12,6 @@ use pgraft::cluster::NodeRequest;
 use pgraft::config::Config;
 use pgraft::node::host::local;
 use pgraft::repair::{Shutdown, Stage};
-use pgraft::storage::Identity;
 use pgraft::sys::{children, is_stopped, pid_in_use};
 use pgraft::wal_files::is_segment_name;
 
@@ -160,7 +159,6 @@ fn launch(daemon: &Daemon, server: &Server) -> Result<String> {
 pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     let settings = &daemon.settings;
     check_pgraft_files(daemon)?;
-    check_raft_directory(daemon)?;
     // `postgres -C` fails on an invalid name from pgraft 1.2, which `start` removes.
     if !settings::has_invalid_name(daemon) && !loads_pgraft(settings, server)? && is_member(daemon)
     {
@@ -177,17 +175,6 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
 pub fn check_pgraft_files(daemon: &Daemon) -> Result<()> {
     Config::load(&daemon.settings.pgraft_config)?.next_security(&daemon.settings.data)?;
     Ok(())
-}
-
-/// Fails if `pgraft.conf` names a new `raft_data_dir`, but the node's files are in the old one.
-fn check_raft_directory(daemon: &Daemon) -> Result<()> {
-    let old = &daemon.current_pgraft_conf().data_dir;
-    let new = &Config::load(&daemon.settings.pgraft_config)?.data_dir;
-    let has_node = |dir| Identity::load(dir).is_ok_and(|it| it.is_some());
-    match has_node(old) && !has_node(new) {
-        true => Err(Error::BrokenFile(format!("raft_data_dir {new:?}: its files are in {old:?}"))),
-        false => Ok(()),
-    }
 }
 
 /// Fails if this is the server of a member and would start without pgraft.

@@ -14,7 +14,7 @@ use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
 
 use super::operations::{Outcome, Running};
-use super::{Api, doctor, envelope, forecast, recovery, settings};
+use super::{Api, after_restart, doctor, envelope, forecast, recovery, settings};
 use crate::act::control::{check_pgraft_files, check_restart};
 use crate::act::{rejoin, site};
 use crate::base::clock::{iso8601, unix_ms};
@@ -93,6 +93,10 @@ pub fn answer(
         plan.text += &format!("; WARNING: the server of node {id} stops: {cost}");
     }
     plan.check_confirmed(request.param("plan"))?;
+    let is_restart = plan.executor == Executor::Reconciler(Command::Restart);
+    if is_restart && let Some(found) = after_restart::obstacle(api) {
+        return Err(ApiError::new(409, "refused", found.problem).hint(&found.advice));
+    }
     if dry_run {
         match (&plan.check, &plan.executor) {
             (Some(sql), Executor::Removal(..)) => {
@@ -106,12 +110,10 @@ pub fn answer(
             (None, Executor::Reconciler(Command::Reinit)) => check_copy(api)?,
             (None, _) => {}
         }
-        let is_restart = plan.executor == Executor::Reconciler(Command::Restart);
         if is_restart {
             check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(|error| {
                 ApiError::new(409, "refused", error.to_string()).hint(&error.hint())
             })?;
-            check_raft_port(api)?;
         }
         let limits = is_restart.then(|| doctor::limits(api)).flatten();
         let (would, candidate) = (plan.text.clone() + &plan.remark, plan.candidate);
@@ -149,22 +151,6 @@ fn plan_after_recovery(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             plan => return plan,
         }
     }
-}
-
-/// Fails if the other nodes would look for this one at a port on which it no longer listens.
-fn check_raft_port(api: &Api) -> Result<(), ApiError> {
-    let (old, new) = (api.daemon.pgraft.port, api.daemon.current_pgraft_conf());
-    let snapshot = api.monitor.latest();
-    let page = snapshot.page.as_ref().ok().filter(|page| page.members.len() > 1);
-    let Some(own) = page.and_then(|page| page.member(page.node_id)) else { return Ok(()) };
-    let known = new.advertise_address.as_ref().map_or(own.port, Address::port);
-    if new.port == old || known != old {
-        return Ok(());
-    }
-    let message =
-        format!("raft_port is now {}, but the other nodes would connect to {old}", new.port);
-    Err(ApiError::new(409, "refused", message)
-        .hint("Name the new port in raft_advertise_address, too."))
 }
 
 /// Fails if the local server says that ramd cannot call the functions of pgraft.

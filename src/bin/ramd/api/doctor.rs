@@ -19,7 +19,7 @@ use rustls::pki_types::pem::PemObject;
 
 use super::changes::check_extension;
 use super::connections::{self, advice_on_login};
-use super::{Api, forecast, repairs, settings};
+use super::{Api, after_restart, forecast, repairs, settings};
 use crate::act::control::check_pgraft_files;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
@@ -191,6 +191,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     if let Err(error) = next_start::check(&daemon.settings, &server) {
         found.push(Finding::new(error.to_string(), "Correct that before the next restart."));
     }
+    found.extend(after_restart::obstacle(api));
     match configuration::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
         Ok(warnings) => found.extend(warnings),
         Err(error) => found.push(Finding::new(error.to_string(), error.hint())),

@@ -14,6 +14,7 @@
 //! - `traffic`, `metrics`: `/metrics`
 //! - `node`, `patroni`: the adapter for clients of Patroni
 
+mod after_restart;
 mod attempts;
 pub mod auth;
 mod changes;

@@ -19,6 +19,8 @@ pub fn check(settings: &Settings, server: &Server) -> Result<()> {
     let log = &settings.server_log;
     if log.is_file() {
         File::options().append(true).open(log).map_err(|error| obstacle(log, error))?;
+    } else if let Some(directory) = log.parent().filter(|_| !log.exists()) {
+        access(directory, AccessFlags::W_OK).map_err(|errno| obstacle(log, errno.desc()))?;
     }
     // The rule of checkDataDir().
     if settings.data.metadata().is_ok_and(|it| it.mode() & 0o027 != 0) {
