@@ -1,11 +1,12 @@
-//! A cluster whose members have different values of `postgresql_integration_enabled`.
+//! A cluster in which members have turned `postgresql_integration_enabled` off.
 //!
 //! pgraft does not promote a server without the integration, so its node only votes. If that server
-//! is the primary, it has no fence, and must not be replaced automatically.
+//! is the primary, it has no fence, and must not be replaced automatically. Once it is off on all
+//! members, the administrator moves the primary, and the log only records that.
 
 use std::collections::BTreeMap;
 
-use crate::cluster::ClusterState;
+use crate::cluster::{ClusterState, Command, PgRole, Primary};
 use crate::node::context::Context;
 use crate::node::effects::Effects;
 use crate::raft::NodeId;
@@ -39,6 +40,25 @@ impl Integration {
     /// Whether the primary is another server, which would go on committing after a failover.
     pub(super) fn is_primary_unfenced(&self, cluster: &ClusterState) -> bool {
         cluster.primary.is_some_and(|primary| self.0.get(&primary.node) == Some(&false))
+    }
+
+    /// On a leader without the integration: the command that brings the log up to date if all other
+    /// members lack it, too. Otherwise a former primary would count when it is turned on again.
+    pub(super) fn update<E: Effects>(&self, cx: &Context<E>) -> Option<Command> {
+        let cluster = &cx.cluster;
+        let is_off = |node| node == cx.identity.node || self.0.get(&node) == Some(&false);
+        let is_due = cx.leads_knowingly() && !cluster.site.follows();
+        let named =
+            cluster.primary.filter(|_| is_due && cluster.members.data_nodes().all(is_off))?;
+        if cluster.synchronous {
+            return Some(Command::SetSynchronous { synchronous: false });
+        }
+        let mut promoted = cluster.members.data_nodes().filter_map(|node| {
+            let report = cx.report_of(node).filter(|it| it.pg_role == Some(PgRole::Primary))?;
+            let primary = Primary { node, epoch: named.epoch + 1, timeline: report.timeline };
+            (primary.timeline > cluster.last_timeline()).then_some(Command::SetPrimary { primary })
+        });
+        promoted.next().filter(|_| promoted.next().is_none())
     }
 
     /// The problem of a primary without the integration. Other servers report an impairment.

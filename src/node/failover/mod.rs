@@ -149,10 +149,7 @@ impl Failover {
     /// Decides and acts on what has changed.
     pub(super) fn run<E: Effects>(&mut self, cx: &mut Context<E>) {
         if !cx.config.integration_enabled {
-            let is_impaired =
-                self.integration.only_votes(cx) && cx.cluster.version >= Version::V1_3;
-            let impairment = is_impaired.then_some(Impairment::NoIntegration);
-            return self.set_report(cx, ServerReport { impairment, ..cx.report });
+            return self.run_without_integration(cx);
         }
         let mut now = self.observe(cx);
         // After a start, the node may read of a time before the promotion of its site.
@@ -194,6 +191,15 @@ impl Failover {
             cx.fx.to_main(ToMain::DesiredState(Box::new(desired)));
         }
         self.show_clients(cx, admission);
+    }
+
+    fn run_without_integration<E: Effects>(&mut self, cx: &mut Context<E>) {
+        let is_impaired = self.integration.only_votes(cx) && cx.cluster.version >= Version::V1_3;
+        let impairment = is_impaired.then_some(Impairment::NoIntegration);
+        self.set_report(cx, ServerReport { impairment, ..cx.report });
+        if let Some(command) = self.integration.update(cx).filter(|_| !self.is_proposing(cx)) {
+            self.execute(cx, Action::Propose(command));
+        }
     }
 
     /// So many milliseconds have passed.

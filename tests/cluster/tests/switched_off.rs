@@ -48,11 +48,33 @@ fn a_primary_without_the_integration_is_replaced_only_on_request() {
         let mut ramds = cluster.start_healthy("")?;
         set_integration(cluster.node(1), "false")?;
         cluster.node(2).await_output(&["status"], "no fence, and no automatic failover")?;
+        cluster.node(2).await_output(&["switchover", "--dry-run"], "node1 has no fence")?;
         cluster.kill_node(&mut ramds[0]);
         await_trouble(cluster.node(2), "may still commit")?;
         cluster.node(2).change(&["failover", "--to", "2", "--yes"])?;
         cluster.node_mut(1).start()?;
         await_fenced(cluster.node(1))
+    });
+}
+
+#[test]
+fn a_promotion_by_hand_counts_while_the_integration_is_off_on_all_members() {
+    with(form("off-all"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        [3, 2, 1].into_iter().try_for_each(|id| set_integration(cluster.node(id), "false"))?;
+        cluster.node(2).await_output(&["status"], "does not control which server")?;
+        cluster.kill_node(&mut ramds[0]);
+        cluster.node(2).session()?.run("SELECT pg_promote()")?;
+        cluster.node(2).session()?.run("INSERT INTO t VALUES (7)")?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        await_value(cluster.node(1), "SELECT primary_id FROM pgraft_status()", "2")?;
+
+        for node in cluster.nodes() {
+            node.write_pgraft_conf(&node.pgraft_conf_with(&[(KEY, "true")])?)?;
+        }
+        cluster.node(2).change(&["restart", "--all", "--in-place", "--yes"])?;
+        cluster.node(2).await_healthy_cluster()?;
+        cluster.nodes().iter().try_for_each(|node| await_value(node, "TABLE t", "7"))
     });
 }
 
@@ -63,6 +85,8 @@ fn a_rolling_restart_is_refused_if_the_primary_would_not_be_repaired() {
         let (code, text) = node.pgraftctl(&["restart", "--all", "--dry-run"])?;
         equal(code, 1, &text)?;
         expect(text.contains("--in-place"), || text.clone())?;
-        node.await_output(&["switchover", "--dry-run"], "auto_rejoin_enabled is off")
+        node.await_output(&["switchover", "--dry-run"], "auto_rejoin_enabled is off")?;
+        node.change(&["switchover", "--yes"])?;
+        node.await_output(&["status"], "pgraftctl reinit node1")
     });
 }

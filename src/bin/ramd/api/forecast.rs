@@ -106,8 +106,14 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     if plan.replaces.is_none() && !stops {
         return Ok(plan);
     }
-    // Without a primary, nothing can get worse, and time matters.
     let cluster = api.cluster();
+    let replaced = plan.replaces.and_then(|id| cluster.member(id));
+    if let Some(Member { name, .. }) = replaced.filter(|it| it.lacks_integration && it.is_up()) {
+        let message = format!("{name} has no fence, because postgresql_integration_enabled is off");
+        let hint = format!("Turn it on, and run `pgraftctl restart {name} --in-place`.");
+        return Err(ApiError::new(409, "refused", message).hint(&hint));
+    }
+    // Without a primary, nothing can get worse, and time matters.
     if cluster.verdict.node_id.is_none() {
         let next = plan.candidate.and_then(|id| cluster.member(id));
         let next = next.or(best(&cluster, Occasion::Failover, None));
@@ -135,7 +141,6 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         return Err(ApiError::new(409, "refused", message).hint("First run `pgraftctl resume`."));
     }
     plan.remark = long_transactions(api, &cluster).unwrap_or_default();
-    let replaced = plan.replaces.and_then(|id| cluster.member(id));
     if let Some(Member { name, rejoin_is_off: true, .. }) = replaced {
         plan.remark += &format!(
             "; WARNING: {name} does not become a standby, because its auto_rejoin_enabled is off"

@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use pgraft::cluster::Impairment;
 use serde_json::json;
 
 use super::client::Client;
@@ -90,7 +89,7 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
             restart_standbys()?;
             restart.primary_in_place(primary, &[])?;
         }
-        Some(Member { name, rejoin_is_off: true, .. }) => {
+        Some(Member { name, rejoin_is_off: true, lacks_integration: false, .. }) => {
             let message = format!(
                 "{name} would not become a standby after the switchover, because its \
                  auto_rejoin_enabled is off"
@@ -272,7 +271,10 @@ fn end_of_pause(cluster: &Cluster) -> Option<u64> {
 
 /// A pause does not prevent a switchover, but ramd repairs no former primary until it ends.
 fn is_back_or_replaced(cluster: &Cluster, primary: &Member) -> bool {
-    let writes = |now: &Member| now.accepts_writes == Some(true) && now.location.is_some();
+    let writes = |now: &Member| {
+        (now.accepts_writes == Some(true) || (now.lacks_integration && now.is_up()))
+            && now.location.is_some()
+    };
     is_replaced(cluster, primary) || cluster.member(primary.id).is_some_and(writes)
 }
 
@@ -299,7 +301,7 @@ fn is_standby_again(cluster: &Cluster, id: u32, is_single: bool) -> bool {
 fn takes_part(member: &Member) -> bool {
     (member.state == State::Streaming || member.is_up() && member.held_back)
         && member.reachable == Some(true)
-        && (member.reason.is_empty() || member.reason.ends_with(Impairment::NoIntegration.name()))
+        && (member.reason.is_empty() || member.lacks_integration)
 }
 
 #[cfg(test)]
@@ -322,7 +324,9 @@ mod tests {
         for is_cut_off in [true, false] {
             let (state, reachable) = (State::Streaming, Some(true));
             let members = vec![Member { id: 2, state, reachable, is_cut_off, ..Member::default() }];
-            let cluster = Cluster { members, ..Cluster::default() };
+            // The command knows only what the API sends.
+            let cluster =
+                serde_json::from_value(json!(Cluster { members, ..Cluster::default() })).unwrap();
             assert_eq!(is_standby_again(&cluster, 2, false), !is_cut_off);
         }
     }

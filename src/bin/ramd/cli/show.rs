@@ -24,7 +24,11 @@ pub fn status(cluster: &Cluster) -> String {
             .cluster_version
             .as_ref()
             .map_or(String::new(), |version| format!(", version {version}")),
-        if cluster.pause { "PAUSED" } else { "on" },
+        match cluster.pause {
+            true => "PAUSED",
+            false if cluster.lacks_integration() => "off",
+            false => "on",
+        },
         cluster.mode()
     );
     out += &members(cluster);

@@ -94,10 +94,9 @@ pub struct Member {
     pub lacks_zone: bool,
     /// Whether pgraft finds that its server would be a poor primary.
     pub is_impaired: bool,
-    /// Whether its `postgresql_integration_enabled` is off, unlike that of other members.
-    #[serde(skip)]
+    /// Whether its `postgresql_integration_enabled` is off.
     pub lacks_integration: bool,
-    /// Whether `auto_rejoin_enabled` is off in its ramd.
+    /// Whether its ramd does not repair it automatically.
     pub rejoin_is_off: bool,
     /// Whether its server is being shut down, which may wait for sessions.
     pub is_stopping: bool,
@@ -122,7 +121,6 @@ pub struct Member {
     #[serde(skip)]
     pub awaited_lsn: Option<u64>,
     /// Whether its ramd says that it hears no leader, or does not get the primary's WAL.
-    #[serde(skip)]
     pub is_cut_off: bool,
     /// Whether its ramd gets answers from the other site.
     #[serde(skip)]

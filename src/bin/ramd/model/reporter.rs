@@ -31,7 +31,9 @@ pub struct Reporter {
     pub keeps_vote: bool,
     /// Whether it starts its server by itself when that is down.
     pub starts_server: bool,
-    /// Whether `auto_rejoin_enabled` is off.
+    /// Whether its node runs with `postgresql_integration_enabled = false`.
+    pub lacks_integration: bool,
+    /// Whether it does not repair its server, for that reason or by `auto_rejoin_enabled`.
     pub rejoin_is_off: bool,
     /// Whether its server is a primary without the extension in the database of ramd.
     pub lacks_extension: bool,

@@ -234,6 +234,8 @@ impl Observer {
         let state = self.daemon.state.get();
         let Daemon { pgraft, settings, .. } = &self.daemon;
         let (in_force, is_strict) = (self.daemon.pgraft_in_force(), self.daemon.is_strict());
+        let has_integration =
+            page.as_ref().map_or(in_force.integration_enabled, Page::has_integration);
         let mut new = Snapshot {
             node_id: pgraft.node_id.get(),
             node_name: any_page.map_or(&in_force.node_name, |page| &page.node_name).clone(),
@@ -248,7 +250,8 @@ impl Observer {
             mistakes: self.daemon.settings.mistakes(&self.daemon.current_pgraft_conf()),
             orders: Orders {
                 auto_start: settings.auto_start,
-                auto_rejoin: settings.auto_rejoin,
+                // Without the integration, the log may name a primary that is outdated.
+                auto_rejoin: settings.auto_rejoin && has_integration,
                 hung_timeout: settings.hung_timeout,
                 paused: state.paused || page.as_ref().is_ok_and(|page| page.paused),
                 stopped: state.stopped_by_user,

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pgraft::cluster::{PgRole, Runner, Version};
+use pgraft::cluster::{Impairment, PgRole, Runner, Version};
 use pgraft::config::Config;
 use pgraft::server::DIVERGED;
 use pgraft::shmem::{
@@ -38,6 +38,12 @@ impl Deref for Page {
 }
 
 impl Page {
+    /// False if this node is known to run with `postgresql_integration_enabled = false`.
+    pub fn has_integration(&self) -> bool {
+        let lacks_fence = self.fence.mode == FenceMode::Off && self.is_member() && self.voters > 1;
+        !lacks_fence && self.impairment != Some(Impairment::NoIntegration)
+    }
+
     /// The page of ramd's own stand-in, while that runs.
     pub fn of_stand_in(page: &StatusPage) -> Option<Page> {
         let view = page.is_fresh(now_boottime_ns()).then(|| page.view()).flatten()?;

@@ -177,6 +177,12 @@ impl Cluster {
         self.members.iter().chain(&self.witnesses).filter(|member| member.voter == Some(true))
     }
 
+    /// Whether `postgresql_integration_enabled` is off on all servers that run.
+    pub fn lacks_integration(&self) -> bool {
+        let mut running = self.members.iter().filter(|member| member.is_up()).peekable();
+        running.peek().is_some() && running.all(|it| it.lacks_integration && !it.is_impaired)
+    }
+
     /// Orders views by what they are worth.
     fn rank(&self) -> (bool, bool, u64, bool) {
         let pgraft = &self.reported_by.pgraft;

@@ -28,6 +28,11 @@ pub const DOCTOR: &str = "pgraftctl doctor";
 pub const LOGS: &str = "pgraftctl logs";
 /// Connects to a standby even if its data is older than `pgraft.read` allows.
 pub const PSQL: &str = "psql options=-cpgraft.read=any";
+/// The problem of a cluster that only elects leaders, and its remedy.
+pub const NO_INTEGRATION: &str =
+    "postgresql_integration_enabled is off, so pgraft does not control which server accepts writes";
+pub const TURN_ON: &str =
+    "pgraftctl restart --all --in-place  # after you have turned it on in each pgraft.conf";
 /// The command that begins a later timeline.
 const MOVE: &str = "pgraftctl switchover";
 
@@ -44,6 +49,9 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     }
     if cluster.primary_id.is_none() {
         add("there is no primary", "");
+    }
+    if cluster.lacks_integration() {
+        add(NO_INTEGRATION, TURN_ON);
     }
     if let Some(site) = &cluster.site {
         // A site that does not follow may lack the present password.
@@ -313,7 +321,10 @@ pub fn command(member: &Member) -> String {
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
         State::Rejecting if is_refused_login(&member.reason) => DOCTOR.to_owned(),
         _ if member.lacks_integration => {
-            format!("pgraftctl restart {name}  # after you have corrected its pgraft.conf")
+            format!("pgraftctl restart {name}  # after you have turned its integration on")
+        }
+        _ if member.rejoin_is_off && (member.role == Role::Deposed || member.has_diverged()) => {
+            format!("pgraftctl reinit {name}  # or rewind it: auto_rejoin_enabled is off")
         }
         _ if member.holds_replay() && !member.held_back => resume_replay(member),
         _ if member.awaits_query => format!(

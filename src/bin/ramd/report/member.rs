@@ -83,6 +83,7 @@ impl Member {
     pub fn update(&mut self, own: &Reporter, primary_id: Option<u32>, synchronous: bool) {
         let postgres = &own.postgres;
         (self.keeps_vote, self.rejoin_is_off) = (own.keeps_vote, own.rejoin_is_off);
+        self.lacks_integration |= own.lacks_integration;
         self.named_standbys.clone_from(&postgres.named_standbys);
         (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);
         self.awaited_lsn = postgres.awaited_lsn;
@@ -153,7 +154,7 @@ impl Member {
             let state = pgraft.state.map_or("unknown", NodeState::name);
             let why = if pgraft.last_error.is_empty() { state } else { &pgraft.last_error };
             self.reason = format!("{NO_CONSENSUS}: {why}");
-        } else if self.lacks_integration {
+        } else if self.lacks_integration && self.is_impaired {
             self.reason = format!("is impaired: {}", Impairment::NoIntegration.name());
         } else if self.is_standby() && !postgres.streaming && should_stream && !is_paused {
             self.reason = NO_WAL.to_owned();

@@ -22,6 +22,7 @@ impl Reporter {
             activity: status.activity.clone(),
             keeps_vote: status.keeps_vote,
             starts_server: snapshot.orders.keep_down().is_none(),
+            lacks_integration: status.page.as_ref().is_ok_and(|page| !page.has_integration()),
             rejoin_is_off: !snapshot.orders.auto_rejoin,
             lacks_extension: snapshot.server.info.as_ref().is_some_and(|it| it.lacks_extension),
             mistakes: snapshot.mistakes.clone(),

@@ -290,6 +290,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     if pgraft.state == Some(NodeState::Removed) {
         return (false, "this node was removed from the cluster".to_owned(), String::new());
     }
+    if cluster.lacks_integration() {
+        return (false, findings::NO_INTEGRATION.to_owned(), findings::TURN_ON.to_owned());
+    }
     if cluster.term.is_none() {
         return (!is_any_unknown, format!("pgraft runs on no node that answers{down}"), start());
     }
