@@ -3,6 +3,7 @@
 //! ```text
 //! LOCK               locked while a process uses the directory; contains its pid
 //! identity           the node and the cluster that the directory belongs to
+//! data_directory     the path of the server that it belongs to
 //! wal                how much WAL this server and the primary had
 //! log/0000000007.log the log, in segments of 8 MiB, numbered from 1
 //! snapshot/current   the snapshot, which replaces the beginning of the log
@@ -19,7 +20,7 @@
 //! | `disk.rs` | file operations; `testing.rs` has a disk in memory |
 //! | `wal_positions.rs` | the file `wal` |
 //! | `sealed.rs` | the format of `identity`, `wal` and `pgraft.state` |
-//! | `identity.rs` `lock.rs` `location.rs` | checks of the directory |
+//! | `identity.rs` `lock.rs` `location.rs` `owner.rs` | checks of the directory |
 //!
 //! The consensus thread writes the log, and a background thread the snapshots that this node takes.
 //! The worker's main thread uses the rest.
@@ -32,6 +33,7 @@ mod location;
 mod lock;
 mod log;
 mod log_state;
+pub mod owner;
 mod recovery;
 mod sealed;
 mod segment;

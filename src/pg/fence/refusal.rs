@@ -10,9 +10,8 @@ const USE_PRIMARY: &str = "Connect to the primary, for example with \
                            target_session_attrs=read-write and all servers as hosts. To use this \
                            server outside its cluster, see docs/failover.md.";
 const RETRY: &str = "Try again.";
-const USE_ALONE: &str = "To use this server outside its cluster, set \
-                         postgresql_integration_enabled = false in pgraft.conf and reload the \
-                         configuration, or run SET pgraft.fence = off as superuser.";
+const USE_ALONE: &str = "To use this server outside its cluster, run pgraftctl leave, with \
+                         --pgdata for a copy, or SET pgraft.fence = off as superuser.";
 
 /// ERROR: another node is the primary.
 pub(super) fn raise_not_primary(shared: &Shared) -> ! {

@@ -16,7 +16,7 @@ use crate::pg::{facts, guc, shared, wait_events};
 use crate::security::Security;
 use crate::server::release::LEFT_FILE;
 use crate::shmem::{ConsensusStatus, Counter, NodeState, Pages, SysvPage, View};
-use crate::storage::{Claim, DirLock, Identity, check_location};
+use crate::storage::{Claim, DirLock, Identity, check_location, owner};
 use crate::sys;
 
 use super::Worker;
@@ -103,6 +103,7 @@ impl Worker {
         }
         let lock = self.lock_directory(&config)?;
         let found = locked_identity(&config, &lock)?;
+        owner::record(&dir, &guc::data_directory()).map_err(|e| storage_failure(&e))?;
         let identity = Identity {
             started: true,
             system_identifier: Some(current_system_identifier(&found)),
@@ -192,6 +193,7 @@ impl Worker {
             None => self.load_config()?,
         };
         let mut notice = "consensus was not running on this node".to_owned();
+        check_owner(&config)?;
         // Without a claim, consensus has not run in this worker, and may run in a stand-in.
         let _lock = self.claim.is_none().then(|| self.lock_directory(&config));
         if let Some(identity) = load_identity(&config.data_dir)?.filter(|found| found.started) {
@@ -256,7 +258,9 @@ impl Worker {
         for warning in config.warnings() {
             log::warn!("{warning}");
         }
-        self.config = Some(config.clone());
+        // The copy of a member must not take its metrics_port.
+        let is_copy = matches!(owner::other(&config.data_dir, &guc::data_directory()), Ok(Some(_)));
+        self.config = (!is_copy).then(|| config.clone());
         self.lift_fence_if_unwanted(&config);
         Ok(config)
     }
@@ -329,8 +333,23 @@ impl Worker {
 pub(super) fn read_directory(config: Config) -> Outcome<Found> {
     let dir = config.data_dir.as_path();
     let warnings = check_location(dir, &guc::data_directory()).map_err(|e| storage_failure(&e))?;
+    check_owner(&config)?;
     let identity = load_identity(dir)?;
     Ok(Found { identity, warnings, config })
+}
+
+/// Fails if `raft_data_dir` belongs to another server on this machine.
+fn check_owner(config: &Config) -> Outcome<()> {
+    let dir = &config.data_dir;
+    let other = owner::other(dir, &guc::data_directory()).map_err(|e| storage_failure(&e))?;
+    let Some(other) = other else { return Ok(()) };
+    let hint = format!(
+        "To use this server alone, run pgraftctl leave --pgdata. If it replaces the other one, \
+         remove file {:?}, and reload the configuration.",
+        dir.join(owner::FILE)
+    );
+    let message = format!("raft_data_dir {dir:?} belongs to the server in {other:?}");
+    Err(failure(FailureKind::Config, message, "", hint))
 }
 
 fn initialized_already(config: &Config) -> Done {

@@ -544,6 +544,32 @@ fn ramd_follows_a_raft_directory_when_it_is_moved() {
 }
 
 #[test]
+fn a_copy_on_the_machine_of_a_member_takes_its_place_only_by_ramd_conf() {
+    with(Cluster::form_with_table("lost-beside", options(3, "")), |cluster| {
+        let (mut ramds, copy) = (cluster.start_healthy("")?, cluster.add_place()?);
+        cluster.node(copy).base_backup(cluster.node(1))?;
+        let shared = format!("pgraft.config_file = '{}'", cluster.node(2).conf_file().display());
+        cluster.node(copy).configure(true, &shared)?;
+        cluster.node(2).change(&["stop", "2", "--yes"])?;
+        cluster.node_mut(copy).start()?;
+        await_trouble(cluster.node(copy), "belongs to the server in")?;
+        let error = cluster.node(copy).session()?.error("SELECT pgraft_stop()")?;
+        expect(error.message.contains("belongs to"), || error.to_string())?;
+        cluster.node(2).change(&["start", "2", "--yes"])?;
+        cluster.node(2).await_healthy_cluster()?;
+
+        cluster.node_mut(copy).stop(Stop::Fast)?;
+        cluster.kill_node(&mut ramds[1]);
+        let (node, new) = (cluster.node(2), cluster.node(copy).data());
+        let text = fs::read_to_string(node.ramd_conf()).unwrap_or_default();
+        let text = text.replace(&*node.data().to_string_lossy(), &new.to_string_lossy());
+        node.account.write_file(&node.ramd_conf(), &text)?;
+        ramds[1] = node.start_ramd()?;
+        await_value(cluster.node(copy), "SELECT state FROM pgraft_status()", "member")
+    });
+}
+
+#[test]
 fn a_member_and_a_backup_become_plain_servers() {
     with(Cluster::form_with_table("lost-leave", options(4, QUORUM)), |cluster| {
         let mut ramds = furnish(cluster)?;

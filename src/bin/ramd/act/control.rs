@@ -12,6 +12,7 @@ use pgraft::cluster::NodeRequest;
 use pgraft::config::Config;
 use pgraft::node::host::local;
 use pgraft::repair::{Shutdown, Stage};
+use pgraft::storage::owner;
 use pgraft::sys::{children, is_stopped, pid_in_use};
 use pgraft::wal_files::is_segment_name;
 
@@ -64,6 +65,13 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     }
     if let Err(error) = settings::apply_delay(daemon) {
         log::warn!("could not apply the delay of this standby: {error}");
+    }
+    // If the data directory was moved, ramd.conf says which of the two is the member.
+    let raft = &daemon.current_pgraft_conf().data_dir;
+    if owner::other(raft, server.data()).is_ok_and(|other| other.is_some())
+        && let Err(error) = owner::record(raft, server.data())
+    {
+        log::warn!("{error}");
     }
     check_libraries(daemon, server)?;
     remove_stale_lock_files(daemon)?;
