@@ -42,7 +42,7 @@ pub fn remove_if_unused(data: &Path) {
         for name in [SETTINGS, WAL] {
             let _ = fs::remove_file(data.join(name));
         }
-        let _ = fs::remove_dir(data);
+        let _ = fs::remove_dir(files::link_target(data));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Replaces the data directory by a complete copy, with two renames. Each step can be repeated
 //! after an interruption. The previous data directory is kept, unless it is itself a copy that
-//! never worked.
+//! never worked. If the data directory is a symbolic link, its target is replaced.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use pgraft::repair::Stage;
 use super::tablespaces::{remove_data_directory, set_aside};
 use crate::base::clock::unix_ms;
 use crate::base::error::{Error, Result};
-use crate::base::files::{remove_tree, rename};
+use crate::base::files::{link_target, remove_tree, rename};
 use crate::base::settings::{Settings, beside};
 use crate::base::state_file::StateFile;
 
@@ -19,7 +19,7 @@ const OLD: &str = "old-";
 
 /// Where a copy is made.
 pub fn copy_dir(settings: &Settings) -> PathBuf {
-    beside(&settings.data, "ramd-clone")
+    beside(&link_target(&settings.data), "ramd-clone")
 }
 
 /// Where the node's own files are saved while a rewind replaces them.
@@ -29,7 +29,7 @@ pub fn own_files_dir(settings: &Settings) -> PathBuf {
 
 /// Where a copy that never worked is moved before it is removed.
 fn failed_dir(settings: &Settings) -> PathBuf {
-    beside(&settings.data, "ramd-failed")
+    beside(&link_target(&settings.data), "ramd-failed")
 }
 
 /// Removes the saved files, because keys may be among them.
@@ -42,7 +42,7 @@ pub fn remove_own_files(settings: &Settings) -> Result<()> {
 /// Moves the complete copy to the place of the data directory, on which no server runs. `untested`:
 /// the present data directory is a copy that never worked.
 pub fn replace_data_directory(settings: &Settings, untested: bool) -> Result<()> {
-    let copy = copy_dir(settings);
+    let (data, copy) = (link_target(&settings.data), copy_dir(settings));
     if !copy.exists() {
         // The second rename was made before an interruption.
         return Ok(());
@@ -52,7 +52,7 @@ pub fn replace_data_directory(settings: &Settings, untested: bool) -> Result<()>
         let has_failed = untested && settings.data.join("standby.signal").exists();
         let old = match has_failed {
             true => failed_dir(settings),
-            false => beside(&settings.data, &format!("{OLD}{}", unix_ms() / 1000)),
+            false => beside(&data, &format!("{OLD}{}", unix_ms() / 1000)),
         };
         if has_failed {
             remove_data_directory(&old, &settings.data)?;
@@ -61,10 +61,10 @@ pub fn replace_data_directory(settings: &Settings, untested: bool) -> Result<()>
             return Err(Error::Exists(old));
         }
         set_aside(&settings.data, &copy).unwrap_or_else(|error| log::warn!("{error}"));
-        rename(&settings.data, &old)?;
+        rename(&data, &old)?;
         log::info!("the previous data directory is now \"{}\"", old.display());
     }
-    rename(&copy, &settings.data)
+    rename(&copy, &data)
 }
 
 /// Records that the copy has replaced the data directory.
@@ -84,7 +84,7 @@ pub fn remove_failed_copy(settings: &Settings) -> Result<()> {
 
 /// Removes unfinished and failed copies, and all previous data directories but the newest.
 pub fn remove_old_copies(settings: &Settings) -> Result<()> {
-    let mut old = previous_directories(&settings.data);
+    let mut old = previous_directories(&link_target(&settings.data));
     old.pop();
     old.extend([failed_dir(settings), copy_dir(settings)]);
     old.iter().try_for_each(|dir| remove_data_directory(dir, &settings.data))
@@ -140,6 +140,21 @@ mod tests {
         remove_old_copies(&settings).unwrap();
         assert_eq!(previous(), ["third"]);
         assert!(!failed_dir(&settings).exists());
+    }
+
+    #[test]
+    fn a_copy_replaces_the_target_of_a_link() {
+        let (settings, dir) = Settings::temporary();
+        let target = dir.path().join("disk/main");
+        fs::create_dir_all(&target).unwrap();
+        std::os::unix::fs::symlink("disk/main/", &settings.data).unwrap();
+        for mark in ["first", "after an interruption"] {
+            fs::create_dir_all(copy_dir(&settings).join(mark)).unwrap();
+            replace_data_directory(&settings, false).unwrap();
+            assert!(settings.data.is_symlink() && target.join(mark).exists());
+            assert_eq!(previous_directories(&target).len(), 1);
+            remove_tree(&target).unwrap();
+        }
     }
 
     #[test]

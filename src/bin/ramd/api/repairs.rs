@@ -10,7 +10,7 @@ use nix::unistd::{AccessFlags, access};
 use pgraft::size;
 
 use crate::base::daemon::Daemon;
-use crate::base::files::is_mount_point;
+use crate::base::files::{is_mount_point, link_target};
 use crate::model::finding::Finding;
 use crate::model::reporter::Disk;
 use crate::observe::server::Server;
@@ -118,6 +118,7 @@ fn unreadable_file(data: &Path) -> Option<Finding> {
 
 /// A copy is made beside the data directory, and then renamed.
 fn no_copy(data: &Path, bytes: u64) -> Option<Finding> {
+    let data = &link_target(data);
     let parent = data.parent()?;
     let (why, advice) = if is_mount_point(data) {
         ("it is a mount point".to_owned(), "Move the data to a directory below the mount point.")

@@ -2,8 +2,9 @@
 
 use std::fs::{self, DirEntry, File};
 use std::io;
+use std::iter::successors;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pgraft::storage::replace_file;
 use serde::de::DeserializeOwned;
@@ -39,8 +40,19 @@ pub fn entries(dir: &Path) -> Result<Vec<DirEntry>> {
     Ok(if_exists("read", dir, all)?.unwrap_or_default())
 }
 
+/// The target of `path` if that is a symbolic link, or else `path`. The target need not exist.
+pub fn link_target(path: &Path) -> PathBuf {
+    /// As in the kernel.
+    const LINKS_MAX: usize = 40;
+    // A trailing slash would hide a link.
+    let follow =
+        |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?).iter().collect());
+    successors(Some(path.iter().collect()), follow).take(LINKS_MAX).last().unwrap_or_default()
+}
+
 /// A mount point cannot be renamed.
 pub fn is_mount_point(dir: &Path) -> bool {
+    let dir = &link_target(dir);
     let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
     device(dir).zip(dir.parent().and_then(device)).is_some_and(|(own, parent)| own != parent)
 }
