@@ -131,6 +131,13 @@ pub(super) fn fail_with_own_wal() {
     report.report(PgLogLevel::FATAL);
 }
 
+/// FATAL: this server would run on the port of a member, but is not that member.
+pub(super) fn fail_as_copy((message, hint): (String, String)) {
+    let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
+    let report = ErrorReport::new(code, message, "pgraft").set_hint(hint);
+    report.set_detail("A copy of that server needs another port.").report(PgLogLevel::FATAL);
+}
+
 /// FATAL: a directory has lost its contents.
 pub(super) fn fail_with_lost_files(directory: &Path) {
     let message = format!("{LOST_FILES}: \"{}\" is empty", directory.display());

@@ -3,7 +3,7 @@
 //! ```text
 //! LOCK               locked while a process uses the directory; contains its pid
 //! identity           the node and the cluster that the directory belongs to
-//! data_directory     the path of the server that it belongs to
+//! data_directory     the path and the port of the server that it belongs to
 //! wal                how much WAL this server and the primary had
 //! log/0000000007.log the log, in segments of 8 MiB, numbered from 1
 //! snapshot/current   the snapshot, which replaces the beginning of the log
@@ -33,7 +33,7 @@ mod location;
 mod lock;
 mod log;
 mod log_state;
-pub mod owner;
+mod owner;
 mod recovery;
 mod sealed;
 mod segment;
@@ -50,4 +50,5 @@ pub use identity::Identity;
 pub use location::{check_location, prepare_location};
 pub use lock::{Claim, DirLock, Vacancy};
 pub use log::{Recovered, Storage, TornTail};
+pub use owner::Owner;
 pub use snapshot::Snapshots;

@@ -7,36 +7,56 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::{StorageError, replace_file};
+use super::{StorageError, remove_file, replace_file};
 
-/// The name of the file.
-pub const FILE: &str = "data_directory";
+const FILE: &str = "data_directory";
 
-/// The data directory that `dir` belongs to, unless the server in `data` may use `dir`. It may if
-/// the other directory was moved away, or has another major version, as after `pg_upgrade`.
-pub fn other(dir: &Path, data: &Path) -> Result<Option<PathBuf>, StorageError> {
-    let Some(owner) = read(dir)? else { return Ok(None) };
-    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-    let version = |path: &Path| fs::read(path.join("PG_VERSION")).ok();
-    let is_upgraded = version(&owner).zip(version(data)).is_some_and(|(old, new)| old != new);
-    let is_moved = owner.symlink_metadata().is_err_and(|it| it.kind() == ErrorKind::NotFound);
-    Ok((inode(&owner) != inode(data) && !is_moved && !is_upgraded).then_some(owner))
+/// The server that a directory belongs to.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Owner {
+    /// Its data directory.
+    pub data: PathBuf,
+    /// Its port for clients.
+    pub port: u16,
 }
 
-/// Gives `dir` to the server in `data`.
-pub fn record(dir: &Path, data: &Path) -> Result<(), StorageError> {
-    match read(dir)?.as_deref() == Some(data) {
-        true => Ok(()),
-        false => replace_file(&dir.join(FILE), &format!("{}\n", data.display()), 0o600),
+impl Owner {
+    /// The owner of `dir`, unless that is the server in `data`, or has another major version, as
+    /// after `pg_upgrade`. A missing data directory may be on a disk that is not mounted.
+    pub fn other_than(data: &Path, dir: &Path) -> Result<Option<Owner>, StorageError> {
+        let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+        let version = |path: &Path| fs::read(path.join("PG_VERSION")).ok();
+        let is_upgraded = |old: &Path| version(old).zip(version(data)).is_some_and(|(a, b)| a != b);
+        Ok(Owner::load(dir)?.filter(|it| inode(&it.data) != inode(data) && !is_upgraded(&it.data)))
     }
-}
 
-fn read(dir: &Path) -> Result<Option<PathBuf>, StorageError> {
-    let path = dir.join(FILE);
-    match fs::read(&path) {
-        Ok(text) => Ok(String::from_utf8_lossy(&text).lines().next().map(PathBuf::from)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StorageError::io("read", &path)(error)),
+    /// Gives `dir` to this server. A path that is not a line of text is not recorded.
+    pub fn store(&self, dir: &Path) -> Result<(), StorageError> {
+        match self.data.to_str().filter(|data| !data.contains('\n')) {
+            _ if Owner::load(dir)?.as_ref() == Some(self) => Ok(()),
+            Some(data) => replace_file(&dir.join(FILE), &format!("{data}\n{}\n", self.port), 0o600),
+            None => remove_file(&dir.join(FILE)).map(drop),
+        }
+    }
+
+    /// The error of another server that wants to use `dir`, and its hint.
+    pub fn refusal(&self, dir: &Path) -> (String, String) {
+        let hint = format!(
+            "To use this server alone, run pgraftctl leave --pgdata. If it replaces the other \
+             one, let ramd start it, or remove file {:?}.",
+            dir.join(FILE)
+        );
+        (format!("raft_data_dir {dir:?} belongs to the server in {:?}", self.data), hint)
+    }
+
+    fn load(dir: &Path) -> Result<Option<Owner>, StorageError> {
+        let path = dir.join(FILE);
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            text => text.map_err(StorageError::io("read", &path))?,
+        };
+        let port = text.lines().nth(1).and_then(|port| port.parse().ok()).unwrap_or(0);
+        Ok(text.lines().next().map(|data| Owner { data: data.into(), port }))
     }
 }
 
@@ -45,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_move_or_an_upgrade_passes_the_directory_to_another_server() {
+    fn only_an_upgrade_passes_the_directory_to_another_server() {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path();
         let [member, copy, upgraded] =
@@ -54,15 +74,15 @@ mod tests {
                 fs::write(dir.join(name).join("PG_VERSION"), version).unwrap();
                 dir.join(name)
             });
-        let may_use = |data: &Path| other(dir, data).unwrap().is_none();
+        let may_use = |data: &Path| Owner::other_than(data, dir).unwrap().is_none();
         assert!(may_use(&copy), "earlier versions wrote no file");
-        record(dir, &member).unwrap();
+        Owner { data: member.clone(), port: 5432 }.store(dir).unwrap();
         std::os::unix::fs::symlink(&member, dir.join("link")).unwrap();
         assert!(may_use(&member) && may_use(&dir.join("link")) && may_use(&upgraded));
         assert!(!may_use(&copy));
         fs::remove_file(member.join("PG_VERSION")).unwrap();
         assert!(!may_use(&copy), "the member is being restored");
         fs::remove_dir(&member).unwrap();
-        assert!(may_use(&copy));
+        assert!(!may_use(&copy), "its disk is not mounted");
     }
 }

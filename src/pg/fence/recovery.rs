@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::lsn::Lsn;
 use crate::older_copy::WalFiles;
 use crate::pg::{facts, guc, report};
-use crate::storage::{StorageError, remove_file, replace_file};
+use crate::storage::{Owner, StorageError, remove_file, replace_file};
 
 const SIGNAL: &str = "standby.signal";
 const MARK: &str = "pgraft.standby";
@@ -28,6 +28,7 @@ pub(in crate::pg) fn keep_standby() {
     if unsafe { !pg_sys::IsPostmasterEnvironment || pg_sys::IsBinaryUpgrade } || has_left() {
         return;
     }
+    refuse_copy_on_port_of_member();
     // An empty database in place of the lost one has no marker, and must not become the primary.
     let undoes_upgrade = is_member_by_directory()
         && record_database() == Some(false)
@@ -51,6 +52,16 @@ pub(in crate::pg) fn keep_standby() {
             }
             Some(_) => {}
         }
+    }
+}
+
+/// The standbys would connect to the copy, and receive WAL that the member lacks.
+fn refuse_copy_on_port_of_member() {
+    if let Ok(Config { data_dir, .. }) = Config::load(&guc::config_file())
+        && let Ok(Some(owner)) = Owner::other_than(&guc::data_directory(), &data_dir)
+        && owner.port == facts::port()
+    {
+        report::fail_as_copy(owner.refusal(&data_dir));
     }
 }
 

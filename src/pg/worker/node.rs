@@ -16,7 +16,7 @@ use crate::pg::{facts, guc, shared, wait_events};
 use crate::security::Security;
 use crate::server::release::LEFT_FILE;
 use crate::shmem::{ConsensusStatus, Counter, NodeState, Pages, SysvPage, View};
-use crate::storage::{Claim, DirLock, Identity, check_location, owner};
+use crate::storage::{Claim, DirLock, Identity, Owner, check_location};
 use crate::sys;
 
 use super::Worker;
@@ -103,7 +103,8 @@ impl Worker {
         }
         let lock = self.lock_directory(&config)?;
         let found = locked_identity(&config, &lock)?;
-        owner::record(&dir, &guc::data_directory()).map_err(|e| storage_failure(&e))?;
+        let owner = Owner { data: guc::data_directory(), port: facts::port() };
+        owner.store(&dir).map_err(|e| storage_failure(&e))?;
         let identity = Identity {
             started: true,
             system_identifier: Some(current_system_identifier(&found)),
@@ -259,7 +260,7 @@ impl Worker {
             log::warn!("{warning}");
         }
         // The copy of a member must not take its metrics_port.
-        let is_copy = matches!(owner::other(&config.data_dir, &guc::data_directory()), Ok(Some(_)));
+        let is_copy = check_owner(&config).is_err_and(|it| it.kind == FailureKind::Config);
         self.config = (!is_copy).then(|| config.clone());
         self.lift_fence_if_unwanted(&config);
         Ok(config)
@@ -341,14 +342,8 @@ pub(super) fn read_directory(config: Config) -> Outcome<Found> {
 /// Fails if `raft_data_dir` belongs to another server on this machine.
 fn check_owner(config: &Config) -> Outcome<()> {
     let dir = &config.data_dir;
-    let other = owner::other(dir, &guc::data_directory()).map_err(|e| storage_failure(&e))?;
-    let Some(other) = other else { return Ok(()) };
-    let hint = format!(
-        "To use this server alone, run pgraftctl leave --pgdata. If it replaces the other one, \
-         remove file {:?}, and reload the configuration.",
-        dir.join(owner::FILE)
-    );
-    let message = format!("raft_data_dir {dir:?} belongs to the server in {other:?}");
+    let other = Owner::other_than(&guc::data_directory(), dir).map_err(|e| storage_failure(&e))?;
+    let Some((message, hint)) = other.map(|owner| owner.refusal(dir)) else { return Ok(()) };
     Err(failure(FailureKind::Config, message, "", hint))
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_did, await_fenced, await_streams, await_trouble, await_value,
+    REPAIRED, SOON, await_did, await_fenced, await_log, await_streams, await_trouble, await_value,
     await_voters, equal, expect, is_error, pause_sender,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Ramd, Result, Stop, wait_for, with};
@@ -549,8 +549,12 @@ fn a_copy_on_the_machine_of_a_member_takes_its_place_only_by_ramd_conf() {
         let (mut ramds, copy) = (cluster.start_healthy("")?, cluster.add_place()?);
         cluster.node(copy).base_backup(cluster.node(1))?;
         let shared = format!("pgraft.config_file = '{}'", cluster.node(2).conf_file().display());
-        cluster.node(copy).configure(true, &shared)?;
         cluster.node(2).change(&["stop", "2", "--yes"])?;
+        let port = cluster.node(2).place.pg_port;
+        cluster.node(copy).configure(true, &format!("{shared}\nport = {port}"))?;
+        let _ = cluster.node_mut(copy).start();
+        await_log(cluster.node(copy), "needs another port")?;
+        cluster.node(copy).configure(true, &shared)?;
         cluster.node_mut(copy).start()?;
         await_trouble(cluster.node(copy), "belongs to the server in")?;
         let error = cluster.node(copy).session()?.error("SELECT pgraft_stop()")?;

@@ -12,7 +12,7 @@ use pgraft::cluster::NodeRequest;
 use pgraft::config::Config;
 use pgraft::node::host::local;
 use pgraft::repair::{Shutdown, Stage};
-use pgraft::storage::owner;
+use pgraft::storage::Owner;
 use pgraft::sys::{children, is_stopped, pid_in_use};
 use pgraft::wal_files::is_segment_name;
 
@@ -68,8 +68,8 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     }
     // If the data directory was moved, ramd.conf says which of the two is the member.
     let raft = &daemon.current_pgraft_conf().data_dir;
-    if owner::other(raft, server.data()).is_ok_and(|other| other.is_some())
-        && let Err(error) = owner::record(raft, server.data())
+    if let Ok(Some(former)) = Owner::other_than(server.data(), raft)
+        && let Err(error) = (Owner { data: server.data().to_owned(), ..former }).store(raft)
     {
         log::warn!("{error}");
     }
