@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use pgraft_cluster::api::{Answer, Api};
-use pgraft_cluster::check::{REPAIRED, SOON, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_value, equal, expect};
 use pgraft_cluster::{
     Cluster, Failure, Options, Process, Ramd, Reigns, Result, holds_for, http, wait_for, with,
 };
@@ -238,6 +238,8 @@ fn two_nodes_never_accept_writes_at_the_same_time() {
         equal(moved.status, 200, &moved.text)?;
         await_status(cluster, 1, "/primary", 200)?;
         cluster.await_streaming(1, REPAIRED)?;
+        // A leader that was never connected to the primary would wait for `failover_grace_ms`.
+        await_value(cluster.node(second), "SELECT pgraft_kv_put('a', 'b') IS NOT NULL", "t")?;
         // The primary is stopped, and continues when another node is the primary.
         cluster.node(1).pause();
         let third = cluster.primary_after(1)?;
