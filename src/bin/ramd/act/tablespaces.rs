@@ -213,6 +213,22 @@ pub fn set_aside(data: &Path, copy: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Replaces relative links to tablespaces by absolute ones. `pg_rewind` and `pg_basebackup` take a
+/// relative location on their source for a directory within `pg_tblspc`, and fail.
+pub fn make_links_absolute(data: &Path) -> Result<()> {
+    for link in entries(&data.join("pg_tblspc"))?.iter().map(fs::DirEntry::path) {
+        if link.read_link().is_ok_and(|target| target.is_relative()) {
+            let location = link.canonicalize().map_err(Error::file("resolve", &link))?;
+            let new = data.join("pgsql_tmp.link");
+            remove(&new)?;
+            symlink(&location, &new).map_err(Error::file("create", &new))?;
+            rename(&new, &link)?;
+            log::info!("link {link:?} now has the absolute path {location:?}");
+        }
+    }
+    Ok(())
+}
+
 /// The names in a location that belong to this server. Other major versions may use it, too.
 fn own_directories(data: &Path, location: &Path) -> Result<Vec<OsString>> {
     let version = fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
@@ -246,6 +262,17 @@ fn locations(data: &Path) -> Result<BTreeSet<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_relative_link_to_a_tablespace_becomes_absolute() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, location) = (dir.path().join("data"), dir.path().join("ts"));
+        fs::create_dir_all(data.join("pg_tblspc")).unwrap();
+        fs::create_dir(&location).unwrap();
+        symlink("../../ts", data.join("pg_tblspc/1")).unwrap();
+        make_links_absolute(&data).unwrap();
+        assert_eq!(data.join("pg_tblspc/1").read_link().unwrap(), location.canonicalize().unwrap());
+    }
 
     #[test]
     fn a_data_directory_is_removed_with_the_tablespaces_that_only_it_uses() {

@@ -52,6 +52,7 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
         copy,
         tablespace,
         inner_tablespace(data),
+        relative_tablespace(data),
         linked_data(data),
         special_file(data),
         unreadable_file(data),
@@ -69,6 +70,16 @@ fn inner_tablespace(data: &Path) -> Option<Finding> {
     Some(Finding::new(
         format!("no new copy could replace the data directory: it contains tablespace {path:?}"),
         "Move the tablespace out of the data directory.",
+    ))
+}
+
+/// ramd corrects such a link when it starts the server.
+fn relative_tablespace(data: &Path) -> Option<Finding> {
+    let mut links = fs::read_dir(data.join("pg_tblspc")).ok()?.flatten().map(|it| it.path());
+    let link = links.find(|it| it.read_link().is_ok_and(|target| target.is_relative()))?;
+    Some(Finding::new(
+        format!("no server could be repaired from this one, because link {link:?} is relative"),
+        "Restart the server with pgraftctl, which makes the link absolute.",
     ))
 }
 
