@@ -21,13 +21,12 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// The owner of `dir`, unless that is the server in `data`, or has another major version, as
-    /// after `pg_upgrade`. A missing data directory may be on a disk that is not mounted.
+    /// The owner of `dir`, unless that is the server in `data`. Only the administrator knows
+    /// whether the member was moved or upgraded: a missing directory may be on a disk that is not
+    /// mounted, and a server with another version may be a rehearsal.
     pub fn other_than(data: &Path, dir: &Path) -> Result<Option<Owner>, StorageError> {
         let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-        let version = |path: &Path| fs::read(path.join("PG_VERSION")).ok();
-        let is_upgraded = |old: &Path| version(old).zip(version(data)).is_some_and(|(a, b)| a != b);
-        Ok(Owner::load(dir)?.filter(|it| inode(&it.data) != inode(data) && !is_upgraded(&it.data)))
+        Ok(Owner::load(dir)?.filter(|owner| inode(&owner.data) != inode(data)))
     }
 
     /// Gives `dir` to this server. A path that is not a line of text is not recorded.
@@ -65,24 +64,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_upgrade_passes_the_directory_to_another_server() {
-        let top = tempfile::tempdir().unwrap();
-        let dir = top.path();
-        let [member, copy, upgraded] =
-            [("a", "17"), ("b", "17"), ("c", "18")].map(|(name, version)| {
-                fs::create_dir(dir.join(name)).unwrap();
-                fs::write(dir.join(name).join("PG_VERSION"), version).unwrap();
-                dir.join(name)
-            });
+    fn only_the_owner_may_use_the_directory() {
+        let [dir, member, copy] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let (dir, link) = (dir.path(), copy.path().join("link"));
         let may_use = |data: &Path| Owner::other_than(data, dir).unwrap().is_none();
-        assert!(may_use(&copy), "earlier versions wrote no file");
-        Owner { data: member.clone(), port: 5432 }.store(dir).unwrap();
-        std::os::unix::fs::symlink(&member, dir.join("link")).unwrap();
-        assert!(may_use(&member) && may_use(&dir.join("link")) && may_use(&upgraded));
-        assert!(!may_use(&copy));
-        fs::remove_file(member.join("PG_VERSION")).unwrap();
-        assert!(!may_use(&copy), "the member is being restored");
-        fs::remove_dir(&member).unwrap();
-        assert!(!may_use(&copy), "its disk is not mounted");
+        assert!(may_use(copy.path()), "earlier versions wrote no file");
+        Owner { data: member.path().into(), port: 5432 }.store(dir).unwrap();
+        std::os::unix::fs::symlink(&member, &link).unwrap();
+        assert!(may_use(member.path()) && may_use(&link) && !may_use(copy.path()));
+        drop(member);
+        assert!(!may_use(copy.path()), "the disk of the member is not mounted");
     }
 }
