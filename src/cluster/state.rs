@@ -70,7 +70,8 @@ pub enum Command {
         node: NodeId,
     },
     /// The name, an address, the directory or the system identifier of a member changes. It changes
-    /// neither `voter`, nor the roles, nor a known directory.
+    /// neither `voter`, nor the roles, nor a known directory. A primary with another system
+    /// identifier begins a new epoch.
     Update {
         /// The new values.
         member: Member,
@@ -588,8 +589,16 @@ impl ClusterState {
         if *known == updated {
             return Applied::Nothing;
         }
-        *known = updated;
-        Applied::Updated(known.id)
+        let former = std::mem::replace(known, updated);
+        // WAL positions are compared within an epoch, and `pg_upgrade` begins other WAL.
+        let databases = former.system_identifier.zip(known.system_identifier);
+        if databases.is_some_and(|(old, new)| old != new)
+            && (self.version >= Version::V1_3 && !self.awaits_primary)
+            && let Some(primary) = self.primary.filter(|primary| primary.node == former.id)
+        {
+            self.name_primary(Primary { epoch: primary.epoch + 1, ..primary });
+        }
+        Applied::Updated(former.id)
     }
 
     fn set_roles(&mut self, node: NodeId, changes: Vec<RoleChange>) -> Applied {

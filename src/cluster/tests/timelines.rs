@@ -45,6 +45,25 @@ fn the_next_primary_is_a_member_and_has_the_next_epoch() {
 }
 
 #[test]
+fn another_database_on_the_primary_begins_a_new_epoch() {
+    for (version, id, epoch) in
+        [(Version::V1_3, 1, 2), (Version::V1_3, 2, 1), (Version::V1_2, 1, 1)]
+    {
+        let holds = |database| Command::Update {
+            member: Member { system_identifier: Some(database), ..member(id) },
+        };
+        let state = after([
+            genesis(),
+            Command::SetVersion { version },
+            name(primary(1, 1, 1)),
+            holds(17),
+            holds(18),
+        ]);
+        assert_eq!(state.primary, Some(primary(1, epoch, 1)), "{version}, node {id}");
+    }
+}
+
+#[test]
 fn a_promotion_is_complete_when_its_fork_is_known() {
     let mut state = after_two_failovers();
     assert!(!state.is_promotion_complete());
