@@ -33,7 +33,7 @@ impl Owner {
     pub fn store(&self, dir: &Path) -> Result<(), StorageError> {
         match self.data.to_str().filter(|data| !data.contains('\n')) {
             _ if Owner::load(dir)?.as_ref() == Some(self) => Ok(()),
-            Some(data) => replace_file(&dir.join(FILE), &format!("{data}\n{}\n", self.port), 0o600),
+            Some(data) => replace_file(&dir.join(FILE), format!("{data}\n{}\n", self.port), 0o600),
             None => remove_file(&dir.join(FILE)).map(drop),
         }
     }

@@ -70,6 +70,7 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
     // If the data directory was moved or upgraded, ramd.conf says which one is the member.
     let raft = &daemon.current_pgraft_conf().data_dir;
     if let Ok(Some(former)) = Owner::other_than(server.data(), raft)
+        && Server::in_directory(&former.data).postmaster().is_none()
         && let Err(error) = (Owner { data: server.data().to_owned(), ..former }).store(raft)
     {
         log::warn!("{error}");
