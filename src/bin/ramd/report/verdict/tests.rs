@@ -1,0 +1,345 @@
+//! The first line of `status` and its advice, for sample clusters.
+
+use super::*;
+use crate::model::member::Role;
+
+/// Three nodes; node 1 is the primary and leads.
+fn cluster(states: [State; 3]) -> Cluster {
+    let member = |(at, state): (usize, State)| Member {
+        id: at as u32 + 1,
+        name: format!("db{}", at + 1),
+        role: if at == 0 { Role::Leader } else { Role::Replica },
+        state,
+        raft_leader: at == 0,
+        is_promoted: at == 0 && state == State::Running,
+        location: Some(100),
+        ..Member::default()
+    };
+    let members = states.into_iter().enumerate().map(member).collect();
+    let (term, primary_id) = (Some(3), Some(1));
+    Cluster { members, term, primary_id, has_quorum: true, ..Cluster::default() }
+}
+
+fn verdict(cluster: &Cluster, reason: &str) -> (Writes, String, String) {
+    let no_primary = (!reason.is_empty()).then(|| (reason.to_owned(), Help::Promote));
+    let pgraft = Pgraft { no_primary, ..Pgraft::default() };
+    let verdict = Verdict::of(cluster, &pgraft);
+    (verdict.writes, verdict.text, verdict.command)
+}
+
+#[test]
+fn the_node_that_accepts_writes_is_named() {
+    let mut healthy = cluster([State::Running, State::Streaming, State::Streaming]);
+    assert_eq!(
+        Verdict::of(&healthy, &Pgraft::default()).node_id,
+        Some(1),
+        "its ramd does not answer"
+    );
+    healthy.members[0].accepts_writes = Some(false);
+    assert_eq!(Verdict::of(&healthy, &Pgraft::default()).writes, Writes::None);
+    healthy.members[1].accepts_writes = Some(true);
+    assert_eq!(Verdict::of(&healthy, &Pgraft::default()).text, "Writes OK on db2");
+    healthy.members[0].accepts_writes = Some(true);
+    healthy.primary_id = Some(2);
+    assert_eq!(Verdict::of(&healthy, &Pgraft::default()).node_id, Some(2), "node 1 said it before");
+}
+
+#[test]
+fn a_primary_whose_sessions_are_read_only_by_default_says_so() {
+    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+    cluster.members[0].is_read_only = true;
+    let (writes, text, _) = verdict(&cluster, "");
+    assert!(writes == Writes::Ok && text.contains("default_transaction_read_only"), "{text}");
+}
+
+#[test]
+fn a_server_that_is_named_but_not_promoted_is_not_said_to_write() {
+    let mut cluster = cluster([State::Running; 3]);
+    cluster.members[0].is_promoted = false;
+    assert_eq!(verdict(&cluster, "").0, Writes::None);
+}
+
+#[test]
+fn a_promotion_that_was_interrupted_during_a_pause_has_a_way_out() {
+    let mut cluster = cluster([State::Running, State::Stopped, State::Running]);
+    (cluster.members[0].is_promoted, cluster.pause) = (false, true);
+    assert_eq!(verdict(&cluster, "").2, "", "the promotion may still run");
+    assert_eq!(verdict(&cluster, "paused").2, "pgraftctl start db2");
+    cluster.members[1].state = State::Running;
+    assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover");
+}
+
+#[test]
+fn a_standby_without_logins_is_advised_if_it_has_more_wal() {
+    let mut cluster = cluster([State::Unreachable, State::Running, State::Hung]);
+    cluster.pause = true;
+    assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover --to db2");
+    cluster.members[2].wal_end = Some(u64::MAX);
+    assert_eq!(verdict(&cluster, "paused").2, "pgraftctl failover --to db3");
+    cluster.members[2].roles.failover_priority = Some(0);
+    assert!(verdict(&cluster, "paused").2.starts_with("pgraftctl node db3 --failover-prio"));
+}
+
+#[test]
+fn a_delayed_standby_is_not_advised_if_one_without_priority_has_more_wal() {
+    let mut cluster = cluster([State::Unreachable, State::Running, State::Running]);
+    cluster.members[1].held_back = true;
+    cluster.members[2].roles.failover_priority = Some(0);
+    assert_eq!(verdict(&cluster, "no candidate").2, "pgraftctl failover --to db2");
+    cluster.members[2].wal_end = Some(u64::MAX);
+    assert!(verdict(&cluster, "no candidate").2.starts_with("pgraftctl node db3 --failover"));
+}
+
+#[test]
+fn a_server_that_is_being_shut_down_is_restarted_before_a_failover() {
+    let mut cluster = cluster([State::Unreachable, State::Running, State::Rejecting]);
+    cluster.members[2].is_stopping = true;
+    assert!(verdict(&cluster, "too few answers").2.starts_with("pgraftctl restart db3"));
+    (cluster.members[0].state, cluster.members[0].is_stopping) = (State::Rejecting, true);
+    assert!(verdict(&cluster, "too few answers").2.starts_with("pgraftctl restart db1"));
+}
+
+#[test]
+fn a_standby_that_cannot_connect_is_named_before_a_lost_one() {
+    let mut cluster = cluster([State::Running, State::Unreachable, State::Running]);
+    (cluster.members[0].accepts_writes, cluster.members[0].awaited_lsn) = (Some(true), Some(1));
+    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+    cluster.members[2].reason = NO_WAL.to_owned();
+    assert_eq!(verdict(&cluster, "").2, "pgraftctl logs db3");
+    cluster.members[2].confirms_commits = Some(false);
+    cluster.members[2].roles.synchronous = Some(false);
+    assert!(verdict(&cluster, "").1.contains("the roles of db3"));
+}
+
+#[test]
+fn a_standby_that_is_cut_off_only_from_raft_may_confirm_commits() {
+    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+    cluster.members[1].confirms_commits = Some(true);
+    let pgraft = Pgraft { server_problems: vec![STUCK.to_owned()], ..Pgraft::default() };
+    cluster.members[0].accepts_writes = Some(true);
+    assert_eq!(Verdict::of(&cluster, &pgraft).command, findings::DOCTOR);
+    for (reachable, awaited_lsn, writes) in
+        [(true, None, Writes::None), (false, None, Writes::Ok), (false, Some(1), Writes::None)]
+    {
+        cluster.members[0].awaited_lsn = awaited_lsn;
+        cluster.members[1].reachable = Some(reachable);
+        assert_eq!(Verdict::of(&cluster, &pgraft).writes, writes);
+    }
+}
+
+#[test]
+fn a_primary_that_answers_no_query_is_not_said_to_write() {
+    let mut cluster = cluster([State::Hung, State::Running, State::Running]);
+    cluster.members[0].accepts_writes = Some(true);
+    assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
+}
+
+#[test]
+fn the_command_fits_the_reason() {
+    let mut dead = cluster([State::Stopped, State::Streaming, State::Streaming]);
+    let (writes, text, command) = verdict(&dead, "");
+    assert_eq!((writes, command.as_str()), (Writes::None, ""), "{text}");
+    let (_, text, command) = verdict(&dead, "node 1 is lost and has more WAL");
+    assert_eq!(text, "NO WRITES: node 1 is lost and has more WAL");
+    assert_eq!(command, "pgraftctl failover --to db2");
+    for (help, command) in [(Help::Start, "pgraftctl start db1"), (Help::None, "")] {
+        let pgraft = Pgraft { no_primary: Some(("why".to_owned(), help)), ..Pgraft::default() };
+        assert_eq!(Verdict::of(&dead, &pgraft).command, command);
+    }
+    dead.pause = true;
+    assert_eq!(verdict(&dead, "").2, "pgraftctl start db1");
+    dead.members[0].state = State::Unreachable;
+    assert_eq!(verdict(&dead, "").2, "pgraftctl failover --to db2");
+    dead.members[0].state = State::Rejecting;
+    assert_eq!(verdict(&dead, "").2, "", "it may restore a backup");
+}
+
+#[test]
+fn a_former_primary_is_advised_if_no_standby_is_left() {
+    let mut cluster = cluster([State::Unreachable, State::Running, State::Streaming]);
+    cluster.members[1].role = Role::Deposed;
+    assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover --to db3");
+    let quorum = Cluster { synchronous_mode: true, ..cluster.clone() };
+    let pgraft = Pgraft { no_primary: Some(("why".into(), Help::Start)), ..Pgraft::default() };
+    assert!(Verdict::of(&quorum, &pgraft).command.contains(QUORUM_LOSS));
+    (cluster.members[2].wal_end, cluster.members[2].branch_lsn) = (Some(9), Some(5));
+    assert_eq!(verdict(&cluster, "why").2, "pgraftctl failover");
+    cluster.members[2].state = State::Stopped;
+    for pause in [true, false] {
+        cluster.pause = pause;
+        assert_eq!(verdict(&cluster, "why").2, "pgraftctl start db3");
+    }
+    cluster.members[2].state = State::Unreachable;
+    let advice = format!("pgraftctl failover --to db2  # {RETURN_LOSS}");
+    assert_eq!(verdict(&cluster, "why").2, advice);
+}
+
+#[test]
+fn a_failover_is_offered_if_the_server_with_more_wal_does_not_start() {
+    let mut cluster = cluster([State::Unreachable, State::Stopped, State::Streaming]);
+    (cluster.members[1].start_is_retried, cluster.members[2].held_back) = (true, true);
+    let no_primary = Some(("why".to_owned(), Help::Start));
+    assert_eq!(
+        Verdict::of(&cluster, &Pgraft { no_primary, ..Pgraft::default() }).command,
+        "pgraftctl logs db2  # or accept the loss: pgraftctl failover --to db3"
+    );
+}
+
+#[test]
+fn a_restore_is_advised_if_the_primary_is_lost_while_all_standbys_are_rewound() {
+    let mut cluster = cluster([State::Unreachable, State::Stopped, State::Stopped]);
+    cluster.members[1..].iter_mut().for_each(|it| it.start_is_retried = true);
+    assert!(verdict(&cluster, "").2.ends_with("docs/operations/lost.md"));
+}
+
+#[test]
+fn a_way_out_is_advised_after_the_removal_of_the_primary() {
+    let mut cluster = cluster([State::Running; 3]);
+    cluster.members.remove(0);
+    assert_eq!(verdict(&cluster, "").2, "", "a standby takes over");
+    assert!(verdict(&cluster, "why").2.contains("pgraft_transfer_leadership"));
+    cluster.pause = true;
+    assert_eq!(verdict(&cluster, "why").2, "pgraftctl resume");
+}
+
+#[test]
+fn a_switchover_is_advised_if_the_disk_of_the_primary_has_failed() {
+    let server_problems = vec![Impairment::DiskFailed.name().to_owned()];
+    let cluster = cluster([State::Running, State::Stopped, State::Streaming]);
+    let verdict = Verdict::of(&cluster, &Pgraft { server_problems, ..Pgraft::default() });
+    assert_eq!(verdict.command, "pgraftctl switchover --to db3");
+}
+
+#[test]
+fn a_primary_that_cannot_write_wal_accepts_no_writes() {
+    let mut cluster = cluster([State::Running, State::Stopped, State::Stopped]);
+    assert_eq!(Verdict::of(&cluster, &Pgraft::default()).writes, Writes::Ok);
+    cluster.members[0].reason = format!("is impaired: {}", Impairment::WalStalled.name());
+    assert_eq!(Verdict::of(&cluster, &Pgraft::default()).writes, Writes::None);
+}
+
+#[test]
+fn a_primary_may_write_in_another_directory_than_that_of_its_ramd() {
+    let mut cluster = cluster([State::Stopped, State::Running, State::Running]);
+    let primary = &mut cluster.members[0];
+    (primary.start_is_retried, primary.is_promoted, primary.raft_leader) = (true, true, true);
+    primary.accepts_writes = Some(false);
+    assert_eq!(Verdict::of(&cluster, &Pgraft::default()).writes, Writes::Unknown);
+}
+
+#[test]
+fn the_role_is_advised_for_which_commits_wait() {
+    let advice = |zones: [&str; 3], why: &str| {
+        let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+        for (member, zone) in cluster.members.iter_mut().zip(zones) {
+            member.roles.zone = Some(zone.to_owned()).filter(|zone| !zone.is_empty());
+        }
+        cluster.members[2].roles.synchronous = Some(false);
+        let server_problems = vec![why.to_owned()];
+        Verdict::of(&cluster, &Pgraft { server_problems, ..Pgraft::default() }).command
+    };
+    for (zones, why, command) in [
+        (["", "a", "b"], NO_ROLES[1], "pgraftctl node db1 --zone ZONE"),
+        (["a", "", "a"], NO_ROLES[1], "pgraftctl node db2 --zone ZONE"),
+        (["a", "a", "b"], NO_ROLES[1], "pgraftctl node db3 --synchronous on"),
+        (["", "", ""], NO_ROLES[0], "pgraftctl node db3 --synchronous on"),
+    ] {
+        assert!(advice(zones, why).starts_with(command), "{}", advice(zones, why));
+    }
+}
+
+#[test]
+fn no_standby_takes_over_if_all_servers_are_stopped() {
+    let (_, text, command) = verdict(&cluster([State::Stopped; 3]), "");
+    assert_eq!(text, "NO WRITES: db1, the primary, is stopped, and no standby runs");
+    assert_eq!(command, "pgraftctl start db1");
+}
+
+#[test]
+fn commits_may_wait_for_standbys_that_the_administrator_has_named() {
+    let alone = Cluster { lacks_named_standbys: true, ..cluster([State::Running; 3]) };
+    let (_, text, command) = verdict(&alone, "");
+    assert_eq!(text, "NO WRITES: commits on db1 wait for a standby", "pgraft has named them");
+    assert_eq!(command, "pgraftctl logs db2");
+    let states = [State::Running, State::Stopped, State::Stopped];
+    let stopped = Cluster { lacks_named_standbys: true, ..cluster(states) };
+    assert_eq!(verdict(&stopped, "").2, "pgraftctl start db2");
+}
+
+#[test]
+fn commits_may_wait_for_a_connected_standby_that_is_no_member() {
+    let mut cluster = cluster([State::Running, State::Stopped, State::Stopped]);
+    cluster.members[0].named_standbys = Some(Default::default());
+    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
+    cluster.members[0].awaited_lsn = Some(100);
+    assert_eq!(verdict(&cluster, "").0, Writes::None);
+    cluster.members[1].wal_end = Some(100);
+    assert_eq!(verdict(&cluster, "").0, Writes::None, "with ANY 2, one member is not enough");
+}
+
+#[test]
+fn commits_may_wait_for_more_standbys_than_the_log_names() {
+    let mut cluster = cluster([State::Running, State::Streaming, State::Stopped]);
+    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+    cluster.standbys_needed = Some(1);
+    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
+    cluster.lacks_named_standbys = true;
+    let (_, text, command) = verdict(&cluster, "");
+    assert_eq!(text, "NO WRITES: commits on db1 wait for a standby");
+    assert_eq!(command, "pgraftctl start db3");
+}
+
+#[test]
+fn a_commit_that_waits_shows_that_a_standby_which_seems_to_stream_is_cut_off() {
+    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+    (cluster.standbys_needed, cluster.members[0].awaited_lsn) = (Some(1), Some(100));
+    assert_eq!(verdict(&cluster, "").0, Writes::None, "no standby has the commit");
+    cluster.members[1].wal_end = Some(100);
+    assert_eq!(verdict(&cluster, "").0, Writes::Ok, "one session may use remote_apply");
+    cluster.members[2].reachable = Some(false);
+    let (writes, _, command) = verdict(&cluster, "");
+    assert_eq!((writes, command.as_str()), (Writes::None, findings::DOCTOR));
+    cluster.members[0].awaited_lsn = None;
+    assert_eq!(verdict(&cluster, "").0, Writes::Ok, "only Raft may be cut off");
+}
+
+#[test]
+fn without_the_ramd_of_the_primary_a_lost_standby_makes_writes_uncertain() {
+    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+    (cluster.standbys_needed, cluster.is_strict) = (Some(1), true);
+    cluster.members[1].is_cut_off = true;
+    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
+    cluster.members[2].is_cut_off = true;
+    assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
+    (cluster.standbys_needed, cluster.members[2].is_cut_off) = (None, false);
+    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
+    cluster.members[2].named_standbys = Some(Default::default());
+    assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
+}
+
+#[test]
+fn without_a_majority_a_stopped_server_is_started() {
+    let mut cluster = cluster([State::Running, State::Stopped, State::Unreachable]);
+    cluster.has_quorum = false;
+    cluster.members[0].accepts_writes = Some(false);
+    assert_eq!(verdict(&cluster, "").0, Writes::Unknown, "the others may be a majority");
+    cluster.members[1].accepts_writes = Some(false);
+    let (writes, text, command) = verdict(&cluster, "");
+    assert_eq!((writes, command.as_str()), (Writes::None, "pgraftctl start db2"));
+    assert!(text.ends_with("db2 is stopped, db3 is unreachable"), "{text}");
+}
+
+#[test]
+fn nothing_is_certain_if_no_node_knows_the_cluster() {
+    let mut unknown = cluster([State::Stopped, State::Unknown, State::Unknown]);
+    (unknown.term, unknown.primary_id, unknown.has_quorum) = (None, None, false);
+    assert_eq!(verdict(&unknown, "").0, Writes::Unknown);
+    unknown.members.iter_mut().for_each(|member| member.state = State::Stopped);
+    assert_eq!(verdict(&unknown, "").0, Writes::None);
+    assert_eq!(verdict(&Cluster::default(), "").0, Writes::Unknown);
+    let removed = Pgraft { state: Some(NodeState::Removed), ..Pgraft::default() };
+    let text = Verdict::of(&unknown, &removed).text;
+    assert_eq!(text, "WRITES UNKNOWN: this node was removed from the cluster");
+}
