@@ -1,6 +1,6 @@
 //! The file `data_directory`, which names the server that a `raft_data_dir` belongs to. A backup
 //! that is restored on a member's machine reads the same `pgraft.conf`, and would otherwise take
-//! the member's place whenever that is down.
+//! the member's place whenever the member is down.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -23,7 +23,7 @@ pub struct Owner {
 impl Owner {
     /// The owner of `dir`, unless that is the server in `data`. Only the administrator knows
     /// whether the member was moved or upgraded: a missing directory may be on a disk that is not
-    /// mounted, and a server with another version may be a rehearsal.
+    /// mounted, and a server with another version may be a test of `pg_upgrade`.
     pub fn other_than(data: &Path, dir: &Path) -> Result<Option<Owner>, StorageError> {
         let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
         Ok(Owner::load(dir)?.filter(|owner| inode(&owner.data) != inode(data)))

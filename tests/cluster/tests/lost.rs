@@ -544,7 +544,7 @@ fn ramd_follows_a_raft_directory_when_it_is_moved() {
 }
 
 #[test]
-fn a_copy_on_the_machine_of_a_member_takes_its_place_only_by_ramd_conf() {
+fn a_local_copy_replaces_a_member_only_if_ramd_conf_names_it() {
     with(Cluster::form_with_table("lost-beside", options(3, "")), |cluster| {
         let (mut ramds, copy) = (cluster.start_healthy("")?, cluster.add_place()?);
         cluster.node(copy).base_backup(cluster.node(1))?;

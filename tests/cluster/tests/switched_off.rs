@@ -1,4 +1,4 @@
-//! Members on which the administrator has turned off the integration or the repairs.
+//! Members on which `postgresql_integration_enabled` or `auto_rejoin_enabled` is off.
 
 use pgraft_cluster::check::{
     SOON, await_fenced, await_trouble, await_value, equal, expect, is_error,

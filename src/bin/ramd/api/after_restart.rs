@@ -9,7 +9,8 @@ use pgraft::storage::Identity;
 use super::Api;
 use crate::model::finding::Finding;
 
-/// The first such change. Other checks report a file that cannot be read.
+/// Returns the first change of `pgraft.conf` that would cut this node off. An unreadable file is
+/// reported by `check_pgraft_files`.
 pub fn obstacle(api: &Api) -> Option<Finding> {
     let (daemon, snapshot) = (&api.daemon, api.monitor.latest());
     let page = snapshot.page.as_ref().ok()?;
