@@ -285,7 +285,12 @@ fn a_standby_with_wal_that_the_primary_lacks_is_repaired() {
         let _ = fs::remove_file(signal.with_file_name("pgraft.standby")); // it may not exist yet
         fs::remove_file(&signal).map_err(Failure::while_doing("remove standby.signal"))?;
         cluster.node_mut(3).start()?;
-        write(cluster.node(3), 10_000)?;
+        // The fence closes when the node has reached a member with the integration.
+        wait_for("rows are written", SOON, || {
+            let mut session = cluster.node(3).session()?;
+            session.run("SET pgraft.fence = off; SET default_transaction_read_only = off")?;
+            Ok(session.run("INSERT INTO t SELECT generate_series(1, 10000)").ok())
+        })?;
         cluster.node_mut(3).stop(Stop::Fast)?;
         cluster.node(3).configure_pgraft(&peers, true, &options().pgraft)?;
         fs::write(&signal, "").map_err(Failure::while_doing("write standby.signal"))?;
