@@ -3,7 +3,7 @@
 # The processes, mounts and network of the containers are in namespaces of the test, so the kernel
 # removes them when the test ends. Files are in the directory $WORK.
 
-step() { echo "== $* ($((SECONDS - ${STARTED:-0})) s)" >&3; }
+step() { STEP=$*; echo "== $* ($((SECONDS - ${STARTED:-0})) s)" >&3; }
 die() { echo "$TEST: $*" >&2; exit 1; }
 
 # Installs missing tools, and creates $WORK.
@@ -135,16 +135,17 @@ follows() {
 
 # Shows the end of all logs if a command fails.
 report() {
-    local status=$?
+    local status=$? last
     [ "$status" != 0 ] || return 0
     set +x
+    last=$(tail -n 30 "$WORK/log")
     {
-        tail -n 30 "$WORK/log"
+        echo "$last"
         for n in "${!init[@]}"; do
             echo "-- ramd on db$n:"
             on "$n" journalctl --unit=ramd --lines=15 --no-pager --output=cat || true
         done
-        echo "$TEST: failed"
+        echo "$TEST: failed while ${STEP:-starting}: $(tail -n 12 <<<"$last" | paste -s -d '|')"
     } >&3 2>&3
 }
 
