@@ -299,6 +299,11 @@ impl Controller {
         now.leads && !now.proposing && matches!(self.phase, Phase::PrimaryMissing(_))
     }
 
+    /// On a leader: whether it cannot tell yet if the primary is missing.
+    pub fn is_undecided(&self, now: &Observed<'_>) -> bool {
+        now.proposing || matches!(self.phase, Phase::NotLeading(_))
+    }
+
     /// The next primary of a switchover that can no longer be cancelled. For simulators and tests.
     pub fn successor(&self) -> Option<NodeId> {
         match &self.phase {

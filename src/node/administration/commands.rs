@@ -438,6 +438,9 @@ impl<E: Effects> Operator<'_, E> {
             return refused(failures::forced_too_soon(timeout_ms));
         }
         if self.cx.raft.role() == RoleKind::Leader {
+            if self.failover.is_undecided(self.cx) {
+                return Step::Next(Stage::Waiting);
+            }
             let Some(step) = self.hand_off_to_best() else {
                 // A standby may have begun to receive WAL after its last report.
                 let standby = self.most_advanced_voter().filter(|_| self.cx.is_leading_primary());

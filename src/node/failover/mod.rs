@@ -402,6 +402,11 @@ impl Failover {
         self.controller.is_primary_missing(&self.observe(cx))
     }
 
+    /// On a leader: whether it cannot tell yet if the primary is lost.
+    pub(super) fn is_undecided<E: Effects>(&self, cx: &Context<E>) -> bool {
+        cx.config.integration_enabled && self.controller.is_undecided(&self.observe(cx))
+    }
+
     /// The worker reports on this node's server. `run` adds what is wrong with it.
     pub(super) fn on_own_report<E: Effects>(&mut self, cx: &mut Context<E>, report: ServerReport) {
         self.observed_impairment = report.impairment;

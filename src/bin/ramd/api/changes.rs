@@ -329,7 +329,8 @@ fn call_local(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcome
     }
 }
 
-/// Calls pgraft on the Raft leader, or on its successor if it was lost a moment ago.
+/// Calls pgraft on the Raft leader, or on its successor if it was replaced a moment ago. `sql`
+/// returns no row on another node.
 fn call_leader(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcome {
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     loop {
@@ -376,6 +377,9 @@ fn call_pgraft(api: &Api, plan: &Plan, sql: &str, target: Target, operation: &Ru
     let sql = sql.to_owned();
     let receiver = threads::ask("ramd query", move || query(&target, &sql, SQL_TIMEOUT))?;
     let rows = progress.wait_for_result(&receiver).map_err(|error| api_error(&error))?;
+    if rows.is_empty() {
+        return Err(ApiError::new(503, "no_server", "could not reach the Raft leader"));
+    }
     if first_value(rows).as_deref() != Some("t") {
         return Err(ApiError::new(409, "refused", "pgraft refused the change")
             .hint("pgraft_get_logs() on the Raft leader shows the reason."));

@@ -220,6 +220,15 @@ fn a_manual_failover_works_while_automatic_failover_is_not_allowed() {
 }
 
 #[test]
+fn a_leader_that_has_just_been_elected_begins_a_manual_failover() {
+    let mut world = three(14, manual());
+    world.kill(1);
+    world.wait_for("another node leads", 5000, |world| world.leader().is_some());
+    assert!(world.ask(world.leader().unwrap(), NodeRequest::ForceElection, 10_000).unwrap().value);
+    wait_for_any_primary(&mut world);
+}
+
+#[test]
 fn a_pause_with_a_time_limit_ends_by_itself_unless_another_pause_follows() {
     let mut world = three(15, servers());
     let pause_for = |world: &mut World, seconds: u64| {

@@ -116,7 +116,9 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
         (None, Some(former)) if !Member::new(status, page, primary).is_up() => replace(former),
         (None, _) => format!("{by_best}; the loss is unknown"),
     };
-    let executor = Executor::LeaderServer("SELECT pgraft_force_election()".to_owned());
+    // On another node than the leader, the function would only elect a leader.
+    let sql = "SELECT pgraft_force_election() FROM pgraft_status() WHERE raft_role = 'leader'";
+    let executor = Executor::LeaderServer(sql.to_owned());
     Ok(Plan { replaces: Some(primary.id), ..Plan::new(text, executor) })
 }
 
