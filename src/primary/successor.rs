@@ -43,7 +43,7 @@ pub(super) struct LostPrimary<'a> {
     pub(super) manual: Option<ManualFailover>,
 }
 
-/// A candidate fetches the WAL of a standby that has more, and is slow or must not be promoted.
+/// A candidate fetches the WAL of a standby that has more, but is not to be promoted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fetch {
     pub(super) node: NodeId,
@@ -206,8 +206,8 @@ impl LostPrimary<'_> {
         })
     }
 
-    /// Has `node` fetch the WAL of `source`, if that has more and is slow, being replaced, or no
-    /// candidate. Fails while it makes progress.
+    /// Has `node` fetch the WAL of `source`, if that has more and is slow, being replaced, no
+    /// candidate, or passed over in a manual failover. Fails while it makes progress.
     fn fetch(
         &self,
         node: NodeId,
@@ -217,7 +217,8 @@ impl LostPrimary<'_> {
     ) -> Result<(), NoPrimary> {
         let (has, wanted) = (&answers[&node], &answers[&source]);
         let is_replaced = self.now.report_of(source).impairment == Some(Impairment::BeingReplaced);
-        let can_fetch = (!self.may_choose(source) || is_replaced || self.is_slow(source, answers))
+        let is_passed_over = self.manual.is_some() || !self.may_choose(source) || is_replaced;
+        let can_fetch = (is_passed_over || self.is_slow(source, answers))
             && self.now.common_version >= Version::V1_1
             && [has, wanted].iter().all(|status| status.pg_role == Some(PgRole::Standby))
             && has.position.compare(&wanted.position) == Some(Ordering::Less);

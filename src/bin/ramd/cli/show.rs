@@ -88,7 +88,10 @@ fn choices(cluster: &Cluster) -> String {
         };
         let wal = if Some(end) == most { "the most WAL," } else { "WAL" };
         let (name, end) = (text(&member.name), Lsn(end));
-        Some(format!("{name} has {wal} up to {end}; a failover to it loses {loss}\n"))
+        let unless = most.filter(|most| *most > end.0).map_or(String::new(), |most| {
+            format!(", unless it can fetch {} from another standby", size::format(most - end.0))
+        });
+        Some(format!("{name} has {wal} up to {end}; a failover to it loses {loss}{unless}\n"))
     };
     let lines: String = standbys().filter_map(line).collect();
     let is_known = |it: &Member| it.is_up() || (it.state == State::Hung && it.wal_end.is_some());

@@ -138,6 +138,19 @@ fn the_next_primary_fetches_the_wal_of_a_server_that_must_not_be_promoted() {
 }
 
 #[test]
+fn the_standby_of_a_manual_failover_fetches_the_wal_that_another_one_has() {
+    for mix in [servers(), synchronous()] {
+        let mut world = three(3, Mix { auto_failover: false, ..mix });
+        let end = kill_ahead_of(&mut world, 2);
+        world.run_ms(3000);
+        world.ask(3, transfer_to(2), 10_000).unwrap();
+        wait_for_primary(&mut world, 2);
+        world.run_ms(3000);
+        assert_eq!(world.cluster(2).end_of(1), Some(end));
+    }
+}
+
+#[test]
 fn a_delayed_server_is_promoted_only_on_request_and_as_the_last_one() {
     let mut world = three(2, Mix { auto_failover: false, ..servers() });
     set(&mut world, 3, Delay(60_000));

@@ -612,7 +612,13 @@ mod tests {
         };
         assert!(text(&status).ends_with("the loss is unknown"));
         change_snapshot(&mut status, |snapshot| snapshot.primary_wal = (1, 0x500_0064));
-        assert!(text(&status).contains("100 bytes of WAL"), "{}", text(&status));
+        assert!(text(&status).ends_with("100 bytes of WAL are lost"), "{}", text(&status));
+        page_of(&mut status).view.members[1].wal_lsn = 0x500_0060;
+        assert!(
+            text(&status).ends_with("fetch 96 of them from node 2 (node2)"),
+            "{}",
+            text(&status)
+        );
         // Node 3 has more WAL than the primary, but on a timeline that was given up.
         let view = &mut page_of(&mut status).view;
         view.standings = (1..=3).map(|id| Standing { id, ..Standing::default() }).collect();

@@ -134,7 +134,8 @@ fn expected_loss(
     let (last_primary, lsn) = status.snapshot.primary_wal;
     let is_known = last_primary == primary.id && lsn != 0 && standby.wal_lsn != 0;
     let shared = |it: &MemberView| Member::new(status, page, it).shared_wal_end().unwrap_or(0);
-    let most = running.into_iter().map(shared).fold(lsn, u64::max);
+    let foremost = running.into_iter().max_by_key(|it| shared(it));
+    let most = foremost.map_or(0, shared).max(lsn);
     let bytes = match page.problems.no_primary {
         Some(
             NoPrimary::BehindStopped { node, bytes, .. }
@@ -153,6 +154,10 @@ fn expected_loss(
         None | Some(0) => "the loss is unknown".to_owned(),
         Some(bytes) => format!("at least {bytes} bytes of WAL are lost"),
     };
+    if let Some(other) = foremost.filter(|it| bytes > Some(0) && shared(it) > shared(standby)) {
+        let more = shared(other) - shared(standby);
+        loss += &format!(", unless it can fetch {more} of them from {}", name(other));
+    }
     let member = Member::new(status, page, standby);
     if is_former_primary(&member) {
         loss = RETURN_LOSS.to_owned();

@@ -438,6 +438,15 @@ fn keep_last_commits(cluster: &Cluster) -> Option<String> {
     let has_priority = |it: &Member| it.roles.failover_priority != Some(0);
     let foremost = standbys().max_by_key(|it| (it.shared_wal_end(), has_priority(it)))?;
     let next = best(cluster, Occasion::Failover, ON_REQUEST);
+    if foremost.lacks_integration
+        && Some(foremost.shared_wal_end()) > next.map(Member::shared_wal_end)
+    {
+        return Some(format!(
+            "pgraftctl restart {}  # it has the last commits; first turn \
+             postgresql_integration_enabled on there",
+            foremost.name
+        ));
+    }
     let cannot_send = foremost.is_locked_standby() || next.is_some_and(|it| it.held_back);
     (cannot_send && !has_priority(foremost)).then(|| {
         format!("pgraftctl node {} --failover-priority 1  # it has the last commits", foremost.name)

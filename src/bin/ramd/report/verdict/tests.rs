@@ -343,3 +343,14 @@ fn nothing_is_certain_if_no_node_knows_the_cluster() {
     let text = Verdict::of(&unknown, &removed).text;
     assert_eq!(text, "WRITES UNKNOWN: this node was removed from the cluster");
 }
+
+#[test]
+fn a_standby_without_the_integration_is_not_passed_over_if_it_has_the_last_commits() {
+    for (end, command) in [(100, "pgraftctl failover --to db2"), (101, "pgraftctl restart db3")] {
+        let mut lost = cluster([State::Unreachable, State::Running, State::Running]);
+        lost.members[1].wal_end = Some(100);
+        (lost.members[2].wal_end, lost.members[2].lacks_integration) = (Some(end), true);
+        let advice = verdict(&lost, "no primary").2;
+        assert!(advice.starts_with(command), "{advice}");
+    }
+}
