@@ -17,6 +17,9 @@ use crate::lsn::Lsn;
 use crate::sys::imports;
 use crate::wal_files::{WITHHELD, is_in_history, last_lsn, withheld};
 
+/// The fork of a server that has no WAL for the archive.
+pub(super) const ALL_WAL: u64 = 1;
+
 const STATUS: &str = "pg_wal/archive_status/";
 
 /// Must run in the postmaster, whose children inherit the wrapper.
@@ -30,8 +33,14 @@ pub(super) fn install() {
 /// Sets where the history of the primary leaves the timeline of this server.
 pub(super) fn set_fork(fork: Option<u64>) {
     let former = shared::worker_area().superseded_lsn.swap(fork.unwrap_or(0), SeqCst);
-    if let Some(lsn) = fork.filter(|lsn| *lsn != former).map(Lsn) {
-        log::info!("this server no longer archives WAL after {lsn}, where its timeline has ended");
+    match fork.filter(|lsn| *lsn != former).map(Lsn) {
+        Some(Lsn(ALL_WAL)) => {
+            log::info!("this server archives no WAL: the primary writes its timeline")
+        }
+        Some(lsn) => log::info!(
+            "this server no longer archives WAL after {lsn}, where its timeline has ended"
+        ),
+        None => {}
     }
 }
 

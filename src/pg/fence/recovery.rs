@@ -10,7 +10,7 @@ use pgrx::pg_sys::{self, DBState};
 
 use super::label::control_state;
 use super::marker::{Marker, has_left, is_member_by_directory};
-use crate::cluster::{PgRole, WalPositions};
+use crate::cluster::{PgRole, StateCopy, WalPositions};
 use crate::config::Config;
 use crate::lsn::Lsn;
 use crate::older_copy::WalFiles;
@@ -19,9 +19,11 @@ use crate::storage::{Owner, StorageError, remove_file, replace_file};
 
 const SIGNAL: &str = "standby.signal";
 const MARK: &str = "pgraft.standby";
+const AS_STANDBY: &str =
+    "The server starts as a standby. To go back to an earlier state, use \"recovery.signal\".";
 
-/// Runs before each recovery. Ends the postmaster if this standby has written WAL. A primary whose
-/// data directory was replaced by an older snapshot is started as a standby.
+/// Runs before each recovery. Ends the postmaster if this standby has written WAL. An older
+/// snapshot of the primary, and a backup without a signal file, are started as standbys.
 pub(in crate::pg) fn keep_standby() {
     // SAFETY: both are set when the process starts. The first is false in single-user mode, and
     // `pg_upgrade` starts an empty database with the configuration of the member.
@@ -36,6 +38,9 @@ pub(in crate::pg) fn keep_standby() {
     if has("backup_label") || has("recovery.signal") {
         // The mark is that of another data directory.
         forget_standby();
+        if !has(SIGNAL) && !has("recovery.signal") && replaces_one_of_several() {
+            start_as_standby("pgraft: this backup has no signal file", AS_STANDBY);
+        }
     } else if is_member_by_directory() {
         match control_state() {
             Some(DBState::DB_SHUTDOWNED_IN_RECOVERY) => restore_signal(),
@@ -44,15 +49,23 @@ pub(in crate::pg) fn keep_standby() {
             None | Some(DBState::DB_IN_ARCHIVE_RECOVERY) => {}
             Some(_) if has(SIGNAL) && has(MARK) => report::fail_with_own_wal(),
             Some(_) if !has(SIGNAL) && !undoes_upgrade && is_older_copy() == Some(true) => {
-                start_as_standby(
-                    "pgraft: this data directory lacks WAL that the server has written",
-                    "The server starts as a standby. To go back to an earlier state, use \
-                     \"recovery.signal\".",
-                )
+                let message = "pgraft: this data directory lacks WAL that the server has written";
+                start_as_standby(message, AS_STANDBY)
             }
             Some(_) => {}
         }
     }
+}
+
+/// Whether this backup is in the place of a member's server, in a cluster with other members.
+fn replaces_one_of_several() -> bool {
+    let (data, Ok(config)) = (guc::data_directory(), Config::load(&guc::config_file())) else {
+        return false;
+    };
+    let is_alone = |copy: StateCopy| copy.state.members.len() == 1;
+    is_member_by_directory()
+        && Owner::other_than(&data, &config.data_dir).is_ok_and(|other| other.is_none())
+        && !StateCopy::load(&data, &config.cluster_id).is_some_and(is_alone)
 }
 
 /// The standbys would connect to the copy, and receive WAL that the member lacks.

@@ -152,11 +152,17 @@ impl Reconciliation {
         self.reconciler.plan_ended(outcome);
     }
 
-    /// Withholds the WAL of a former primary from the archive, until it takes over again.
+    /// Withholds the WAL of a former primary from the archive, until it takes over again. A copy of
+    /// the present primary would archive other WAL under the names that the primary needs.
     fn limit_archive(&mut self, server: &Server) {
         let desired = self.reconciler.desired_state();
         let Some(desired) = desired.filter(|_| server.is_primary()) else { return };
-        let fork = desired.branch_lsns.get(&server.timeline).copied();
+        let is_copy = desired.timeline_of_other == Some(server.timeline);
+        let fork = if is_copy {
+            Some(superseded_wal::ALL_WAL)
+        } else {
+            desired.branch_lsns.get(&server.timeline).copied()
+        };
         superseded_wal::set_fork(fork.filter(|_| server.archives_wal));
         let serves = self.wants_primary() && fork.is_none();
         if !std::mem::replace(&mut self.has_released_wal, serves) && serves {

@@ -201,7 +201,7 @@ impl Node {
     }
 
     /// Runs `what`, which replaces all files, and restores the node's own settings.
-    fn keeping_own_files(&self, what: impl FnOnce(&Node) -> Result<()>) -> Result<()> {
+    pub fn keeping_own_files(&self, what: impl FnOnce(&Node) -> Result<()>) -> Result<()> {
         let mut kept = Vec::new();
         for name in OWN_FILES {
             let file = self.data().join(name);

@@ -127,6 +127,37 @@ fn a_former_primary_archives_wal_after_the_fork_only_if_it_takes_over_again() {
 }
 
 #[test]
+fn a_copy_of_the_primary_in_the_place_of_a_standby_adds_nothing_to_the_archive() {
+    let settings = "archive_mode = on\n\
+                    archive_command = 'test ! -f ../../archive/%f && cp %p ../../archive/%f'";
+    with(Cluster::form_with_table("copy-archives", options(settings)), |cluster| {
+        let (archive, _ramds) = (cluster.make_folder("archive")?, cluster.start_healthy("")?);
+        let (primary, standby) = (cluster.node(1), cluster.node(3));
+        for is_backup in [true, false] {
+            standby.change(&["stop", "3", "--yes"])?;
+            standby.keeping_own_files(|standby| standby.base_backup(primary))?;
+            fs::remove_file(standby.data().join("standby.signal")).expect("a signal file");
+            if !is_backup {
+                // Without its label, the backup of an idle server is like a snapshot.
+                fs::remove_file(standby.data().join("backup_label")).expect("a label");
+            }
+            primary.session()?.run("INSERT INTO t VALUES (1)")?;
+            standby.change(&["start", "3", "--yes"])?;
+            await_streams(standby, primary)?;
+            primary.await_healthy_cluster()?;
+            equal(standby.ramd_did("clone", "\"ok"), (!is_backup).into(), "copies")?;
+            let switch = "INSERT INTO t VALUES (2); SELECT pg_walfile_name(pg_switch_wal() - 1)";
+            let last = archive.join(value(primary, switch)?);
+            wait_for("the segment is archived", SOON, || Ok(last.exists().then_some(())))?;
+            await_value(primary, "SELECT failed_count FROM pg_stat_archiver", "0")?;
+            let kept = fs::read_dir(standby.ramd_state().join("unarchived/archive_status"));
+            equal(kept.into_iter().flatten().count(), 0, "files that ramd would archive")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_repair_keeps_a_withheld_segment_that_is_in_the_history_of_the_primary() {
     let settings = "archive_mode = on\narchive_command = 'cp %p ../../archive/%f'";
     with(Cluster::form_with_table("withheld-needed", options(settings)), |cluster| {

@@ -184,13 +184,7 @@ impl<'a> Rejoin<'a> {
             Step::Checkpoint => self.primary = Ok(self.checkpoint()?),
             Step::Stop(shutdown) => drop(control::stop(daemon, server, shutdown)?),
             Step::EnableRestore => drop(standby::enable_restore(daemon, data)?),
-            Step::KeepUnarchived => {
-                unarchived::keep(daemon, server)?;
-                // Without a primary, the server is only restarted, and keeps its segments.
-                if let Ok(primary) = &self.primary {
-                    unarchived::keep_withheld(daemon, server, primary)?;
-                }
-            }
+            Step::KeepUnarchived => unarchived::keep(daemon, server, self.primary.as_ref().ok())?,
             Step::KeepOwnFiles => save_own(data, saved).and_then(|()| slots::copy(data, saved))?,
             Step::RestoreOwnFiles => {
                 copy_own(saved, data).and_then(|()| slots::copy(saved, data))?

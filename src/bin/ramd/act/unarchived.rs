@@ -37,25 +37,24 @@ pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Held while ramd archives files.
 static ARCHIVING: Mutex<()> = Mutex::new(());
 
-/// Keeps the files that wait in the `pg_wal` of the stopped server.
-pub fn keep(daemon: &Daemon, server: &Server) -> Result<()> {
+/// Keeps the files that wait in the `pg_wal` of the stopped server, and the withheld segments that
+/// are in the history of `primary`: a standby may have received them from this server, and may have
+/// been promoted since. Without a primary, the server is only restarted, and keeps those.
+pub fn keep(daemon: &Daemon, server: &Server, primary: Option<&Primary>) -> Result<()> {
     let (wal, kept) = (server.data().join("pg_wal"), directory(&daemon.settings));
-    let names = waiting(&wal)?;
+    let (mut names, mut late) = (waiting(&wal)?, withheld(&wal));
     let is_standby = server.is_standby().map_err(Error::file("read", server.data()))?;
-    if names.is_empty() || (is_standby && !may_archive_as_standby(daemon, server)) {
-        return Ok(());
+    if !names.is_empty() && is_standby && !may_archive_as_standby(daemon, server) {
+        names.clear();
     }
-    names.iter().try_for_each(|name| keep_file(&wal, &kept, name))
-}
-
-/// Keeps the withheld segments that are in the history of `primary`. A standby may have received
-/// them from this server, and may have been promoted since.
-pub fn keep_withheld(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<()> {
-    let (wal, kept) = (server.data().join("pg_wal"), directory(&daemon.settings));
-    let mut names = withheld(&wal);
-    if !names.is_empty() {
+    if let Some(primary) = primary.filter(|_| !late.is_empty()) {
         let theirs = primary::timeline(daemon, primary)?;
-        names.retain(|name| is_in_history(name, primary.segment_bytes, &theirs));
+        late.retain(|name| is_in_history(name, primary.segment_bytes, &theirs));
+        names.append(&mut late);
+    }
+    // A copy of the primary may have run here, and written other WAL under the same names.
+    if let Some(writer) = primary.filter(|it| !is_standby && !it.is_standby && it.site.is_none()) {
+        names.retain(|name| !name.starts_with(&format!("{:08X}", writer.timeline)));
     }
     names.iter().try_for_each(|name| keep_file(&wal, &kept, name))
 }
