@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use pgraft_cluster::api::Api;
 use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{
     REPAIRED, SOON, await_did, await_fenced, await_log, await_streams, await_trouble, await_value,
@@ -503,11 +504,17 @@ fn a_new_raft_port_must_be_advertised_and_applies_to_the_stand_in() {
             ("raft_bind_address", "127.0.0.99"),
             ("raft_advertise_address", &address),
             ("postgresql_shmem_key", "0"),
+            ("raft_cluster_id", "another"),
         ] {
             node.write_pgraft_conf(&node.pgraft_conf_with(&[(key, value)])?)?;
             refuses(node, &["restart", "--all", "--dry-run"], key)?;
             node.write_pgraft_conf(&good)?;
         }
+        let other = format!("127.0.0.99:{}", node.place.raft_port);
+        let both = [("raft_bind_address", "127.0.0.99"), ("raft_advertise_address", &other)];
+        node.write_pgraft_conf(&node.pgraft_conf_with(&both)?)?;
+        refuses(node, &["restart", "--all", "--dry-run"], "listen_addresses")?;
+        node.write_pgraft_conf(&good)?;
         node.write_pgraft_conf(&node.pgraft_conf_with(&[("raft_port", &port)])?)?;
         refuses(node, &["restart", "--all", "--yes"], "raft_advertise_address")?;
         node.write_pgraft_conf(&node.pgraft_conf_with(&[("raft_advertise_address", &address)])?)?;
@@ -515,7 +522,16 @@ fn a_new_raft_port_must_be_advertised_and_applies_to_the_stand_in() {
         let moved = "SELECT port FROM pgraft_get_nodes() WHERE node_id = 2";
         await_value(cluster.node(1), moved, &port)?;
         node.change(&["start", "2", "--yes"])?;
-        node.await_healthy_cluster()
+        node.await_healthy_cluster()?;
+
+        // The next node of a rolling restart may move at once.
+        let back = [("raft_advertise_address", &*node.raft_address())];
+        node.write_pgraft_conf(&good)?;
+        node.write_pgraft_conf(&node.pgraft_conf_with(&back)?)?;
+        let restart = "/api/v1/nodes/2/restart";
+        equal(Api::of(node).post(restart, "")?.status, 200, "the restart")?;
+        let known = cluster.node(1).session()?.value(moved)?;
+        equal(known, Some(node.place.raft_port.to_string()), "the port that the primary knows")
     });
 }
 
@@ -531,6 +547,9 @@ fn ramd_follows_a_raft_directory_when_it_is_moved() {
         ramds[1] = node.start_ramd()?;
         node.await_healthy_cluster()?;
         refuses(node, &["restart", "--all", "--yes"], "its files are in")?;
+        node.copy_folder(&node.raft(), &new)?;
+        refuses(node, &["restart", "2", "--yes"], "its files are in")?;
+        remove(&new)?;
 
         run(node, "SELECT pgraft_stop()")?;
         fs::rename(node.raft(), &new).map_err(Failure::while_doing("move the directory"))?;

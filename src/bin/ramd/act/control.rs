@@ -440,7 +440,7 @@ fn first_pid(text: &str) -> Option<i32> {
 }
 
 /// Returns false after the timeout, or when ramd exits.
-fn wait_until(daemon: &Daemon, timeout: Duration, condition: impl Fn() -> bool) -> bool {
+pub fn wait_until(daemon: &Daemon, timeout: Duration, condition: impl Fn() -> bool) -> bool {
     let started = Instant::now();
     loop {
         if condition() {

@@ -41,6 +41,8 @@ use crate::observe::{control_data, histories, server_log};
 
 /// The time limit for asking one member whether automatic failover is paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
+/// The time for the leader to record a new address of this node.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The errors of a start after which only a copy helps.
 const BEYOND_REWIND: [&str; 3] = [OWN_WAL, LOST_FILES, COPIED_DATABASE];
@@ -154,7 +156,13 @@ impl Reconciler {
     /// Fails if the server has not worked with its new settings, and runs with the former ones.
     fn restart_and_prove(&self) -> Result<String> {
         let before = settings::ledger(&self.daemon);
-        let done = self.restart_in_order()?;
+        let moves = self.is_address_recorded() == Some(false);
+        let mut done = self.restart_in_order()?;
+        // Two nodes lose each other if one moves before it knows the new address of the other.
+        let is_recorded = || self.is_address_recorded() == Some(true);
+        if moves && !control::wait_until(&self.daemon, ADDRESS_TIMEOUT, is_recorded) {
+            done += "; WARNING: the cluster has not recorded its new address yet";
+        }
         let mut after = settings::await_proof(&self.daemon, &before);
         if after.needs_restart {
             self.restart_in_order()?;
@@ -164,6 +172,13 @@ impl Reconciler {
             problems if problems.is_empty() => Ok(done),
             problems => Err(Error::SettingsTakenBack(problems)),
         }
+    }
+
+    /// Whether the log has this node's `raft_advertise_address`.
+    fn is_address_recorded(&self) -> Option<bool> {
+        let (conf, page) = (self.daemon.current_pgraft_conf(), self.monitor.read_page().ok()?);
+        let (own, wanted) = (page.member(page.node_id)?, conf.advertise_address.as_ref()?);
+        Some(own.host == wanted.host() && own.port == wanted.port())
     }
 
     fn stop(&self) -> Result<String> {

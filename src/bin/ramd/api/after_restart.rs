@@ -1,13 +1,18 @@
 //! Changes of `pgraft.conf` that would cut this node off from its cluster at its next start.
 
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use pgraft::cluster::Address;
 use pgraft::config::Config;
+use pgraft::node::host::directory::fits;
 use pgraft::storage::Identity;
 
 use super::Api;
 use crate::model::finding::Finding;
+use crate::observe::configuration;
+use crate::observe::server::Server;
 
 /// Returns the first change of `pgraft.conf` that would cut this node off. An unreadable file is
 /// reported by `check_pgraft_files`.
@@ -16,10 +21,18 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
     let page = snapshot.page.as_ref().ok()?;
     let new = Config::load(&daemon.settings.pgraft_config).ok()?;
     let (used, named) = (&daemon.current_pgraft_conf().data_dir, &new.data_dir);
-    let has_node = |dir| Identity::load(dir).is_ok_and(|it| it.is_some());
-    if has_node(used) && !has_node(named) {
+    let identity = |dir| Identity::load(dir).ok().flatten();
+    let inode = |dir: &Path| dir.metadata().ok().map(|it| (it.dev(), it.ino()));
+    // A copy would lack what the node has stored since.
+    if identity(used).is_some() && inode(used) != inode(named) {
         let problem = format!("raft_data_dir is now {named:?}, but its files are in {used:?}");
         return Some(Finding::new(problem, "Stop the server, and move the directory."));
+    }
+    if let Some(Err(why)) = identity(named).map(|identity| fits(&identity, &new)) {
+        return Some(Finding::new(
+            format!("pgraft would not start, because {}", why.message),
+            why.hint,
+        ));
     }
     if new.shmem_key == 0 {
         let problem = "postgresql_shmem_key is now 0, so ramd would not see this node";
@@ -28,6 +41,15 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
     let own = page.member(page.node_id).filter(|_| page.members.len() > 1)?;
     let known = Address::new(&own.host, own.port).ok()?;
     let next = new.advertise_address.as_ref().unwrap_or(&known);
+    let listed = configuration::value(&daemon.settings, &Server::new(daemon), "listen_addresses");
+    let lacks = |list: &String| !list.split(',').any(|host| may_accept(host.trim(), next));
+    if let Some(list) = listed.ok().filter(|list| next.host() != known.host() && lacks(list)) {
+        let problem = format!(
+            "the other servers would connect to {}, but listen_addresses is '{list}'",
+            next.host()
+        );
+        return Some(Finding::new(problem, "Correct it, or raft_advertise_address."));
+    }
     // If the node did not listen at its address before, something forwards the connections.
     (may_listen_at(&daemon.pgraft, &known) && !may_listen_at(&new, next)).then(|| {
         let problem = format!(
@@ -41,13 +63,17 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
     })
 }
 
-/// The address of another machine may be translated to any address of this one.
 fn may_listen_at(config: &Config, address: &Address) -> bool {
+    config.port == address.port() && may_accept(&config.bind_address, address)
+}
+
+/// The address of another machine may be translated to any address of this one.
+fn may_accept(bound: &str, address: &Address) -> bool {
     let resolve = |host: &str| -> Vec<IpAddr> {
         (host, 0).to_socket_addrs().into_iter().flatten().map(|it| it.ip()).collect()
     };
     let mut local = resolve(address.host());
     local.retain(|ip| UdpSocket::bind((*ip, 0)).is_ok());
     let accepts = |ip: &IpAddr| ip.is_unspecified() || local.is_empty() || local.contains(ip);
-    config.port == address.port() && resolve(&config.bind_address).iter().any(accepts)
+    bound == "*" || resolve(bound).iter().any(accepts)
 }

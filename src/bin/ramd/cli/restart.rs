@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
-use super::{Exit, Failure, How, change, interrupt, pretty, print};
+use super::{Exit, Failure, How, change, interrupt, pretty, print, show};
 use crate::base::error::NOT_STARTED;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, Command, NodeName, Whole};
@@ -20,6 +20,8 @@ use crate::report::successor::{Obstacle, obstacle};
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// How long its starts may fail. ramd tries again, also with former settings.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// After this time, the command says what it waits for.
+const SILENCE: Duration = Duration::from_secs(10);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
 const INTERRUPTED: &str = "waiting for the restart of the primary; a second interrupt leaves \
@@ -243,6 +245,7 @@ impl Restart<'_> {
         is_expected: impl Fn(&Cluster) -> bool,
     ) -> Result<Cluster, Failure> {
         let (deadline, mut first_failure) = (Instant::now() + TIMEOUT, None);
+        let mut notice_at = Some(Instant::now() + SILENCE);
         loop {
             let cluster = self.client.cluster()?;
             // While ramd tries the next start, the member shows no failure.
@@ -252,6 +255,9 @@ impl Restart<'_> {
                 failed && first_failure.get_or_insert_with(Instant::now).elapsed() >= START_TIMEOUT;
             if self.how.mode.dry_run || is_expected(&cluster) {
                 return Ok(cluster);
+            } else if notice_at.take_if(|at| Instant::now() >= *at).is_some() {
+                let problems = cluster.problems.iter().map(|it| format!("\n! {}", show::text(it)));
+                notice!("still waiting for {}{}", member.name, String::from_iter(problems));
             } else if keeps_failing || Instant::now() >= deadline {
                 let message = format!(
                     "{} does not take part in the cluster again; the other nodes were not changed",
