@@ -94,8 +94,7 @@ fn choices(cluster: &Cluster) -> String {
         Some(format!("{name} has {wal} up to {end}; a failover to it loses {loss}{unless}\n"))
     };
     let lines: String = standbys().filter_map(line).collect();
-    let is_known = |it: &Member| it.is_up() || (it.state == State::Hung && it.wal_end.is_some());
-    let down = cluster.members.iter().filter(|member| !member.is_primary() && !is_known(member));
+    let down = cluster.members.iter().filter(|it| !it.is_primary() && !it.has_known_wal());
     let down: String =
         down.map(|member| format!("{} may have more\n", text(&member.name))).collect();
     if lines.is_empty() { lines } else { format!("\n{lines}{down}") }

@@ -164,6 +164,11 @@ impl Member {
         matches!(self.state, State::Running | State::Streaming)
     }
 
+    /// Whether its server can tell how much WAL it has, even if it accepts no logins.
+    pub fn has_known_wal(&self) -> bool {
+        self.is_up() || (self.state == State::Hung && self.wal_end.is_some())
+    }
+
     /// A sentence such as `db2 is stopped`.
     pub fn describe_state(&self) -> String {
         match self.state {

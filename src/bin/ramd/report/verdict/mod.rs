@@ -374,6 +374,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         reason => reason.to_owned(),
     };
     let awaited = pgraft.awaited_id.and_then(|id| cluster.member(id)).filter(is_stopped);
+    // The leader does not find that out while automatic failover is paused or off.
+    let is_uncovered = (cluster.pause || help != Help::None) && may_lack_commits(cluster);
+    let is_lossy = help == Help::Start || is_uncovered;
     let command = match (cluster.pause, primary.state, help) {
         _ if let Some(awaited) = awaited => findings::command(awaited),
         (_, State::Stopped, _) if is_all_down && !primary.start_is_retried => {
@@ -390,17 +393,13 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         (false, _, Help::Start) if stopped.is_some() => start(),
         // It recovers, perhaps from a backup that an administrator restores.
         (true, State::Rejecting, _) | (false, _, Help::None) => String::new(),
-        _ if next.is_none() && may_start => start(),
+        _ if (next.is_none() || is_uncovered) && may_start => start(),
         _ => keep_last_commits(cluster).unwrap_or_else(|| failover.clone()),
     };
     // The server that is awaited may never start again.
-    if help == Help::Start && command.starts_with(findings::LOGS) && !failover.is_empty() {
+    if is_lossy && command.starts_with(findings::LOGS) && !failover.is_empty() {
         return (true, why, format!("{command}  # or accept the loss: {failover}"));
-    } else if help == Help::Start
-        && cluster.synchronous_mode
-        && next.is_some()
-        && command == failover
-    {
+    } else if is_lossy && cluster.synchronous_mode && next.is_some() && command == failover {
         return (true, why, format!("{command}  # {QUORUM_LOSS}, so try to start {name} first"));
     } else if is_all_down && command.starts_with(findings::LOGS) {
         return (
@@ -410,6 +409,15 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         );
     }
     (true, why, command)
+}
+
+/// Whether all standbys that have confirmed a synchronous commit may be down.
+fn may_lack_commits(cluster: &Cluster) -> bool {
+    let is_down = |it: &&Member| !it.is_primary() && !it.has_known_wal();
+    let down =
+        cluster.members.iter().filter(is_down).filter(|it| it.confirms_commits == Some(true));
+    let down = down.count() as u64;
+    cluster.synchronous_mode && cluster.standbys_needed.is_some_and(|needed| down >= needed)
 }
 
 /// The command that replaces a lost primary, if there is one. `next` is the best standby of those

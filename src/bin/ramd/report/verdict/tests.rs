@@ -354,3 +354,21 @@ fn a_standby_without_the_integration_is_not_passed_over_if_it_has_the_last_commi
         assert!(advice.starts_with(command), "{advice}");
     }
 }
+
+#[test]
+fn the_advice_during_a_pause_counts_the_synchronous_standbys_that_are_down() {
+    for (third, expected) in [
+        (State::Running, "pgraftctl failover --to db2".to_owned()),
+        (State::Stopped, "pgraftctl start db3".to_owned()),
+        (
+            State::Rejecting,
+            format!("pgraftctl failover --to db2  # {QUORUM_LOSS}, so try to start db1 first"),
+        ),
+    ] {
+        let mut lost = cluster([State::Unreachable, State::Running, third]);
+        (lost.pause, lost.synchronous_mode, lost.standbys_needed) = (true, true, Some(1));
+        lost.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+        lost.members[1].wal_end = Some(101);
+        assert_eq!(verdict(&lost, "").2, expected);
+    }
+}
