@@ -1,26 +1,37 @@
-//! Changes of `pgraft.conf` that would cut this node off from its cluster at its next start.
+//! Changes of the configuration that would cut this node off from its cluster at its next start.
 
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use pgraft::cluster::Address;
+use pgraft::cluster::{Address, PgRole};
 use pgraft::config::Config;
 use pgraft::node::host::directory::fits;
 use pgraft::storage::Identity;
 
 use super::Api;
+use crate::base::daemon::Daemon;
 use crate::model::finding::Finding;
 use crate::observe::configuration;
+use crate::observe::page::Page;
 use crate::observe::server::Server;
 
-/// Returns the first change of `pgraft.conf` that would cut this node off. An unreadable file is
+/// Returns the first change that would cut this node off. An unreadable `pgraft.conf` is
 /// reported by `check_pgraft_files`.
 pub fn obstacle(api: &Api) -> Option<Finding> {
     let (daemon, snapshot) = (&api.daemon, api.monitor.latest());
     let page = snapshot.page.as_ref().ok()?;
     let new = Config::load(&daemon.settings.pgraft_config).ok()?;
-    let (used, named) = (&daemon.current_pgraft_conf().data_dir, &new.data_dir);
+    of_node(&daemon.current_pgraft_conf().data_dir, &new).or_else(|| {
+        let own = page.member(page.node_id).filter(|_| page.members.len() > 1)?;
+        of_standby(daemon, page)
+            .or_else(|| of_address(daemon, &Address::new(&own.host, own.port).ok()?, &new))
+    })
+}
+
+/// `used` is the present `raft_data_dir`.
+fn of_node(used: &Path, new: &Config) -> Option<Finding> {
+    let named = new.data_dir.as_path();
     let identity = |dir| Identity::load(dir).ok().flatten();
     let inode = |dir: &Path| dir.metadata().ok().map(|it| (it.dev(), it.ino()));
     // A copy would lack what the node has stored since.
@@ -28,30 +39,36 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
         let problem = format!("raft_data_dir is now {named:?}, but its files are in {used:?}");
         return Some(Finding::new(problem, "Stop the server, and move the directory."));
     }
-    if let Some(Err(why)) = identity(named).map(|identity| fits(&identity, &new)) {
-        return Some(Finding::new(
-            format!("pgraft would not start, because {}", why.message),
-            why.hint,
-        ));
+    if let Some(Err(why)) = identity(named).map(|identity| fits(&identity, new)) {
+        let problem = format!("pgraft would not start, because {}", why.message);
+        return Some(Finding::new(problem, why.hint));
     }
-    if new.shmem_key == 0 {
-        let problem = "postgresql_shmem_key is now 0, so ramd would not see this node";
-        return Some(Finding::new(problem, "Remove the setting."));
-    }
-    let own = page.member(page.node_id).filter(|_| page.members.len() > 1)?;
-    let known = Address::new(&own.host, own.port).ok()?;
-    let next = new.advertise_address.as_ref().unwrap_or(&known);
-    let listed = configuration::value(&daemon.settings, &Server::new(daemon), "listen_addresses");
-    let lacks = |list: &String| !list.split(',').any(|host| may_accept(host.trim(), next));
-    if let Some(list) = listed.ok().filter(|list| next.host() != known.host() && lacks(list)) {
-        let problem = format!(
-            "the other servers would connect to {}, but listen_addresses is '{list}'",
-            next.host()
-        );
+    let problem = "postgresql_shmem_key is now 0, so ramd would not see this node";
+    (new.shmem_key == 0).then(|| Finding::new(problem, "Remove the setting."))
+}
+
+fn of_standby(daemon: &Daemon, page: &Page) -> Option<Finding> {
+    // In a standby site, ramd turns the setting on.
+    let is_standby = page.pg_role == Some(PgRole::Standby) && !page.site.follows();
+    let problem = "hot_standby is off, so this standby would accept no connections";
+    (is_standby && setting(daemon, "hot_standby")? == "off")
+        .then(|| Finding::new(problem, "Turn it on."))
+}
+
+/// `known` is the address of this node in the log.
+fn of_address(daemon: &Daemon, known: &Address, new: &Config) -> Option<Finding> {
+    let next = new.advertise_address.as_ref().unwrap_or(known);
+    if next.host() != known.host()
+        && let Some(list) = setting(daemon, "listen_addresses")
+        && !list.split(',').any(|host| may_accept(host.trim(), next))
+    {
+        let host = next.host();
+        let problem =
+            format!("the other servers would connect to {host}, but listen_addresses is '{list}'");
         return Some(Finding::new(problem, "Correct it, or raft_advertise_address."));
     }
     // If the node did not listen at its address before, something forwards the connections.
-    (may_listen_at(&daemon.pgraft, &known) && !may_listen_at(&new, next)).then(|| {
+    (may_listen_at(&daemon.pgraft, known) && !may_listen_at(new, next)).then(|| {
         let problem = format!(
             "raft_bind_address and raft_port are now {} and {}, but the other nodes would connect \
              to {next}",
@@ -61,6 +78,11 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
                       and start the server instead.";
         Finding::new(problem, advice)
     })
+}
+
+/// The value that the server would have after a start.
+fn setting(daemon: &Daemon, name: &str) -> Option<String> {
+    configuration::value(&daemon.settings, &Server::new(daemon), name).ok()
 }
 
 fn may_listen_at(config: &Config, address: &Address) -> bool {

@@ -18,7 +18,8 @@ use crate::report::successor::{Obstacle, obstacle};
 
 /// How long a restarted server may need until it does its work again.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// How long its starts may fail. ramd tries again, also with former settings.
+/// How long its starts may fail, or its node may be out of reach. ramd tries again, also with
+/// former settings.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, the command says what it waits for.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -160,7 +161,8 @@ impl Restart<'_> {
             return self.server(primary);
         }
         let leader = Some(NodeName(primary.id.to_string()));
-        self.change(Change::Switchover { leader, candidate: None, at_unix_ms: None })?;
+        let switchover = Change::Switchover { leader, candidate: None, at_unix_ms: None };
+        self.change(switchover).map_err(|failure| failure.and(IN_PLACE))?;
         self.wait_until(primary, takes_part)
     }
 
@@ -249,8 +251,9 @@ impl Restart<'_> {
         loop {
             let cluster = self.client.cluster()?;
             // While ramd tries the next start, the member shows no failure.
-            let failed =
-                cluster.member(member.id).is_some_and(|it| it.reason.contains(NOT_STARTED));
+            let failed = cluster.member(member.id).is_some_and(|it| {
+                it.reason.contains(NOT_STARTED) || (it.is_up() && it.reachable == Some(false))
+            });
             let keeps_failing =
                 failed && first_failure.get_or_insert_with(Instant::now).elapsed() >= START_TIMEOUT;
             if self.how.mode.dry_run || is_expected(&cluster) {

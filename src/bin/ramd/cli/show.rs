@@ -5,7 +5,7 @@ use pgraft::size;
 
 use super::times::local;
 use crate::model::cluster::Cluster;
-use crate::model::member::{Member, Role, State};
+use crate::model::member::{Member, Role};
 use crate::report::roles;
 use crate::report::successor::QUORUM_LOSS;
 use crate::report::verdict::next_step;

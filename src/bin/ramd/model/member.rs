@@ -133,7 +133,7 @@ pub struct Member {
     pub wal_end: Option<u64>,
     /// Where the history of the primary leaves its timeline. Its WAL after that was given up.
     pub branch_lsn: Option<u64>,
-    /// Whether it is a standby on a timeline that no primary of this site has begun.
+    /// Whether it is on a timeline that no primary of this site has begun.
     pub has_foreign_timeline: bool,
     /// The time that it needs to replay that WAL.
     pub replay_ms: u32,

@@ -50,7 +50,8 @@ impl Member {
                 .filter(|timeline| *timeline != 0),
             wal_end: (member.wal_lsn != 0).then_some(member.wal_lsn),
             branch_lsn: page.branch_lsn_of(member.id),
-            has_foreign_timeline: member.pg_role == Some(PgRole::Standby)
+            has_foreign_timeline: (member.pg_role == Some(PgRole::Standby)
+                || member.id != page.primary_id)
                 && has_foreign_timeline(page, member.id),
             host,
             port,

@@ -432,6 +432,12 @@ fn manual_failover(cluster: &Cluster, next: Option<&Member>) -> String {
         (_, Some(Member { name, .. })) => {
             format!("pgraftctl failover --to {name}  # {RETURN_LOSS}")
         }
+        (None, None) if cluster.members.iter().any(|it| it.is_up() && it.has_foreign_timeline) => {
+            format!(
+                "{}  # if the primary is lost for good: docs/operations/lost.md",
+                findings::WATCH
+            )
+        }
         (None, None) => String::new(),
     }
 }

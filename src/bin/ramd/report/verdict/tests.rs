@@ -172,6 +172,8 @@ fn a_former_primary_is_advised_if_no_standby_is_left() {
     cluster.members[2].state = State::Unreachable;
     let advice = format!("pgraftctl failover --to db2  # {RETURN_LOSS}");
     assert_eq!(verdict(&cluster, "why").2, advice);
+    cluster.members[1].has_foreign_timeline = true;
+    assert!(verdict(&cluster, "why").2.ends_with("lost.md"), "pgraft refuses a restored backup");
 }
 
 #[test]
