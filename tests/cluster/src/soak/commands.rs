@@ -88,7 +88,7 @@ pub static COMMANDS: &[Command] = &[
     line("join ID ADDRESS", Any, ""),
     line("leave", Leaves, ""),
     line("recover", Any, ""),
-    line("recover --give-up NODE", Any, ""),
+    line("recover --give-up NODE", Any, "join ID ADDRESS"),
     line("node NODE --failover-priority 0", Any, "node NODE --failover-priority 1"),
     line("node NODE --failover-priority 3", Any, ""),
     line("node NODE --synchronous off", Any, "node NODE --synchronous on"),
