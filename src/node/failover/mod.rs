@@ -158,8 +158,10 @@ impl Failover {
         }
         let (stalled, resigns_in) = self.health.update(&now);
         let is_known = |it: &Impairment| {
-            !matches!(it, Impairment::ReplayStalled | Impairment::BeingReplaced)
-                || now.cluster.version >= Version::V1_3
+            !matches!(
+                it,
+                Impairment::ReplayStalled | Impairment::BeingReplaced | Impairment::FixedNames
+            ) || now.cluster.version >= Version::V1_3
         };
         let impairment = stalled.or(self.observed_impairment.filter(is_known));
         if (impairment, resigns_in) != (cx.report.impairment, cx.report.resigns_in) {

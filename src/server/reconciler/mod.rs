@@ -348,10 +348,20 @@ impl Reconciler {
     pub fn report(&self, server: &Server) -> ServerReport {
         let (report, is_stalled) = (server.report(), server.is_standby() && self.replay.is_stalled);
         let is_replaced = server.is_standby() && server.now_ns < self.replaced_until_ns;
+        let role = self.desired.as_ref().map(|desired| &desired.role);
+        let has_fixed_names = server.settings.synchronous_standby_names_source
+            == Source::CommandLine
+            && matches!(
+                role,
+                Some(
+                    DesiredRole::Standby { is_synchronous: true, .. } | DesiredRole::PausedStandby
+                )
+            );
         ServerReport {
             impairment: (report.impairment)
                 .or(is_replaced.then_some(Impairment::BeingReplaced))
-                .or(is_stalled.then_some(Impairment::ReplayStalled)),
+                .or(is_stalled.then_some(Impairment::ReplayStalled))
+                .or(has_fixed_names.then_some(Impairment::FixedNames)),
             names_in_force: self.confirmation.in_force(),
             names_confirmed: self.confirmation.confirmed(),
             backlog: self.backlog,
@@ -815,6 +825,9 @@ fn promotion_blocker(timeline: u32, server: &Server) -> Option<String> {
     }
 }
 
+/// The end of the problem of a server whose command line overrides a setting of pgraft.
+pub const OVERRIDDEN: &str = "another value is in force: remove the setting from the command line";
+
 /// Describes commands that were carried out and have no effect.
 fn undone(commands: &[AdminCommand]) -> String {
     let setting = commands.iter().find_map(|command| match command {
@@ -822,10 +835,7 @@ fn undone(commands: &[AdminCommand]) -> String {
         _ => None,
     });
     match setting {
-        Some(name) => format!(
-            "ALTER SYSTEM has set {name}, but another value is in force: remove the setting from \
-             the command line"
-        ),
+        Some(name) => format!("ALTER SYSTEM has set {name}, but {OVERRIDDEN}"),
         None => "another session changes the replication slots of pgraft".to_owned(),
     }
 }

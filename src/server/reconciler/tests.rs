@@ -770,3 +770,15 @@ fn a_setting_on_the_command_line_is_reported() {
     let text = blocker_text(&plan).unwrap_or_default();
     assert!(text.contains(SYNCHRONOUS_STANDBY_NAMES) && text.contains("command line"), "{text}");
 }
+
+#[test]
+fn a_synchronous_standby_is_impaired_if_its_command_line_names_standbys() {
+    let mut server = standby();
+    server.settings.synchronous_standby_names_source = Source::CommandLine;
+    for is_synchronous in [false, true] {
+        let address = Address::new("db1", 5432).unwrap();
+        let role = DesiredRole::Standby { primary: node(1), address, timeline: 3, is_synchronous };
+        let impairment = reconciler(desired(role)).report(&server).impairment;
+        assert_eq!(impairment, is_synchronous.then_some(Impairment::FixedNames));
+    }
+}

@@ -422,3 +422,21 @@ fn with_remote_apply_a_standby_whose_replay_is_paused_confirms_no_commit() {
         node.await_output(&["status"], "Writes OK")
     });
 }
+
+#[test]
+fn a_standby_whose_command_line_names_standbys_gets_no_switchover() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let options = Options { failover: true, pgraft, ..Options::calm() };
+    with(Cluster::form_with_table("forecast-names", options), |cluster| {
+        let (_ramds, standby) = (cluster.start_healthy("")?, cluster.node(2));
+        standby.change(&["stop", "2", "--yes"])?;
+        let [data, log] = [standby.data(), standby.log_file()].map(|it| it.display().to_string());
+        let option = "--synchronous_standby_names=";
+        standby.run_program("pg_ctl", &["start", "-D", &data, "-l", &log, "-o", option])?;
+        cluster.node(1).await_output(&["status"], "pgraftctl restart node2")?;
+        let switchover = ["switchover", "--to", "2", "--dry-run"];
+        cluster.node(1).await_output(&switchover, "node 2 (node2) could not commit")?;
+        standby.change(&["restart", "2", "--yes"])?;
+        standby.await_healthy_cluster()
+    });
+}

@@ -1,8 +1,8 @@
 //! What is wrong in the cluster, and the next command for each problem. `pgraftctl status`,
 //! `pgraftctl doctor` and the web page show these sentences.
 
-use pgraft::cluster::SiteRole;
 use pgraft::cluster::recovery::RECOVERED_WITHOUT;
+use pgraft::cluster::{Impairment, SiteRole};
 use pgraft::node::WRONG_DIRECTORY;
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::repair::AFTER_PROMOTION;
@@ -322,6 +322,9 @@ pub fn command(member: &Member) -> String {
         State::Rejecting if is_refused_login(&member.reason) => DOCTOR.to_owned(),
         _ if member.lacks_integration => {
             format!("pgraftctl restart {name}  # after you have turned its integration on")
+        }
+        _ if member.reason.ends_with(Impairment::FixedNames.name()) => {
+            format!("pgraftctl restart {name}  # without that option")
         }
         _ if member.rejoin_is_off && (member.role == Role::Deposed || member.has_diverged()) => {
             format!("pgraftctl reinit {name}  # or rewind it: auto_rejoin_enabled is off")

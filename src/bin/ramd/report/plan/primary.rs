@@ -1,7 +1,7 @@
 //! The plans that move the role of the primary: switchovers and failovers.
 
 use pgraft::cluster::ranking::Occasion;
-use pgraft::cluster::{AdminRequest, NoPrimary, PgRole};
+use pgraft::cluster::{AdminRequest, Impairment, NoPrimary, PgRole};
 use pgraft::raft::NodeId;
 use pgraft::shmem::{MemberView, RaftRole};
 
@@ -39,12 +39,17 @@ pub(super) fn switchover(
         None => best_candidate(status, page, Occasion::Switchover)
             .ok_or_else(|| no_candidate(status))?,
     };
-    check_follows(status, page, candidate)?;
+    check_standby(status, page, candidate)?;
     Ok(transfer(page, primary, candidate))
 }
 
-/// Refuses a standby that cannot receive the last WAL of the primary.
-fn check_follows(status: &Status, page: &Page, standby: &MemberView) -> Result<(), ApiError> {
+/// Refuses a standby that cannot receive the last WAL of the primary, or could not commit.
+fn check_standby(status: &Status, page: &Page, standby: &MemberView) -> Result<(), ApiError> {
+    if page.standing(standby.id).is_some_and(|it| it.impairment == Some(Impairment::FixedNames)) {
+        let why = Impairment::FixedNames.name();
+        let message = format!("{} could not commit, because {why}", name(standby));
+        return Err(ApiError::new(412, "refused", message).hint("Restart it without that option."));
+    }
     if !Member::new(status, page, standby).has_diverged() {
         return Ok(());
     }
@@ -105,7 +110,7 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
         }
         return match is_lost {
             true => Ok(Plan { text: replace(candidate), ..plan }),
-            false => check_follows(status, page, candidate).map(|()| plan),
+            false => check_standby(status, page, candidate).map(|()| plan),
         };
     }
     let by_best = format!("replace {} by the best standby", name(primary));

@@ -4,7 +4,7 @@ use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::{DAMAGED_WAL, Impairment};
 use pgraft::primary::goal::{NO_ROLES, STUCK};
 use pgraft::server::OWN_WAL;
-use pgraft::server::reconciler::not_vouched;
+use pgraft::server::reconciler::{OVERRIDDEN, not_vouched};
 use pgraft::shmem::NodeState;
 
 use super::confirmers::{awaited_replay, confirms};
@@ -344,6 +344,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         let has_standby = cluster.members.iter().any(Member::is_standby);
         // After a crash in its promotion, it runs as a standby, and may be chosen again.
         let command = match help {
+            _ if primary.is_promoted && why.contains(OVERRIDDEN) => {
+                format!("pgraftctl restart {name} --in-place  # without that option")
+            }
             _ if primary.is_promoted => String::new(),
             _ if why.contains(DAMAGED_WAL) => {
                 format!("{} {name}  # docs/failover.md#damaged-wal", findings::LOGS)
