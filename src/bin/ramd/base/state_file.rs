@@ -28,7 +28,11 @@ impl StateFile {
         if !path.exists() && former.exists() {
             fs::rename(&former, &path).map_err(Error::file("rename", &former))?;
         }
-        Ok(StateFile { state: Mutex::new(files::read_json(&path)?), path })
+        let hint = "If the file is damaged, remove it. If ramd was rewinding the server, also move \
+                    the data directory away, and run `pgraftctl reinit`.";
+        let state = files::read_json(&path)
+            .map_err(|error| Error::Refused((error.to_string(), hint).into()))?;
+        Ok(StateFile { state: Mutex::new(state), path })
     }
 
     pub fn get(&self) -> State {
@@ -72,7 +76,7 @@ mod tests {
         assert!(open().unwrap().get().paused);
         for unreadable in ["{\"repair\": \"unknown\"}", ""] {
             write(unreadable);
-            assert!(open().is_err());
+            assert!(open().unwrap_err().hint().contains("remove it"));
         }
     }
 
