@@ -354,7 +354,7 @@ soak:
 	done; \
 	release="$$(.ci/install-released $(or $(BUILD),$(FROM)) '$(TARGET)')"; \
 	$(if $(BUILD),installs="$$release";,RELEASE_PG_CONFIG="$$release") \
-	cargo run --quiet --locked -p pgraft-cluster --bin soak -- $$installs
+	.ci/weighted cargo run --quiet --locked -p pgraft-cluster --bin soak -- $$installs
 
 bench:
 	@$(if $(filter application,$(or $(FIGURES),application)),.ci/need-test-tools)
