@@ -177,6 +177,8 @@ fn a_locked_standby_with_wal_that_the_primary_lacks_is_rewound() {
         let mut ramds = cluster.start_healthy("")?;
         cluster.node(1).change(&["pause"])?;
         pgraft_cluster::check::pause_sender(cluster.node(1), 2)?;
+        // Otherwise, node 2 would fetch that WAL.
+        cluster.node(3).reject_replication()?;
         let _lock = lock_catalog(cluster.node(1), &cluster.nodes()[2..])?;
         cluster.kill_node(&mut ramds[0]);
         let node = cluster.node(2);
