@@ -249,7 +249,8 @@ OF_VERSIONS = binary(sql) | binary(fence) | binary(promotion) | binary(rejoin) |
 	each_kind_of_statement_sees|a_server_that_may_be_behind|a_waiting_session_does_not|$\
 	with_max_loss_commits|a_session_with_a_cursor|$\
 	neither_a_timeout_nor|paused_standbys_replay|standbys_follow_the_log|the_worker_ends_with|$\
-	a_killed_primary_becomes|a_former_primary_replaces_its_slot|a_server_is_empty/)
+	a_killed_primary_becomes|a_former_primary_replaces_its_slot|a_server_is_empty|$\
+	only_a_damaged_slot/)
 test-versions:
 	@status=0; for major in 17 19; do \
 		pg_config="$$(.ci/fetch-postgres $$major)"; \

@@ -106,10 +106,16 @@ pub fn check_backup(
 }
 
 /// Whether a rewind has met files that it cannot handle: a socket, a link, a file of another user,
-/// too short WAL, a moved database, or pages without checksums or with unlogged changes.
+/// a name in another encoding, too short WAL, a moved database, or pages without checksums or with
+/// unlogged changes.
 fn is_lasting(fault: &Fault) -> bool {
-    let causes =
-        ["No such device or address", "regular file", "Permission denied", "invalid record length"];
+    let causes = [
+        "No such device or address",
+        "regular file",
+        "Permission denied",
+        "invalid record length",
+        "invalid byte sequence",
+    ];
     let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
     causes.iter().any(|cause| error.contains(cause))
         || [COPIED_DATABASE, LACKS_CHECKSUMS, UNLOGGED_CHANGES]

@@ -369,3 +369,18 @@ fn a_stand_in_that_reads_the_log_again_does_not_end_a_pause() {
         })
     });
 }
+
+#[test]
+fn only_a_damaged_slot_is_removed_before_a_start() {
+    with(Cluster::form_with_table("damaged-slot", options("")), |cluster| {
+        let (ramds, standby) = (cluster.start_healthy("")?, cluster.node(2));
+        let slots =
+            "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots";
+        await_value(standby, slots, "pgraft_1 pgraft_3")?;
+        standby.change(&["stop", "2", "--yes"])?;
+        fs::write(standby.data().join("pg_replslot/pgraft_1/state"), "").expect("a file");
+        standby.change(&["start", "2", "--yes"])?;
+        await_value(standby, slots, "pgraft_1 pgraft_3")?;
+        equal(ramds[1].log().matches("removed replication slot").count(), 1, "removed slots")
+    });
+}

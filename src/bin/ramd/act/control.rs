@@ -16,7 +16,7 @@ use pgraft::storage::Owner;
 use pgraft::sys::{children, is_stopped, pid_in_use};
 use pgraft::wal_files::is_segment_name;
 
-use super::{debian, settings, site, start_options, tablespaces, unarchived};
+use super::{debian, settings, site, slots, start_options, tablespaces, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files;
@@ -67,6 +67,7 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
         log::warn!("could not apply the delay of this standby: {error}");
     }
     tablespaces::make_links_absolute(server.data()).unwrap_or_else(|error| log::warn!("{error}"));
+    slots::drop_damaged(server.data()).unwrap_or_else(|error| log::warn!("{error}"));
     // If the data directory was moved or upgraded, ramd.conf says which one is the member.
     let raft = &daemon.current_pgraft_conf().data_dir;
     if let Ok(Some(former)) = Owner::other_than(server.data(), raft)

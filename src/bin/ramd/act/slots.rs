@@ -1,7 +1,7 @@
 //! Keeps the positions of permanent slots and of the members' slots through a rewind. `pg_rewind`
 //! removes all slots, and a new one cannot begin in the past.
 //!
-//! Also drops pgraft's slots on a stopped server that leaves its cluster.
+//! Also drops pgraft's slots on a stopped server if it leaves its cluster, or they are damaged.
 
 use std::fs;
 use std::path::Path;
@@ -49,20 +49,43 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
 
 /// Drops the physical slots of pgraft in a directory on which no server runs.
 pub fn drop_all(data: &Path) -> Result<()> {
-    let permanent = read_text(&data.join(LIST))?.unwrap_or_default();
+    drop_own(data, is_physical).map(drop)
+}
+
+/// The same for those whose file is damaged. PostgreSQL would not start, and pgraft creates them
+/// again.
+pub fn drop_damaged(data: &Path) -> Result<()> {
+    for name in drop_own(data, |state| !is_intact(state))? {
+        log::warn!("removed replication slot \"{name}\", because its file is damaged");
+    }
+    Ok(())
+}
+
+/// Drops the slots of pgraft with such a state, and returns their names.
+fn drop_own(data: &Path, is_due: fn(&[u8]) -> bool) -> Result<Vec<String>> {
+    let (permanent, mut dropped) = (read_text(&data.join(LIST))?.unwrap_or_default(), Vec::new());
     for entry in entries(&data.join("pg_replslot"))? {
         let (name, slot) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
         if (is_ours(&name) || slot_names(&permanent).any(|it| it == name))
-            && read(&slot.join("state"))?.is_some_and(|state| is_physical(&state))
+            && is_due(&read(&slot.join("state"))?.unwrap_or_default())
         {
             // PostgreSQL does not start with a slot that lacks its file.
             let aside = slot.with_added_extension("tmp");
             remove_tree(&aside)?;
             rename(&slot, &aside)?;
             remove_tree(&aside)?;
+            dropped.push(name);
         }
     }
-    Ok(())
+    Ok(dropped)
+}
+
+fn checksum(state: &[u8]) -> [u8; 4] {
+    crc32c::crc32c(&state[CHECKSUM.end..]).to_ne_bytes()
+}
+
+fn is_intact(state: &[u8]) -> bool {
+    state.len() >= RESTART_LSN.end && state[CHECKSUM] == checksum(state)
 }
 
 fn is_physical(state: &[u8]) -> bool {
@@ -73,9 +96,8 @@ fn is_physical(state: &[u8]) -> bool {
 /// transaction ids of its client, which a standby would report to the primary for ever.
 /// `None`: this is not an intact physical slot.
 fn adapted(mut state: Vec<u8>, lsn_max: u64) -> Option<Vec<u8>> {
-    let checksum = |state: &[u8]| crc32c::crc32c(&state[CHECKSUM.end..]).to_ne_bytes();
     let lsn = u64::from_ne_bytes(state.get(RESTART_LSN)?.try_into().ok()?);
-    (state[CHECKSUM] == checksum(&state) && is_physical(&state)).then_some(())?;
+    (is_intact(&state) && is_physical(&state)).then_some(())?;
     state[XMINS].fill(0);
     state[RESTART_LSN].copy_from_slice(&lsn.min(lsn_max).to_ne_bytes());
     let new = checksum(&state);
