@@ -42,15 +42,15 @@ numbered! {
         BeingReplaced = 11 "its data is being replaced",
         /// Unlike the other members, it would not be promoted, and would not follow a new primary.
         NoIntegration = 12 "postgresql_integration_enabled is off",
-        /// As the primary, this synchronous standby could not make commits wait.
-        FixedNames = 13 "its command line sets synchronous_standby_names",
+        /// This standby lacks its delay, could not follow a new primary, or could not commit as one.
+        Overridden = 13 "its command line overrides a replication setting",
     }
 }
 
 impl Impairment {
     /// Whether a promotion succeeds all the same, so that it is no reason to lose commits.
     pub fn allows_promotion(self) -> bool {
-        matches!(self, Impairment::ReplayPaused | Impairment::CannotReload | Impairment::FixedNames)
+        matches!(self, Impairment::ReplayPaused | Impairment::CannotReload | Impairment::Overridden)
     }
 }
 

@@ -367,7 +367,7 @@ enums! {
         10 = ReplayStalled since V1_3,
         11 = BeingReplaced since V1_3,
         12 = NoIntegration since V1_3,
-        13 = FixedNames since V1_3,
+        13 = Overridden since V1_3,
     };
 }
 

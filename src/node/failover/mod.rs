@@ -160,7 +160,7 @@ impl Failover {
         let is_known = |it: &Impairment| {
             !matches!(
                 it,
-                Impairment::ReplayStalled | Impairment::BeingReplaced | Impairment::FixedNames
+                Impairment::ReplayStalled | Impairment::BeingReplaced | Impairment::Overridden
             ) || now.cluster.version >= Version::V1_3
         };
         let impairment = stalled.or(self.observed_impairment.filter(is_known));

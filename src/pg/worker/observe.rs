@@ -146,6 +146,9 @@ fn settings(config: &Config) -> Settings {
         apply_delay_ms: unsafe { pg_sys::recovery_min_apply_delay } as u32,
         apply_delay_source: source(c"recovery_min_apply_delay"),
         synchronous_standby_names: synchronous::names(),
+        has_fixed_upstream: [c"primary_conninfo", c"primary_slot_name"]
+            .into_iter()
+            .any(|name| source(name) == Source::CommandLine),
         synchronous_standby_names_source: source(c"synchronous_standby_names"),
         synchronized_standby_slots: facts::setting_named(c"synchronized_standby_slots"),
         sync_replication_slots: facts::setting_named(c"sync_replication_slots") == "on",

@@ -348,20 +348,13 @@ impl Reconciler {
     pub fn report(&self, server: &Server) -> ServerReport {
         let (report, is_stalled) = (server.report(), server.is_standby() && self.replay.is_stalled);
         let is_replaced = server.is_standby() && server.now_ns < self.replaced_until_ns;
-        let role = self.desired.as_ref().map(|desired| &desired.role);
-        let has_fixed_names = server.settings.synchronous_standby_names_source
-            == Source::CommandLine
-            && matches!(
-                role,
-                Some(
-                    DesiredRole::Standby { is_synchronous: true, .. } | DesiredRole::PausedStandby
-                )
-            );
+        let is_overridden = (self.desired.as_ref())
+            .is_some_and(|desired| server.is_standby() && is_overridden(desired, &server.settings));
         ServerReport {
             impairment: (report.impairment)
                 .or(is_replaced.then_some(Impairment::BeingReplaced))
                 .or(is_stalled.then_some(Impairment::ReplayStalled))
-                .or(has_fixed_names.then_some(Impairment::FixedNames)),
+                .or(is_overridden.then_some(Impairment::Overridden)),
             names_in_force: self.confirmation.in_force(),
             names_confirmed: self.confirmation.confirmed(),
             backlog: self.backlog,
@@ -822,6 +815,21 @@ fn promotion_blocker(timeline: u32, server: &Server) -> Option<String> {
         Some(format!("cannot begin timeline {timeline}: this server is on timeline {current}"))
     } else {
         None
+    }
+}
+
+/// Whether the command line of a standby sets what pgraft must change in a failover, or keeps it
+/// from being delayed.
+fn is_overridden(desired: &DesiredState, settings: &Settings) -> bool {
+    let has_fixed_names = settings.synchronous_standby_names_source == Source::CommandLine;
+    let lacks_delay = settings.apply_delay_source == Source::CommandLine
+        && desired.delay_ms > Some(settings.apply_delay_ms);
+    match desired.role {
+        DesiredRole::Standby { is_synchronous: true, .. } | DesiredRole::PausedStandby => {
+            settings.has_fixed_upstream || has_fixed_names
+        }
+        DesiredRole::Standby { .. } => settings.has_fixed_upstream || lacks_delay,
+        _ => lacks_delay,
     }
 }
 

@@ -159,6 +159,8 @@ pub struct Settings {
     pub primary_conninfo: String,
     /// `primary_slot_name`.
     pub primary_slot_name: String,
+    /// Whether the command line sets that, or `primary_conninfo`.
+    pub has_fixed_upstream: bool,
     /// `restore_command`.
     pub restore_command: String,
     /// The place where `restore_command` is set.

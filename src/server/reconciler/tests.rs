@@ -772,13 +772,21 @@ fn a_setting_on_the_command_line_is_reported() {
 }
 
 #[test]
-fn a_synchronous_standby_is_impaired_if_its_command_line_names_standbys() {
+fn a_standby_is_impaired_if_its_command_line_overrides_a_replication_setting() {
     let mut server = standby();
     server.settings.synchronous_standby_names_source = Source::CommandLine;
     for is_synchronous in [false, true] {
         let address = Address::new("db1", 5432).unwrap();
         let role = DesiredRole::Standby { primary: node(1), address, timeline: 3, is_synchronous };
         let impairment = reconciler(desired(role)).report(&server).impairment;
-        assert_eq!(impairment, is_synchronous.then_some(Impairment::FixedNames));
+        assert_eq!(impairment, is_synchronous.then_some(Impairment::Overridden));
     }
+    server.settings.apply_delay_source = Source::CommandLine;
+    for (delay_ms, expected) in [(0, None), (9, Some(Impairment::Overridden))] {
+        let desired = DesiredState { delay_ms: Some(delay_ms), ..follow("db1", 3) };
+        assert_eq!(reconciler(desired).report(&server).impairment, expected);
+    }
+    server.settings.has_fixed_upstream = true;
+    let impairment = reconciler(follow("db1", 3)).report(&server).impairment;
+    assert_eq!(impairment, Some(Impairment::Overridden));
 }

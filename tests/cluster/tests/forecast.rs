@@ -435,7 +435,7 @@ fn a_standby_whose_command_line_names_standbys_gets_no_switchover() {
         standby.run_program("pg_ctl", &["start", "-D", &data, "-l", &log, "-o", option])?;
         cluster.node(1).await_output(&["status"], "pgraftctl restart node2")?;
         let switchover = ["switchover", "--to", "2", "--dry-run"];
-        cluster.node(1).await_output(&switchover, "node 2 (node2) could not commit")?;
+        cluster.node(1).await_output(&switchover, "node 2 (node2) might not commit")?;
         standby.change(&["restart", "2", "--yes"])?;
         standby.await_healthy_cluster()
     });

@@ -323,7 +323,7 @@ pub fn command(member: &Member) -> String {
         _ if member.lacks_integration => {
             format!("pgraftctl restart {name}  # after you have turned its integration on")
         }
-        _ if member.reason.ends_with(Impairment::FixedNames.name()) => {
+        _ if member.reason.ends_with(Impairment::Overridden.name()) => {
             format!("pgraftctl restart {name}  # without that option")
         }
         _ if member.rejoin_is_off && (member.role == Role::Deposed || member.has_diverged()) => {

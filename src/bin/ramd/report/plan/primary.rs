@@ -43,12 +43,14 @@ pub(super) fn switchover(
     Ok(transfer(page, primary, candidate))
 }
 
-/// Refuses a standby that cannot receive the last WAL of the primary, or could not commit.
+/// Refuses a standby that cannot receive the last WAL of the primary, or might not commit.
 fn check_standby(status: &Status, page: &Page, standby: &MemberView) -> Result<(), ApiError> {
-    if page.standing(standby.id).is_some_and(|it| it.impairment == Some(Impairment::FixedNames)) {
-        let why = Impairment::FixedNames.name();
-        let message = format!("{} could not commit, because {why}", name(standby));
-        return Err(ApiError::new(412, "refused", message).hint("Restart it without that option."));
+    let impairment = page.standing(standby.id).and_then(|it| it.impairment);
+    if status.snapshot.synchronous && impairment == Some(Impairment::Overridden) {
+        let why = Impairment::Overridden.name();
+        let message = format!("{} might not commit, because {why}", name(standby));
+        return Err(ApiError::new(412, "refused", message)
+            .hint("Restart it without that option, which `pgraftctl doctor` names."));
     }
     if !Member::new(status, page, standby).has_diverged() {
         return Ok(());
