@@ -42,7 +42,7 @@ numbered! {
         BeingReplaced = 11 "its data is being replaced",
         /// Unlike the other members, it would not be promoted, and would not follow a new primary.
         NoIntegration = 12 "postgresql_integration_enabled is off",
-        /// This standby lacks its delay, could not follow a new primary, or could not commit as one.
+        /// This standby lacks its delay, or could not follow a new primary, or commit as one.
         Overridden = 13 "its command line overrides a replication setting",
     }
 }
