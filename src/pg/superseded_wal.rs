@@ -17,7 +17,7 @@ use crate::lsn::Lsn;
 use crate::sys::imports;
 use crate::wal_files::{WITHHELD, is_in_history, last_lsn, withheld};
 
-/// The fork of a server that has no WAL for the archive.
+/// The value for [`set_fork`] that withholds all WAL of this server from the archive.
 pub(super) const ALL_WAL: u64 = 1;
 
 const STATUS: &str = "pg_wal/archive_status/";

@@ -18,7 +18,7 @@ pub struct DesiredState {
     /// If this server may be a former primary, where the history of the present one leaves each
     /// other timeline.
     pub branch_lsns: BTreeMap<u32, u64>,
-    /// In the same case, the timeline that only the present primary may write.
+    /// If another member is the primary and this server is no standby, that primary's timeline.
     pub timeline_of_other: Option<u32>,
     /// Whether the other members follow this server although it is a standby.
     pub leads_site: bool,

@@ -142,7 +142,7 @@ impl OwnServer {
         let timelines = now.cluster.timelines.keys().filter(|_| may_be_deposed);
         desired.branch_lsns =
             timelines.filter_map(|it| Some((*it, now.cluster.end_of(*it)?))).collect();
-        // In a standby site, the former primary is on the timeline of the leader.
+        // After a demotion, the former primary still has to archive the timeline of the site.
         let other = now.primary().filter(|_| may_be_deposed && !now.cluster.site.follows());
         desired.timeline_of_other = other.map(|primary| primary.timeline);
         desired.abandoned_timeline = now.cluster.abandoned_timeline();

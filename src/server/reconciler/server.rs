@@ -159,7 +159,7 @@ pub struct Settings {
     pub primary_conninfo: String,
     /// `primary_slot_name`.
     pub primary_slot_name: String,
-    /// Whether the command line sets that, or `primary_conninfo`.
+    /// Whether the command line sets `primary_conninfo` or `primary_slot_name`.
     pub has_fixed_upstream: bool,
     /// `restore_command`.
     pub restore_command: String,

@@ -52,8 +52,8 @@ pub fn drop_all(data: &Path) -> Result<()> {
     drop_own(data, is_physical).map(drop)
 }
 
-/// The same for those whose file is damaged. PostgreSQL would not start, and pgraft creates them
-/// again.
+/// Drops the slots of pgraft whose file is damaged, because PostgreSQL does not start with them.
+/// pgraft creates them again after the start.
 pub fn drop_damaged(data: &Path) -> Result<()> {
     for name in drop_own(data, |state| !is_intact(state))? {
         log::warn!("removed replication slot \"{name}\", because its file is damaged");
@@ -61,7 +61,7 @@ pub fn drop_damaged(data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Drops the slots of pgraft with such a state, and returns their names.
+/// Drops the slots of pgraft whose state file satisfies `is_due`, and returns their names.
 fn drop_own(data: &Path, is_due: fn(&[u8]) -> bool) -> Result<Vec<String>> {
     let (permanent, mut dropped) = (read_text(&data.join(LIST))?.unwrap_or_default(), Vec::new());
     for entry in entries(&data.join("pg_replslot"))? {

@@ -38,8 +38,8 @@ pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 static ARCHIVING: Mutex<()> = Mutex::new(());
 
 /// Keeps the files that wait in the `pg_wal` of the stopped server, and the withheld segments that
-/// are in the history of `primary`: a standby may have received them from this server, and may have
-/// been promoted since. Without a primary, the server is only restarted, and keeps those.
+/// are in the history of `primary`. A standby may have received such segments from this server
+/// before its promotion. Without a primary, withheld segments stay in `pg_wal`.
 pub fn keep(daemon: &Daemon, server: &Server, primary: Option<&Primary>) -> Result<()> {
     let (wal, kept) = (server.data().join("pg_wal"), directory(&daemon.settings));
     let (mut names, mut late) = (waiting(&wal)?, withheld(&wal));

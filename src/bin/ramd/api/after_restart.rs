@@ -80,7 +80,7 @@ fn of_address(daemon: &Daemon, known: &Address, new: &Config) -> Option<Finding>
     })
 }
 
-/// The value that the server would have after a start.
+/// The value of a setting of PostgreSQL in the configuration files of the server.
 fn setting(daemon: &Daemon, name: &str) -> Option<String> {
     configuration::value(&daemon.settings, &Server::new(daemon), name).ok()
 }

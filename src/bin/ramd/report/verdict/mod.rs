@@ -377,7 +377,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         reason => reason.to_owned(),
     };
     let awaited = pgraft.awaited_id.and_then(|id| cluster.member(id)).filter(is_stopped);
-    // The leader does not find that out while automatic failover is paused or off.
+    // While automatic failover is paused or off, the leader does not check for missing commits.
     let is_uncovered = (cluster.pause || help != Help::None) && may_lack_commits(cluster);
     let is_lossy = help == Help::Start || is_uncovered;
     let command = match (cluster.pause, primary.state, help) {
