@@ -37,6 +37,7 @@ fn leader(name: &str, role: SiteRole, other: &str) -> SiteView {
         has_logical_slots: false,
         shares_subscriptions: false,
         has_failed_disk: false,
+        has_other_partner: false,
         has_archive: false,
         roles: Roles::default(),
     }
@@ -82,6 +83,7 @@ fn world(case: &mut Case) -> Vec<SiteView> {
         east.system_identifier += i64::from(case.has("foreign"));
         east.last_timeline = east_assigned;
         east.has_failed_disk = case.has("failed_disk");
+        east.has_other_partner = case.has("replaced");
         east.is_named = !case.has("no_primary");
         east.timeline += u32::from(case.has("other_timeline"));
         if case.has("same_number") {
@@ -149,9 +151,11 @@ fn changes_of_the_sites_take_the_steps_in_their_script() {
         let decide = if case.has("dry_run") { site::plan } else { site::next };
         let (mut world, facts) =
             (world(case), Facts { servers: servers("west"), unix_ms: 1000, ..Facts::default() });
-        let (holds_subscriptions, is_replaced) = (case.has("held"), case.has("replaced"));
-        let facts =
-            Facts { holds_subscriptions, is_replaced, has_archive: case.has("archive"), ..facts };
+        let facts = Facts {
+            holds_subscriptions: case.has("held"),
+            has_archive: case.has("archive"),
+            ..facts
+        };
         let has_own_wal = world[0].site.end != Some(NO_WAL);
         result(repair::run(
             facts,

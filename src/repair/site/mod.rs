@@ -88,6 +88,8 @@ pub struct SiteView {
     pub shares_subscriptions: bool,
     /// Whether its data directory or a tablespace has failed, so that it would not start again.
     pub has_failed_disk: bool,
+    /// Whether its site is paired with another cluster that has the name of the one that asks.
+    pub has_other_partner: bool,
     /// Whether it has a `restore_command`.
     pub has_archive: bool,
     /// The roles of its node that concern a promotion.
@@ -185,8 +187,6 @@ pub struct Facts {
     pub last_differences: Vec<String>,
     /// Whether the log of this site has the setting `pgraft.hold_subscriptions`.
     pub holds_subscriptions: bool,
-    /// Whether the other site is paired with another cluster that has the name of this one.
-    pub is_replaced: bool,
     /// Whether this server has a `restore_command`.
     pub has_archive: bool,
     /// For [`Step::Ask`] and [`Step::Await`].
@@ -343,16 +343,16 @@ impl Sites {
                 if is_stranger { Err(refusal.into()) } else { Ok(view) }
             })
         };
-        // Nodes that were given up, or a copy for tests, must not change the other site.
-        if let (SiteChange::Promote { .. } | SiteChange::Demote { follow: None, .. }, Ok(other)) =
-            (change, &other)
-            && facts.is_replaced
-        {
-            return refuse(other.describe_pairing(), &format!("{PAIR_AGAIN}."));
-        }
         // A site that answers during an election is not lost.
         if let Some(view) = other.as_ref().ok().filter(|view| !Until::Named.holds(view)) {
             other = facts.views.to(Step::Await(view.servers.clone(), Until::Named))?.or(other);
+        }
+        // Nodes that were given up, or a copy for tests, must not change the other site.
+        if let (SiteChange::Promote { .. } | SiteChange::Demote { follow: None, .. }, Ok(other)) =
+            (change, &other)
+            && other.has_other_partner
+        {
+            return refuse(other.describe_pairing(), &format!("{PAIR_AGAIN}."));
         }
         // This site may be about to follow a new primary there.
         if let (SiteChange::Promote { force }, Ok(other)) = (change, &other)

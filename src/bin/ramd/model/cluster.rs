@@ -181,7 +181,4 @@ pub struct SiteLink {
     /// The settings in which the sites differed when both last answered.
     #[serde(skip)]
     pub differences: Vec<String>,
-    /// The other site is paired with another cluster that has the name of this one.
-    #[serde(skip)]
-    pub is_replaced: bool,
 }

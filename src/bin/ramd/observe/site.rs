@@ -224,6 +224,7 @@ fn parse(row: &Row, address: &Address) -> Option<SiteView> {
         has_logical_slots: *logical == "t",
         shares_subscriptions: false,
         has_failed_disk: error.contains(Impairment::DiskFailed.name()),
+        has_other_partner: false,
         has_archive: has_archive == "t",
         roles: Roles {
             priority: priority.parse().unwrap_or(0),

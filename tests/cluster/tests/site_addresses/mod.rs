@@ -71,8 +71,13 @@ fn nodes_that_were_given_up_do_not_answer_for_their_site_while_the_survivor_is_d
         west.kill(3);
         [1, 2].into_iter().try_for_each(|id| west.start(id))?;
         let another = format!("paired with another cluster named west, at {address}");
-        west.cluster.node(1).await_output(&["status"], &another)?;
+        // The first command that a leader receives must fail.
+        wait_for("a refusal", SOON, || {
+            let (status, text) = west.cluster.node(1).pgraftctl(FORCE)?;
+            Ok((status == 0 || text.contains(&another)).then_some(()))
+        })?;
         west.refuses(FORCE, &another)?;
+        west.cluster.node(1).await_output(&["status"], &another)?;
         east.refuses(PROMOTE, "the other site does not answer")?;
         west.start(3)?;
         await_value(west.cluster.node(3), "INSERT INTO t VALUES (2) RETURNING a", "2")?;

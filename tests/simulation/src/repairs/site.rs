@@ -277,6 +277,7 @@ impl World {
             has_logical_slots: false,
             shares_subscriptions: false,
             has_failed_disk: false,
+            has_other_partner: false,
             has_archive: false,
             roles: Roles::default(),
         }

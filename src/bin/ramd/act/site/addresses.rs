@@ -5,8 +5,10 @@
 
 use pgraft::cluster::site::SERVERS_MAX;
 use pgraft::cluster::{Address, Site};
+use pgraft::repair::site::SiteView;
 
-use crate::model::state::SiteAddresses;
+use crate::base::daemon::Daemon;
+use crate::model::state::{KnownSite, SiteAddresses};
 use crate::observe::site::reachable;
 
 /// What the other site's list of addresses means for this cluster.
@@ -18,6 +20,18 @@ pub enum Listing {
     Outdated(Vec<Address>),
     /// It leads to another cluster, which has taken the place of this one.
     Replaced,
+}
+
+/// Whether this is the leader of the other site, and another cluster has taken the place of this
+/// one there. The answer needs only the state file, so it also holds just after a start.
+pub fn is_replaced(daemon: &Daemon, other: &SiteView) -> bool {
+    let mut state = daemon.state.get();
+    let own = state.members.iter().find(|member| member.id == daemon.pgraft.node_id.get());
+    other.leads
+        && other.name == state.site.other
+        && own.and_then(|own| Address::parse(&own.pg_address).ok()).is_some_and(|own| {
+            state.site_addresses.judge(&own, &state.site, &other.site) == Listing::Replaced
+        })
 }
 
 impl SiteAddresses {
@@ -37,7 +51,7 @@ impl SiteAddresses {
     }
 
     /// Judges the list in the log of the `other` site. `site` is from the log of this one.
-    pub fn judge(&mut self, own: &Address, site: &Site, other: &Site) -> Listing {
+    pub fn judge(&mut self, own: &Address, site: &KnownSite, other: &Site) -> Listing {
         let Some(first) = other.servers.first() else { return Listing::Correct };
         let named = |server: &Address| reachable(server.clone(), first);
         let is_listed = |server: &Address| other.servers.contains(&named(server));
@@ -45,7 +59,7 @@ impl SiteAddresses {
             self.listed_as = Some(own.clone());
         }
         // The other site stops its writes only if it finds the one that was promoted later.
-        let supersedes = !site.follows() && !other.follows() && site.generation > other.generation;
+        let supersedes = !site.follows && !other.follows() && site.generation > other.generation;
         if self.recovered_as.as_ref() == Some(own) && self.given_up.iter().any(is_listed) {
             Listing::Outdated(self.members.iter().take(SERVERS_MAX).map(named).collect())
         } else if self.members.iter().any(is_listed) {
@@ -97,7 +111,7 @@ mod tests {
                 }
             }
             let (own, site) =
-                (addresses.members[0].clone(), Site { generation, ..Site::default() });
+                (addresses.members[0].clone(), KnownSite { generation, ..KnownSite::default() });
             let mut listings = Vec::from_iter(known.split(", ").map(|known| {
                 addresses.judge(&own, &site, &Site { servers: list(known), ..Site::default() })
             }));

@@ -58,8 +58,7 @@ fn attempt(
     decide: impl Fn(&Facts) -> Next<String, Step>,
     report: &dyn Fn(String),
 ) -> (Result<String>, bool) {
-    let SiteLink { lag_bytes, differences: last_differences, is_replaced, .. } =
-        daemon.site_link().clone();
+    let SiteLink { lag_bytes, differences: last_differences, .. } = daemon.site_link().clone();
     let (servers, trusted) = (own.addresses.clone(), daemon.settings.follow.clone());
     let facts = Facts {
         servers,
@@ -67,14 +66,14 @@ fn attempt(
         trusted,
         lag_bytes,
         last_differences,
-        is_replaced,
         holds_subscriptions: subscriptions::are_held(daemon),
         has_archive: own_restore_command(daemon, &Server::new(daemon)).is_some(),
         ..Facts::default()
     };
     let ask = |servers: &[Address]| {
         let view = own.lack_logins.then(|| without_login::view(daemon, servers)).flatten();
-        view.map_or_else(|| ask_with_history(daemon, servers), Ok)
+        let view = view.map_or_else(|| ask_with_history(daemon, servers), Ok)?;
+        Ok(SiteView { has_other_partner: addresses::is_replaced(daemon, &view), ..view })
     };
     let mut outdated = None;
     let result = repair::run(facts, decide, |step, facts| {

@@ -11,7 +11,7 @@ use pgraft::lsn::Lsn;
 use pgraft::repair::site::{PAIR_AGAIN, SiteView, end_after_following};
 use pgraft::timeline_history::{file_name, is_placeholder, of_file_name};
 
-use super::addresses::Listing;
+use super::addresses::{Listing, is_replaced};
 use crate::act::{control, site};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -50,17 +50,16 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 Err(error) => link.error = error.to_string(),
             }
             if let Ok(page) = &snapshot.page {
-                let other = other.ok().filter(|other| other.leads);
+                let mut other = other.ok().filter(|other| other.leads);
                 let own =
                     page.member(page.node_id).and_then(|m| Address::parse(&m.pg_address).ok());
-                if let Some(own) = own.as_ref().filter(|_| !page.site.other.is_empty())
-                    && !keep_listed(&daemon, page, own, other.as_ref(), &mut addresses)
-                    && let Some(other) = &other
-                {
-                    link.is_replaced = true;
+                if let Some(own) = own.as_ref().filter(|_| !page.site.other.is_empty()) {
+                    keep_listed(&daemon, page, own, other.as_ref(), &mut addresses);
+                }
+                if let Some(other) = other.take_if(|other| is_replaced(&daemon, other)) {
                     link.error = format!("{}. {PAIR_AGAIN}", other.describe_pairing());
                 }
-                let other = other.filter(|other| other.is_named && !link.is_replaced);
+                let other = other.filter(|other| other.is_named);
                 if let Some((own, other)) = own.zip(other.as_ref())
                     && page.site.follows()
                     && Instant::now() >= compare_at
@@ -158,19 +157,18 @@ fn remove_false_placeholders(daemon: &Daemon, own: u32, other: &SiteView) -> Res
         .try_for_each(|path| files::remove(&path))
 }
 
-/// On the leader, corrects the addresses that the other site has of this one. Returns false if
-/// another cluster has taken the place of this one there.
+/// On the leader, corrects the addresses that the other site has of this one.
 fn keep_listed(
     daemon: &Daemon,
     page: &Page,
     own: &Address,
     other: Option<&SiteView>,
     addresses: &mut SiteAddresses,
-) -> bool {
+) {
     let members = page.members.iter().filter_map(|it| Address::parse(&it.pg_address).ok());
     addresses.observe(own, members.collect(), page.recovered_ms);
     let other = other.filter(|other| other.name == page.site.other && page.is_current());
-    let listing = other.map(|other| addresses.judge(own, &page.site, &other.site));
+    let listing = other.map(|other| addresses.judge(own, &(&page.site).into(), &other.site));
     if let (Some(Listing::Outdated(servers)), Some(other)) = (&listing, other)
         && page.leader == page.node_id
     {
@@ -183,7 +181,6 @@ fn keep_listed(
     if let Err(error) = daemon.state.update(|state| state.site_addresses = addresses.clone()) {
         log::debug!("{error}");
     }
-    listing != Some(Listing::Replaced)
 }
 
 fn maintain(daemon: &Daemon, page: &Page, other: &SiteView) -> Result<()> {

@@ -61,6 +61,7 @@ pub fn view(daemon: &Daemon, servers: &[Address]) -> Option<SiteView> {
         // Without a login, assume that there are subscriptions.
         shares_subscriptions: page.site.other.is_empty(),
         has_failed_disk: false,
+        has_other_partner: false,
         has_archive: false,
         roles: page.standing(member.id)?.roles.clone(),
     })
