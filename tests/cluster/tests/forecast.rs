@@ -431,11 +431,13 @@ fn a_standby_whose_command_line_names_standbys_gets_no_switchover() {
         let (_ramds, standby) = (cluster.start_healthy("")?, cluster.node(2));
         standby.change(&["stop", "2", "--yes"])?;
         let [data, log] = [standby.data(), standby.log_file()].map(|it| it.display().to_string());
-        let option = "--synchronous_standby_names=";
+        let option = "--synchronous_standby_names= --work_mem=1MB";
         standby.run_program("pg_ctl", &["start", "-D", &data, "-l", &log, "-o", option])?;
         cluster.node(1).await_output(&["status"], "pgraftctl restart node2")?;
         let switchover = ["switchover", "--to", "2", "--dry-run"];
         cluster.node(1).await_output(&switchover, "node 2 (node2) might not commit")?;
+        let set = ["config", "set", "work_mem=2MB", "--yes"];
+        cluster.node(1).await_output(&set, "node2: the command line overrides work_mem")?;
         standby.change(&["restart", "2", "--yes"])?;
         standby.await_healthy_cluster()
     });

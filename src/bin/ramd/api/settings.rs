@@ -24,7 +24,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
 const SQL: &str = "SELECT json_build_object( \
     'cluster', ARRAY(SELECT c FROM pgraft_get_config() c), \
     'pending_restart', ARRAY(SELECT lower(name) FROM pg_settings WHERE pending_restart), \
-    'overridden', ARRAY(SELECT name FROM pg_settings WHERE source = 'command line'), \
+    'overridden', ARRAY(SELECT lower(name) FROM pg_settings WHERE source = 'command line'), \
     'loaded_unix_ms', (extract(epoch FROM pg_conf_load_time()) * 1000)::bigint, \
     'postgresql', (SELECT json_object_agg(name, current_setting(name)) FROM pg_settings \
         WHERE source IN ('configuration file', 'command line') AND name !~ 'conninfo'))";
@@ -71,6 +71,13 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
         let note = |name| format!("{name} keeps the higher value of the primary");
         (of_server.notes, of_server.pending_restart) = (kept.iter().map(note).collect(), pending);
     }
+    // ramd itself passes the limits.
+    let is_hidden = |name: &&String| {
+        !STANDBY_LIMITS.contains(&name.as_str())
+            && of_server.cluster.iter().any(|row| row.name == **name && row.state.is_some())
+    };
+    let hidden = of_server.overridden.iter().filter(is_hidden);
+    of_server.notes.extend(hidden.map(|name| format!("the command line overrides {name}")));
     let ledger = ledger(&api.daemon);
     let failed = of_server.cluster.iter_mut().filter(|row| ledger.failed.contains_key(&row.name));
     failed.for_each(|row| row.state = None);
