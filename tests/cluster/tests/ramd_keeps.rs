@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use pgraft_cluster::check::{SOON, await_did, await_log, await_streams};
 use pgraft_cluster::check::{await_value, equal, expect};
-use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, holds_for, wait_for, with};
+use pgraft_cluster::{
+    Cluster, Failure, Node, Options, Process, Result, Stop, holds_for, wait_for, with,
+};
 
 fn options(postgresql: &str) -> Options {
     Options { failover: true, postgresql: postgresql.to_owned(), ..Options::calm() }
@@ -154,6 +156,28 @@ fn a_copy_of_the_primary_in_the_place_of_a_standby_adds_nothing_to_the_archive()
             equal(kept.into_iter().flatten().count(), 0, "files that ramd would archive")?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn a_copy_of_the_primary_archives_nothing_although_its_node_has_no_majority() {
+    let settings = "archive_mode = on\narchive_command = 'cp %p ../../archive/%f'";
+    with(Cluster::form_with_table("copy-alone", options(settings)), |cluster| {
+        let archive = cluster.make_folder("archive")?;
+        cluster.node_mut(3).stop(Stop::Fast)?;
+        cluster.node_mut(2).stop(Stop::Fast)?;
+        cluster.node_mut(1).stop(Stop::Fast)?;
+        let (primary, files) = (cluster.node(1).data(), || fs::read_dir(&archive).unwrap().count());
+        let (before, copy) = (files(), cluster.node_mut(3));
+        copy.keeping_own_files(|copy| {
+            fs::remove_dir_all(copy.data()).expect("a data directory");
+            copy.copy_of(&primary)
+        })?;
+        copy.start()?;
+        copy.session()?.run("CHECKPOINT")?;
+        // This completes a segment, and waits for the archiver.
+        copy.stop(Stop::Fast)?;
+        equal(files(), before, "files in the archive")
     });
 }
 
