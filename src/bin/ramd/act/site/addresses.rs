@@ -62,7 +62,7 @@ impl SiteAddresses {
         let supersedes = !site.follows && !other.follows() && site.generation > other.generation;
         if self.recovered_as.as_ref() == Some(own) && self.given_up.iter().any(is_listed) {
             Listing::Outdated(self.members.iter().take(SERVERS_MAX).map(named).collect())
-        } else if self.members.iter().any(is_listed) {
+        } else if is_listed(own) || self.members.iter().any(is_listed) {
             Listing::Correct
         } else if self.listed_as.as_ref() != Some(own) || supersedes {
             // The known addresses stay first, in case this cluster is a copy.
@@ -78,6 +78,13 @@ impl SiteAddresses {
 mod tests {
     use super::Listing::*;
     use super::*;
+
+    #[test]
+    fn a_listed_server_is_not_replaced_before_its_members_are_recorded() {
+        let own = Address::new("a", 5432).unwrap();
+        let other = Site { servers: vec![own.clone()], ..Site::default() };
+        assert_eq!(SiteAddresses::default().judge(&own, &KnownSite::default(), &other), Correct);
+    }
 
     #[test]
     fn the_other_site_learns_of_new_addresses_and_forgets_nodes_that_were_given_up() {
