@@ -9,11 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::errno::Errno;
+use pgraft::cluster::Switch;
+use pgraft::cluster::site::NO_WAL;
 use pgraft::repair::policy::ServerState;
 use pgraft::server::{DIVERGED, auto_conf};
 use pgraft::size;
 use pgraft::tls::{self, Identity};
-use pgraft::wal_files::segment_start;
+use pgraft::wal_files::{history_of, segment_start};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -28,6 +30,7 @@ use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
 use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
+use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
 use crate::observe::{abandoned, archive, configuration, next_start, unarchived, unloaded};
@@ -358,13 +361,30 @@ fn successors(api: &Api, status: &Status) -> Vec<Finding> {
 /// On the leader of a standby site: what would keep it from accepting the writes, or from being
 /// replaced.
 fn site_promotion(api: &Api, status: &Status) -> Vec<Finding> {
-    if !status.page().is_ok_and(|page| page.site.follows() && page.primary_id == page.node_id) {
-        return Vec::new();
-    }
+    let leads = |page: &&Page| page.site.follows() && page.primary_id == page.node_id;
+    let Some(page) = status.page().ok().filter(leads) else { return Vec::new() };
     let other = forecast::primary_of_other_site(api, status);
     let consequences = forecast::site_promotion(api, other).into_iter();
     let outages = consequences.filter(|(severity, _)| *severity == Severity::Outage);
-    outages.map(|(_, finding)| finding).chain(none_by_roles(&api.cluster())).collect()
+    let found = outages.map(|(_, finding)| finding).chain(none_by_roles(&api.cluster()));
+    found.chain(with_undone_commits(page, &api.daemon.settings.data)).collect()
+}
+
+/// The servers that may still have commits which a forced promotion of the other site has undone.
+fn with_undone_commits(page: &Page, data: &Path) -> Option<Finding> {
+    let timeline = |id| page.presence(id).map(|presence| presence.timeline);
+    let (end, own) = (page.site.end.filter(|end| *end != NO_WAL)?, timeline(page.node_id)?);
+    let has_end = |it: &Switch| it.timeline == end.timeline && it.ends >= end.ends;
+    if own == end.timeline || history_of(data, own).iter().any(has_end) {
+        return None;
+    }
+    let late =
+        page.members.iter().find(|it| !page.is_witness(it.id) && timeline(it.id) != Some(own))?;
+    let problem = format!(
+        "node {} has not followed the other site yet, so a promotion needs --force",
+        late.id
+    );
+    Some(Finding::new(problem, "Wait for it, copy it with pgraftctl reinit, or remove it."))
 }
 
 /// Any candidate may become the leader of a site that follows only the archive.

@@ -138,3 +138,22 @@ fn the_placeholders_of_a_drill_do_not_hide_a_timeline_of_the_other_site() {
         west.has("1")
     });
 }
+
+#[test]
+fn doctor_names_the_delayed_standby_that_keeps_the_writes_from_moving_back() {
+    with_sites("delayed-back", Options::default(), |east, west| {
+        east.first().change(&["node", "3", "--apply-delay", "1h", "--yes"])?;
+        await_value(east.cluster.node(3), "SHOW recovery_min_apply_delay", "1h")?;
+        east.write(1)?;
+        west.has("1")?;
+        [3, 2, 1].into_iter().for_each(|id| east.kill(id));
+        west.first().change(FORCE)?;
+        (1..=3).try_for_each(|id| east.start(id))?;
+        west.write(2)?;
+        (1..=2).try_for_each(|id| await_value(east.cluster.node(id), ROWS, "1 2"))?;
+        let node = east.cluster.node(1);
+        node.await_output(&["doctor"], "node 3 has not followed the other site yet")?;
+        node.change(&["reinit", "3", "--yes"])?;
+        node.await_output(&["site", "promote", "--dry-run"], "without data loss")
+    });
+}
