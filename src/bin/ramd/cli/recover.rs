@@ -133,9 +133,10 @@ fn wait(client: &Client, plan: &Plan) -> Result<Cluster, Failure> {
     loop {
         let cluster = client.cluster()?;
         let follows = |node: &u32| {
-            cluster
-                .member(*node)
-                .is_none_or(|it| it.voter == Some(true) && it.is_up() && it.reason.is_empty())
+            // The vote of a delayed standby may have to wait until other servers have joined.
+            cluster.member(*node).is_none_or(|it| {
+                (it.voter == Some(true) || it.held_back) && it.is_up() && it.reason.is_empty()
+            })
         };
         let serves = cluster.verdict.writes == Writes::Ok || cluster.is_standby_site();
         let fails =

@@ -132,6 +132,10 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             let primary = cluster.members.iter().filter(|it| it.is_primary());
             match [member].into_iter().chain(primary).find(|it| it.lacks_zone) {
                 Some(it) => add(&problem, &format!("pgraftctl node {} --zone ZONE", it.name)),
+                None if member.held_back && cluster.synchronous_mode => add(
+                    &format!("{name} votes only when enough other standbys confirm commits"),
+                    &format!("{WATCH}  # or add a standby"),
+                ),
                 None => add(&problem, WATCH),
             }
         } else if member.failover_slots < slots && obstacle(member).is_none() {
@@ -382,6 +386,13 @@ mod tests {
         own.activity.last_error = "no space".into();
         let expected = "node2 is being copied, after this error: no space";
         assert!(of(&cluster, &[&own]).iter().any(|it| it.problem == expected));
+    }
+
+    #[test]
+    fn a_delayed_standby_without_a_vote_waits_for_other_standbys() {
+        let mut cluster = Cluster { synchronous_mode: true, ..Cluster::seen_by(&primary()) };
+        (cluster.members[1].voter, cluster.members[1].held_back) = (Some(false), true);
+        assert!(of(&cluster, &[]).iter().any(|it| it.command.ends_with("or add a standby")));
     }
 
     #[test]
