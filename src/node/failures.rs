@@ -217,7 +217,7 @@ pub(super) fn may_have_last_commits(node: NodeId) -> Failure {
         format!("node {node} may be the only standby with the last commits"),
         "The primary is lost.",
         "First start the primary or replace it, or remove the node anyway: \
-         pgraft_remove_node(node, true).",
+         pgraft_remove_node(node, true), or pgraftctl remove --force.",
     )
 }
 

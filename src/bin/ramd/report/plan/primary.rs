@@ -72,7 +72,9 @@ pub fn runs_as_standby(page: &Page, primary: &MemberView) -> bool {
 fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
     let (from, to) = (name(primary), name(candidate));
     let warning = match page.ready_slots(candidate.id) < page.ready_slots(primary.id) {
-        true => "; WARNING: it lacks failover slots, which are lost unless it has them within 5 s",
+        true => &format!(
+            "; WARNING: {to} lacks failover slots, which are lost unless it has them within 5 s"
+        ),
         false => "",
     };
     let role = leading_role(page);
