@@ -9,6 +9,7 @@ use serde_json::json;
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
 use super::{Exit, Failure, How, change, interrupt, pretty, print, show};
+use crate::base::clock::unix_ms;
 use crate::base::error::NOT_STARTED;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, Command, NodeName, Whole};
@@ -186,7 +187,11 @@ impl Restart<'_> {
 
     /// Restarts the primary while automatic failover is paused. Returns the state after that.
     fn without_failover(&self, primary: &Member) -> Result<Cluster, Failure> {
-        let own_pause = (!self.client.cluster()?.pause).then(|| self.pause()).transpose()?;
+        let before = self.client.cluster()?;
+        let former_end = end_of_pause(&before);
+        let ends_early = former_end.is_some_and(|end| end < unix_ms() + TIMEOUT.as_millis() as u64);
+        let own_pause =
+            (!before.pause || ends_early).then(|| self.pause(former_end)).transpose()?;
         let restarted = match self.server(primary) {
             // A ramd that was restarted meanwhile starts no server during the pause.
             Err(failure) if failure.exit == Exit::NoAnswer => self.server(primary),
@@ -197,31 +202,37 @@ impl Restart<'_> {
         // Another user may have paused automatic failover meanwhile.
         let is_own = |end| restarted.as_ref().map_or(true, |now| end_of_pause(now) == end);
         if own_pause.is_some_and(is_own) {
-            self.resume()?;
+            self.end_pause(former_end)?;
         }
         restarted
     }
 
     /// Pauses automatic failover, and returns the time at which the pause ends. It has an end
-    /// because this command may be killed.
-    fn pause(&self) -> Result<Option<u64>, Failure> {
+    /// because this command may be killed. It replaces the pause that has `former_end`.
+    fn pause(&self, former_end: Option<u64>) -> Result<Option<u64>, Failure> {
         notice!("pausing automatic failover:");
         self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
         let deadline = Instant::now() + RESUME_TIMEOUT;
         loop {
             let cluster = self.client.cluster()?;
-            if cluster.pause || Instant::now() >= deadline {
+            if (cluster.pause && end_of_pause(&cluster) != former_end) || Instant::now() >= deadline
+            {
                 return Ok(end_of_pause(&cluster));
             }
             sleep(POLL_INTERVAL);
         }
     }
 
-    /// ramd refuses changes while it executes another one.
-    fn resume(&self) -> Result<(), Failure> {
-        notice!("resuming automatic failover:");
+    /// Resumes automatic failover now, or at `former_end` if that is later. ramd refuses changes
+    /// while it executes another one.
+    fn end_pause(&self, former_end: Option<u64>) -> Result<(), Failure> {
+        notice!("ending the pause for the restart:");
+        let change = || match former_end.unwrap_or(0).saturating_sub(unix_ms()) {
+            left_ms @ 1000.. => Change::Pause { duration_ms: Some(Whole(left_ms)) },
+            _ => Change::Resume {},
+        };
         let deadline = Instant::now() + RESUME_TIMEOUT;
-        while let Err(failure) = self.change(Change::Resume {}) {
+        while let Err(failure) = self.change(change()) {
             if Instant::now() >= deadline {
                 return Err(
                     failure.and("Automatic failover is still paused; run `pgraftctl resume`.")
