@@ -12,7 +12,7 @@ use pgraft::size;
 use serde_json::{Value, json};
 
 use super::status::{Reason, Status};
-use crate::model::member::Role;
+use crate::model::member::{Member, Role};
 use crate::observe::snapshot::ServerInfo;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,7 +151,7 @@ fn replica<'a>(status: &'a Status, query: &Query<'_>) -> Result<Cow<'a, ServerIn
         return Err(Reason::NoLoadBalance);
     }
     if let Some(lag_max) = query.lag_max() {
-        check_lag(status.lag_bytes()?, lag_max)?;
+        check_lag(lag_behind_primary(status)?, lag_max)?;
     }
     Ok(server)
 }
@@ -165,7 +165,7 @@ fn readiness(status: &Status, query: &Query<'_>) -> Result<(), Reason> {
         return Err(Reason::NotStreaming);
     }
     let (lag, lag_max) = match (query.lag_max(), server.lag_bytes.zip(query.failover_max_lag)) {
-        (Some(lag_max), _) => (status.lag_bytes()?, lag_max),
+        (Some(lag_max), _) => (lag_behind_primary(status)?, lag_max),
         (None, Some(by_default)) if !is_held_back => by_default,
         (None, _) => return Ok(()),
     };
@@ -175,6 +175,17 @@ fn readiness(status: &Status, query: &Query<'_>) -> Result<(), Reason> {
         _ => 0,
     };
     check_lag(lag.saturating_sub(ignored), lag_max)
+}
+
+/// The difference of two positions says nothing if this server has WAL that the primary has given
+/// up, or is itself the primary, which restores a backup.
+fn lag_behind_primary(status: &Status) -> Result<u64, Reason> {
+    let (lag, page) = (status.lag_bytes()?, status.page()?);
+    let own = page.member(page.node_id).map(|own| Member::new(status, page, own));
+    match page.primary_id == page.node_id || own.is_some_and(|own| own.has_diverged()) {
+        true => Err(Reason::LagUnknown),
+        false => Ok(lag),
+    }
 }
 
 fn check_lag(bytes: u64, bytes_max: u64) -> Result<(), Reason> {
@@ -506,6 +517,7 @@ mod tests {
         assert_unknown(|status| change_server(status, |server| server.lag_bytes = None));
         assert_unknown(|status| page_of(status).view.has_quorum = false);
         assert_unknown(|status| page_of(status).primary_id = 0);
+        assert_unknown(|status| page_of(status).primary_id = 2);
         assert_unknown(|status| status.unix_ms += 60_000);
         assert_unknown(|status| page_of(status).view.members[0].last_contact_unix_us = None);
     }
