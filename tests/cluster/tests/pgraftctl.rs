@@ -130,6 +130,8 @@ fn planned_switchovers_take_place_on_time_or_never(
     cluster.node(3).await_healthy_cluster()?;
 
     plan(cluster, "node1", 10)?;
+    // Another plan does not prove that the silent node has none.
+    cluster.node(1).change(&["switchover", "--at", "2100-01-01T00:00:00Z", "--yes"])?;
     ramds.pop();
     let cancel = cluster.node(1).pgraftctl(&["switchover", "--cancel"])?;
     outcome(cancel, 3, &["the ramd of node3 does not answer"])?;

@@ -119,21 +119,23 @@ pub fn expect(exit: Exit) -> Result<(), Failure> {
     }
 }
 
-/// Cancels a planned switchover, whichever node remembers it.
+/// Cancels the planned switchovers. Each ramd may have a plan of its own.
 pub fn cancel(how: &How) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
-    let cluster = client.cluster()?;
-    for url in cluster.members.iter().filter_map(|member| member.api_url.as_ref()) {
-        expect(how.request_at(&client.only(url), Change::Cancel {})?)?;
-    }
-    let was_found = cluster.scheduled.iter().any(|change| change.name == "switchover");
-    match cluster.members.iter().find(|member| member.api_url.is_none() && !was_found) {
-        Some(Member { name, .. }) => {
-            let message = format!("the ramd of {name} does not answer, and may have a plan");
-            Err(Failure::new(Exit::NoAnswer, message).hint("Repeat the command when it runs."))
+    let mut outcome = Ok(Exit::Success);
+    for Member { name, api_url, .. } in client.cluster()?.members {
+        match api_url.map(|url| how.request_at(&client.only(&url), Change::Cancel {})) {
+            Some(Ok(exit)) => expect(exit)?,
+            Some(Err(failure)) if failure.exit != Exit::NoAnswer => return Err(failure),
+            _ => {
+                let message = format!("the ramd of {name} does not answer, and may have a plan");
+                outcome =
+                    Err(Failure::new(Exit::NoAnswer, message)
+                        .hint("Repeat the command when it runs."));
+            }
         }
-        None => Ok(Exit::Success),
     }
+    outcome
 }
 
 #[cfg(test)]
