@@ -181,8 +181,9 @@ fn readiness(status: &Status, query: &Query<'_>) -> Result<(), Reason> {
 /// up, or is itself the primary, which restores a backup.
 fn lag_behind_primary(status: &Status) -> Result<u64, Reason> {
     let (lag, page) = (status.lag_bytes()?, status.page()?);
-    let own = page.member(page.node_id).map(|own| Member::new(status, page, own));
-    match page.primary_id == page.node_id || own.is_some_and(|own| own.has_diverged()) {
+    let id = status.snapshot.node_id;
+    let own = page.member(id).map(|own| Member::new(status, page, own));
+    match page.primary_id == id || own.is_some_and(|own| own.has_diverged()) {
         true => Err(Reason::LagUnknown),
         false => Ok(lag),
     }
