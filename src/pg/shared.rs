@@ -16,8 +16,7 @@ use super::sender::MemberSenders;
 use super::startup::{PromotionGuard, TargetReset};
 use super::synchronous::{self, Reached};
 use super::{
-    database_copy, fence, first_segment, guc, lost_files, report, superseded_wal, target_timeline,
-    timelines,
+    database_copy, fence, first_segment, guc, lost_files, report, target_timeline, timelines,
 };
 
 /// Room for one or two sentences.
@@ -195,7 +194,6 @@ unsafe extern "C-unwind" fn create_areas() {
     // PostgreSQL creates shared memory before each recovery, also after a crash.
     fence::allow_start();
     fence::keep_standby();
-    superseded_wal::withhold_if_copy();
     target_timeline::drop_if_passed();
     lost_files::check_start();
     database_copy::prepare();

@@ -11,11 +11,9 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 
-use super::{facts, fence, guc, shared, timelines, wal_segment};
-use crate::cluster::{StateCopy, WalPosition};
-use crate::config::Config;
+use super::{facts, shared, timelines, wal_segment};
+use crate::cluster::WalPosition;
 use crate::lsn::Lsn;
-use crate::shmem::FenceMode;
 use crate::sys::imports;
 use crate::wal_files::{WITHHELD, is_in_history, last_lsn, withheld};
 
@@ -29,21 +27,6 @@ pub(super) fn install() {
     // SAFETY: the function has the signature of the original. PostgreSQL unloads no library.
     if let Err(error) = unsafe { imports::replace(c"fopen", fopen as *const ()) } {
         pgrx::log!("pgraft: a former primary may archive WAL of an abandoned timeline: {error}");
-    }
-}
-
-/// Runs before each recovery. The copy of the state in a snapshot of the primary names that
-/// server, so this one need not wait for the log to learn that it is not the original.
-pub(super) fn withhold_if_copy() {
-    let is_copy = || {
-        let config = Config::load(&guc::config_file()).ok()?;
-        let primary = StateCopy::load(&guc::data_directory(), &config.cluster_id)?.state.primary?;
-        let timeline = facts::control_file()?.checkPointCopy.ThisTimeLineID;
-        Some(primary.node != config.node_id && primary.timeline == timeline)
-    };
-    let restores = facts::has_standby_signal() || Path::new("recovery.signal").exists();
-    if fence::mode_at_start() != FenceMode::Off && !restores && is_copy() == Some(true) {
-        shared::worker_area().superseded_lsn.store(ALL_WAL, SeqCst);
     }
 }
 

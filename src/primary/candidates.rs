@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
 use crate::cluster::ranking::{self, Contender, Occasion};
-use crate::cluster::{ClusterState, FOREIGN_TIMELINE, PgRole, WalStatus};
+use crate::cluster::{ClusterState, FOREIGN_TIMELINE, PgRole, Primary, WalStatus};
 use crate::raft::NodeId;
 
 /// The next primary.
@@ -98,6 +98,16 @@ pub(super) fn blocker(state: &ClusterState, status: &WalStatus) -> Option<String
     }
 }
 
+/// Only the named primary writes its timeline. Any other server that does is a copy, whose WAL may
+/// be longer although it lacks commits.
+pub(super) fn block_copy(state: &ClusterState, node: NodeId, status: &mut WalStatus) {
+    let is_of_other =
+        |named: Primary| named.node != node && named.timeline == status.position.timeline;
+    if status.pg_role == Some(PgRole::Primary) && state.primary.is_some_and(is_of_other) {
+        status.blocker = "its server is a copy of the primary, with WAL of its own".to_owned();
+    }
+}
+
 /// Whether a server's reported position covers all commits that it has confirmed. A standby that
 /// has replayed WAL beyond the end of its timeline may have confirmed commits that it cannot
 /// replay.
@@ -127,7 +137,7 @@ pub(super) fn next_timeline(state: &ClusterState, statuses: &BTreeMap<NodeId, Wa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{Command, Member, Primary, Switch, Uuid, WalPosition};
+    use crate::cluster::{Command, Member, Switch, Uuid, WalPosition};
     use crate::raft::{EntryId, LogIndex, Term};
 
     fn id(node: u32) -> NodeId {

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::absent::Returning;
-use super::candidates::{Choice, blocker, shows_all_commits};
+use super::candidates::{Choice, block_copy, blocker, shows_all_commits};
 use super::controller::{Action, name};
 use super::successor::{Fetch, LostPrimary};
 use crate::bugs::{self, Bug};
@@ -112,6 +112,7 @@ impl Search {
         let synchronous = now.cluster.synchronous;
         let asked = lost.asked_voters();
         self.forget_all_but(&asked);
+        self.answers.iter_mut().for_each(|(node, status)| block_copy(now.cluster, *node, status));
         self.returning.update(now, &self.answers);
         if lost.is_irreplaceable(&asked) {
             // The standbys are not paused, so they get its commits even if only its server returns.

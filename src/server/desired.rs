@@ -47,11 +47,6 @@ pub struct DesiredState {
 }
 
 impl DesiredState {
-    /// Whether the node has applied all of its log since its start.
-    pub fn knows_log(&self) -> bool {
-        self.settings.is_some()
-    }
-
     /// Whether the log makes this server a standby, so that nobody may promote it manually.
     pub fn forbids_promotion(&self) -> bool {
         match self.role {

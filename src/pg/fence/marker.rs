@@ -2,7 +2,7 @@
 //! that the server commits nothing until its node holds the lease. The postmaster looks for the
 //! file when it creates shared memory. The worker creates and removes it.
 //!
-//! The file exists as long as the node *may* be a member; its text is for people. Copies of the
+//! The file exists as long as the node *may* be a member, and names that node. Copies of the
 //! data directory have the file, too: without it, two copies would be two primaries.
 
 use std::fs;
@@ -43,6 +43,14 @@ impl Marker {
             return Ok(());
         }
         replace_file(&self.path, &text, self.file_mode())
+    }
+
+    /// Whether this data directory is a copy that has not run on this node yet.
+    pub(super) fn is_of_other_node(&self) -> Option<bool> {
+        let own = Identity::load(&Config::load(&guc::config_file()).ok()?.data_dir).ok()??;
+        let text = fs::read_to_string(&self.path).ok()?;
+        let node = text.lines().find_map(|line| line.strip_prefix("node = "))?;
+        Some(node.parse::<u32>().ok()? != own.node.get())
     }
 
     /// Removes the marker. Returns whether there was one.

@@ -23,7 +23,8 @@ const AS_STANDBY: &str =
     "The server starts as a standby. To go back to an earlier state, use \"recovery.signal\".";
 
 /// Runs before each recovery. Ends the postmaster if this standby has written WAL. An older
-/// snapshot of the primary, and a backup without a signal file, are started as standbys.
+/// snapshot of the primary, another member's data directory, and a backup without a signal file are
+/// started as standbys.
 pub(in crate::pg) fn keep_standby() {
     // SAFETY: both are set when the process starts. The first is false in single-user mode, and
     // `pg_upgrade` starts an empty database with the configuration of the member.
@@ -48,6 +49,10 @@ pub(in crate::pg) fn keep_standby() {
             Some(DBState::DB_IN_ARCHIVE_RECOVERY) if has(MARK) => restore_signal(),
             None | Some(DBState::DB_IN_ARCHIVE_RECOVERY) => {}
             Some(_) if has(SIGNAL) && has(MARK) => report::fail_with_own_wal(),
+            Some(_) if !has(SIGNAL) && is_copy_of_other_member() => start_as_standby(
+                "pgraft: this data directory is a copy of another member's",
+                AS_STANDBY,
+            ),
             Some(_) if !has(SIGNAL) && !undoes_upgrade && is_older_copy() == Some(true) => {
                 let message = "pgraft: this data directory lacks WAL that the server has written";
                 start_as_standby(message, AS_STANDBY)
@@ -55,6 +60,11 @@ pub(in crate::pg) fn keep_standby() {
             Some(_) => {}
         }
     }
+}
+
+/// Even a query would make such a copy write other WAL on the timeline of the original.
+fn is_copy_of_other_member() -> bool {
+    !has(MARK) && Marker::of_server().is_of_other_node() == Some(true) && replaces_one_of_several()
 }
 
 /// Whether this backup is in the place of a member's server, in a cluster with other members.

@@ -155,7 +155,7 @@ impl Reconciliation {
     /// Withholds the WAL of a former primary from the archive, until it takes over again. A copy of
     /// the present primary would archive other WAL under the names that the primary needs.
     fn limit_archive(&mut self, server: &Server) {
-        let desired = self.reconciler.desired_state().filter(|desired| desired.knows_log());
+        let desired = self.reconciler.desired_state();
         let Some(desired) = desired.filter(|_| server.is_primary()) else { return };
         let is_copy = desired.timeline_of_other == Some(server.timeline);
         let fork = if is_copy {

@@ -335,6 +335,16 @@ fn a_lost_primary_is_replaced_by_the_standby_with_the_most_wal() {
 }
 
 #[test]
+fn a_copy_of_the_primary_does_not_replace_it() {
+    let mut cluster = Cluster::with_primary(2);
+    let requests = cluster.lose_primary();
+    cluster.answer(&requests, 1, 100);
+    let copy = WalStatus { pg_role: Some(PgRole::Primary), ..standby_at(900) };
+    cluster.answer_with(&requests, 3, copy);
+    assert!(cluster.after(1).ends_with(&names(1, 2, 2)));
+}
+
+#[test]
 fn the_server_of_a_silent_primary_is_probed_before_the_election() {
     let mut cluster = Cluster::with_primary(2);
     (cluster.leads, cluster.leader_is_silent) = (false, true);

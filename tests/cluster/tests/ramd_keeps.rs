@@ -140,8 +140,10 @@ fn a_copy_of_the_primary_in_the_place_of_a_standby_adds_nothing_to_the_archive()
             standby.keeping_own_files(|standby| standby.base_backup(primary))?;
             fs::remove_file(standby.data().join("standby.signal")).expect("a signal file");
             if !is_backup {
-                // Without its label, the backup of an idle server is like a snapshot.
-                fs::remove_file(standby.data().join("backup_label")).expect("a label");
+                // Without these files, nothing shows that the directory is a copy.
+                for file in ["backup_label", "pgraft.member"] {
+                    fs::remove_file(standby.data().join(file)).expect(file);
+                }
             }
             primary.session()?.run("INSERT INTO t VALUES (1)")?;
             standby.change(&["start", "3", "--yes"])?;
@@ -160,7 +162,7 @@ fn a_copy_of_the_primary_in_the_place_of_a_standby_adds_nothing_to_the_archive()
 }
 
 #[test]
-fn a_copy_of_the_primary_archives_nothing_although_its_node_has_no_majority() {
+fn a_copy_of_the_primary_starts_as_a_standby_although_its_node_has_no_majority() {
     let settings = "archive_mode = on\narchive_command = 'cp %p ../../archive/%f'";
     with(Cluster::form_with_table("copy-alone", options(settings)), |cluster| {
         let archive = cluster.make_folder("archive")?;
@@ -174,10 +176,13 @@ fn a_copy_of_the_primary_archives_nothing_although_its_node_has_no_majority() {
             copy.copy_of(&primary)
         })?;
         copy.start()?;
-        copy.session()?.run("CHECKPOINT")?;
-        // This completes a segment, and waits for the archiver.
+        await_value(copy, "SELECT pg_is_in_recovery()", "t")?;
         copy.stop(Stop::Fast)?;
-        equal(files(), before, "files in the archive")
+        equal(files(), before, "files in the archive")?;
+        cluster.start_all()?;
+        let primary = cluster.node(cluster.await_primary(SOON)?);
+        primary.session()?.run("INSERT INTO t VALUES (1)")?;
+        await_value(cluster.node(3), "SELECT count(*) FROM t", "1")
     });
 }
 
