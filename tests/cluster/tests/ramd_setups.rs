@@ -149,16 +149,23 @@ fn standbys_get_the_limits_that_only_the_primary_has_raised() {
 }
 
 #[test]
-fn a_restart_in_place_outlasts_a_short_pause_and_keeps_the_end_of_a_longer_one() {
+fn a_restart_in_place_outlasts_the_end_of_a_pause() {
     // The shutdown waits for the archive.
     with(formed("setups-pause", "archive_mode = on\narchive_command = 'sleep 5'"), |cluster| {
         let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
         node.change(&["pause", "--for", "3s"])?;
         node.change(&["restart", "1", "--in-place", "--yes"])?;
         node.await_output(&["status"], "automatic failover on")?;
+        node.change(&["pause"])?;
+        std::thread::scope(|scope| {
+            let restart = scope.spawn(|| node.change(&["restart", "1", "--yes"]));
+            cluster.node(2).await_output(&["status"], "being restarted")?;
+            cluster.node(2).change(&["resume"])?;
+            restart.join().expect("no panic")
+        })?;
         node.change(&["pause", "--for", "4min"])?;
         node.await_output(&["status"], ": resume")?;
-        let text = node.change(&["restart", "1", "--in-place", "--yes"])?;
+        let text = node.change(&["restart", "1", "--yes"])?;
         expect(text.matches("on all nodes until").count() == 2, || text.clone())?;
         equal(cluster.last_named()?.node, 1, "the primary")
     });

@@ -74,6 +74,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             }
         }
     }
+    if matches!(change, Change::Resume {}) {
+        check_no_restart(&api.cluster())?;
+    }
     if let (Some(id), Change::RemoveNode { force: false, .. }) = (plan.removes, change) {
         check_majority_without(&api.cluster(), id)?;
     }
@@ -187,6 +190,20 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let refuses = matches!(change, Change::Switchover { .. });
     plan.text += &warnings(forecast::of(&cluster, &facts, next), refuses)?;
     Ok(plan)
+}
+
+/// A primary that is restarted during a pause was promised that it keeps its role.
+fn check_no_restart(cluster: &Cluster) -> Result<(), ApiError> {
+    let primary = cluster.primary_id.and_then(|id| cluster.member(id));
+    match primary.filter(|it| it.is_restarting && cluster.pause) {
+        Some(Member { name, .. }) => Err(ApiError::new(
+            409,
+            "no_primary",
+            format!("{name} is being restarted, and would be replaced"),
+        )
+        .hint("Repeat the command afterwards.")),
+        None => Ok(()),
+    }
 }
 
 /// A warning if the plan removes the last standby of a cluster with synchronous replication.

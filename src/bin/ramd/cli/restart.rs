@@ -25,6 +25,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, the command says what it waits for.
 const SILENCE: Duration = Duration::from_secs(10);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
+/// Another restart may have extended the pause of this one, and have set its end back.
+const SAME_END_MS: u64 = 3000;
 const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
 const INTERRUPTED: &str = "waiting for the restart of the primary; a second interrupt leaves \
     automatic failover paused for up to five minutes";
@@ -200,7 +202,10 @@ impl Restart<'_> {
         let restarted = restarted
             .and_then(|()| self.wait_for(primary, |cluster| is_back_or_replaced(cluster, primary)));
         // Another user may have paused automatic failover meanwhile.
-        let is_own = |end| restarted.as_ref().map_or(true, |now| end_of_pause(now) == end);
+        let is_own = |end: Option<u64>| {
+            let now = self.client.cluster().map(|now| end_of_pause(&now).zip(end));
+            now.map_or(true, |ends| ends.is_some_and(|(now, own)| now.abs_diff(own) < SAME_END_MS))
+        };
         if own_pause.is_some_and(is_own) {
             self.end_pause(former_end)?;
         }
@@ -283,6 +288,11 @@ impl Restart<'_> {
             sleep(POLL_INTERVAL);
         }
     }
+}
+
+/// Whether a pause might end during a restart of the primary.
+pub fn pause_ends_early(cluster: &Cluster) -> bool {
+    end_of_pause(cluster).is_some_and(|end| end < unix_ms() + TIMEOUT.as_millis() as u64)
 }
 
 fn end_of_pause(cluster: &Cluster) -> Option<u64> {

@@ -31,7 +31,12 @@ impl Servers {
 
 pub fn one(how: &How, command: Command, node: &str) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
-    control(how, &client, find(&client.cluster()?, node)?, command)
+    let cluster = client.cluster()?;
+    let member = find(&cluster, node)?;
+    if command == Command::Restart && member.is_primary() && restart::pause_ends_early(&cluster) {
+        return restart::all(how, Some(&[member.id]), true);
+    }
+    control(how, &client, member, command)
 }
 
 pub fn find<'a>(cluster: &'a Cluster, node: &str) -> Result<&'a Member, Failure> {

@@ -143,6 +143,8 @@ pub struct Member {
     pub repair: Option<String>,
     /// Whether its ramd has failed to start it, or has to wait before it does.
     pub start_is_retried: bool,
+    /// Whether its ramd is executing a restart.
+    pub is_restarting: bool,
     /// The oldest file that it has not archived as the primary, if it is no longer that.
     pub unarchived_wal: Option<String>,
 }

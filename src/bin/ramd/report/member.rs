@@ -93,6 +93,7 @@ impl Member {
         self.is_cut_off = (own.pgraft.known && !own.pgraft.has_quorum) || postgres.misses_wal;
         self.unarchived_wal.clone_from(&own.unarchived_wal);
         let Activity { name: doing, last_error, .. } = &own.activity;
+        self.is_restarting = doing == "restart";
         let is_starting = ["start", "restart"].contains(&doing.as_str());
         let starts = match postgres.state {
             ServerState::Stopped => is_starting || own.starts_server,

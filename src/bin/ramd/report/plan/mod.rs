@@ -411,6 +411,9 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
     let consequence = match is_paused || status.snapshot.orders.paused {
         _ if command == Command::Reload => "",
         _ if status.page.as_ref().map_or(0, |page| page.primary_id) != own => "",
+        true if status.page.as_ref().is_ok_and(|page| page.pause_ends_unix_ms != 0) => {
+            "; it remains the primary until the pause ends"
+        }
         true => "; it remains the primary",
         false => "; a standby takes over if possible",
     };
