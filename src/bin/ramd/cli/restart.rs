@@ -191,9 +191,8 @@ impl Restart<'_> {
     fn without_failover(&self, primary: &Member) -> Result<Cluster, Failure> {
         let before = self.client.cluster()?;
         let former_end = end_of_pause(&before);
-        let ends_early = former_end.is_some_and(|end| end < unix_ms() + TIMEOUT.as_millis() as u64);
-        let own_pause =
-            (!before.pause || ends_early).then(|| self.pause(former_end)).transpose()?;
+        let needs_pause = !before.pause || pause_ends_early(&before);
+        let own_pause = needs_pause.then(|| self.pause(former_end)).transpose()?;
         let restarted = match self.server(primary) {
             // A ramd that was restarted meanwhile starts no server during the pause.
             Err(failure) if failure.exit == Exit::NoAnswer => self.server(primary),
