@@ -107,6 +107,50 @@ fn the_last_segment_of_a_former_timeline_does_not_stop_the_archiver() {
     });
 }
 
+/// A snapshot of a running primary has marks for segments that are archived later.
+#[test]
+fn marks_of_archived_segments_do_not_stop_the_archiver_of_a_promoted_copy() {
+    let settings = "archive_mode = on\nwal_keep_size = 128MB\n\
+                    archive_command = 'test ! -f ../../archive/%f && cp %p ../../archive/%f'\n\
+                    restore_command = 'cp ../../archive/%f %p'";
+    with(Cluster::form_with_table("old-marks", options(settings)), |cluster| {
+        let (archive, _ramds) = (cluster.make_folder("archive")?, cluster.start_healthy("")?);
+        let (primary, copy) = (cluster.node(1), cluster.node(2));
+        let archive_one = |node: &Node| -> Result<_> {
+            let switch = "INSERT INTO t VALUES (1); SELECT pg_walfile_name(pg_switch_wal() - 1)";
+            let name = value(node, switch)?;
+            wait_for("the segment is archived", SOON, || {
+                // The archiver pauses for a minute after its failures, unless it gets a signal.
+                node.session()?.run("SELECT pg_reload_conf()")?;
+                Ok(archive.join(&name).exists().then_some(()))
+            })?;
+            Ok(copy.data().join(format!("pg_wal/archive_status/{name}")))
+        };
+        let marks = [archive_one(primary)?, archive_one(primary)?];
+        let await_done = || {
+            let are_done = || marks.iter().all(|it| it.with_extension("done").exists());
+            wait_for("the segments count as archived", SOON, || Ok(are_done().then_some(())))
+        };
+        let mark_ready = || {
+            await_done()?;
+            let mut marks = marks.iter().map(|it| (it.with_extension("done"), it));
+            marks
+                .try_for_each(|(done, it)| fs::rename(done, it.with_extension("ready")))
+                .map_err(Failure::while_doing("rename"))
+        };
+        mark_ready()?;
+        await_done()?;
+        primary.change(&["switchover", "--to", "2", "--yes"])?;
+        // A copy may be promoted before it has followed any primary.
+        mark_ready()?;
+        archive_one(copy)?;
+        let kept = || fs::read_dir(copy.ramd_state().join("unarchived/archive_status"));
+        wait_for("ramd keeps no segment", SOON, || {
+            Ok((kept().into_iter().flatten().count() == 0).then_some(()))
+        })
+    });
+}
+
 #[test]
 fn a_former_primary_archives_wal_after_the_fork_only_if_it_takes_over_again() {
     let settings = "archive_mode = on\narchive_command = 'cp %p ../../archive/%f'";

@@ -93,46 +93,58 @@ fn is_superseded(daemon: &Daemon, directory: &Path, name: &str) -> bool {
     is_segment_name(name) && ends_in_it() == Some(true)
 }
 
-/// Takes all dispensable files over from the server's archiver, if that fails at one. It would
-/// otherwise pause at each of many placeholders.
+/// Takes the files that the archive does not need over from the server's archiver, if that fails
+/// at one. It takes all at once, because the archiver would pause at each.
 fn unblock(daemon: &Daemon) -> Result<()> {
     let wal = daemon.settings.data.join("pg_wal");
     let mut names = waiting(&wal)?;
-    // `is_superseded` queries the server, so it is called only for a file of an earlier timeline.
+    // Only this server has archived files of its own timeline.
     let last = names.last().and_then(|name| name.get(..8)).unwrap_or_default().to_owned();
-    let first = names.first().filter(|name| !name.starts_with(&last)).cloned();
-    let superseded = first.filter(|name| is_superseded(daemon, &wal, name));
-    names.retain(|name| is_dispensable(&wal, name) || superseded.as_ref() == Some(name));
+    names.retain(|name| is_dispensable(&wal, name) || !name.starts_with(&last));
     let failed = (!names.is_empty()).then(|| statistics(daemon, "last_failed_wal")).flatten();
     if !failed.is_some_and(|name| names.contains(&name)) {
         return Ok(());
     }
-    take_over(daemon, &wal, &names)
+    let (mut taken, others): (Vec<_>, Vec<_>) =
+        names.into_iter().partition(|name| is_dispensable(&wal, name));
+    taken.extend(others.into_iter().take_while(|name| {
+        is_superseded(daemon, &wal, name) || is_archived(daemon, &wal.join(name), name)
+    }));
+    take_over(daemon, &wal, &taken)
 }
 
-/// Takes over the unarchived segments of a former primary that was made a standby by hand. Segments
-/// of the current timeline are left out, because the current primary archives them.
+/// Takes over the unarchived segments of a former primary that was made a standby by hand. A copy
+/// of the current primary also has marks for that primary's timeline, which it archives itself.
 fn adopt(daemon: &Daemon) -> Result<()> {
     let wal = daemon.settings.data.join("pg_wal");
     let mut names = waiting(&wal)?;
-    let present_timeline = || {
+    names.retain(|name| is_segment_name(name));
+    let followed = || {
         let page = PageReader::new(&daemon.settings, &daemon.current_pgraft_conf()).read().ok()?;
         let follows = page.pg_role == Some(PgRole::Standby) && page.primary_id != page.node_id;
-        Some(format!("{:08X}", page.presence(page.primary_id).filter(|_| follows)?.timeline))
+        let timeline = page.presence(page.primary_id).filter(|_| follows)?.timeline;
+        let writes = page.member(page.primary_id)?.pg_role == Some(PgRole::Primary);
+        Some((format!("{timeline:08X}"), writes))
     };
-    let present = names.first().and_then(|_| present_timeline()).unwrap_or_default();
-    names.retain(|name| is_segment_name(name) && *name < present);
+    let Some((present, writes)) = names.first().and_then(|_| followed()) else { return Ok(()) };
+    names.retain(|name| *name < present || (writes && name.starts_with(&present)));
     if names.is_empty() || may_archive_as_standby(daemon, &Server::new(daemon)) {
         return Ok(());
     }
-    take_over(daemon, &wal, &names)
+    let (former, theirs): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| *name < present);
+    theirs.iter().try_for_each(|name| set_done(&wal, name))?;
+    take_over(daemon, &wal, &former)
 }
 
 fn take_over(daemon: &Daemon, wal: &Path, names: &[String]) -> Result<()> {
     names.iter().try_for_each(|name| {
         keep_file(wal, &directory(&daemon.settings), name)?;
-        rename(&mark(wal, name), &mark(wal, name).with_extension("done"))
+        set_done(wal, name)
     })
+}
+
+fn set_done(wal: &Path, name: &str) -> Result<()> {
+    rename(&mark(wal, name), &mark(wal, name).with_extension("done"))
 }
 
 /// Marks all files in `pg_wal` as archived, because ramd or the source of a rewind archives them.
@@ -143,9 +155,7 @@ pub fn mark_done(daemon: &Daemon, server: &Server) -> Result<()> {
     if names.is_empty() || may_archive_as_standby(daemon, server) {
         return Ok(());
     }
-    names
-        .iter()
-        .try_for_each(|name| rename(&mark(&wal, name), &mark(&wal, name).with_extension("done")))
+    names.iter().try_for_each(|name| set_done(&wal, name))
 }
 
 /// Marks segments without an archive status as archived, such as those that the source has filled
@@ -243,7 +253,7 @@ fn archive(daemon: &Daemon) -> Result<()> {
 /// Whether `restore_command` returns the same file: the server may have ended before it could note
 /// its success.
 fn is_archived(daemon: &Daemon, path: &Path, name: &str) -> bool {
-    let restored = path.with_file_name("restored");
+    let restored = daemon.settings.state.join("restored");
     let command = configuration::value(&daemon.settings, &Server::new(daemon), "restore_command");
     let restores = |command: &str| program(daemon, command, &restored, name).run(daemon).is_ok();
     let is_same = command.is_ok_and(|command| !command.is_empty() && restores(&command))
