@@ -15,6 +15,7 @@ use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
 use pgraft::repair::{self, Goal, Method, Outcome, Primary, Shutdown, Stage};
 use pgraft::server::{COPIED_DATABASE, LOST_FILES, OWN_WAL};
+use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
 use pgraft::wal_files::history_of;
 
@@ -43,6 +44,8 @@ use crate::observe::{control_data, histories, server_log};
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The time for the leader to record a new address of this node.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for a restarted primary to become the leader again.
+const ROLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The errors of a start after which only a copy helps.
 const BEYOND_REWIND: [&str; 3] = [OWN_WAL, LOST_FILES, COPIED_DATABASE];
@@ -157,6 +160,8 @@ impl Reconciler {
     fn restart_and_prove(&self) -> Result<String> {
         let before = settings::ledger(&self.daemon);
         let moves = self.is_address_recorded() == Some(false);
+        let writes = || self.monitor.read_page().is_ok_and(|it| it.fence.mode == FenceMode::Open);
+        let keeps_role = writes() && self.monitor.latest().orders.paused;
         let mut done = self.restart_in_order()?;
         // Two nodes lose each other if one moves before it knows the new address of the other.
         let is_recorded = || self.is_address_recorded() == Some(true);
@@ -166,6 +171,10 @@ impl Reconciler {
         let mut after = settings::await_proof(&self.daemon, &before);
         if after.needs_restart {
             self.restart_in_order()?;
+        }
+        // `resume` waits only for this command, and would let a standby take over.
+        if keeps_role {
+            control::wait_until(&self.daemon, ROLE_TIMEOUT, writes);
         }
         after.failed.retain(|name, _| !before.failed.contains_key(name));
         match after.problems().join("; ") {
