@@ -18,6 +18,9 @@ pub const AFTER_PROMOTION: &str = "commits from after the promotion of the other
 /// Why the pages of a server must not get the control file of its source.
 pub const LACKS_CHECKSUMS: &str = "this server lacks the data checksums that its source has";
 
+/// Begins the refusal to rewind a server that lacks a tablespace, and has other files in its place.
+pub const SHARED_LOCATION: &str = "pg_rewind might overwrite files in the new tablespace location";
+
 /// Begins the refusal to rewind a server whose pages may have changes that no WAL names.
 pub const UNLOGGED_CHANGES: &str = "pg_rewind might not undo all changes";
 
@@ -118,7 +121,7 @@ fn is_lasting(fault: &Fault) -> bool {
     ];
     let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
     causes.iter().any(|cause| error.contains(cause))
-        || [COPIED_DATABASE, LACKS_CHECKSUMS, UNLOGGED_CHANGES]
+        || [COPIED_DATABASE, LACKS_CHECKSUMS, SHARED_LOCATION, UNLOGGED_CHANGES]
             .iter()
             .any(|cause| fault.message.starts_with(cause))
 }

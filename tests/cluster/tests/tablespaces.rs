@@ -57,6 +57,44 @@ fn a_server_with_tablespaces_is_rewound_and_cloned_when_its_slot_has_lost_its_wa
     });
 }
 
+#[test]
+fn a_rewind_leaves_other_files_on_the_disks_of_tablespaces_and_wal() {
+    with(with_tablespace("shared-disks", ""), |cluster| {
+        let folder = cluster.node(1).place.folder.clone();
+        let shell = |node: &Node, script: &str| {
+            let script = format!("cd \"$0\" && {script}");
+            node.account.run("/bin/sh", &["-c", &script, &node.data().to_string_lossy()])
+        };
+        shell(cluster.node(1), "mkdir ../more && touch ../more/dump ../tablespace/dump")?;
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(2).change(&["pause"])?;
+        cluster.node(2).change(&["stop", "1", "--yes"])?;
+        shell(cluster.node(1), "mv pg_wal ../wal && ln -s ../wal pg_wal && touch ../wal/dump")?;
+        cluster.node(2).change(&["start", "1"])?;
+        write(cluster.node(1), 1000)?;
+        cluster.node(2).change(&["resume"])?;
+        // The rewind removes the second tablespace, which the standbys do not get.
+        for id in [2, 3] {
+            await_rows(cluster, id, 1)?;
+            cluster.node(id).change(&["stop", &id.to_string(), "--yes"])?;
+        }
+        let more = format!("CREATE TABLESPACE more LOCATION '{}/more'", folder.display());
+        cluster.node(1).session()?.run(&more)?;
+        cluster.kill_node(&mut ramds[0]);
+        for id in [2, 3] {
+            cluster.node(id).change(&["start", &id.to_string()])?;
+        }
+        let new = cluster.primary_after(1)?;
+        write(cluster.node(new), 500)?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        await_did(cluster.node(1), "rewind", "\"ok")?;
+        await_rows(cluster, 1, new)?;
+        equal(cluster.node(1).ramd_did("clone", ""), 0, "copies")?;
+        let kept = ["tablespace", "more", "wal"].map(|it| folder.join(it).join("dump").exists());
+        equal(kept, [true; 3], "the other files")
+    });
+}
+
 /// Waits until pgraft knows that the tablespace has tables.
 fn await_listed(node: &Node) -> Result<()> {
     let list = node.data().join("pgraft.tablespaces");

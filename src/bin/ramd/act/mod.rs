@@ -3,8 +3,8 @@
 //! - `reconciler` does one action at a time; `commands` are those that users request
 //! - `control` starts and stops the server, with `settings`, `start_options` and `debian`
 //! - `rejoin` executes a repair, with `copy`, `swap`, `standby`, `replaced` and `progress`
-//! - `own_files`, `tablespaces`, `slots`, `saved_wal` and `unarchived` keep what a repair would
-//!   destroy
+//! - `own_files`, `tablespaces`, `shared_locations`, `slots`, `saved_wal` and `unarchived` keep
+//!   what a repair would destroy
 //! - `interrupted` puts the files in order after ramd was killed in a repair
 //! - `archived_timelines` records the last timeline in the archive, so that no promotion reuses it
 //! - `join` makes a new member
@@ -27,6 +27,7 @@ pub mod rejoin;
 mod replaced;
 mod saved_wal;
 pub mod settings;
+mod shared_locations;
 pub mod site;
 pub mod slots;
 pub mod stand_in;

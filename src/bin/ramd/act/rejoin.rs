@@ -18,7 +18,7 @@ use super::swap::{
     remove_own_files, replace_data_directory,
 };
 use super::tablespaces::{Layout, check_source, remove_incomplete};
-use super::{control, slots, standby, unarchived};
+use super::{control, shared_locations, slots, standby, unarchived};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NotPrimary, Result};
 use crate::base::files::{is_mount_point, remove, remove_tree};
@@ -199,6 +199,7 @@ impl<'a> Rejoin<'a> {
                 let unlogged = check_rewind(daemon, server, self.primary()?)?;
                 // A table's first file is removed last, so that a later attempt finds the rest.
                 unlogged.iter().rev().try_for_each(|file| remove(file))?;
+                shared_locations::protect(daemon, server, self.primary()?, recovers)?;
                 release(data, saved)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
                 if daemon.state.get().site.follows {

@@ -17,12 +17,12 @@ use super::own_files::create_dir;
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::{entries, read, remove, remove_tree, rename};
+use crate::base::files::{entries, read, remove, remove_tree, rename, sync_dir};
 use crate::base::settings::beside;
 use crate::base::state_file::StateFile;
 use crate::observe::primary;
 
-const PREFIX: &str = "ramd-node";
+pub(super) const PREFIX: &str = "ramd-node";
 
 /// The directories of a copy.
 pub struct Layout {
@@ -182,7 +182,7 @@ fn remove_wal(location: &Path) -> Result<()> {
 }
 
 /// Whether the directory was created for a copy.
-fn is_from_copy(location: &Path) -> bool {
+pub(super) fn is_from_copy(location: &Path) -> bool {
     location.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
 }
 
@@ -203,14 +203,32 @@ pub fn set_aside(data: &Path, copy: &Path) -> Result<()> {
             continue;
         }
         let aside = location.join(format!("{PREFIX}-old-{}", entry.file_name().display()));
-        create_dir(&aside)?;
-        for name in own_directories(data, &location)? {
-            rename(&location.join(&name), &aside.join(&name))?;
-        }
-        remove(&link)?;
-        symlink(&aside, &link).map_err(Error::file("create", &link))?;
+        move_files(data, &link, &own_directories(data, &location)?, &aside)?;
     }
     Ok(())
+}
+
+/// Moves entries of the location of `link` to `directory`, and then the link. This can be repeated
+/// after an interruption.
+pub fn move_files(data: &Path, link: &Path, names: &[OsString], directory: &Path) -> Result<()> {
+    create_dir(directory)?;
+    for name in names {
+        let (from, to) = (link.join(name), directory.join(name));
+        if to.is_dir() {
+            // The server has not used it since the replay has set the link back.
+            remove_tree(&to)?;
+        }
+        fs::rename(&from, to).map_err(Error::file("rename", &from))?;
+    }
+    sync_dir(directory).and_then(|()| sync_dir(link))?;
+    replace_link(data, link, directory)
+}
+
+fn replace_link(data: &Path, link: &Path, location: &Path) -> Result<()> {
+    let new = data.join("pgsql_tmp.link");
+    remove(&new)?;
+    symlink(location, &new).map_err(Error::file("create", &new))?;
+    rename(&new, link)
 }
 
 /// Replaces relative links to tablespaces by absolute ones. `pg_rewind` and `pg_basebackup` take a
@@ -219,10 +237,7 @@ pub fn make_links_absolute(data: &Path) -> Result<()> {
     for link in entries(&data.join("pg_tblspc"))?.iter().map(fs::DirEntry::path) {
         if link.read_link().is_ok_and(|target| target.is_relative()) {
             let location = link.canonicalize().map_err(Error::file("resolve", &link))?;
-            let new = data.join("pgsql_tmp.link");
-            remove(&new)?;
-            symlink(&location, &new).map_err(Error::file("create", &new))?;
-            rename(&new, &link)?;
+            replace_link(data, &link, &location)?;
             log::info!("link {link:?} now has the absolute path {location:?}");
         }
     }
@@ -230,7 +245,7 @@ pub fn make_links_absolute(data: &Path) -> Result<()> {
 }
 
 /// The names in a location that belong to this server. Other major versions may use it, too.
-fn own_directories(data: &Path, location: &Path) -> Result<Vec<OsString>> {
+pub(super) fn own_directories(data: &Path, location: &Path) -> Result<Vec<OsString>> {
     let version = fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
     let version = format!("PG_{}_", version.trim());
     let names = entries(location)?.into_iter().map(|entry| entry.file_name());

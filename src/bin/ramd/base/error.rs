@@ -194,6 +194,8 @@ pub enum Error {
     UnloggedChanges(&'static str),
     #[error("{}", pgraft::repair::LACKS_CHECKSUMS)]
     LacksChecksums,
+    #[error("{prefix} {0:?}", prefix = pgraft::repair::SHARED_LOCATION)]
+    SharedLocation(PathBuf),
     #[error("not enough space to save the WAL of {transactions}")]
     NoSpaceForWal { transactions: String },
 }
