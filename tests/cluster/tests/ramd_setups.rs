@@ -156,13 +156,15 @@ fn a_restart_in_place_outlasts_the_end_of_a_pause() {
         node.change(&["pause", "--for", "3s"])?;
         node.change(&["restart", "1", "--in-place", "--yes"])?;
         node.await_output(&["status"], "automatic failover on")?;
-        node.change(&["pause"])?;
-        std::thread::scope(|scope| {
-            let restart = scope.spawn(|| node.change(&["restart", "1", "--yes"]));
-            cluster.node(2).await_output(&["status"], "being restarted")?;
-            cluster.node(2).change(&["resume"])?;
-            restart.join().expect("no panic")
-        })?;
+        for end in [&["pause", "--for", "1s"][..], &["resume"]] {
+            node.change(&["pause"])?;
+            std::thread::scope(|scope| {
+                let restart = scope.spawn(|| node.change(&["restart", "1", "--yes"]));
+                cluster.node(2).await_output(&["status"], "being restarted")?;
+                cluster.node(2).change(end)?;
+                restart.join().expect("no panic")
+            })?;
+        }
         node.change(&["pause", "--for", "4min"])?;
         node.await_output(&["status"], ": resume")?;
         let text = node.change(&["restart", "1", "--yes"])?;

@@ -74,7 +74,7 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             }
         }
     }
-    if matches!(change, Change::Resume {}) {
+    if change.ends_pause_early() {
         check_no_restart(&api.cluster())?;
     }
     if let (Some(id), Change::RemoveNode { force: false, .. }) = (plan.removes, change) {

@@ -12,13 +12,13 @@ use super::{Exit, Failure, How, change, interrupt, pretty, print, show};
 use crate::base::clock::unix_ms;
 use crate::base::error::NOT_STARTED;
 use crate::model::answer::DryRun;
-use crate::model::change::{Change, Command, NodeName, Whole};
+use crate::model::change::{Change, Command, NodeName, RESTART_MS, Whole};
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, Role, State};
 use crate::report::successor::{Obstacle, obstacle};
 
 /// How long a restarted server may need until it does its work again.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_millis(RESTART_MS);
 /// How long its starts may fail, or its node may be out of reach. ramd tries again, also with
 /// former settings.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -273,6 +273,9 @@ impl Restart<'_> {
                 failed && first_failure.get_or_insert_with(Instant::now).elapsed() >= START_TIMEOUT;
             if self.how.mode.dry_run || is_expected(&cluster) {
                 return Ok(cluster);
+            } else if cluster.has_quorum && cluster.member(member.id).is_none() {
+                let message = format!("{} was removed from the cluster", member.name);
+                return Err(Failure::new(Exit::Refused, message).hint("Repeat the command."));
             } else if notice_at.take_if(|at| Instant::now() >= *at).is_some() {
                 let problems = cluster.problems.iter().map(|it| format!("\n! {}", show::text(it)));
                 notice!("still waiting for {}{}", member.name, String::from_iter(problems));

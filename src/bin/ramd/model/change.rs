@@ -8,6 +8,9 @@ use serde_json::{Number, Value, json};
 use super::answer::ApiError;
 use super::member::RoleValues;
 
+/// The time that a restart of a server is expected to need at most.
+pub const RESTART_MS: u64 = 300_000;
+
 /// The name of each change, which is that of its variant, and its path.
 pub const ROUTES: [(&str, &str); 14] = [
     ("switchover", "/api/v1/cluster/switchover"),
@@ -134,6 +137,14 @@ impl Change {
             Pause { .. } | Resume {} | Cancel {} | Reload {} => false,
             AddNode { .. } | SetRoles { .. } | SetSettings { .. } => false,
             Server { command, .. } => !matches!(command, Command::Start | Command::Reload),
+        }
+    }
+
+    /// Whether automatic failover might be on again before a restart has ended.
+    pub fn ends_pause_early(&self) -> bool {
+        match self {
+            Change::Pause { duration_ms } => duration_ms.is_some_and(|it| it.0 < RESTART_MS),
+            change => matches!(change, Change::Resume {}),
         }
     }
 }
