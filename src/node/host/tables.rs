@@ -4,9 +4,9 @@
 //! `pgraft.tablespaces` lists the OIDs of those that have had tables.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs::{self, DirEntry};
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -84,7 +84,14 @@ fn entries(directory: PathBuf) -> impl Iterator<Item = DirEntry> {
 }
 
 fn is_of_version(entry: &DirEntry) -> bool {
-    entry.file_name().as_bytes().starts_with(b"PG_")
+    is_version_directory(&entry.file_name())
+}
+
+/// Whether this is the name of a server's directory in a tablespace, such as `PG_18_202506291`.
+pub fn is_version_directory(name: &OsStr) -> bool {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+    let numbers = name.to_str().and_then(|name| name.strip_prefix("PG_")?.split_once('_'));
+    numbers.is_some_and(|(major, catalog)| is_number(major) && is_number(catalog))
 }
 
 fn oid_of(entry: &DirEntry) -> Option<u32> {

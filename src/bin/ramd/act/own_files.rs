@@ -9,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
+use pgraft::node::host::tables::is_version_directory;
 use pgraft::sys::effective_uid;
 
 use crate::base::error::{Error, Result};
@@ -98,8 +99,7 @@ fn is_data(data: &Path, path: &Path) -> bool {
     let is_of_server =
         name.starts_with("pg_") && !name.contains('/') && name != "pg_log" && place.is_dir();
     // A tablespace or the WAL may be in the data directory, too.
-    let is_tablespace =
-        path.file_name().is_some_and(|last| last.as_encoded_bytes().starts_with(b"PG_1"));
+    let is_tablespace = path.file_name().is_some_and(is_version_directory);
     let is_wal =
         place.is_dir() && place.canonicalize().ok() == data.join("pg_wal").canonicalize().ok();
     DATA.split(' ').any(|known| name == known)
@@ -329,7 +329,8 @@ mod tests {
     fn all_but_the_data_of_postgresql_survives_a_rewind_with_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let (data, saved) = (dir.path().join("data"), dir.path().join("saved"));
-        let own = ["postgresql.conf", "pg_hba.conf", "notes", "log/large", "pg_log/small"];
+        let own =
+            ["postgresql.conf", "pg_hba.conf", "PG_18.tar", "notes", "log/large", "pg_log/small"];
         let others = ["PG_VERSION", "standby.signal", "pg_xact/0000", "space/PG_18_1/5/16384"];
         let text = |name: &str| name.repeat(if name.ends_with("large") { 1 << 20 } else { 1 });
         for name in own.into_iter().chain(others) {

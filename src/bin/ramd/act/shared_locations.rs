@@ -7,6 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use pgraft::repair::Primary;
+use pgraft::timeline_history;
+use pgraft::wal_files::is_segment_name;
 
 use super::tablespaces::{PREFIX, is_from_copy, move_files, own_directories};
 use crate::base::daemon::Daemon;
@@ -16,8 +18,8 @@ use crate::base::program::Program;
 use crate::observe::server::Server;
 use crate::observe::{control_data, primary};
 
-/// The beginnings of the names in `pg_wal` that do not begin with a timeline.
-const WAL_PREFIXES: [&str; 4] = ["archive_status", "summaries", "xlogtemp", "RECOVERY"];
+/// The names in `pg_wal` that have no number.
+const WAL_NAMES: [&str; 4] = ["archive_status", "summaries", "RECOVERYXLOG", "RECOVERYHISTORY"];
 
 /// A link of the data directory whose location has other files, too.
 struct Shared {
@@ -97,10 +99,13 @@ fn find(data: &Path) -> Result<Vec<Shared>> {
 }
 
 fn is_of_wal(name: &str) -> bool {
-    let (stem, suffix) = name.split_once('.').unwrap_or((name, ""));
-    let is_number = stem.bytes().all(|digit| digit.is_ascii_hexdigit());
-    (is_number && (stem.len() == 24 || (stem.len() == 8 && suffix.starts_with("history"))))
-        || WAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    match name.split('.').collect::<Vec<_>>()[..] {
+        [segment] | [segment, "partial"] | [segment, _, "backup"] if is_segment_name(segment) => {
+            true
+        }
+        ["xlogtemp", _] => true,
+        _ => WAL_NAMES.contains(&name) || timeline_history::of_file_name(name).is_some(),
+    }
 }
 
 #[cfg(test)]
@@ -112,11 +117,16 @@ mod tests {
     fn only_the_files_of_the_server_remain_behind_its_links() {
         let dir = tempfile::tempdir().unwrap();
         let (path, data) = (|name: &str| dir.path().join(name), dir.path().join("data"));
-        let segment = "000000010000000000000002";
+        let (segment, saved) = ("000000010000000000000002", "000000010000000000000001.gz");
         let locations = [
             ("pg_tblspc/1", "alone", vec!["PG_18_1"], vec![]),
-            ("pg_tblspc/2", "shared", vec!["PG_18_1"], vec!["PG_17_1", "dumps"]),
-            ("pg_wal", "wal", vec![segment, "00000002.history", "summaries"], vec!["20270104.sql"]),
+            ("pg_tblspc/2", "shared", vec!["PG_18_1"], vec!["PG_17_1", "PG_18_1.bak", "dumps"]),
+            (
+                "pg_wal",
+                "wal",
+                vec![segment, "00000002.history", "summaries"],
+                vec![saved, "summaries.old"],
+            ),
         ];
         fs::create_dir_all(data.join("pg_tblspc")).unwrap();
         fs::write(data.join("PG_VERSION"), "18\n").unwrap();

@@ -9,7 +9,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, access};
-use pgraft::node::host::tables::with_tables;
+use pgraft::node::host::tables::{is_version_directory, with_tables};
 use pgraft::repair::Primary;
 use pgraft::wal_files::is_segment_name;
 
@@ -139,7 +139,8 @@ pub fn check_source(daemon: &Daemon, source: &Primary) -> Result<()> {
     }
     let sql = format!(
         "SELECT spcname FROM pg_tablespace WHERE oid = ANY ('{oids:?}') AND NOT EXISTS \
-         (SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false) name WHERE name ~ '^PG_')"
+         (SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false) name \
+         WHERE name ~ '^PG_[0-9]+_[0-9]+$')"
     );
     match primary::value(daemon, source, &sql)? {
         name if name.is_empty() => Ok(()),
@@ -249,7 +250,9 @@ pub(super) fn own_directories(data: &Path, location: &Path) -> Result<Vec<OsStri
     let version = fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
     let version = format!("PG_{}_", version.trim());
     let names = entries(location)?.into_iter().map(|entry| entry.file_name());
-    Ok(names.filter(|name| name.to_string_lossy().starts_with(&version)).collect())
+    Ok(names
+        .filter(|it| is_version_directory(it) && it.to_string_lossy().starts_with(&version))
+        .collect())
 }
 
 /// Removes a data directory with its tablespaces, except those that `current` uses.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
+use pgraft::node::host::tables::is_version_directory;
 use pgraft::size;
 
 use crate::base::daemon::Daemon;
@@ -87,7 +88,7 @@ fn relative_tablespace(data: &Path) -> Option<Finding> {
 fn linked_data(data: &Path) -> Option<Finding> {
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
     let tablespaces = entries(&data.join("pg_tblspc")).flat_map(|it| entries(&it.path()));
-    let tablespaces = tablespaces.filter(|it| it.file_name().to_string_lossy().starts_with("PG_"));
+    let tablespaces = tablespaces.filter(|it| is_version_directory(&it.file_name()));
     let databases = tablespaces.map(|it| it.path()).chain([data.join("base")]);
     let databases =
         databases.flat_map(|it| entries(&it)).filter(|it| it.file_name() != "pgsql_tmp");
