@@ -308,6 +308,14 @@ pub fn is_refused_login(error: &str) -> bool {
     error.ends_with("(28P01)") || error.ends_with("(28000)")
 }
 
+/// The location for which the replay of `CREATE TABLESPACE` fails. After a crash, the tablespace
+/// may be one that was dropped since.
+pub fn missing_location(member: &Member) -> Option<&str> {
+    let (before, rest) = member.reason.split_once("directory \"")?;
+    let (path, _) = rest.split_once("\" does not exist")?;
+    (before.trim_end().ends_with(':') && path.starts_with('/')).then_some(path)
+}
+
 /// The next command for a member that does not do its work.
 pub fn command(member: &Member) -> String {
     let name = &member.name;
@@ -318,6 +326,10 @@ pub fn command(member: &Member) -> String {
         }
         _ if member.repair.is_some() => WATCH.to_owned(),
         _ if member.is_stopping => format!("pgraftctl restart {name}  # ends its shutdown"),
+        State::Stopped if let Some(location) = missing_location(member) => {
+            let location = location.replace('\'', r"'\''");
+            format!("mkdir -p '{location}'  # on {name}, as the user of its server")
+        }
         State::Stopped if lacks_disk && !member.is_primary() => {
             format!("pgraftctl reinit {name}  # if its disk is mounted")
         }
@@ -386,6 +398,19 @@ mod tests {
         own.activity.last_error = "no space".into();
         let expected = "node2 is being copied, after this error: no space";
         assert!(of(&cluster, &[&own]).iter().any(|it| it.problem == expected));
+    }
+
+    #[test]
+    fn a_missing_location_of_a_tablespace_has_to_be_created() {
+        for (reason, advice) in [
+            ("startup FATAL:  directory \"/a b\" does not exist; see", "mkdir -p '/a b'  # on"),
+            ("has failed: directory \"/it's\" does not exist", r"mkdir -p '/it'\''s'  # on"),
+            ("FATAL:  data directory \"/data\" does not exist", LOGS),
+        ] {
+            let (state, reason) = (State::Stopped, reason.to_owned());
+            let member = Member { state, reason, start_is_retried: true, ..Member::default() };
+            assert!(command(&member).starts_with(advice), "{}", command(&member));
+        }
     }
 
     #[test]

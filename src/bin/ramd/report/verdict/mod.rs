@@ -382,6 +382,9 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     let is_lossy = help == Help::Start || is_uncovered;
     let command = match (cluster.pause, primary.state, help) {
         _ if let Some(awaited) = awaited => findings::command(awaited),
+        (_, State::Stopped, _) if findings::missing_location(primary).is_some() => {
+            findings::command(primary)
+        }
         (_, State::Stopped, _) if is_all_down && !primary.start_is_retried => {
             findings::command(primary)
         }
