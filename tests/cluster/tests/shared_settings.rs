@@ -110,6 +110,10 @@ fn pending_restarts_raise_and_lower_max_connections() {
         for value in ["300", "60"] {
             let said = node.change(&["config", "set", &format!("max_connections={value}")])?;
             equal(said.matches("pending restart: max_connections").count(), 3, &said)?;
+            if value == "60" {
+                // It starts with the value of the primary.
+                node.change(&["restart", "2", "--yes"])?;
+            }
             node.change(&["restart", "--pending", "--yes"])?;
             all_have(cluster, "max_connections", [value; 3])?;
             node.await_healthy_cluster()?;

@@ -12,6 +12,7 @@ use nix::errno::Errno;
 use pgraft::cluster::Switch;
 use pgraft::cluster::site::NO_WAL;
 use pgraft::repair::policy::ServerState;
+use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::server::{DIVERGED, auto_conf};
 use pgraft::size;
 use pgraft::tls::{self, Identity};
@@ -156,12 +157,14 @@ fn findings(api: &Api) -> Vec<Finding> {
         return found;
     }
     const LOGS: &str = "See the logs of PostgreSQL and ramd.";
+    const UNSET: &str = "Run pgraftctl config unset for it, or set another value.";
     match status.page() {
         Ok(page) => {
             let problems = page.problems.of_node.iter().chain(&page.problems.of_server);
             // During a restore, the standbys keep the present data on purpose.
             let problems = problems.filter(|problem| !(page.view.paused && *problem == DIVERGED));
-            found.extend(problems.map(|problem| Finding::new(problem, LOGS)));
+            let hint = |problem: &str| if problem.contains(TAKEN_BACK) { UNSET } else { LOGS };
+            found.extend(problems.map(|problem| Finding::new(problem, hint(problem))));
         }
         Err(_) if status.server_state() == ServerState::Stopped => {}
         Err(reason) => found.push(Finding::new(reason.to_string(), LOGS)),

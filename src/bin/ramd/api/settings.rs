@@ -13,7 +13,7 @@ use crate::act::settings::ledger;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
 use crate::model::answer::ApiError;
-use crate::model::settings::{Limit, NodeSettings, Setting};
+use crate::model::settings::{KEEPS_LIMIT, Limit, NodeSettings, Setting};
 use crate::observe::settings::{ask, in_log};
 use crate::observe::sql::{Target, first_value, query};
 use crate::report::plan::settings_statement;
@@ -68,7 +68,7 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
         };
         let (kept, pending): (Vec<String>, _) =
             of_server.pending_restart.iter().cloned().partition(|name| is_standby && stays(name));
-        let note = |name| format!("{name} keeps the higher value of the primary");
+        let note = |name| format!("{name} {KEEPS_LIMIT}");
         (of_server.notes, of_server.pending_restart) = (kept.iter().map(note).collect(), pending);
     }
     // ramd itself passes the limits.

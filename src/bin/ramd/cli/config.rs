@@ -20,7 +20,7 @@ use super::{Connection, Exit, Failure, How, pretty, print, restart};
 use crate::base::clock::unix_ms;
 use crate::model::change::{Change, NodeName};
 use crate::model::member::{Member, State};
-use crate::model::settings::{NodeSettings, Progress, lines};
+use crate::model::settings::{KEEPS_LIMIT, NodeSettings, Progress, lines};
 
 /// How long the servers may need to write and load a change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,7 +81,7 @@ pub fn run(command: &Command) -> Result<Exit, Failure> {
 
 /// `pgraftctl restart --pending`.
 pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
-    let mut pending = Vec::new();
+    let (mut pending, mut raised, mut has_primary) = (Vec::new(), Vec::new(), false);
     for (member, settings) in applied(&Client::new(&how.connection)?)? {
         if !member.is_up() && member.state != State::Rejecting {
             notice!("{}. Repeat this command when it runs.", member.describe_state());
@@ -91,10 +91,16 @@ pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
             own if own.lacks_server => {
                 return Err(Failure::new(Exit::NoAnswer, format!("{}: {NO_LOGIN}", member.name)));
             }
-            own if own.pending_restart.is_empty() => {}
-            _ => pending.push(member.id),
+            own if !own.pending_restart.is_empty() => {
+                pending.push(member.id);
+                has_primary |= member.is_primary();
+            }
+            own if own.notes.iter().any(|it| it.ends_with(KEEPS_LIMIT)) => raised.push(member.id),
+            _ => {}
         }
     }
+    // These can take their own limits after the primary has lowered its own.
+    pending.extend(raised.into_iter().filter(|_| has_primary));
     if pending.is_empty() {
         notice!("No restart is pending.");
         return Ok(Exit::Success);

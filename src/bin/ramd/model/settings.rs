@@ -9,6 +9,9 @@ use serde_json::Value;
 
 use super::finding::Finding;
 
+/// Ends the note about a standby that runs with a higher limit than its files have.
+pub const KEEPS_LIMIT: &str = "keeps the higher value of the primary";
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeSettings {
