@@ -271,8 +271,8 @@ fn immutable_settings(data: &Path) -> Option<Finding> {
 fn later_timeline(api: &Api, status: &Status) -> Option<Finding> {
     let info = status.server().ok().filter(|info| !info.in_recovery);
     let timeline = info.filter(|_| status.check_writable().is_ok())?.timeline;
-    let problem = misleads_restore(abandoned::in_archive(&api.daemon, timeline)?);
-    Some(Finding::new(problem, "Run pgraftctl switchover, which begins a later timeline."))
+    let later = abandoned::in_archive(&api.daemon, timeline)?;
+    Some(misleads_restore(&api.cluster(), later))
 }
 
 /// A delayed standby would notice only after its delay that this primary lacks WAL for it.

@@ -485,6 +485,19 @@ mod tests {
     }
 
     #[test]
+    fn a_switchover_is_advised_against_a_later_timeline_only_if_a_standby_may_take_over() {
+        use crate::report::findings::misleads_restore;
+        let mut cluster = Cluster::seen_by(&primary());
+        cluster.members[1].roles.failover_priority = Some(0);
+        assert_eq!(misleads_restore(&cluster, 14).command, "pgraftctl switchover");
+        for members in [2, 1] {
+            cluster.members.truncate(members);
+            let line = misleads_restore(&cluster, 14).line();
+            assert!(line.ends_with("move the files 0000000E* out of the archive"), "{line}");
+        }
+    }
+
+    #[test]
     fn a_start_is_advised_only_if_ramd_does_not_start_the_server_itself() {
         use crate::report::findings::WATCH;
         for (starts_server, doing, last_error, problem, command) in [

@@ -12,7 +12,7 @@ use pgraft::shmem::NodeState;
 
 use super::confirmers::confirms;
 use super::forecast::misses_wal;
-use super::successor::obstacle;
+use super::successor::{is_irreplaceable, obstacle};
 use crate::base::error::{NO_DATA, NO_WAL_DISK};
 use crate::model::cluster::{Cluster, Writes};
 use crate::model::finding::Finding;
@@ -180,7 +180,8 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                 if let Some(later) =
                     own.abandoned_timeline.filter(|_| is_well && member.is_promoted)
                 {
-                    add(&format!("{name}: {}", misleads_restore(later)), MOVE);
+                    let Finding { problem, command, .. } = misleads_restore(cluster, later);
+                    add(&format!("{name}: {problem}"), &command);
                 }
                 if own.lacks_extension && member.is_primary() {
                     add(
@@ -256,11 +257,17 @@ fn site_link_elsewhere(cluster: &Cluster) -> Option<&Member> {
 }
 
 /// The problem of a primary whose archive has a `later` timeline than its own.
-pub fn misleads_restore(later: u32) -> String {
-    format!(
+pub fn misleads_restore(cluster: &Cluster, later: u32) -> Finding {
+    let problem = format!(
         "a restore would lose commits: it would follow timeline {later} in the archive, on which \
          this primary does not write"
-    )
+    );
+    if is_irreplaceable(cluster) {
+        let remedy = format!("move the files {later:08X}* out of the archive");
+        return Finding::new(format!("{problem}; no standby can take over, so {remedy}"), "");
+    }
+    let advice = format!("Run {MOVE}, which begins a later timeline.");
+    Finding { advice, ..Finding::with_command(problem, MOVE) }
 }
 
 /// What keeps the ramd of this member from its work, after a colon; empty if that is unknown.

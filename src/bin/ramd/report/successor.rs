@@ -74,14 +74,17 @@ pub fn obstacle(member: &Member) -> Option<Obstacle> {
     })
 }
 
+/// Whether the primary is alone, or the roles exclude all other members.
+pub fn is_irreplaceable(cluster: &Cluster) -> bool {
+    use Obstacle::{HeldBack, IsPrimary, NoPriority, NoZone};
+    let mut obstacles = cluster.members.iter().map(obstacle);
+    obstacles.all(|it| matches!(it, Some(IsPrimary | HeldBack | NoPriority | NoZone)))
+}
+
 /// Reports a primary, or the leader of a standby site, that no automatic failover could replace.
 pub fn none_by_roles(cluster: &Cluster) -> Option<Finding> {
-    use Obstacle::{HeldBack, IsPrimary, NoPriority, NoZone};
-    let is_excluded = |member: &Member| {
-        matches!(obstacle(member), Some(IsPrimary | HeldBack | NoPriority | NoZone))
-    };
     let problem = "if this server fails, the roles let no other server replace it";
-    (cluster.members.len() > 1 && cluster.members.iter().all(is_excluded))
+    (cluster.members.len() > 1 && is_irreplaceable(cluster))
         .then(|| Finding::new(problem, "pgraftctl status shows them. See pgraftctl node --help."))
 }
 

@@ -4,6 +4,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use super::layout::shell;
 use super::{Soak, archive, fault};
 use crate::chaos::strike;
 use crate::clock::now_ns;
@@ -68,6 +69,12 @@ impl Soak<'_> {
             if status.starts_with("Writes OK") && status.contains("failover slots ready") {
                 // slots.md says that they wait for prepared transactions. The primary may move.
                 let _ = self.ledger().end_prepared(self.node(self.primary()));
+            }
+            if let Some((_, rest)) = status.split_once("move the files ") {
+                let archive = self.story.layout.archive_of(at);
+                let command = format!("mv ../../{archive}/{}* .. || true", &rest[..8]);
+                self.say(at, &command);
+                shell(self.node(at), &command)?;
             }
             match advice(&status) {
                 Some(command) if command != advised => {

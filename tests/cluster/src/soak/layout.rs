@@ -56,6 +56,11 @@ pub struct Layout {
 }
 
 impl Layout {
+    /// The folder of this node's WAL archive.
+    pub(super) fn archive_of(&self, id: u32) -> &'static str {
+        if self.site_of(id) == 1 && !self.shares_archive { "archive-west" } else { "archive" }
+    }
+
     pub(super) fn draw(random: &mut Random, wishes: &Wishes) -> Layout {
         let shape = random.pick(&[Shape::Servers, Shape::Servers, Shape::Witness, Shape::Sites]);
         let shape = wishes.shape.unwrap_or(shape);
@@ -204,10 +209,8 @@ impl Soak<'_> {
     fn configure(&self, id: u32) -> Result<()> {
         let (node, layout) = (self.node(id), &self.story.layout);
         let site = layout.site_of(id);
-        let mut settings = format!("fsync = off\n{}", self.story.postgresql_conf());
-        if site == 1 && !layout.shares_archive {
-            settings = settings.replace("/archive/", "/archive-west/");
-        }
+        let settings = format!("fsync = off\n{}", self.story.postgresql_conf());
+        let settings = settings.replace("/archive/", &format!("/{}/", layout.archive_of(id)));
         node.configure(true, &settings)?;
         let members = layout.sites[site].iter().chain(&layout.witness);
         let peers = Vec::from_iter(members.map(|id| self.node(*id).raft_address()));
