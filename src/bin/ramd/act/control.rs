@@ -45,6 +45,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the server and waits until it accepts connections. Returns what was done.
 pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
+    start_within(daemon, server, daemon.settings.start_timeout)
+}
+
+/// Like [`start`], but waits at most `timeout` for connections.
+pub fn start_within(daemon: &Daemon, server: &Server, timeout: Duration) -> Result<String> {
     if daemon.state.get().progress.stage != Stage::None {
         return Err(Error::RepairPending);
     }
@@ -84,11 +89,11 @@ pub fn start(daemon: &Daemon, server: &Server) -> Result<String> {
         let _ = site::watch::check(daemon);
     }
     demote_if_behind_archive(daemon, server)?;
-    let mut started = launch(daemon, server);
+    let mut started = launch(daemon, server, timeout);
     let again = || {
         end_orphans(daemon, server)?;
         remove_stale_lock_files(daemon)?;
-        launch(daemon, server)
+        launch(daemon, server, timeout)
     };
     for _ in 1..STARTS_ON_TRIAL {
         if started.is_err() && !settings::ledger(daemon).proven.is_empty() {
@@ -130,7 +135,7 @@ fn demote_if_behind_archive(daemon: &Daemon, server: &Server) -> Result<()> {
     Ok(())
 }
 
-fn launch(daemon: &Daemon, server: &Server) -> Result<String> {
+fn launch(daemon: &Daemon, server: &Server, timeout: Duration) -> Result<String> {
     let settings = &daemon.settings;
     let log = &settings.server_log;
     let log_length = server_log::length(log);
@@ -138,7 +143,7 @@ fn launch(daemon: &Daemon, server: &Server) -> Result<String> {
         .arg("start")
         .arg("-D")
         .arg(&settings.data)
-        .args(["-w", "-s", "-t", &settings.start_timeout.as_secs().to_string(), "-l"])
+        .args(["-w", "-s", "-t", &timeout.as_secs().to_string(), "-l"])
         .arg(log);
     if let Some(file) = &settings.config_file {
         program = program.arg("-o").arg(format!("-c config_file='{}'", file.display()));

@@ -42,6 +42,9 @@ use crate::observe::{control_data, histories, server_log};
 
 /// The time limit for asking one member whether automatic failover is paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
+/// A rewound server never accepts connections if its source has lost its role too early. ramd
+/// examines that only after it has waited for the start.
+const REWOUND_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for the leader to record a new address of this node.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for a restarted primary to become the leader again.
@@ -471,7 +474,13 @@ impl Reconciler {
         if !self.start_backoff.allows(now_boottime_ns()) {
             return;
         }
-        let result = self.act("start", reason, |this| control::start(&this.daemon, &this.server));
+        let mut timeout = self.daemon.settings.start_timeout;
+        if self.last_method == Some(Method::Rewind) {
+            timeout = timeout.min(REWOUND_START_TIMEOUT);
+        }
+        let result = self.act("start", reason, |this| {
+            control::start_within(&this.daemon, &this.server, timeout)
+        });
         self.start_backoff.schedule(now_boottime_ns());
         let Err(Error::StartFailed { reason: error, .. }) = result else { return };
         if let Some(cause) = BEYOND_REWIND.into_iter().find(|it| error.contains(it)) {
