@@ -24,8 +24,8 @@ use std::collections::VecDeque;
 
 pub use facts::{Control, Facts, Primary, Progress, Stage, has_diverged, trusts_leader};
 pub use rejoin::{
-    AFTER_PROMOTION, Goal, LACKS_CHECKSUMS, Outcome, Request, SHARED_LOCATION, UNLOGGED_CHANGES,
-    check_backup, demote, next,
+    AFTER_PROMOTION, Goal, INNER_LINK, LACKS_CHECKSUMS, Outcome, Request, SHARED_LOCATION,
+    UNLOGGED_CHANGES, check_backup, demote, next,
 };
 pub use step::{CopyMethod, Method, Question, Shutdown, Step};
 

@@ -21,6 +21,9 @@ pub const LACKS_CHECKSUMS: &str = "this server lacks the data checksums that its
 /// Begins the refusal to rewind a server that lacks a tablespace, and has other files in its place.
 pub const SHARED_LOCATION: &str = "pg_rewind might overwrite files in the new tablespace location";
 
+/// Begins the refusal to rewind a server whose tablespace or WAL has two paths in the data directory.
+pub const INNER_LINK: &str = "pg_rewind fails on a link that leads into the data directory";
+
 /// Begins the refusal to rewind a server whose pages may have changes that no WAL names.
 pub const UNLOGGED_CHANGES: &str = "pg_rewind might not undo all changes";
 
@@ -121,7 +124,7 @@ fn is_lasting(fault: &Fault) -> bool {
     ];
     let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
     causes.iter().any(|cause| error.contains(cause))
-        || [COPIED_DATABASE, LACKS_CHECKSUMS, SHARED_LOCATION, UNLOGGED_CHANGES]
+        || [COPIED_DATABASE, INNER_LINK, LACKS_CHECKSUMS, SHARED_LOCATION, UNLOGGED_CHANGES]
             .iter()
             .any(|cause| fault.message.starts_with(cause))
 }

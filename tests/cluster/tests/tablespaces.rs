@@ -95,6 +95,44 @@ fn a_rewind_leaves_other_files_on_the_disks_of_tablespaces_and_wal() {
     });
 }
 
+#[test]
+fn a_server_whose_links_lead_into_its_data_directory_is_copied_once() {
+    with(with_tablespace("inner-links", ""), |cluster| {
+        const MOVE_INSIDE: &str = "cd \"$0\" && mv pg_wal wal && ln -s wal pg_wal && \
+            link=$(echo pg_tblspc/*) && mv $(readlink $link) ts && ln -sfn $PWD/ts $link && \
+            touch wal/dump ts/dump";
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(2).change(&["pause"])?;
+        for node in [1, 2].map(|id| cluster.node(id)) {
+            let id = &node.id().to_string();
+            node.change(&["stop", id, "--yes"])?;
+            node.account.run("/bin/sh", &["-c", MOVE_INSIDE, &node.data().to_string_lossy()])?;
+            node.change(&["start", id])?;
+        }
+        write(cluster.node(1), 1000)?;
+        cluster.node(1).change(&["resume"])?;
+        cluster.node(1).change(&["node", "3", "--failover-priority", "0"])?;
+        cluster.node(1).await_output(&["doctor"], "leads into the data directory")?;
+        for rewinds in 0..2 {
+            cluster.node(1).await_healthy_cluster()?;
+            cluster.kill_node(&mut ramds[0]);
+            write(cluster.node(2), 500)?;
+            ramds[0] = cluster.node(1).start_ramd()?;
+            await_rows(cluster, 1, 2)?;
+            let did = ["clone", "rewind"].map(|it| cluster.node(1).ramd_did(it, "\"ok"));
+            equal(did, [1, rewinds], "copies and rewinds")?;
+            let kept = ["wal/dump", "ts/dump"].map(|it| cluster.node(1).data().join(it).exists());
+            equal(kept, [true; 2], "the other files")?;
+            if rewinds == 0 {
+                cluster.node(1).await_healthy_cluster()?;
+                cluster.node(1).change(&["switchover", "--to", "1", "--yes"])?;
+                await_rows(cluster, 2, 1)?;
+            }
+        }
+        Ok(())
+    });
+}
+
 /// Waits until pgraft knows that the tablespace has tables.
 fn await_listed(node: &Node) -> Result<()> {
     let list = node.data().join("pgraft.tablespaces");

@@ -12,6 +12,7 @@ use nix::unistd::{AccessFlags, access};
 use pgraft::node::host::tables::is_version_directory;
 use pgraft::sys::effective_uid;
 
+use super::shared_locations::is_of_wal;
 use crate::base::error::{Error, Result};
 use crate::base::files::{read, remove, remove_tree, rename, sync_dir};
 
@@ -100,8 +101,9 @@ fn is_data(data: &Path, path: &Path) -> bool {
         name.starts_with("pg_") && !name.contains('/') && name != "pg_log" && place.is_dir();
     // A tablespace or the WAL may be in the data directory, too.
     let is_tablespace = path.file_name().is_some_and(is_version_directory);
-    let is_wal =
-        place.is_dir() && place.canonicalize().ok() == data.join("pg_wal").canonicalize().ok();
+    let is_wal = path.file_name().is_some_and(|name| is_of_wal(&name.to_string_lossy()))
+        && place.parent().and_then(|it| it.canonicalize().ok())
+            == data.join("pg_wal").canonicalize().ok();
     DATA.split(' ').any(|known| name == known)
         || DATA_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || is_of_server

@@ -13,7 +13,7 @@ use pgraft::wal_files::is_segment_name;
 use super::tablespaces::{PREFIX, is_from_copy, move_files, own_directories};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::entries;
+use crate::base::files::{entries, inner_link};
 use crate::base::program::Program;
 use crate::observe::server::Server;
 use crate::observe::{control_data, primary};
@@ -32,6 +32,9 @@ struct Shared {
 /// Puts all other files out of the reach of `pg_rewind`, which `recovers` a crashed server.
 pub fn protect(daemon: &Daemon, server: &Server, source: &Primary, recovers: bool) -> Result<()> {
     let data = server.data();
+    if let Some(link) = inner_link(data) {
+        return Err(Error::InnerLink(link));
+    }
     for [oid, _, location] in primary::tablespaces(daemon, source)? {
         if !data.join("pg_tblspc").join(oid).exists() {
             check_unused(data, Path::new(&location))?;
@@ -77,13 +80,12 @@ fn separate(data: &Path) -> Result<()> {
 }
 
 fn find(data: &Path) -> Result<Vec<Shared>> {
-    let (wal, inside) = (data.join("pg_wal"), data.canonicalize());
-    let inside = inside.map_err(Error::file("resolve", data))?;
+    let wal = data.join("pg_wal");
     let tablespaces = entries(&data.join("pg_tblspc"))?.into_iter().map(|entry| entry.path());
     let mut found = Vec::new();
     for link in tablespaces.chain([wal.clone()]).filter(|link| link.is_symlink()) {
         let Ok(location) = link.canonicalize() else { continue };
-        if location.starts_with(&inside) || is_from_copy(&location) {
+        if is_from_copy(&location) {
             continue;
         }
         let all = Vec::from_iter(entries(&location)?.iter().map(fs::DirEntry::file_name));
@@ -98,7 +100,7 @@ fn find(data: &Path) -> Result<Vec<Shared>> {
     Ok(found)
 }
 
-fn is_of_wal(name: &str) -> bool {
+pub(super) fn is_of_wal(name: &str) -> bool {
     match name.split('.').collect::<Vec<_>>()[..] {
         [segment] | [segment, "partial"] | [segment, _, "backup"] if is_segment_name(segment) => {
             true

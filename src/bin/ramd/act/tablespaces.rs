@@ -1,6 +1,7 @@
 //! Tablespaces and `pg_wal` outside the data directory. A copy gets new directories, because the
 //! old server uses its own until the copy is complete. They are named `ramd-node<id>-<time>` and
-//! are in the old location, and so on the same file system.
+//! are in the old location, and so on the same file system. A tablespace in the data directory gets
+//! a location beside it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -17,7 +18,9 @@ use super::own_files::create_dir;
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::{entries, read, remove, remove_tree, rename, sync_dir};
+use crate::base::files::{
+    entries, is_within, link_target, read, remove, remove_tree, rename, sync_dir,
+};
 use crate::base::settings::beside;
 use crate::base::state_file::StateFile;
 use crate::observe::primary;
@@ -67,10 +70,10 @@ impl Layout {
             // This server may have the tablespace in another location than the source.
             let own = fs::read_link(data.join("pg_tblspc").join(&oid))
                 .unwrap_or_else(|_| PathBuf::from(&location));
-            let own = chosen_by_user(&own);
-            if own.starts_with(data) {
-                return Err(Error::TablespaceInDataDirectory(own.to_owned()));
-            }
+            let own = match is_within(data, &own) {
+                true => beside(&link_target(data), &format!("tablespace-{oid}")),
+                false => chosen_by_user(&own).to_owned(),
+            };
             tablespaces.push(Tablespace {
                 oid,
                 name,
@@ -200,7 +203,9 @@ pub fn set_aside(data: &Path, copy: &Path) -> Result<()> {
     for entry in entries(&data.join("pg_tblspc"))? {
         let link = entry.path();
         let Ok(location) = link.canonicalize() else { continue };
-        if !link.is_symlink() || is_from_copy(&location) || used.contains(&location) {
+        let stays =
+            is_from_copy(&location) || used.contains(&location) || is_within(data, &location);
+        if !link.is_symlink() || stays {
             continue;
         }
         let aside = location.join(format!("{PREFIX}-old-{}", entry.file_name().display()));

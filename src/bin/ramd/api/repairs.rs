@@ -11,7 +11,7 @@ use pgraft::node::host::tables::is_version_directory;
 use pgraft::size;
 
 use crate::base::daemon::Daemon;
-use crate::base::files::{is_mount_point, link_target};
+use crate::base::files::{inner_link, is_mount_point, link_target};
 use crate::model::finding::Finding;
 use crate::model::reporter::Disk;
 use crate::observe::server::Server;
@@ -52,7 +52,7 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
         privileges,
         copy,
         tablespace,
-        inner_tablespace(data),
+        inner_location(data),
         relative_tablespace(data),
         linked_data(data),
         special_file(data),
@@ -63,14 +63,11 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
     .collect()
 }
 
-/// A copy gets a directory in each tablespace, and then the data directory is renamed.
-fn inner_tablespace(data: &Path) -> Option<Finding> {
-    let links = fs::read_dir(data.join("pg_tblspc")).ok()?.flatten();
-    let path =
-        links.filter_map(|it| fs::read_link(it.path()).ok()).find(|it| it.starts_with(data))?;
+fn inner_location(data: &Path) -> Option<Finding> {
+    let link = inner_link(data)?;
     Some(Finding::new(
-        format!("no new copy could replace the data directory: it contains tablespace {path:?}"),
-        "Move the tablespace out of the data directory.",
+        format!("this server cannot be rewound, because {link:?} leads into the data directory"),
+        "Move its files out of the data directory. On a standby, pgraftctl reinit does that.",
     ))
 }
 
@@ -166,9 +163,10 @@ mod tests {
             |oid, to| std::os::unix::fs::symlink(to, data.path().join("pg_tblspc").join(oid));
         fs::create_dir(data.path().join("pg_tblspc")).unwrap();
         link("1", "/elsewhere".into()).unwrap();
-        assert_eq!(inner_tablespace(data.path()), None);
-        link("2", data.path().join("inner")).unwrap();
-        assert!(inner_tablespace(data.path()).unwrap().problem.ends_with("/inner\""));
+        link("2", "../../missing".into()).unwrap();
+        assert_eq!(inner_location(data.path()), None);
+        link("3", data.path().join("inner")).unwrap();
+        assert!(inner_location(data.path()).unwrap().problem.contains("pg_tblspc/3"));
     }
 
     #[test]

@@ -181,8 +181,8 @@ pub enum Error {
     NotArchived(String),
     #[error("{0:?} already exists")]
     Exists(PathBuf),
-    #[error("cannot copy the tablespace in {0:?}, because it is in the data directory")]
-    TablespaceInDataDirectory(PathBuf),
+    #[error("{prefix}: {0:?}", prefix = pgraft::repair::INNER_LINK)]
+    InnerLink(PathBuf),
     #[error(
         "node {node} has lost the contents of tablespace {name:?}, so it cannot be copied; see \
          docs/failover.md#lost-tables"

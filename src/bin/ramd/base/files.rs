@@ -50,6 +50,21 @@ pub fn link_target(path: &Path) -> PathBuf {
     successors(Some(path.iter().collect()), follow).take(LINKS_MAX).last().unwrap_or_default()
 }
 
+/// Whether `path` is in `dir` after all links are followed. The path need not exist.
+pub fn is_within(dir: &Path, path: &Path) -> bool {
+    match (dir.canonicalize(), path.canonicalize()) {
+        (Ok(dir), Ok(path)) => path.starts_with(dir),
+        _ => path.starts_with(dir) && !path.iter().any(|part| part == ".."),
+    }
+}
+
+/// The link of a tablespace or of `pg_wal` that leads into the data directory.
+pub fn inner_link(data: &Path) -> Option<PathBuf> {
+    let tablespaces = entries(&data.join("pg_tblspc")).unwrap_or_default();
+    let mut links = tablespaces.iter().map(DirEntry::path).chain([data.join("pg_wal")]);
+    links.find(|link| link.is_symlink() && is_within(data, &link_target(link)))
+}
+
 /// A mount point cannot be renamed.
 pub fn is_mount_point(dir: &Path) -> bool {
     let dir = &link_target(dir);
