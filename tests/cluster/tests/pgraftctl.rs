@@ -233,6 +233,25 @@ fn a_restart_in_place_keeps_a_pause_that_another_user_has_begun_meanwhile() {
 }
 
 #[test]
+fn a_rolling_restart_makes_no_switchover_in_a_pause_that_has_begun_meanwhile() {
+    let options = Options { failover: true, ..Options::calm() };
+    with(Cluster::form_with_table("late-pause", options), |cluster| {
+        let (_ramds, [primary, last]) =
+            (cluster.start_healthy("")?, [1, 3].map(|id| cluster.node(id)));
+        let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+        let pid = last.session()?.value(sql)?.unwrap_or_default();
+        let signal = |name| last.account.run("/bin/sh", &["-c", &format!("kill -{name} {pid}")]);
+        signal("STOP")?;
+        let restart = start_on_terminal(primary, "restart --all --yes")?;
+        await_log(last, "received fast shutdown request")?;
+        primary.change(&["pause"])?;
+        signal("CONT")?;
+        outcome(finish(restart, String::new())?, 1, &["node1 was not restarted", "resume"])?;
+        primary.await_output(&["status"], "Writes OK on node1")
+    });
+}
+
+#[test]
 fn an_interrupted_restart_in_place_ends_its_pause() {
     with_slow_archive("interrupted-pause", |cluster, slow| {
         let primary = cluster.node(1);

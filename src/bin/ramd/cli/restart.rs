@@ -51,9 +51,7 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
     let has_former_primary =
         cluster.members.iter().any(|member| is_named(member) && member.role == Role::Deposed);
     if cluster.pause && (has_former_primary || !in_place) {
-        // ramd would not make the old primary a standby.
-        return Err(Failure::new(Exit::Refused, "automatic failover is paused")
-            .hint("First run `pgraftctl resume`."));
+        return Err(refuse_in_pause());
     }
     let (primary, standbys): (Vec<&Member>, Vec<&Member>) =
         cluster.members.iter().partition(|member| Some(member.id) == cluster.primary_id);
@@ -111,6 +109,12 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
     Ok(Exit::Success)
 }
 
+/// ramd would not make the old primary a standby.
+fn refuse_in_pause() -> Failure {
+    Failure::new(Exit::Refused, "automatic failover is paused")
+        .hint("First run `pgraftctl resume`.")
+}
+
 impl Restart<'_> {
     /// Has the node check its files. Returns how its limits compare with those of the running
     /// primary.
@@ -163,6 +167,10 @@ impl Restart<'_> {
         if self.how.mode.dry_run {
             return self.server(primary);
         }
+        if self.client.cluster()?.pause {
+            notice!("{} was not restarted.", primary.name);
+            return Err(refuse_in_pause());
+        }
         let leader = Some(NodeName(primary.id.to_string()));
         let switchover = Change::Switchover { leader, candidate: None, at_unix_ms: None };
         self.change(switchover).map_err(|failure| failure.and(IN_PLACE))?;
@@ -176,6 +184,7 @@ impl Restart<'_> {
             print(&if as_json { pretty(json!({ "message": message })) } else { message + "\n" });
             return Ok(());
         }
+        let before = self.client.cluster()?;
         let cluster = interrupt::defer(INTERRUPTED, || self.without_failover(primary))?;
         if is_replaced(&cluster, primary) {
             let message = format!("{} is no longer the primary", primary.name);
@@ -184,6 +193,13 @@ impl Restart<'_> {
         // A standby learns the new values from the WAL.
         let end = cluster.member(primary.id).and_then(|now| now.location);
         let has_replayed = |now: &Member| takes_part(now) && (now.location >= end || now.held_back);
+        // Commits may wait for the other standbys, too.
+        let is_back =
+            |now: &Member| has_replayed(now) || !before.member(now.id).is_some_and(takes_part);
+        let deadline = Instant::now() + SILENCE;
+        while Instant::now() < deadline && !self.client.cluster()?.members.iter().all(is_back) {
+            sleep(POLL_INTERVAL);
+        }
         standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
     }
 
