@@ -21,7 +21,7 @@ pub const LACKS_CHECKSUMS: &str = "this server lacks the data checksums that its
 /// Begins the refusal to rewind a server that lacks a tablespace, and has other files in its place.
 pub const SHARED_LOCATION: &str = "pg_rewind might overwrite files in the new tablespace location";
 
-/// Begins the refusal to rewind a server whose tablespace or WAL has two paths in the data directory.
+/// Begins the refusal to rewind a server whose data directory has two paths to the same files.
 pub const INNER_LINK: &str = "pg_rewind fails on a link that leads into the data directory";
 
 /// Begins the refusal to rewind a server whose pages may have changes that no WAL names.
