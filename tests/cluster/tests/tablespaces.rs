@@ -112,7 +112,7 @@ fn a_server_whose_links_lead_into_its_data_directory_is_copied_once() {
         write(cluster.node(1), 1000)?;
         cluster.node(1).change(&["resume"])?;
         cluster.node(1).change(&["node", "3", "--failover-priority", "0"])?;
-        cluster.node(1).await_output(&["doctor"], "leads into the data directory")?;
+        cluster.node(1).await_output(&["doctor"], "links lead into the data directory")?;
         for rewinds in 0..2 {
             cluster.node(1).await_healthy_cluster()?;
             cluster.kill_node(&mut ramds[0]);
@@ -124,6 +124,10 @@ fn a_server_whose_links_lead_into_its_data_directory_is_copied_once() {
             let kept = ["wal/dump", "ts/dump"].map(|it| cluster.node(1).data().join(it).exists());
             equal(kept, [true; 2], "the other files")?;
             if rewinds == 0 {
+                let check = "cd \"$0\".old-* && ls pg_wal/0000* pg_tblspc/*/PG_*/ && \
+                    ! realpath pg_wal pg_tblspc/* | grep -v data.old-";
+                let node = cluster.node(1);
+                node.account.run("/bin/sh", &["-c", check, &node.data().to_string_lossy()])?;
                 cluster.node(1).await_healthy_cluster()?;
                 cluster.node(1).change(&["switchover", "--to", "1", "--yes"])?;
                 await_rows(cluster, 2, 1)?;

@@ -97,13 +97,13 @@ fn entries(data: &Path, folder: &Path) -> Result<Vec<PathBuf>> {
 
 fn is_data(data: &Path, path: &Path) -> bool {
     let (name, place) = (path.to_string_lossy(), data.join(path));
-    let is_of_server =
-        name.starts_with("pg_") && !name.contains('/') && name != "pg_log" && place.is_dir();
     // A tablespace or the WAL may be in the data directory, too.
+    let has_wal = |dir: &Path| dir.canonicalize().ok() == data.join("pg_wal").canonicalize().ok();
     let is_tablespace = path.file_name().is_some_and(is_version_directory);
     let is_wal = path.file_name().is_some_and(|name| is_of_wal(&name.to_string_lossy()))
-        && place.parent().and_then(|it| it.canonicalize().ok())
-            == data.join("pg_wal").canonicalize().ok();
+        && place.parent().is_some_and(has_wal);
+    let is_of_server = (name.starts_with("pg_") && !name.contains('/') && name != "pg_log")
+        && (place.is_dir() && !has_wal(&place));
     DATA.split(' ').any(|known| name == known)
         || DATA_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || is_of_server

@@ -13,7 +13,7 @@ use pgraft::wal_files::is_segment_name;
 use super::tablespaces::{PREFIX, is_from_copy, move_files, own_directories};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::{entries, inner_link};
+use crate::base::files::{entries, inner_links};
 use crate::base::program::Program;
 use crate::observe::server::Server;
 use crate::observe::{control_data, primary};
@@ -32,7 +32,7 @@ struct Shared {
 /// Puts all other files out of the reach of `pg_rewind`, which `recovers` a crashed server.
 pub fn protect(daemon: &Daemon, server: &Server, source: &Primary, recovers: bool) -> Result<()> {
     let data = server.data();
-    if let Some(link) = inner_link(data) {
+    if let Some(link) = inner_links(data).pop() {
         return Err(Error::InnerLink(link));
     }
     for [oid, _, location] in primary::tablespaces(daemon, source)? {

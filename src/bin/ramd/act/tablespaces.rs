@@ -19,7 +19,7 @@ use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::{
-    entries, is_within, link_target, read, remove, remove_tree, rename, sync_dir,
+    entries, inner_links, is_within, link_target, read, remove, remove_tree, rename, sync_dir,
 };
 use crate::base::settings::beside;
 use crate::base::state_file::StateFile;
@@ -199,6 +199,7 @@ pub fn remove_incomplete(state: &StateFile) -> Result<()> {
 /// Moves the tablespaces of a data directory that `copy` replaces to directories of their own.
 /// Their locations could not be used by `CREATE TABLESPACE` otherwise.
 pub fn set_aside(data: &Path, copy: &Path) -> Result<()> {
+    make_inner_links_relative(data)?;
     let used = locations(copy)?;
     for entry in entries(&data.join("pg_tblspc"))? {
         let link = entry.path();
@@ -210,6 +211,17 @@ pub fn set_aside(data: &Path, copy: &Path) -> Result<()> {
         }
         let aside = location.join(format!("{PREFIX}-old-{}", entry.file_name().display()));
         move_files(data, &link, &own_directories(data, &location)?, &aside)?;
+    }
+    Ok(())
+}
+
+/// After the data directory is renamed, these links would lead into the copy that replaces it.
+fn make_inner_links_relative(data: &Path) -> Result<()> {
+    let root = data.canonicalize().map_err(Error::file("resolve", data))?;
+    for link in inner_links(data) {
+        let Ok(location) = link.canonicalize() else { continue };
+        let start = Path::new(if link.ends_with("pg_wal") { "." } else { ".." });
+        replace_link(data, &link, &start.join(location.strip_prefix(&root).unwrap_or(&location)))?;
     }
     Ok(())
 }

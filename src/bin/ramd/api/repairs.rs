@@ -11,7 +11,7 @@ use pgraft::node::host::tables::is_version_directory;
 use pgraft::size;
 
 use crate::base::daemon::Daemon;
-use crate::base::files::{inner_link, is_mount_point, link_target};
+use crate::base::files::{inner_links, is_mount_point, link_target};
 use crate::model::finding::Finding;
 use crate::model::reporter::Disk;
 use crate::observe::server::Server;
@@ -64,10 +64,10 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
 }
 
 fn inner_location(data: &Path) -> Option<Finding> {
-    let link = inner_link(data)?;
+    let links = Some(inner_links(data)).filter(|links| !links.is_empty())?;
     Some(Finding::new(
-        format!("this server cannot be rewound, because {link:?} leads into the data directory"),
-        "Move its files out of the data directory. On a standby, pgraftctl reinit does that.",
+        format!("a rewind would fail, because links lead into the data directory: {links:?}"),
+        "Move their files out of the data directory. On a standby, pgraftctl reinit does that.",
     ))
 }
 

@@ -58,11 +58,11 @@ pub fn is_within(dir: &Path, path: &Path) -> bool {
     }
 }
 
-/// The link of a tablespace or of `pg_wal` that leads into the data directory.
-pub fn inner_link(data: &Path) -> Option<PathBuf> {
+/// The links of tablespaces and of `pg_wal` that lead into the data directory.
+pub fn inner_links(data: &Path) -> Vec<PathBuf> {
     let tablespaces = entries(&data.join("pg_tblspc")).unwrap_or_default();
-    let mut links = tablespaces.iter().map(DirEntry::path).chain([data.join("pg_wal")]);
-    links.find(|link| link.is_symlink() && is_within(data, &link_target(link)))
+    let links = tablespaces.iter().map(DirEntry::path).chain([data.join("pg_wal")]);
+    links.filter(|link| link.is_symlink() && is_within(data, &link_target(link))).collect()
 }
 
 /// A mount point cannot be renamed.
