@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Version;
 use super::trial::{Rejection, Trial};
 use crate::raft::{LogIndex, NodeId};
 
@@ -130,6 +131,16 @@ impl SharedSettings {
 /// Whether a setting is one of pgraft. All others are those of PostgreSQL.
 pub fn is_of_pgraft(name: &str) -> bool {
     SHARED_KEYS.contains(&name) || name == PERMANENT_SLOTS
+}
+
+/// Fails if a cluster of this version has nodes that do not know the setting.
+pub fn check_version(name: &str, version: Version) -> Result<(), String> {
+    let is_new =
+        is_auth_file(name) || ["drain_timeout_ms", "max_loss", "max_replay_lag"].contains(&name);
+    match is_new && version < Version::V1_3 {
+        true => Err(format!("{name} needs all nodes to run pgraft 1.3")),
+        false => Ok(()),
+    }
 }
 
 /// Whether a setting is one of the [`AUTH_FILES`].

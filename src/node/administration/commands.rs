@@ -3,7 +3,7 @@
 //! `pgraft_force_election()` and of the hand-off before `pgraft_stop()`.
 
 use super::trial;
-use crate::cluster::settings::{SETTINGS_MAX, SHARED_KEYS, is_auth_file};
+use crate::cluster::settings::{SETTINGS_MAX, SHARED_KEYS, check_version};
 use crate::cluster::site::NO_WAL;
 use crate::cluster::{
     Address, AdminRequest, Answer, Command, Done, Failure, FailureKind, Member, Members, Primary,
@@ -190,20 +190,10 @@ impl<E: Effects> Operator<'_, E> {
             return refused(failure);
         }
         let shared_key = changes.keys().find(|name| SHARED_KEYS.contains(&name.as_str()));
-        let mut new_keys = ["drain_timeout_ms", "max_loss", "max_replay_lag"].into_iter();
-        let new_key = new_keys.find(|key| changes.contains_key(*key));
+        let known = changes.keys().try_for_each(|name| check_version(name, cluster.version));
         let checked = match (cluster.settings.changed(node, changes), node.and(shared_key)) {
             (_, Some(key)) => Err(format!("\"{key}\" must be the same on all nodes")),
-            _ if cluster.version < Version::V1_3
-                && changes.keys().any(|name| is_auth_file(name)) =>
-            {
-                Err("pg_hba and pg_ident need all nodes to run pgraft 1.3".to_owned())
-            }
-            _ if cluster.version < Version::V1_3
-                && let Some(key) = new_key =>
-            {
-                Err(format!("{key} needs all nodes to run pgraft 1.3"))
-            }
+            _ if known.is_err() => known,
             (None, _) => Err(format!("a cluster can have at most {SETTINGS_MAX} settings")),
             (Some(new), _) => self.cx.file.check_shared(&new.pgraft()),
         };

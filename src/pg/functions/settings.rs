@@ -8,8 +8,8 @@ use pgrx::iter::SetOfIterator;
 use pgrx::{PgSqlErrorCode, ereport, pg_extern, pg_sys};
 
 use crate::cluster::settings::{
-    AUTH_FILE_BYTES_MAX, AUTH_FILES, PERMANENT_SLOTS, SETTING_BYTES_MAX, is_auth_file,
-    is_of_pgraft, is_setting, is_slot_name, is_valid_in_file, slot_names,
+    AUTH_FILE_BYTES_MAX, AUTH_FILES, PERMANENT_SLOTS, SETTING_BYTES_MAX, check_version,
+    is_auth_file, is_of_pgraft, is_setting, is_slot_name, is_valid_in_file, slot_names,
 };
 use crate::cluster::{AdminRequest, Found, NodeRequest, SettingChanges};
 use crate::config::{Config, KEYS};
@@ -62,6 +62,11 @@ fn check(name: &str, value: Option<&str>) {
                 format!("Use a plain name, and one line of at most {SETTING_BYTES_MAX} bytes.")
             }
         });
+    }
+    // A leader of an earlier version would store any value.
+    let version = shared::get_or_raise().page().consensus().and_then(|it| it.cluster_version);
+    if let Some(Err(why)) = value.and(version).map(|version| check_version(name, version)) {
+        report::raise_invalid(why, "", "");
     }
     if name == PERMANENT_SLOTS && !slot_names(value.unwrap_or_default()).all(is_slot_name) {
         refuse(
