@@ -69,6 +69,8 @@ pub struct Survivor {
     pub primary_lsn: u64,
     /// The timelines of all primaries, each with its latest epoch.
     pub timelines: BTreeMap<u32, u64>,
+    /// Whether members may run pgraft 1.2, which takes no notice of a recovery.
+    pub has_old_members: bool,
     /// The name of the other site; empty if there is none.
     pub other_site: String,
     /// The servers of that site, separated by commas.
@@ -121,6 +123,7 @@ impl Survivor {
             witnesses: members().filter(|it| it.is_witness()).map(|it| it.id.get()).collect(),
             primary: state.primary.map_or(0, |primary| primary.node.get()),
             timelines: state.timelines.iter().map(|(number, it)| (*number, it.epoch)).collect(),
+            has_old_members: state.version < Version::V1_3,
             other_site: state.site.other.clone(),
             other_servers: state.site.server_list(),
             had_other_site: state.site.serial > 0,

@@ -256,6 +256,13 @@ fn describe(
     if !lost.is_empty() {
         let names = members.list(lost);
         lines.push(format!("Given up: {names}. Make sure that no client can reach them."));
+        if founder.has_old_members {
+            lines.push(
+                "WARNING: if they return with pgraft 1.2, they accept writes although they reach \
+                 this cluster. Upgrade them before they start."
+                    .to_owned(),
+            );
+        }
     }
     if primary.is_delayed && !founder.follows_site {
         lines.push(format!(

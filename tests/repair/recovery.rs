@@ -149,3 +149,12 @@ fn a_primary_site_is_recovered_without_doubt_only_if_the_other_site_has_answered
         assert_eq!(plan.doubt.is_some(), number < 3, "case {number}");
     }
 }
+
+#[test]
+fn the_plan_warns_of_lost_nodes_that_would_not_notice_the_recovery() {
+    for has_old_members in [false, true] {
+        let answers = [4, 5].map(|node| Survivor { has_old_members, ..survivor(node) });
+        let text = plan(&answers, &["1", "2", "3"].map(str::to_owned), None).unwrap().text;
+        assert_eq!(text.contains("if they return with pgraft 1.2"), has_old_members, "{text}");
+    }
+}
