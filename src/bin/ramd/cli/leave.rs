@@ -27,7 +27,7 @@ use super::servers::POLL_INTERVAL;
 use super::{Exit, Failure, How, print};
 use crate::act::slots;
 use crate::act::standby::alter;
-use crate::base::error::Error;
+use crate::base::error::{Error, RESTART_FIRST, RUNS_OLD_VERSION};
 use crate::base::files::{read, read_json, read_text, remove, replace};
 use crate::base::lock::{LockFile, lock_data_directory};
 use crate::base::settings::Settings;
@@ -37,6 +37,7 @@ use crate::model::cluster::Cluster;
 use crate::model::member::Role;
 use crate::model::state::State;
 use crate::observe::archive::SAVED_RESTORE_COMMAND;
+use crate::observe::page::PageReader;
 use crate::observe::server::Server;
 use crate::observe::unarchived;
 
@@ -223,9 +224,13 @@ impl Options {
 
     /// The request that removes this node, if it is one of several members.
     fn removal(&self, settings: &Settings) -> Result<Option<(Client, Change)>, Failure> {
-        let own = Config::load(&settings.pgraft_config).map_err(refused)?.node_id.get();
+        let config = Config::load(&settings.pgraft_config).map_err(refused)?;
+        let own = config.node_id.get();
         if settings.data.join(LEFT_FILE).exists() {
             return Ok(None);
+        }
+        if PageReader::new(settings, &config).read().is_ok_and(|page| page.is_before_1_3()) {
+            return Err(refused(RUNS_OLD_VERSION).hint(RESTART_FIRST));
         }
         let client = Client::new(&self.how.connection)?.with_members();
         let known = client.and_then(|client| Ok((client.cluster()?, client)));

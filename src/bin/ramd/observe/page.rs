@@ -55,6 +55,11 @@ impl Page {
         self.presence(id).is_some_and(|presence| presence.runner == Some(Runner::StandIn))
     }
 
+    /// Whether the server of this member has not been restarted since the upgrade to 1.3.
+    pub fn is_before_1_3(&self) -> bool {
+        self.is_member() && self.supported_version < Some(Version::V1_3)
+    }
+
     /// Whether this node keeps its vote while its server is down.
     pub fn keeps_vote(&self, settings: &Settings) -> bool {
         settings.stand_in && self.cluster_version >= Some(Version::V1_2)
@@ -148,6 +153,8 @@ pub enum PageError {
     Inaccessible(String),
     #[error("raft_data_dir is empty (if it was lost, see docs/operations/lost.md)")]
     NotInitialized,
+    #[error("pgraft_stop() was called, or pgraft_start() was not")]
+    NotStarted,
     #[error("the server has another version of pgraft")]
     OtherVersion,
     #[error(
@@ -216,15 +223,24 @@ impl PageReader {
             return Ok(page);
         }
         self.segment = None;
-        let segment = SysvReader::attach(self.key);
-        let segment = segment.map_err(|error| match Identity::load(&self.raft_directory) {
-            Ok(None) => PageError::NotInitialized,
-            _ => PageError::Inaccessible(error.to_string()),
+        let segment = SysvReader::attach(self.key).map_err(|error| {
+            self.why_absent().unwrap_or_else(|| PageError::Inaccessible(error.to_string()))
         })?;
         self.check_user(&segment)?;
         let page = self.read_from(&segment);
         self.segment = Some(segment);
-        page
+        page.map_err(|error| match error {
+            PageError::WorkerEnded | PageError::WorkerStopped => self.why_absent().unwrap_or(error),
+            error => error,
+        })
+    }
+
+    /// Why no worker publishes a page, if `raft_data_dir` tells.
+    fn why_absent(&self) -> Option<PageError> {
+        match Identity::load(&self.raft_directory).ok()? {
+            None => Some(PageError::NotInitialized),
+            Some(identity) => (!identity.started).then_some(PageError::NotStarted),
+        }
     }
 
     /// Reads the page until `is_awaited` says so, at each change and after each `interval`.

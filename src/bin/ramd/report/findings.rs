@@ -19,6 +19,7 @@ use crate::model::finding::Finding;
 use crate::model::member::{Member, Role, State};
 use crate::model::reporter::Reporter;
 use crate::model::watch::Follower;
+use crate::observe::page::PageError;
 
 /// The command for what ends by itself.
 pub const WATCH: &str = "pgraftctl status --watch";
@@ -323,6 +324,11 @@ pub fn missing_location(member: &Member) -> Option<&str> {
     (before.trim_end().ends_with(':') && path.starts_with('/')).then_some(path)
 }
 
+/// Whether the server of the member runs without consensus for this reason.
+pub fn lacks_page(member: &Member, error: PageError) -> bool {
+    member.reason.ends_with(&error.to_string())
+}
+
 /// The next command for a member that does not do its work.
 pub fn command(member: &Member) -> String {
     let name = &member.name;
@@ -343,6 +349,9 @@ pub fn command(member: &Member) -> String {
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
         State::Rejecting if is_refused_login(&member.reason) => DOCTOR.to_owned(),
+        _ if lacks_page(member, PageError::NotStarted) => {
+            format!("{PSQL} -c 'SELECT pgraft_start()'  # on {name}")
+        }
         _ if member.lacks_integration => {
             format!("pgraftctl restart {name}  # after you have turned its integration on")
         }

@@ -17,6 +17,7 @@ use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
 use crate::model::reporter::{Help, Pgraft};
+use crate::observe::page::PageError;
 
 impl Verdict {
     /// `pgraft` is the status of the node that knows most of the cluster.
@@ -152,7 +153,7 @@ fn missing_named(cluster: &Cluster, primary: &Member) -> String {
         let is_named = primary.named_standbys.as_ref().is_none_or(|own| own.includes(it.id));
         it.id != primary.id && is_named && it.state != State::Streaming
     };
-    match cluster.members.iter().find(is_missed) {
+    match cluster.members.iter().filter(is_missed).min_by_key(|it| it.repair.is_some()) {
         Some(missed) if missed.state == State::Running && missed.roles.apply_delay_ms > Some(0) => {
             findings::resume_replay(missed)
         }
@@ -263,9 +264,28 @@ fn awaited_standby<'a>(
     let waits = primary.awaited_lsn.is_some()
         || cluster.lacks_standbys && are_too_few
         || cluster.lacks_named_standbys && cluster.standbys_needed > Some(0);
-    // A server that is stopped or cannot connect is repaired sooner than a lost machine.
-    let effort = |it: &&Member| (it.state != State::Stopped, it.reason != NO_WAL);
+    // A server that is stopped or cannot connect is repaired sooner than a lost machine. A start
+    // takes less time than a repair.
+    let effort = |it: &&Member| {
+        (it.state != State::Stopped, it.repair.is_some(), it.start_is_retried, it.reason != NO_WAL)
+    };
     missing.into_iter().min_by_key(effort).filter(|_| waits)
+}
+
+/// The command that brings a majority back. `start` is the one for a stopped server, if any.
+fn regain_majority(cluster: &Cluster, start: String) -> String {
+    let find = |error: PageError| {
+        cluster.members.iter().find(|it| findings::lacks_page(it, error.clone()))
+    };
+    let are_all_up = cluster.members.iter().chain(&cluster.witnesses).all(Member::is_up);
+    match (find(PageError::NotStarted), find(PageError::NotInitialized)) {
+        _ if !start.is_empty() => start,
+        (Some(member), _) => findings::command(member),
+        (None, Some(Member { name, .. })) if are_all_up => {
+            format!("pgraftctl recover  # if the raft_data_dir of {name} is mounted, but lost")
+        }
+        _ => start,
+    }
 }
 
 /// Whether it is certain that no server accepts writes, why, and the command that helps.
@@ -297,7 +317,11 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         return (false, findings::NO_INTEGRATION.to_owned(), findings::TURN_ON.to_owned());
     }
     if cluster.term.is_none() {
-        return (!is_any_unknown, format!("pgraft runs on no node that answers{down}"), start());
+        // The only server has no fence, also after `pgraft_stop()`.
+        let may_write = cluster.members.len() == 1
+            && findings::lacks_page(&cluster.members[0], PageError::NotStarted);
+        let why = format!("pgraft runs on no node that answers{down}");
+        return (!is_any_unknown && !may_write, why, regain_majority(cluster, start()));
     }
     if !cluster.has_quorum {
         // The nodes that do not answer may be a majority that works.
@@ -308,7 +332,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
                 true => (false, "no majority of the nodes can be reached from here"),
                 false => (true, "no majority of the nodes can reach each other"),
             };
-        return (is_known, format!("{why}{down}"), start());
+        return (is_known, format!("{why}{down}"), regain_majority(cluster, start()));
     }
     let Some(primary) = cluster.primary_id.and_then(|id| cluster.member(id)) else {
         let (why, command) = without_primary(cluster, reason, help);

@@ -60,6 +60,32 @@ fn a_server_that_is_named_but_not_promoted_is_not_said_to_write() {
 }
 
 #[test]
+fn the_start_of_a_standby_is_advised_while_another_one_is_copied() {
+    let mut cluster = cluster([State::Running, State::Stopped, State::Stopped]);
+    cluster.members[1].repair = Some("being copied".into());
+    cluster.lacks_named_standbys = true;
+    assert_eq!(verdict(&cluster, "").2, "pgraftctl start db3");
+    (cluster.lacks_standbys, cluster.standbys_needed) = (true, Some(1));
+    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+    assert_eq!(verdict(&cluster, "").2, "pgraftctl start db3");
+}
+
+#[test]
+fn servers_that_run_without_consensus_are_told_how_to_regain_a_majority() {
+    for (servers, error, writes, command) in [
+        (1, PageError::NotStarted, Writes::Unknown, "pgraft_start()"),
+        (2, PageError::NotStarted, Writes::None, "pgraft_start()"),
+        (2, PageError::NotInitialized, Writes::None, "pgraftctl recover"),
+    ] {
+        let mut cluster = Cluster { term: None, has_quorum: false, ..cluster([State::Running; 3]) };
+        cluster.members.truncate(servers);
+        cluster.members[servers - 1].reason = format!("{NO_CONSENSUS}: {error}");
+        let found = verdict(&cluster, "");
+        assert!(found.0 == writes && found.2.contains(command), "{found:?}");
+    }
+}
+
+#[test]
 fn a_promotion_that_was_interrupted_during_a_pause_has_a_way_out() {
     let mut cluster = cluster([State::Running, State::Stopped, State::Running]);
     (cluster.members[0].is_promoted, cluster.pause) = (false, true);
