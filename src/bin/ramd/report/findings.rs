@@ -34,6 +34,8 @@ pub const NO_INTEGRATION: &str =
     "postgresql_integration_enabled is off, so pgraft does not control which server accepts writes";
 pub const TURN_ON: &str =
     "pgraftctl restart --all --in-place  # after you have turned it on in each pgraft.conf";
+/// The steps by which a node without its log joins again.
+const REPLACE_RAFT: &str = "docs/troubleshooting.md#replace-raft_data_dir";
 /// The command that begins a later timeline.
 const MOVE: &str = "pgraftctl switchover";
 
@@ -116,8 +118,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         {
             let (name, own) = (&member.name, reporters.iter().find(|it| it.node_id == member.id));
             if own.is_some_and(|it| it.pgraft.last_error.contains(WRONG_DIRECTORY)) {
-                let command =
-                    format!("{LOGS} {name}  # docs/troubleshooting.md#replace-raft_data_dir");
+                let command = format!("{LOGS} {name}  # {REPLACE_RAFT}");
                 add(&format!("{name} must join again: its raft_data_dir is an old copy"), &command);
             } else {
                 add(&format!("{name} runs, but has no contact with the Raft leader"), DOCTOR);
@@ -349,6 +350,9 @@ pub fn command(member: &Member) -> String {
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
         State::Rejecting if is_refused_login(&member.reason) => DOCTOR.to_owned(),
+        _ if lacks_page(member, PageError::NotInitialized) => {
+            format!("{LOGS} {name}  # {REPLACE_RAFT}")
+        }
         _ if lacks_page(member, PageError::NotStarted) => {
             format!("{PSQL} -c 'SELECT pgraft_start()'  # on {name}")
         }

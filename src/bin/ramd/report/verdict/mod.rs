@@ -361,11 +361,14 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         return (false, why, command);
     }
     if primary.is_up() {
+        let is_stopped = findings::lacks_page(primary, PageError::NotStarted);
+        let stays_out = is_stopped || findings::lacks_page(primary, PageError::NotInitialized);
         let why = match pgraft.last_error.as_str() {
+            "" if stays_out => format!("{name}, the primary, {}", primary.reason),
             "" => format!("{name} is becoming the primary, or hands the role over"),
             reason => reason.to_owned(),
         };
-        let has_standby = cluster.members.iter().any(Member::is_standby);
+        let takes_over = !cluster.pause && best(cluster, Occasion::Failover, None).is_some();
         // After a crash in its promotion, it runs as a standby, and may be chosen again.
         let command = match help {
             _ if primary.is_promoted && why.contains(OVERRIDDEN) => {
@@ -377,12 +380,10 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
             }
             // By default, a restore pauses at its target.
             _ if primary.holds_replay() => findings::resume_replay(primary),
-            Help::None => String::new(),
+            Help::None if takes_over || !stays_out => String::new(),
+            _ if is_stopped => findings::command(primary),
             _ if may_start => start(),
-            _ if primary.reason.starts_with(NO_CONSENSUS) && !has_standby => format!(
-                "{} {name}  # a failover loses the commits of {name}: docs/operations/lost.md",
-                findings::LOGS
-            ),
+            _ if primary.reason.starts_with(NO_CONSENSUS) => replace_running(cluster, primary),
             _ => "pgraftctl failover".to_owned(),
         };
         return (true, why, command);
@@ -439,6 +440,31 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         );
     }
     (true, why, command)
+}
+
+/// The command that keeps the commits of a `primary` whose server runs without consensus.
+fn replace_running(cluster: &Cluster, primary: &Member) -> String {
+    // Without consensus, the server commits nothing, although it writes WAL.
+    let end = cluster.primary_location.or(primary.wal_end);
+    let gets_wal = |it: &&Member| {
+        (it.is_standby() && it.repair.is_none() && !it.has_diverged())
+            && (it.state == State::Streaming || it.wal_end >= end)
+    };
+    let next = best(cluster, Occasion::Failover, ON_REQUEST).filter(gets_wal);
+    let mut standbys = cluster.members.iter().filter(gets_wal);
+    let name = &primary.name;
+    match (next, standbys.find(|it| it.roles.failover_priority == Some(0))) {
+        (Some(next), _) if next.wal_end < end => {
+            format!("pgraftctl failover --to {}  # when it has the WAL of {name}", next.name)
+        }
+        (Some(next), _) => format!("pgraftctl failover --to {}", next.name),
+        (None, Some(other)) => format!("pgraftctl node {} --failover-priority 1", other.name),
+        (None, None) => format!(
+            "{} {name}  # a failover loses the commits of {name}: \
+             docs/operations/lost.md#only-the-primary-has-the-last-commits",
+            findings::LOGS
+        ),
+    }
 }
 
 /// Whether all standbys that have confirmed a synchronous commit may be down.

@@ -86,6 +86,34 @@ fn servers_that_run_without_consensus_are_told_how_to_regain_a_majority() {
 }
 
 #[test]
+fn the_advice_keeps_the_commits_of_a_primary_that_has_lost_its_log() {
+    type Change = fn(&mut Member);
+    let cases: [(Change, &str); 7] = [
+        (|_| {}, "pgraftctl failover --to db2"),
+        (|it| (it.state, it.held_back) = (State::Running, true), "pgraftctl failover --to db2"),
+        (|it| it.wal_end = Some(1), "# when it has the WAL of db1"),
+        (|it| it.state = State::Stopped, "pgraftctl start db2"),
+        (|it| it.roles.failover_priority = Some(0), "node db2 --failover-priority 1"),
+        (|it| (it.state, it.wal_end) = (State::Running, Some(1)), "has-the-last-commits"),
+        (|it| it.repair = Some("being copied".into()), "has-the-last-commits"),
+    ];
+    for (number, (change, command)) in cases.into_iter().enumerate() {
+        let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+        cluster.members.truncate(2);
+        (cluster.primary_location, cluster.members[1].wal_end) = (Some(100), Some(100));
+        let primary = &mut cluster.members[0];
+        (primary.is_promoted, primary.wal_end) = (false, Some(200));
+        primary.reason = format!("{NO_CONSENSUS}: {}", PageError::NotInitialized);
+        change(&mut cluster.members[1]);
+        // The leader gives no reason while no standby runs.
+        let is_down = cluster.members[1].state == State::Stopped;
+        let (_, text, found) = verdict(&cluster, if is_down { "" } else { "no primary" });
+        assert!(found.ends_with(command), "{number}: {found}");
+        assert!(text.contains("raft_data_dir is empty"), "{number}: {text}");
+    }
+}
+
+#[test]
 fn a_promotion_that_was_interrupted_during_a_pause_has_a_way_out() {
     let mut cluster = cluster([State::Running, State::Stopped, State::Running]);
     (cluster.members[0].is_promoted, cluster.pause) = (false, true);
