@@ -23,9 +23,11 @@ pub enum Listing {
 }
 
 /// Whether this is the leader of the other site, and another cluster has taken the place of this
-/// one there. The answer needs only the state file, so it also holds just after a start.
-pub fn is_replaced(daemon: &Daemon, other: &SiteView) -> bool {
+/// one there. The state file may list a server that was removed since, so the caller gives the
+/// `members`.
+pub fn is_replaced(daemon: &Daemon, members: &[Address], other: &SiteView) -> bool {
     let mut state = daemon.state.get();
+    state.site_addresses.members = members.to_vec();
     let own = state.members.iter().find(|member| member.id == daemon.pgraft.node_id.get());
     other.leads
         && other.name == state.site.other

@@ -7,6 +7,7 @@ mod subscriptions;
 pub mod watch;
 mod without_login;
 
+use std::cell::RefCell;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -70,10 +71,16 @@ fn attempt(
         has_archive: own_restore_command(daemon, &Server::new(daemon)).is_some(),
         ..Facts::default()
     };
+    let members = RefCell::new(own.addresses.clone());
     let ask = |servers: &[Address]| {
         let view = own.lack_logins.then(|| without_login::view(daemon, servers)).flatten();
         let view = view.map_or_else(|| ask_with_history(daemon, servers), Ok)?;
-        Ok(SiteView { has_other_partner: addresses::is_replaced(daemon, &view), ..view })
+        // The own leader is asked first. After a start, this node may still know former members.
+        if view.leads && view.name == daemon.pgraft.cluster_id {
+            members.replace(view.servers.clone());
+        }
+        let has_other_partner = addresses::is_replaced(daemon, &members.borrow(), &view);
+        Ok(SiteView { has_other_partner, ..view })
     };
     let mut outdated = None;
     let result = repair::run(facts, decide, |step, facts| {

@@ -56,7 +56,9 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
                 if let Some(own) = own.as_ref().filter(|_| !page.site.other.is_empty()) {
                     keep_listed(&daemon, page, own, other.as_ref(), &mut addresses);
                 }
-                if let Some(other) = other.take_if(|other| is_replaced(&daemon, other)) {
+                if let Some(other) =
+                    other.take_if(|other| is_replaced(&daemon, &addresses.members, other))
+                {
                     link.error = format!("{}. {PAIR_AGAIN}", other.describe_pairing());
                 }
                 let other = other.filter(|other| other.is_named);
