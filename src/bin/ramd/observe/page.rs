@@ -278,8 +278,9 @@ impl PageReader {
             return Err(PageError::WorkerEnded);
         }
         let fence = shared.fence();
-        let primary_id = shared.primary_id();
         let view = shared.view().ok_or(PageError::WorkerStopped)?;
+        // The worker publishes it before the view. Read earlier, it could name the former primary.
+        let primary_id = shared.primary_id();
         // Checked last: a page that is fresh now was fresh while it was read.
         let now_ns = now_boottime_ns();
         if !shared.is_fresh(now_ns) {
