@@ -162,12 +162,17 @@ impl Reconciler {
     /// Fails if the server has not worked with its new settings, and runs with the former ones.
     fn restart_and_prove(&self) -> Result<String> {
         let before = settings::ledger(&self.daemon);
-        let moves = self.is_address_recorded() == Some(false);
+        let moves =
+            self.monitor.read_page().is_ok_and(|page| self.is_recorded(&page) == Some(false));
         let writes = || self.monitor.read_page().is_ok_and(|it| it.fence.mode == FenceMode::Open);
         let keeps_role = writes() && self.monitor.latest().orders.paused;
         let mut done = self.restart_in_order()?;
         // Two nodes lose each other if one moves before it knows the new address of the other.
-        let is_recorded = || self.is_address_recorded() == Some(true);
+        let is_recorded = || {
+            // An old part of the log may have the same address.
+            let page = self.monitor.read_page().ok().filter(|page| page.is_current());
+            page.and_then(|page| self.is_recorded(&page)) == Some(true)
+        };
         if moves && !control::wait_until(&self.daemon, ADDRESS_TIMEOUT, is_recorded) {
             done += "; WARNING: the cluster has not recorded its new address yet";
         }
@@ -187,8 +192,8 @@ impl Reconciler {
     }
 
     /// Whether the log has this node's `raft_advertise_address`.
-    fn is_address_recorded(&self) -> Option<bool> {
-        let (conf, page) = (self.daemon.current_pgraft_conf(), self.monitor.read_page().ok()?);
+    fn is_recorded(&self, page: &Page) -> Option<bool> {
+        let conf = self.daemon.current_pgraft_conf();
         let (own, wanted) = (page.member(page.node_id)?, conf.advertise_address.as_ref()?);
         Some(own.host == wanted.host() && own.port == wanted.port())
     }
