@@ -446,15 +446,16 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
 fn replace_running(cluster: &Cluster, primary: &Member) -> String {
     // Without consensus, the server commits nothing, although it writes WAL.
     let end = cluster.primary_location.or(primary.wal_end);
+    let has_wal = |it: &Member| end.is_some() && it.wal_end >= end;
     let gets_wal = |it: &&Member| {
         (it.is_standby() && it.repair.is_none() && !it.has_diverged())
-            && (it.state == State::Streaming || it.wal_end >= end)
+            && (it.state == State::Streaming || has_wal(it))
     };
     let next = best(cluster, Occasion::Failover, ON_REQUEST).filter(gets_wal);
     let mut standbys = cluster.members.iter().filter(gets_wal);
     let name = &primary.name;
     match (next, standbys.find(|it| it.roles.failover_priority == Some(0))) {
-        (Some(next), _) if next.wal_end < end => {
+        (Some(next), _) if !has_wal(next) => {
             format!("pgraftctl failover --to {}  # when it has the WAL of {name}", next.name)
         }
         (Some(next), _) => format!("pgraftctl failover --to {}", next.name),

@@ -110,6 +110,9 @@ fn the_advice_keeps_the_commits_of_a_primary_that_has_lost_its_log() {
         let (_, text, found) = verdict(&cluster, if is_down { "" } else { "no primary" });
         assert!(found.ends_with(command), "{number}: {found}");
         assert!(text.contains("raft_data_dir is empty"), "{number}: {text}");
+        (cluster.primary_location, cluster.members[0].wal_end) = (None, None);
+        let found = verdict(&cluster, "no primary").2;
+        assert!(!found.ends_with("--to db2"), "{number}, with an unknown end of WAL: {found}");
     }
 }
 
