@@ -42,8 +42,8 @@ use crate::observe::{control_data, histories, server_log};
 
 /// The time limit for asking one member whether automatic failover is paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
-/// A rewound server never accepts connections if its source has lost its role too early. ramd
-/// examines that only after it has waited for the start.
+/// The time to wait for the start of a rewound server. If its source was demoted during the rewind,
+/// the server may never become consistent, which ramd can diagnose only after this wait.
 const REWOUND_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for the leader to record a new address of this node.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -169,7 +169,7 @@ impl Reconciler {
         let mut done = self.restart_in_order()?;
         // Two nodes lose each other if one moves before it knows the new address of the other.
         let is_recorded = || {
-            // An old part of the log may have the same address.
+            // After a start, the page first shows old log entries, which may have the same address.
             let page = self.monitor.read_page().ok().filter(|page| page.is_current());
             page.and_then(|page| self.is_recorded(&page)) == Some(true)
         };
@@ -180,7 +180,8 @@ impl Reconciler {
         if after.needs_restart {
             self.restart_in_order()?;
         }
-        // `resume` waits only for this command, and would let a standby take over.
+        // `pgraftctl resume` waits until this restart returns. If that happened before the server
+        // accepts writes again, automatic failover could promote a standby.
         if keeps_role {
             control::wait_until(&self.daemon, ROLE_TIMEOUT, writes);
         }

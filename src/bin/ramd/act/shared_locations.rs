@@ -18,18 +18,19 @@ use crate::base::program::Program;
 use crate::observe::server::Server;
 use crate::observe::{control_data, primary};
 
-/// The names in `pg_wal` that have no number.
+/// The entries of `pg_wal` that have fixed names.
 const WAL_NAMES: [&str; 4] = ["archive_status", "summaries", "RECOVERYXLOG", "RECOVERYHISTORY"];
 
 /// A link of the data directory whose location has other files, too.
 struct Shared {
     link: PathBuf,
     location: PathBuf,
-    /// The names in the location that belong to the server.
+    /// The files and directories in `location` that belong to the server.
     own: Vec<OsString>,
 }
 
-/// Puts all other files out of the reach of `pg_rewind`, which `recovers` a crashed server.
+/// Prevents `pg_rewind` from removing files that do not belong to the server. `recovers` is true if
+/// `pg_rewind` would first perform crash recovery.
 pub fn protect(daemon: &Daemon, server: &Server, source: &Primary, recovers: bool) -> Result<()> {
     let data = server.data();
     if let Some(link) = inner_links(data).pop() {
@@ -40,7 +41,7 @@ pub fn protect(daemon: &Daemon, server: &Server, source: &Primary, recovers: boo
             check_unused(data, Path::new(&location))?;
         }
     }
-    // The replay of `CREATE TABLESPACE` sets the link to the location again.
+    // Crash recovery comes first, because replaying `CREATE TABLESPACE` would reset a moved link.
     let has_tablespaces = !entries(&data.join("pg_tblspc"))?.is_empty();
     if recovers && has_tablespaces && !control_data::read(server)?.is_shut_down() {
         recover(daemon, server)?;
@@ -59,7 +60,7 @@ fn check_unused(data: &Path, location: &Path) -> Result<()> {
     }
 }
 
-/// Completes the recovery from a crash in the same way as `pg_rewind`.
+/// Performs crash recovery in single-user mode, as `pg_rewind` does.
 fn recover(daemon: &Daemon, server: &Server) -> Result<()> {
     let mut program =
         Program::new(&server.program("postgres")).args(["--single", "-F", "-D"]).arg(server.data());

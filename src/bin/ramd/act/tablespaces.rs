@@ -215,7 +215,8 @@ pub fn set_aside(data: &Path, copy: &Path) -> Result<()> {
     Ok(())
 }
 
-/// After the data directory is renamed, these links would lead into the copy that replaces it.
+/// Makes links into the data directory relative. After the directory is renamed, absolute ones
+/// would lead into the copy that replaces it.
 fn make_inner_links_relative(data: &Path) -> Result<()> {
     let root = data.canonicalize().map_err(Error::file("resolve", data))?;
     for link in inner_links(data) {
@@ -233,7 +234,7 @@ pub fn move_files(data: &Path, link: &Path, names: &[OsString], directory: &Path
     for name in names {
         let (from, to) = (link.join(name), directory.join(name));
         if to.is_dir() {
-            // The server has not used it since the replay has set the link back.
+            // This directory is unused, because WAL replay has reset the link to the location.
             remove_tree(&to)?;
         }
         fs::rename(&from, to).map_err(Error::file("rename", &from))?;

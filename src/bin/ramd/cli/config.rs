@@ -99,7 +99,7 @@ pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
             _ => {}
         }
     }
-    // These can take their own limits after the primary has lowered its own.
+    // These standbys can use their configured limits once the primary has lowered its limits.
     pending.extend(raised.into_iter().filter(|_| has_primary));
     if pending.is_empty() {
         notice!("No restart is pending.");

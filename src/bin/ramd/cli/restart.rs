@@ -109,7 +109,7 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
     Ok(Exit::Success)
 }
 
-/// ramd would not make the old primary a standby.
+/// During a pause, ramd would not make the former primary a standby after the switchover.
 fn refuse_in_pause() -> Failure {
     Failure::new(Exit::Refused, "automatic failover is paused")
         .hint("First run `pgraftctl resume`.")

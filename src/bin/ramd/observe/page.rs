@@ -279,7 +279,7 @@ impl PageReader {
         }
         let fence = shared.fence();
         let view = shared.view().ok_or(PageError::WorkerStopped)?;
-        // The worker publishes it before the view. Read earlier, it could name the former primary.
+        // The worker publishes this id before the view, so it is at least as recent as the view.
         let primary_id = shared.primary_id();
         // Checked last: a page that is fresh now was fresh while it was read.
         let now_ns = now_boottime_ns();

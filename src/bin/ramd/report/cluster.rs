@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switchover_is_advised_against_a_later_timeline_only_if_a_standby_may_take_over() {
+    fn the_advice_for_an_abandoned_timeline_is_a_switchover_only_if_one_is_possible() {
         use crate::report::findings::misleads_restore;
         let mut cluster = Cluster::seen_by(&primary());
         cluster.members[1].roles.failover_priority = Some(0);

@@ -317,8 +317,8 @@ pub fn is_refused_login(error: &str) -> bool {
     error.ends_with("(28P01)") || error.ends_with("(28000)")
 }
 
-/// The location for which the replay of `CREATE TABLESPACE` fails. After a crash, the tablespace
-/// may be one that was dropped since.
+/// The missing directory that makes the replay of `CREATE TABLESPACE` fail. Crash recovery may
+/// replay that command even for a tablespace that has since been dropped.
 pub fn missing_location(member: &Member) -> Option<&str> {
     let (before, rest) = member.reason.split_once("directory \"")?;
     let (path, _) = rest.split_once("\" does not exist")?;

@@ -75,7 +75,8 @@ fn attempt(
     let ask = |servers: &[Address]| {
         let view = own.lack_logins.then(|| without_login::view(daemon, servers)).flatten();
         let view = view.map_or_else(|| ask_with_history(daemon, servers), Ok)?;
-        // The own leader is asked first. After a start, this node may still know former members.
+        // The leader of this site answers first, and lists the current members. Just after a start,
+        // the list of this node may still include removed ones.
         if view.leads && view.name == daemon.pgraft.cluster_id {
             members.replace(view.servers.clone());
         }

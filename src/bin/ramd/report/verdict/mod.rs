@@ -264,8 +264,8 @@ fn awaited_standby<'a>(
     let waits = primary.awaited_lsn.is_some()
         || cluster.lacks_standbys && are_too_few
         || cluster.lacks_named_standbys && cluster.standbys_needed > Some(0);
-    // A server that is stopped or cannot connect is repaired sooner than a lost machine. A start
-    // takes less time than a repair.
+    // Prefer the standby that can return soonest: one that only needs a start, then one that is
+    // being repaired or cannot connect, and last one whose machine is lost.
     let effort = |it: &&Member| {
         (it.state != State::Stopped, it.repair.is_some(), it.start_is_retried, it.reason != NO_WAL)
     };
@@ -442,7 +442,8 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     (true, why, command)
 }
 
-/// The command that keeps the commits of a `primary` whose server runs without consensus.
+/// The command to advise if the server of `primary` runs, but its consensus does not. A failover is
+/// advised only to a standby that has the WAL of that server, or is receiving it.
 fn replace_running(cluster: &Cluster, primary: &Member) -> String {
     // Without consensus, the server commits nothing, although it writes WAL.
     let end = cluster.primary_location.or(primary.wal_end);
