@@ -122,6 +122,23 @@ fn a_standby_goes_on_alone_and_a_majority_that_returns_cannot_commit() {
 }
 
 #[test]
+fn a_primary_is_not_given_up_while_only_its_server_answers() {
+    let options = Options { failover: true, ..Options::calm() };
+    with(Cluster::form_with_table("lost-only-raft", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        ramds[..2].iter_mut().for_each(Ramd::kill);
+        cluster.kill_node(&mut ramds[2]);
+        let secret = "authentication_token = a-secret-that-the-other-nodes-do-not-know\n";
+        cluster.node(3).configure_pgraft(&cluster.raft_addresses(), true, secret)?;
+        let _ramd = cluster.node(3).start_ramd()?;
+        run(cluster.node(1), INSERT)?;
+        await_value(cluster.node(3), ROWS, "1")?;
+        let give_up = ["recover", "--give-up", "node1,node2", "--yes"];
+        refuses(cluster.node(3), &give_up, "node1 answers, but its ramd was not asked")
+    });
+}
+
+#[test]
 fn the_wal_and_the_settings_may_come_from_different_survivors() {
     let options = Options { witness: true, ..options(6, "") };
     with(Cluster::form_with_table("lost-two", options), |cluster| {

@@ -5,7 +5,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::{
-    FailureKind, Found, NodeRequest, SiteRole, StateCopy, Survivor, Uuid, Version, WalPosition,
+    Address, FailureKind, Found, NodeRequest, SiteRole, StateCopy, Survivor, Uuid, Version,
+    WalPosition,
 };
 use pgraft::lsn::Lsn;
 use pgraft::node::host::directory::state_in;
@@ -29,8 +30,8 @@ use crate::observe::probe::OWN_NAMES;
 use crate::observe::recovery::{Startup, local_value, waits_for_wal};
 use crate::observe::server::Server;
 use crate::observe::site::ask_other;
-use crate::observe::sql::{Target, query};
-use crate::observe::{archive, waldump};
+use crate::observe::sql::{Client, Target, query};
+use crate::observe::{archive, primary, waldump};
 use crate::report::findings::is_refused_login;
 use crate::report::plan::RecoveryPart;
 use crate::report::status::Status;
@@ -60,6 +61,9 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     let mut survivor = ask_pgraft(api).map_or_else(|| without_pgraft(api), Ok)?;
     if !survivor.has_log {
         survivor.heard.extend(answering_members(api));
+    }
+    if !survivor.has_quorum {
+        survivor.heard.extend(working_primary(api));
     }
     if let Some(other) = other_site(api, &survivor) {
         // Any server of that site except its leader may have missed its promotion.
@@ -116,6 +120,19 @@ fn answering_members(api: &Api) -> Vec<u32> {
     let views = answers.filter_map(|(_, json)| serde_json::from_value::<Cluster>(json).ok());
     let nodes = views.filter(|view| view.is_same(&own)).map(|view| view.reported_by.node_id);
     nodes.filter(|node| *node != config.node_id.get()).collect()
+}
+
+/// Returns another member whose server says that it is the primary. A firewall may block the ports
+/// of Raft and ramd, but not that of PostgreSQL.
+fn working_primary(api: &Api) -> Option<u32> {
+    let members = api.daemon.state.get().members.into_iter();
+    let others = members.filter(|member| member.id != api.daemon.pgraft.node_id.get());
+    let answers = Vec::from_iter(others.filter_map(|member| {
+        let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
+        let ask = move || primary::ask(&daemon, &Client::default(), member.id, address, None);
+        threads::ask("ramd query", ask).ok()
+    }));
+    answers.iter().find_map(|answer| Some(answer.recv().ok()?.ok()?.id))
 }
 
 /// The state file of ramd may be lost with the log, so the `survivor` tells where the site is.
