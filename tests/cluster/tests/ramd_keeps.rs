@@ -457,3 +457,19 @@ fn only_a_damaged_slot_is_removed_before_a_start() {
         equal(ramds[1].log().matches("removed replication slot").count(), 1, "removed slots")
     });
 }
+
+#[test]
+fn a_ramd_that_hangs_gets_no_command_that_it_would_execute_later() {
+    with(Cluster::form("late-command", options("")), |cluster| {
+        let ramds = cluster.start_healthy("")?;
+        let ramd = Process { pid: ramds[1].pid() };
+        ramd.pause();
+        let answer = cluster.node(1).pgraftctl(&["stop", "node2", "--yes", "--timeout", "2"]);
+        ramd.resume();
+        let (code, text) = answer?;
+        expect(code == 3 && !text.contains("the outcome is unknown"), || text.clone())?;
+        holds_for("the server runs", Duration::from_secs(2), || {
+            Ok(cluster.node(2).postmaster().is_some())
+        })
+    });
+}

@@ -74,10 +74,10 @@ pub fn control(
     member: &Member,
     command: Command,
 ) -> Result<Exit, Failure> {
-    how.request_at(
-        &client_of(client, member)?,
-        Change::Server { command, node: member.id.to_string() },
-    )
+    // A ramd that hangs would execute the command when it continues, perhaps much later.
+    let own = client_of(client, member)?;
+    own.answers()?;
+    how.request_at(&own, Change::Server { command, node: member.id.to_string() })
 }
 
 /// The primary is started first, and stopped last.
