@@ -112,8 +112,8 @@ pub fn check_backup(
 }
 
 /// Whether a rewind has met files that it cannot handle: a socket, a link, a file of another user,
-/// a name in another encoding, too short WAL, a moved database, or pages without checksums or with
-/// unlogged changes.
+/// a name in another encoding, missing or too short WAL, a moved database, or pages without
+/// checksums or with unlogged changes.
 fn is_lasting(fault: &Fault) -> bool {
     let causes = [
         "No such device or address",
@@ -123,7 +123,10 @@ fn is_lasting(fault: &Fault) -> bool {
         "invalid byte sequence",
     ];
     let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
-    causes.iter().any(|cause| error.contains(cause))
+    // With `restore_command`, the first error is another one, and the archive may return.
+    let lacks_wal = error.contains("could not open file") && error.contains("previous WAL record");
+    lacks_wal
+        || causes.iter().any(|cause| error.contains(cause))
         || [COPIED_DATABASE, INNER_LINK, LACKS_CHECKSUMS, SHARED_LOCATION, UNLOGGED_CHANGES]
             .iter()
             .any(|cause| fault.message.starts_with(cause))
@@ -542,5 +545,23 @@ impl Repair<'_> {
             self.record(|progress| progress.copying_by = None)?;
         }
         Ok(outcome?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rewind_that_lacks_wal_is_repeated_only_if_an_archive_may_have_it() {
+        for (error, expected) in [
+            ("could not open file \"pg_wal/000000010000000000000001\": No such file", true),
+            ("could not restore file \"000000010000000000000001\" from archive", false),
+        ] {
+            let message = format!(
+                "pg_rewind: error: {error}; pg_rewind: error: could not find previous WAL record"
+            );
+            assert_eq!(is_lasting(&(message, "").into()), expected, "{error}");
+        }
     }
 }
