@@ -207,7 +207,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             }
             None if member.is_up() => {
                 let problem = format!("the ramd of {name} does not answer");
-                add(&problem, &format!("sudo systemctl restart ramd  # on {name}"));
+                add(&problem, &restart_ramd(name));
             }
             None => {}
         }
@@ -301,6 +301,7 @@ pub fn command_in(cluster: &Cluster, member: &Member) -> String {
     let name = &member.name;
     match member.role {
         Role::Deposed if cluster.pause => format!("pgraftctl resume  # then ramd repairs {name}"),
+        Role::Deposed if member.is_up() && member.api_url.is_none() => restart_ramd(name),
         _ if cluster.pause
             && member.is_standby()
             && member.state == State::Running
@@ -310,6 +311,10 @@ pub fn command_in(cluster: &Cluster, member: &Member) -> String {
         }
         _ => command(member),
     }
+}
+
+fn restart_ramd(name: &str) -> String {
+    format!("sudo systemctl restart ramd  # on {name}")
 }
 
 /// Whether the text of an error ends with an SQLSTATE of the authentication.
@@ -418,6 +423,14 @@ mod tests {
         own.activity.last_error = "no space".into();
         let expected = "node2 is being copied, after this error: no space";
         assert!(of(&cluster, &[&own]).iter().any(|it| it.problem == expected));
+    }
+
+    #[test]
+    fn a_former_primary_needs_its_ramd() {
+        let mut member = Member { role: Role::Deposed, state: State::Running, ..Member::default() };
+        assert!(command_in(&Cluster::default(), &member).contains("restart ramd"));
+        member.api_url = Some("http://db1:8008".to_owned());
+        assert!(command_in(&Cluster::default(), &member).starts_with(LOGS));
     }
 
     #[test]

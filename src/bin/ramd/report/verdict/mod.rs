@@ -242,7 +242,8 @@ fn has_lost_confirmers(cluster: &Cluster) -> bool {
         return cluster.members.iter().any(|it| it.is_cut_off || it.reachable == Some(false));
     }
     let standbys = cluster.members.iter().filter(|member| member.confirms_commits == Some(true));
-    let (lost, others): (Vec<&Member>, _) = standbys.partition(|member| member.is_cut_off);
+    let (lost, others): (Vec<&Member>, _) =
+        standbys.partition(|it| it.is_cut_off || !it.is_up() || it.reason == NO_WAL);
     cluster.is_strict && !lost.is_empty() && Some(others.len() as u64) < cluster.standbys_needed
 }
 

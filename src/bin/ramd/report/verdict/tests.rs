@@ -372,6 +372,12 @@ fn without_the_ramd_of_the_primary_a_lost_standby_makes_writes_uncertain() {
     assert_eq!(verdict(&cluster, "").0, Writes::Ok);
     cluster.members[2].is_cut_off = true;
     assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
+    for (state, reason) in [(State::Unreachable, ""), (State::Running, NO_WAL)] {
+        let mut cluster = cluster.clone();
+        let member = &mut cluster.members[2];
+        (member.is_cut_off, member.state, member.reason) = (false, state, reason.to_owned());
+        assert_eq!(verdict(&cluster, "").0, Writes::Unknown, "{state}");
+    }
     (cluster.standbys_needed, cluster.members[2].is_cut_off) = (None, false);
     assert_eq!(verdict(&cluster, "").0, Writes::Ok);
     cluster.members[2].named_standbys = Some(Default::default());
