@@ -378,6 +378,25 @@ fn a_server_joins_while_a_copied_one_is_the_primary() -> Result<()> {
 }
 
 #[test]
+fn an_interrupt_does_not_leave_the_server_stopped() -> Result<()> {
+    let machines = Machines::start(1)?;
+    let db = machines.db(1);
+    db.as_owner(START_SERVER)?;
+    // The stopped checkpointer holds the shutdown until the signal has arrived.
+    let holds =
+        db.sql("postgres", "SELECT pid FROM pg_stat_activity WHERE backend_type ~ '^che'")?;
+    db.as_root(&format!(
+        "set -m; kill -STOP {holds}; pgraftctl init --yes >/run/init.log 2>&1 &
+        timeout 50 sh -c 'until grep -q stopping $PGDATA/postmaster.pid; do sleep 0.1; done'
+        kill -INT -- -$!
+        timeout 50 sh -c 'until grep -q \"second interrupt\" /run/init.log; do sleep 0.1; done'
+        kill -CONT {holds}; ! wait -f $!"
+    ))?;
+    db.await_true("postgres", "SELECT current_setting('shared_preload_libraries') = 'pgraft'")?;
+    db.init().map(drop)
+}
+
+#[test]
 fn a_server_joins_while_commits_wait_for_a_lost_standby() -> Result<()> {
     let machines = Machines::start(3)?;
     let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));

@@ -39,9 +39,12 @@ use pgraft::cluster::Address;
 use pgraft::sys::libpq::QueryError;
 
 use super::change::confirm;
-use super::{Exit, Failure, Mode, print};
+use super::{Exit, Failure, Mode, interrupt, print};
 use join_string::JoinString;
 use plan::Plan;
+
+const INTERRUPTED: &str =
+    "waiting until ramd runs; a second interrupt may leave PostgreSQL stopped";
 
 #[derive(Args, Debug)]
 pub struct Options {
@@ -126,5 +129,9 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if !options.mode.yes {
         confirm("make these changes, and restart PostgreSQL")?;
     }
-    start::run(plan.execute()?, options.join.is_some())
+    let former_slot = interrupt::defer(INTERRUPTED, || {
+        let former_slot = plan.execute()?;
+        start::ramd().map(|()| former_slot)
+    })?;
+    start::run(former_slot, options.join.is_some())
 }

@@ -101,6 +101,11 @@ pub fn check_cluster(join: &JoinString, site: Option<&str>) -> Result<(), Failur
     Ok(())
 }
 
+/// Starts ramd, unless it runs. ramd then starts the server.
+pub fn ramd() -> Result<(), Failure> {
+    Ramd::start(&load()?.0).map(drop)
+}
+
 /// `is_new`: this server has just joined a cluster.
 pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failure> {
     let (settings, config) = load()?;

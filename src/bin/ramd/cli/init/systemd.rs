@@ -1,6 +1,7 @@
 //! Hands the server over from its own systemd unit to ramd's.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -124,7 +125,8 @@ fn unit(groups: &str) -> Option<String> {
 /// Runs a program and returns its standard output.
 pub fn run(command: &mut Command) -> Result<String, Failure> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let output = command.output();
+    // The terminal's Ctrl-C must not end a stop or a start of the server.
+    let output = command.process_group(0).output();
     let output = output.map_err(|error| refused(format!("could not run {name}: {error}"), ""))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
