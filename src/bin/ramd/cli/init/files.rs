@@ -254,9 +254,11 @@ pub fn keeps(facts: &Facts, name: &str) -> bool {
     name != LIBRARIES && facts.chosen.iter().any(|own| own == name)
 }
 
+/// Whether a file in `conf.d` can set the libraries: the directory is included after their line.
 fn includes_conf_d(config: &str) -> bool {
-    let mut lines = config.lines().map(str::trim_start);
-    lines.any(|line| line.starts_with("include_dir") && line.contains("conf.d"))
+    let lines = config.lines().rev().map(str::trim_start);
+    let mut last = lines.take_while(|line| !line.starts_with(LIBRARIES));
+    last.any(|line| line.starts_with("include_dir") && line.contains("conf.d"))
 }
 
 fn hba_lines(network: &str) -> String {
@@ -441,6 +443,13 @@ mod tests {
         let text = settings(&Node { cluster, ..node() }, &facts);
         assert!(text.contains("max_worker_processes = 20\n") && !text.contains("= 16"));
         assert!(!text.contains("max_connections"), "the standby has more than it needs");
+    }
+
+    #[test]
+    fn conf_d_is_not_used_if_a_later_line_overrides_its_libraries() {
+        let (include, libraries) = ("include_dir = 'conf.d'\n", "shared_preload_libraries = a\n");
+        assert!(includes_conf_d(&format!("{libraries}{include}#{libraries}")));
+        assert!(!includes_conf_d(&format!("{include}{libraries}")));
     }
 
     #[test]
