@@ -43,7 +43,10 @@ pub fn fatal_line(text: &str) -> Option<&str> {
         // Clients that connect before the server is ready get such an error, too.
         fatal && !line.contains("the database system is")
     };
-    text.lines().rfind(is_fatal)
+    let line = text.lines().rfind(is_fatal)?;
+    // The line of another error in the files is not shown, because it may have a secret value.
+    let missing = text.lines().rfind(|it| it.contains("could not open configuration file"));
+    Some(missing.filter(|_| line.ends_with("contains errors")).unwrap_or(line))
 }
 
 /// The error with which the replay has ended the server after its last start, if it has.
@@ -82,6 +85,13 @@ mod tests {
         let log = format!("[1] FATAL:  sorry\n{full}\n{REFUSED}");
         assert_eq!(fatal_line(&log), Some(full));
         assert_eq!(fatal_line(REFUSED), None);
+    }
+
+    #[test]
+    fn an_included_file_that_is_missing_is_named() {
+        let missing = "LOG:  could not open configuration file \"/etc/site.conf\": No such file";
+        let log = format!("{missing}\nFATAL:  configuration file \"/data/a\" contains errors\n");
+        assert_eq!(fatal_line(&log), Some(missing));
     }
 
     #[test]
