@@ -556,6 +556,17 @@ fn a_new_raft_port_must_be_advertised_and_applies_to_the_stand_in() {
 }
 
 #[test]
+fn a_node_whose_raft_directory_was_deleted_is_reported_before_its_restart() {
+    let options = Options { failover: true, ..Options::calm() };
+    with(Cluster::form("lost-files", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        remove(&node.raft())?;
+        refuses(node, &["restart", "2", "--yes"], "has lost its files")?;
+        node.await_output(&["doctor"], "has lost its files")
+    });
+}
+
+#[test]
 fn ramd_follows_a_raft_directory_when_it_is_moved() {
     with(Cluster::form_with_table("lost-directory", options(3, "")), |cluster| {
         let (mut ramds, spare) = (cluster.start_healthy("")?, cluster.add_place()?);

@@ -24,7 +24,8 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
     let new = Config::load(&daemon.settings.pgraft_config).ok()?;
     of_node(&daemon.current_pgraft_conf().data_dir, &new).or_else(|| {
         let own = page.member(page.node_id).filter(|_| page.members.len() > 1)?;
-        of_standby(daemon, page)
+        of_deleted_files(page, &new.data_dir)
+            .or_else(|| of_standby(daemon, page))
             .or_else(|| of_address(daemon, &Address::new(&own.host, own.port).ok()?, &new))
     })
 }
@@ -45,6 +46,14 @@ fn of_node(used: &Path, new: &Config) -> Option<Finding> {
     }
     let problem = "postgresql_shmem_key is now 0, so ramd would not see this node";
     (new.shmem_key == 0).then(|| Finding::new(problem, "Remove the setting."))
+}
+
+/// A node does not notice that its open files were deleted.
+fn of_deleted_files(page: &Page, named: &Path) -> Option<Finding> {
+    (page.is_member() && matches!(Identity::load(named), Ok(None))).then(|| {
+        let problem = format!("raft_data_dir {named:?} has lost its files");
+        Finding::new(problem, "See docs/troubleshooting.md#replace-raft_data_dir.")
+    })
 }
 
 fn of_standby(daemon: &Daemon, page: &Page) -> Option<Finding> {
