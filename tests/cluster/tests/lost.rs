@@ -134,7 +134,19 @@ fn a_primary_is_not_given_up_while_only_its_server_answers() {
         run(cluster.node(1), INSERT)?;
         await_value(cluster.node(3), ROWS, "1")?;
         let give_up = ["recover", "--give-up", "node1,node2", "--yes"];
-        refuses(cluster.node(3), &give_up, "node1 answers, but its ramd was not asked")
+        refuses(cluster.node(3), &give_up, "node1 answers")?;
+        // Only the WAL shows that the primary runs.
+        let (primary, mut writer) = (cluster.node(1), cluster.node(1).session()?);
+        primary.account.write_file(&primary.data().join("pg_hba.conf"), "local all all reject")?;
+        primary.reload();
+        wait_for("logins fail", SOON, || Ok(primary.session().err()))?;
+        std::thread::scope(|scope| {
+            let refusal = scope.spawn(|| refuses(cluster.node(3), &give_up, "node1 answers"));
+            while !refusal.is_finished() {
+                writer.run("INSERT INTO t SELECT 1 FROM pg_sleep(0.1)")?;
+            }
+            refusal.join().expect("the thread does not panic")
+        })
     });
 }
 

@@ -5,8 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::cluster::{
-    Address, FailureKind, Found, NodeRequest, SiteRole, StateCopy, Survivor, Uuid, Version,
-    WalPosition,
+    FailureKind, Found, NodeRequest, SiteRole, StateCopy, Survivor, Uuid, Version, WalPosition,
 };
 use pgraft::lsn::Lsn;
 use pgraft::node::host::directory::state_in;
@@ -30,8 +29,8 @@ use crate::observe::probe::OWN_NAMES;
 use crate::observe::recovery::{Startup, local_value, waits_for_wal};
 use crate::observe::server::Server;
 use crate::observe::site::ask_other;
-use crate::observe::sql::{Client, Target, query};
-use crate::observe::{archive, primary, waldump};
+use crate::observe::sql::{Target, query};
+use crate::observe::{archive, unheard, waldump};
 use crate::report::findings::is_refused_login;
 use crate::report::plan::RecoveryPart;
 use crate::report::status::Status;
@@ -63,7 +62,7 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
         survivor.heard.extend(answering_members(api));
     }
     if !survivor.has_quorum {
-        survivor.heard.extend(working_primary(api));
+        survivor.heard.extend(unheard::alive(&api.daemon, &survivor.heard));
     }
     if let Some(other) = other_site(api, &survivor) {
         // Any server of that site except its leader may have missed its promotion.
@@ -120,19 +119,6 @@ fn answering_members(api: &Api) -> Vec<u32> {
     let views = answers.filter_map(|(_, json)| serde_json::from_value::<Cluster>(json).ok());
     let nodes = views.filter(|view| view.is_same(&own)).map(|view| view.reported_by.node_id);
     nodes.filter(|node| *node != config.node_id.get()).collect()
-}
-
-/// Returns another member whose server says that it is the primary. A firewall may block the ports
-/// of Raft and ramd, but not that of PostgreSQL.
-fn working_primary(api: &Api) -> Option<u32> {
-    let members = api.daemon.state.get().members.into_iter();
-    let others = members.filter(|member| member.id != api.daemon.pgraft.node_id.get());
-    let answers = Vec::from_iter(others.filter_map(|member| {
-        let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
-        let ask = move || primary::ask(&daemon, &Client::default(), member.id, address, None);
-        threads::ask("ramd query", ask).ok()
-    }));
-    answers.iter().find_map(|answer| Some(answer.recv().ok()?.ok()?.id))
 }
 
 /// The state file of ramd may be lost with the log, so the `survivor` tells where the site is.

@@ -27,6 +27,7 @@ pub mod snapshot;
 pub mod sql;
 pub mod trends;
 pub mod unarchived;
+pub mod unheard;
 pub mod unloaded;
 pub mod unlogged_changes;
 pub mod waldump;

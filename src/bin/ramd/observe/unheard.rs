@@ -1,0 +1,58 @@
+//! Finds a server that runs although Raft does not hear its node. A firewall may block the ports of
+//! Raft and ramd, but not that of PostgreSQL.
+
+use std::collections::BTreeSet;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use pgraft::cluster::Address;
+
+use super::primary;
+use super::sql::{Client, Target, literal};
+use crate::base::daemon::Daemon;
+use crate::base::threads;
+
+/// A WAL receiver asks an idle source for an answer after half of `wal_receiver_timeout`. This is
+/// that time with the default, and some more for the answer.
+const SILENCE_SECONDS: u64 = 33;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns a member whose server says that it is the primary, or sends WAL to this one. The members
+/// in `heard` are left out.
+pub fn alive(daemon: &Daemon, heard: &BTreeSet<u32>) -> Option<u32> {
+    let members = daemon.state.get().members.into_iter();
+    let others =
+        members.filter(|it| it.id != daemon.pgraft.node_id.get() && !heard.contains(&it.id));
+    let others = others.filter_map(|it| Some((it.id, Address::parse(&it.pg_address).ok()?)));
+    let answers = Vec::from_iter(others.filter_map(|(id, address)| {
+        let daemon = daemon.clone();
+        let ask = move || {
+            let answer = primary::ask(&daemon, &Client::default(), id, address.clone(), None);
+            (answer.is_ok() || sends_wal(&daemon, &address) == Some(true)).then_some(id)
+        };
+        threads::ask("ramd query", ask).ok()
+    }));
+    answers.iter().find_map(|answer| answer.recv().ok()?)
+}
+
+/// Whether another message arrives from this source; `None` without a connection to it. The
+/// connection alone proves nothing, because it outlasts a machine that has lost its power.
+fn sends_wal(daemon: &Daemon, source: &Address) -> Option<bool> {
+    let sql = format!(
+        "SELECT last_msg_receipt_time FROM pg_stat_wal_receiver \
+         WHERE status = 'streaming' AND (sender_host, sender_port) = ({}, {}) \
+           AND last_msg_receipt_time > now() - interval '{SILENCE_SECONDS} s'",
+        literal(Some(source.host())),
+        source.port()
+    );
+    let (target, client) = (Target::local(daemon).ok()?, Client::default());
+    let last_message = || client.query(&target, &sql, daemon.settings.probe_timeout).ok()?.pop();
+    let (first, began) = (last_message()?, Instant::now());
+    while began.elapsed().as_secs() < SILENCE_SECONDS {
+        sleep(POLL_INTERVAL);
+        if last_message()? != first {
+            return Some(true);
+        }
+    }
+    Some(false)
+}
