@@ -1,9 +1,15 @@
+-- Creates the role of ramd and the standbys, and the extension, or repairs their privileges. Run it
+-- as a superuser on the primary. The password changes only if its placeholder below is replaced.
 SET log_statement = 'none';
 SET password_encryption = 'scram-sha-256';
+SET role_sql.password = '{password}';
 DO $$ BEGIN
     IF to_regrole('pgraft') IS NULL THEN CREATE ROLE pgraft; END IF;
+    IF current_setting('role_sql.password') <> '{' || 'password}' THEN
+        EXECUTE format('ALTER ROLE pgraft PASSWORD %L', current_setting('role_sql.password'));
+    END IF;
 END $$;
-ALTER ROLE pgraft LOGIN REPLICATION PASSWORD '{password}';
+ALTER ROLE pgraft LOGIN REPLICATION;
 GRANT pg_monitor, pg_checkpoint TO pgraft;
 DO $$ DECLARE
     place text := coalesce(

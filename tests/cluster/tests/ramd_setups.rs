@@ -312,6 +312,8 @@ fn a_rewind_that_fails_for_a_moment_is_repeated_instead_of_a_copy() {
     with(formed("setups-rewind", ""), |cluster| {
         let mut session = cluster.node(1).session()?;
         session.run(include_str!("../../../conf/role.sql"))?;
+        let password = "SELECT rolpassword FROM pg_authid WHERE rolname = 'pgraft'";
+        equal(session.value(password)?, None, "the placeholder as a password")?;
         session.run(&format!("REVOKE {FUNCTION} FROM pgraft"))?;
         session.run("REVOKE CONNECT ON DATABASE postgres FROM PUBLIC")?;
         session.run("REVOKE ALL ON ALL FUNCTIONS IN SCHEMA public FROM PUBLIC")?;

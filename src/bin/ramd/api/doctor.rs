@@ -219,7 +219,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     if let Err(error) = check_extension(api) {
         found.push(Finding::new(
             format!("ramd can neither repair servers nor execute commands: {}", error.message),
-            "Run CREATE EXTENSION pgraft on the primary, or repeat the grants of conf/role.sql.",
+            "Run conf/role.sql on the primary. For another role, see docs/ramd.md#privileges.",
         ));
     }
     found.extend(connections::within_site(api, &status));
