@@ -183,7 +183,9 @@ impl Sites {
             let answers = self.other.as_ref().is_ok_and(|other| other.leads);
             let hint = if self.without_end().is_some() {
                 "Start that server if you can, and then add --force."
-            } else if answers || self.own.site.other.is_empty() {
+            } else if self.own.site.other.is_empty() {
+                "Make sure that no other site accepts writes. If you accept the loss, add --force."
+            } else if answers {
                 "If this lasts, and you accept the loss, add --force."
             } else {
                 FORCE
