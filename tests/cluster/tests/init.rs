@@ -329,6 +329,8 @@ fn a_server_that_joins_keeps_what_belongs_to_its_machine() -> Result<()> {
     db2.refuses("root", &with_login("pgraftctl init --yes"), "belongs to a cluster")?;
     db2.as_owner(&format!("pg_ctl stop; rm -r $PGDATA /var/lib/shop/wal; {start}"))?;
 
+    // A base backup skips links.
+    db1.as_owner("cd $PGDATA; mv postgresql.conf ..; ln -s ../postgresql.conf .")?;
     db2.as_root(&join)?;
     let own = db2.as_owner(&with_login("psql -XAtc 'SHOW listen_addresses' -h db2"));
     expect(own.is_err_and(|refusal| refusal.to_string().contains("pg_hba.conf")), || {
@@ -336,7 +338,8 @@ fn a_server_that_joins_keeps_what_belongs_to_its_machine() -> Result<()> {
     })?;
     let wal = db2.as_owner("readlink $PGDATA/pg_wal")?;
     expect(wal.starts_with("/var/lib/shop/wal/"), || wal.clone())?;
-    db1.as_owner(r"grep -q $'Gr\xfc\xdfe' $PGDATA/postgresql.conf").map(drop)
+    let has_comment = r"grep -q $'Gr\xfc\xdfe' $PGDATA/postgresql.conf";
+    [db1, db2].iter().try_for_each(|db| db.as_owner(has_comment).map(drop))
 }
 
 #[test]

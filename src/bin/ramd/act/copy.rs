@@ -16,7 +16,7 @@ use super::swap::copy_dir;
 use super::tablespaces::{Layout, mapping};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
-use crate::base::files::{remove_tree, rename};
+use crate::base::files::{remove_tree, rename, replace};
 use crate::base::program::{Program, last_part};
 use crate::base::settings::Settings;
 use crate::observe::checkpoint::with_label;
@@ -201,6 +201,9 @@ impl Copier<'_> {
         if !is_new {
             copy_own(&self.own, copy)?;
         }
+        if is_new && settings.config_file.is_none() {
+            self.fetch_linked_files(copy)?;
+        }
         let is_lost = |name| matches!(self.own.join(name).try_exists(), Ok(false));
         let has_lost_files = is_lost("postgresql.conf") && is_lost("postgresql.auto.conf");
         // A new member has no files of its own, and neither has one that has lost its disk.
@@ -218,6 +221,18 @@ impl Copier<'_> {
             more.extend(of_program.map(|command| (RESTORE_COMMAND, command)));
         }
         standby::configure(self.daemon, copy, self.primary, &more)
+    }
+
+    /// Adds the configuration files that `pg_basebackup` has skipped, because they are links.
+    fn fetch_linked_files(&self, copy: &Path) -> Result<()> {
+        for name in ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"] {
+            if !copy.join(name).exists()
+                && let Some(bytes) = primary::file(self.daemon, self.primary, name)?
+            {
+                replace(&copy.join(name), bytes)?;
+            }
+        }
+        Ok(())
     }
 
     /// The settings by which a copy that listens on `hosts` gets this member's known address.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use pgraft::cluster::{Address, Switch, WalPosition};
 use pgraft::lsn::Lsn;
 use pgraft::numbered::Numbered;
@@ -216,6 +217,15 @@ pub fn tablespaces(daemon: &Daemon, primary: &Primary) -> Result<Vec<[String; 3]
                WHERE pg_tablespace_location(oid) LIKE '/%'";
     let columns = |row: Row| Vec::from_iter(row.into_iter().flatten()).try_into().ok();
     Ok(rows(daemon, primary, sql)?.into_iter().filter_map(columns).collect())
+}
+
+/// A file of its data directory, in any encoding; `None` if it does not exist.
+pub fn file(daemon: &Daemon, primary: &Primary, name: &str) -> Result<Option<Vec<u8>>> {
+    let sql = format!(
+        "SELECT translate(encode(pg_read_binary_file('{name}'), 'base64'), chr(10), '') \
+         WHERE pg_stat_file('{name}', true) IS DISTINCT FROM NULL"
+    );
+    Ok(first_value(rows(daemon, primary, &sql)?).and_then(|text| BASE64_STANDARD.decode(text).ok()))
 }
 
 pub fn rows(daemon: &Daemon, primary: &Primary, sql: &str) -> Result<Vec<Row>> {
