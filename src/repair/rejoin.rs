@@ -345,6 +345,10 @@ impl Repair<'_> {
                 "",
             );
         }
+        // This server may have been promoted with its site meanwhile, and a stop would depose it.
+        if is_first && primary.is_standby {
+            self.confirm_primary()?;
+        }
         self.facts.run(Step::Stop(Shutdown::Prompt))?;
         if is_first {
             loses_nothing = self.prepare_rewind()?;
