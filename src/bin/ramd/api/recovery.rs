@@ -62,7 +62,7 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
         survivor.heard.extend(answering_members(api));
     }
     if !survivor.has_quorum {
-        survivor.heard.extend(unheard::alive(&api.daemon, &survivor.heard));
+        survivor.heard.extend(unheard::alive(&api.daemon, &survivor.heard)?);
     }
     if let Some(other) = other_site(api, &survivor) {
         // Any server of that site except its leader may have missed its promotion.

@@ -2,6 +2,7 @@
 //! Raft and ramd, but not that of PostgreSQL.
 
 use std::collections::BTreeSet;
+use std::sync::mpsc::channel;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use pgraft::cluster::Address;
 use super::primary;
 use super::sql::{Client, Target, literal};
 use crate::base::daemon::Daemon;
+use crate::base::error::Result;
 use crate::base::threads;
 
 /// A WAL receiver asks an idle source for an answer after half of `wal_receiver_timeout`. This is
@@ -19,25 +21,35 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns a member whose server says that it is the primary, or sends WAL to this one. The members
 /// in `heard` are left out.
-pub fn alive(daemon: &Daemon, heard: &BTreeSet<u32>) -> Option<u32> {
+pub fn alive(daemon: &Daemon, heard: &BTreeSet<u32>) -> Result<Option<u32>> {
     let members = daemon.state.get().members.into_iter();
     let others =
         members.filter(|it| it.id != daemon.pgraft.node_id.get() && !heard.contains(&it.id));
     let others = others.filter_map(|it| Some((it.id, Address::parse(&it.pg_address).ok()?)));
-    let answers = Vec::from_iter(others.filter_map(|(id, address)| {
-        let daemon = daemon.clone();
-        let ask = move || {
-            let answer = primary::ask(&daemon, &Client::default(), id, address.clone(), None);
-            (answer.is_ok() || sends_wal(&daemon, &address) == Some(true)).then_some(id)
-        };
-        threads::ask("ramd query", ask).ok()
-    }));
-    answers.iter().find_map(|answer| answer.recv().ok()?)
+    // All at once, because a cascading standby soon leaves a source that Raft does not hear.
+    let (sender, found) = channel();
+    for (id, address) in others {
+        for shows_life in [is_primary, sends_wal] {
+            let (daemon, address, sender) = (daemon.clone(), address.clone(), sender.clone());
+            let ask = move || {
+                if shows_life(&daemon, id, address) == Some(true) {
+                    let _ = sender.send(id); // another answer may have come first
+                }
+            };
+            threads::spawn("ramd query", ask)?;
+        }
+    }
+    drop(sender);
+    Ok(found.recv().ok())
+}
+
+fn is_primary(daemon: &Daemon, id: u32, address: Address) -> Option<bool> {
+    Some(primary::ask(daemon, &Client::default(), id, address, None).is_ok())
 }
 
 /// Whether another message arrives from this source; `None` without a connection to it. The
 /// connection alone proves nothing, because it outlasts a machine that has lost its power.
-fn sends_wal(daemon: &Daemon, source: &Address) -> Option<bool> {
+fn sends_wal(daemon: &Daemon, _: u32, source: Address) -> Option<bool> {
     let sql = format!(
         "SELECT last_msg_receipt_time FROM pg_stat_wal_receiver \
          WHERE status = 'streaming' AND (sender_host, sender_port) = ({}, {}) \
