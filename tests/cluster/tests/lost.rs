@@ -542,6 +542,9 @@ fn a_new_raft_port_must_be_advertised_and_applies_to_the_stand_in() {
         run(node, "ALTER SYSTEM SET hot_standby = off")?;
         refuses(node, &["restart", "--all", "--dry-run"], "hot_standby")?;
         run(node, "ALTER SYSTEM RESET hot_standby")?;
+        run(node, "ALTER SYSTEM SET listen_addresses = '127.0.0.2'")?;
+        refuses(node, &["restart", "--all", "--dry-run"], "listen_addresses")?;
+        run(node, "ALTER SYSTEM RESET listen_addresses")?;
         let other = format!("127.0.0.99:{}", node.place.raft_port);
         let both = [("raft_bind_address", "127.0.0.99"), ("raft_advertise_address", &other)];
         node.write_pgraft_conf(&node.pgraft_conf_with(&both)?)?;

@@ -9,11 +9,12 @@ use pgraft::config::Config;
 use pgraft::node::host::directory::fits;
 use pgraft::storage::Identity;
 
-use super::Api;
+use super::{Api, settings};
 use crate::base::daemon::Daemon;
 use crate::model::finding::Finding;
 use crate::observe::configuration;
 use crate::observe::page::Page;
+use crate::observe::recovery::local_value;
 use crate::observe::server::Server;
 
 /// Returns the first change that would cut this node off. An unreadable `pgraft.conf` is
@@ -26,7 +27,7 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
         let own = page.member(page.node_id).filter(|_| page.members.len() > 1)?;
         of_deleted_files(page, &new.data_dir)
             .or_else(|| of_standby(daemon, page))
-            .or_else(|| of_address(daemon, &Address::new(&own.host, own.port).ok()?, &new))
+            .or_else(|| of_address(api, &Address::new(&own.host, own.port).ok()?, &new))
     })
 }
 
@@ -65,11 +66,12 @@ fn of_standby(daemon: &Daemon, page: &Page) -> Option<Finding> {
 }
 
 /// `known` is the address of this node in the log.
-fn of_address(daemon: &Daemon, known: &Address, new: &Config) -> Option<Finding> {
-    let next = new.advertise_address.as_ref().unwrap_or(known);
-    if next.host() != known.host()
-        && let Some(list) = setting(daemon, "listen_addresses")
-        && !list.split(',').any(|host| may_accept(host.trim(), next))
+fn of_address(api: &Api, known: &Address, new: &Config) -> Option<Finding> {
+    let (daemon, next) = (&api.daemon, new.advertise_address.as_ref().unwrap_or(known));
+    let accepts = |list: &str| list.split(',').any(|host| may_accept(host.trim(), next));
+    let accepts_now = || local_value(daemon, "SHOW listen_addresses").is_ok_and(|it| accepts(&it));
+    if let Some(list) = setting(daemon, "listen_addresses").filter(|list| !accepts(list))
+        && (next.host() != known.host() || (accepts_now() && !is_taken_back_on_failure(api)))
     {
         let host = next.host();
         let problem =
@@ -87,6 +89,12 @@ fn of_address(daemon: &Daemon, known: &Address, new: &Config) -> Option<Finding>
                       and start the server instead.";
         Finding::new(problem, advice)
     })
+}
+
+/// Whether `listen_addresses` comes from the log, so that the node takes a bad value back.
+fn is_taken_back_on_failure(api: &Api) -> bool {
+    let shared = settings::read(api).unwrap_or_default().cluster;
+    shared.iter().any(|it| it.name == "listen_addresses" && it.value.is_some())
 }
 
 /// The value of a setting of PostgreSQL in the configuration files of the server.
