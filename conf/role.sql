@@ -1,6 +1,7 @@
 -- Creates the role of ramd and the standbys, and the extension, or repairs their privileges. Run it
 -- as a superuser on the primary. The password changes only if its placeholder below is replaced.
 SET log_statement = 'none';
+SET synchronous_commit = local;
 SET password_encryption = 'scram-sha-256';
 SET role_sql.password = '{password}';
 DO $$ BEGIN
@@ -10,7 +11,7 @@ DO $$ BEGIN
     END IF;
 END $$;
 ALTER ROLE pgraft LOGIN REPLICATION;
-GRANT pg_monitor, pg_checkpoint TO pgraft;
+GRANT pg_monitor, pg_checkpoint TO pgraft WITH INHERIT TRUE;
 DO $$ DECLARE
     place text := coalesce(
         (SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'pgraft'),

@@ -16,9 +16,11 @@ use authority::Authority;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Problems with the beginning of their advice.
-const FINDINGS: [(&str, &str); 10] = [
+const FINDINGS: [(&str, &str); 12] = [
     ("node1: the password of role postgres is valid only until", "Run ALTER ROLE postgres VALID"),
     ("pg_hba.conf\" has changed, and would take effect", "Run pgraftctl reload node2"),
+    ("raft.crt\" has changed, and would take effect", "Run pgraftctl reload node2"),
+    ("\"http_prot\"", "Correct that before ramd starts again."),
     ("node2: wal_keep_size is 0", "set it to the value of max_wal_size"),
     ("node2: changed settings need a restart: max_files_per", "Run pgraftctl restart --pending."),
     ("of pg_hba.conf has an error: end-of-line before auth", "Correct the line, and run"),
@@ -104,12 +106,14 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
         disk.resize(500)?;
         certify(second, &ca, 3 * DAY + DAY / 2)?;
         third.set_clock(10)?;
+        third.configure_ramd("http_prot = 1")?;
         doctor_says(cluster, 4, |text| FINDINGS.iter().all(|finding| has(text, *finding)))?;
         let switchover = ["switchover", "--to", "node2", "--dry-run"];
         first
             .await_output(&switchover, "node2 would load configuration files that have changed")?;
 
         third.set_clock(0)?;
+        third.configure_ramd("")?;
         run(first, "ALTER ROLE postgres VALID UNTIL 'infinity'")?;
         certify(second, &ca, 90 * DAY)?;
         disk.resize(4000)?;
@@ -151,5 +155,22 @@ fn a_dropped_extension_is_reported_before_and_after_a_failover() {
         let create = |id| run(cluster.node(id), "CREATE EXTENSION pgraft");
         create(2).or_else(|_| create(3))?;
         cluster.node(2).await_healthy_cluster()
+    });
+}
+
+#[test]
+fn the_advised_script_repairs_the_role_while_commits_wait() {
+    const ROLE: &str = include_str!("../../../conf/role.sql");
+    let pgraft = "synchronous_mode = quorum\nreplication_conninfo = user=pgraft\n".to_owned();
+    let options = Options { failover: true, pgraft, ..Options::default() };
+    with(Cluster::start("doctor-role", options), |cluster| {
+        run(cluster.node(1), ROLE)?;
+        cluster.init_and_start()?;
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        run(primary, "ALTER ROLE pgraft NOREPLICATION")?;
+        run(primary, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
+        doctor_says(cluster, 4, |text| has(text, ("start WAL sender", "Run conf/role.sql")))?;
+        run(primary, ROLE)?;
+        primary.await_healthy_cluster()
     });
 }

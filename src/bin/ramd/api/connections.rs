@@ -73,6 +73,10 @@ fn raft_link(status: &Status, node: u32, name: &str) -> Option<Finding> {
     Some(Finding::new(problem, NETWORK))
 }
 
+/// The advice if the role of ramd lacks a privilege.
+pub const ROLE_SQL: &str =
+    "Run conf/role.sql on the primary. For another role, see docs/ramd.md#privileges.";
+
 pub fn advice_on_login(error: &SqlError) -> Option<&'static str> {
     const PASSWORD: &str = "Correct the password in the passfile of this node, or that of the \
                             role, which may have expired. Run SET synchronous_commit = local \
@@ -82,6 +86,9 @@ pub fn advice_on_login(error: &SqlError) -> Option<&'static str> {
     }
     if matches!(error, SqlError::Server { sqlstate, .. } if sqlstate == "57P03") {
         return Some("That server is starting or stopping. If this persists, see its log.");
+    }
+    if matches!(error, SqlError::Server { sqlstate, .. } if sqlstate == "42501") {
+        return Some(ROLE_SQL);
     }
     error.to_string().contains("password").then_some(PASSWORD)
 }

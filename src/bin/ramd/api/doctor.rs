@@ -26,6 +26,7 @@ use super::{Api, after_restart, forecast, repairs, settings};
 use crate::act::control::check_pgraft_files;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
+use crate::base::settings::Settings;
 use crate::model::answer::Examination;
 use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
@@ -194,6 +195,9 @@ fn findings(api: &Api) -> Vec<Finding> {
     if let Err(error) = check_pgraft_files(daemon) {
         found.push(Finding::new(error.to_string(), error.hint()));
     }
+    if let Err(error) = Settings::load(&daemon.settings.path) {
+        found.push(Finding::new(error.to_string(), "Correct that before ramd starts again."));
+    }
     if let Err(error) = next_start::check(&daemon.settings, &server) {
         found.push(Finding::new(error.to_string(), "Correct that before the next restart."));
     }
@@ -219,7 +223,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     if let Err(error) = check_extension(api) {
         found.push(Finding::new(
             format!("ramd can neither repair servers nor execute commands: {}", error.message),
-            "Run conf/role.sql on the primary. For another role, see docs/ramd.md#privileges.",
+            connections::ROLE_SQL,
         ));
     }
     found.extend(connections::within_site(api, &status));

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgraft::cluster::settings::{SETTINGS_MAX, is_setting};
+use pgraft::config::SecuritySettings;
 use pgraft::postgresql_conf;
 use pgraft::server::auto_conf;
 
@@ -52,6 +53,9 @@ fn changed(daemon: &Daemon, timeout: Duration) -> Option<Vec<PathBuf>> {
     let in_use = Vec::from_iter(values.map(|file| settings.data.join(file)));
     files.extend(in_use.clone());
     files.extend([settings.data.join(auto_conf::FILE), settings.pgraft_config.clone()]);
+    let security = daemon.current_pgraft_conf().security.clone();
+    let SecuritySettings { token_file, cert_file, key_file, ca_file, crl_file, .. } = security;
+    files.extend([token_file, cert_file, key_file, ca_file, crl_file].into_iter().flatten());
     // Unlike the modification time, this one is not preserved by programs that copy files. It is in
     // the future if the clock was set back.
     let is_changed = |file: &PathBuf| {
