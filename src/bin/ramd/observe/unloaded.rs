@@ -56,16 +56,19 @@ fn changed(daemon: &Daemon, timeout: Duration) -> Option<Vec<PathBuf>> {
     let security = daemon.current_pgraft_conf().security.clone();
     let SecuritySettings { token_file, cert_file, key_file, ca_file, crl_file, .. } = security;
     files.extend([token_file, cert_file, key_file, ca_file, crl_file].into_iter().flatten());
-    // Unlike the modification time, this one is not preserved by programs that copy files. It is in
-    // the future if the clock was set back.
-    let is_changed = |file: &PathBuf| {
-        let both = [file.metadata(), file.symlink_metadata()].into_iter().flatten();
-        both.map(|it| it.ctime() * 1000 + it.ctime_nsec() / 1_000_000)
-            .any(|ms| loaded_ms < ms && ms.unsigned_abs() <= unix_ms())
-    };
-    files.retain(is_changed);
+    files.retain(|file| is_changed(file, loaded_ms));
     files.extend(in_use.into_iter().filter(|file| !file.exists()));
     Some(files.into_iter().collect())
+}
+
+/// Whether the file, or a link in its path, has changed since this time.
+fn is_changed(file: &Path, since_ms: i64) -> bool {
+    let links = file.ancestors().flat_map(Path::symlink_metadata).filter(|it| it.is_symlink());
+    // Unlike the modification time, this one is not preserved by programs that copy files. It is in
+    // the future if the clock was set back.
+    let all = links.chain(file.metadata());
+    let mut times = all.map(|it| it.ctime() * 1000 + it.ctime_nsec() / 1_000_000);
+    times.any(|ms| since_ms < ms && ms.unsigned_abs() <= unix_ms())
 }
 
 /// The names with a dot in the configuration files. `pg_settings` omits those of applications.
@@ -109,6 +112,9 @@ fn in_rules(text: &str) -> Vec<(String, String)> {
         let lists = line.split([' ', '\t', ',']).filter_map(|word| word.strip_prefix('@'));
         found.extend(lists.map(|file| ("include".to_owned(), file.to_owned())));
     }
+    // Only the directory shows that one of its files was removed.
+    let directories = found.iter().filter(|(name, _)| name == "include_dir");
+    found.extend(Vec::from_iter(directories.map(|(_, path)| ("include".to_owned(), path.clone()))));
     found
 }
 
@@ -168,5 +174,26 @@ mod tests {
         assert_eq!(with_included(path("main"), in_settings), expected.into());
         let expected = ["admins", "hba", "more", "my rules"].map(path);
         assert_eq!(with_included(path("hba"), in_rules), expected.into());
+    }
+
+    #[test]
+    fn a_removed_file_of_rules_and_a_replaced_link_are_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        ["rules", "new"].iter().for_each(|name| fs::create_dir(path(name)).unwrap());
+        for (name, text) in [("hba", "include_dir rules"), ("rules/a.conf", ""), ("new/crt", "")] {
+            fs::write(path(name), text).unwrap();
+        }
+        let loaded_ms = unix_ms().cast_signed();
+        let changes = || {
+            let files = with_included(path("hba"), in_rules).into_iter().chain([path("live/crt")]);
+            Vec::from_iter(files.filter(|file| is_changed(file, loaded_ms)))
+        };
+        assert!(changes().is_empty());
+        // The clock of the file system is coarse.
+        std::thread::sleep(Duration::from_millis(50));
+        fs::remove_file(path("rules/a.conf")).unwrap();
+        std::os::unix::fs::symlink("new", path("live")).unwrap();
+        assert_eq!(changes(), ["rules", "live/crt"].map(path));
     }
 }
