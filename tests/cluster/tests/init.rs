@@ -400,6 +400,18 @@ fn an_interrupt_does_not_leave_the_server_stopped() -> Result<()> {
 }
 
 #[test]
+fn a_restart_is_refused_if_the_name_in_listen_addresses_is_only_local() -> Result<()> {
+    let machines = Machines::start(2)?;
+    let [db1, db2] = [1, 2].map(|id| machines.db(id));
+    [db1, db2].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
+    db2.as_root(&format!("pgraftctl init --yes --join {}", db1.init()?))?;
+    db2.sql("postgres", "ALTER SYSTEM SET listen_addresses = 'localhost, db2'")?;
+    db2.as_root("pgraftctl restart db2 --dry-run")?;
+    db2.as_root("hosts=$(sed 's/.*db2/127.0.1.1 db2/' /etc/hosts); echo \"$hosts\" >/etc/hosts")?;
+    db2.refuses("root", "pgraftctl restart db2 --dry-run", "listen_addresses")
+}
+
+#[test]
 fn a_server_joins_while_commits_wait_for_a_lost_standby() -> Result<()> {
     let machines = Machines::start(3)?;
     let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));

@@ -27,7 +27,7 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
         let own = page.member(page.node_id).filter(|_| page.members.len() > 1)?;
         of_deleted_files(page, &new.data_dir)
             .or_else(|| of_standby(daemon, page))
-            .or_else(|| of_address(api, &Address::new(&own.host, own.port).ok()?, &new))
+            .or_else(|| of_address(api, page, &Address::new(&own.host, own.port).ok()?, &new))
     })
 }
 
@@ -66,9 +66,15 @@ fn of_standby(daemon: &Daemon, page: &Page) -> Option<Finding> {
 }
 
 /// `known` is the address of this node in the log.
-fn of_address(api: &Api, known: &Address, new: &Config) -> Option<Finding> {
+fn of_address(api: &Api, page: &Page, known: &Address, new: &Config) -> Option<Finding> {
     let (daemon, next) = (&api.daemon, new.advertise_address.as_ref().unwrap_or(known));
-    let accepts = |list: &str| list.split(',').any(|host| may_accept(host.trim(), next));
+    // Debian gives the name of a machine a loopback address, but only on that machine.
+    let has_remote_members = || page.members.iter().any(|it| is_remote(&it.host));
+    let accepts = |list: &str| {
+        let hosts = || list.split(',').map(str::trim);
+        hosts().any(|host| may_accept(host, next))
+            && (hosts().any(|host| host == "*" || is_remote(host)) || !has_remote_members())
+    };
     let accepts_now = || local_value(daemon, "SHOW listen_addresses").is_ok_and(|it| accepts(&it));
     if let Some(list) = setting(daemon, "listen_addresses").filter(|list| !accepts(list))
         && (next.host() != known.host() || (accepts_now() && !is_taken_back_on_failure(api)))
@@ -108,11 +114,17 @@ fn may_listen_at(config: &Config, address: &Address) -> bool {
 
 /// The address of another machine may be translated to any address of this one.
 fn may_accept(bound: &str, address: &Address) -> bool {
-    let resolve = |host: &str| -> Vec<IpAddr> {
-        (host, 0).to_socket_addrs().into_iter().flatten().map(|it| it.ip()).collect()
-    };
     let mut local = resolve(address.host());
     local.retain(|ip| UdpSocket::bind((*ip, 0)).is_ok());
     let accepts = |ip: &IpAddr| ip.is_unspecified() || local.is_empty() || local.contains(ip);
     bound == "*" || resolve(bound).iter().any(accepts)
+}
+
+/// Whether a host has an address that other machines can reach.
+fn is_remote(host: &str) -> bool {
+    resolve(host).iter().any(|ip| !ip.is_loopback())
+}
+
+fn resolve(host: &str) -> Vec<IpAddr> {
+    (host, 0).to_socket_addrs().into_iter().flatten().map(|it| it.ip()).collect()
 }
