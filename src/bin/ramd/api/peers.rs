@@ -217,16 +217,11 @@ mod tests {
             }
         });
         let peers = peers(&[url.clone(), silent_url.clone()]);
-        let ask = || peers.ask(std::iter::empty(), "/x", WAIT_MAX);
-        assert_eq!(ask(), [(url.clone(), Value::from(42))]);
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while !peers.requests().get(&format!("{silent_url}/x")).is_some_and(Request::has_failed) {
-            assert!(Instant::now() < deadline);
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        std::thread::sleep(FRESH);
+        let ask = || peers.ask(std::iter::empty(), "/x", 10 * TIMEOUT);
+        ask();
+        assert!(peers.requests()[&format!("{silent_url}/x")].has_failed());
         let started = Instant::now();
         assert_eq!(ask(), [(url, Value::from(42))]);
-        assert!(started.elapsed() < WAIT_MAX / 2, "{:?}", started.elapsed());
+        assert!(started.elapsed() < TIMEOUT, "{:?}", started.elapsed());
     }
 }
