@@ -14,7 +14,9 @@ use crate::{Result, wait_for};
 const BACK_UP: &str = "tar -cPf ../../backup.tar --exclude './pg_wal/*' \
     --exclude './pg_replslot/*' --exclude 'postmaster.*' --exclude '.s.PGSQL.*' \
     . $(ls -d ../ts 2>/dev/null) || [ $? = 1 ]";
-const RESTORE: &str = "rm -rf pg_wal/* ../ts/*; rm -rf ./*; tar -xpPf ../../backup.tar; \
+/// The backup lacks the other files on the disk for WAL, so they stay.
+const RESTORE: &str = "rm -rf pg_wal/0* pg_wal/archive_status pg_wal/summaries ../ts/*; \
+    rm -rf ./*; tar -xpPf ../../backup.tar; \
     chmod u+w postgresql.auto.conf; sed -i /^recovery_target/d postgresql.auto.conf; \
     touch recovery.signal";
 /// The shutdown archives the first segment of the new timeline.
