@@ -123,7 +123,8 @@ fn is_lasting(fault: &Fault) -> bool {
         "invalid byte sequence",
     ];
     let error = fault.message.split_once("pg_rewind: error:").unwrap_or_default().1;
-    // With `restore_command`, the first error is another one, and the archive may return.
+    // If `restore_command` is set, the error is "could not restore file". That is worth another
+    // attempt, because the archive may be unavailable only for a moment.
     let lacks_wal = error.contains("could not open file") && error.contains("previous WAL record");
     lacks_wal
         || causes.iter().any(|cause| error.contains(cause))

@@ -74,7 +74,7 @@ pub fn control(
     member: &Member,
     command: Command,
 ) -> Result<Exit, Failure> {
-    // A ramd that hangs would execute the command when it continues, perhaps much later.
+    // First check that ramd answers. If it hangs, it would execute the command much later.
     let own = client_of(client, member)?;
     own.answers()?;
     how.request_at(&own, Change::Server { command, node: member.id.to_string() })

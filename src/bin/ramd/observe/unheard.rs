@@ -14,8 +14,8 @@ use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::base::threads;
 
-/// A WAL receiver asks an idle source for an answer after half of `wal_receiver_timeout`. This is
-/// that time with the default, and some more for the answer.
+/// The longest silence of an idle source. A WAL receiver requests a reply after half of
+/// `wal_receiver_timeout`, which is 30 s by default.
 const SILENCE_SECONDS: u64 = 33;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -26,7 +26,8 @@ pub fn alive(daemon: &Daemon, heard: &BTreeSet<u32>) -> Result<Option<u32>> {
     let others =
         members.filter(|it| it.id != daemon.pgraft.node_id.get() && !heard.contains(&it.id));
     let others = others.filter_map(|it| Some((it.id, Address::parse(&it.pg_address).ok()?)));
-    // All at once, because a cascading standby soon leaves a source that Raft does not hear.
+    // The checks run in parallel. A cascading standby disconnects from its source a few seconds
+    // after Raft has lost contact with it, so the WAL stream has to be examined at once.
     let (sender, found) = channel();
     for (id, address) in others {
         for shows_life in [is_primary, sends_wal] {

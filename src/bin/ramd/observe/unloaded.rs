@@ -112,7 +112,7 @@ fn in_rules(text: &str) -> Vec<(String, String)> {
         let lists = line.split([' ', '\t', ',']).filter_map(|word| word.strip_prefix('@'));
         found.extend(lists.map(|file| ("include".to_owned(), file.to_owned())));
     }
-    // Only the directory shows that one of its files was removed.
+    // List each included directory itself, because the removal of a file changes only its time.
     let directories = found.iter().filter(|(name, _)| name == "include_dir");
     found.extend(Vec::from_iter(directories.map(|(_, path)| ("include".to_owned(), path.clone()))));
     found
