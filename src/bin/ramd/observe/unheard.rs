@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::Address;
 
-use super::primary;
-use super::sql::{Client, Target, literal};
+use super::sql::{Client, Target, literal, query};
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::base::threads;
@@ -19,8 +18,8 @@ use crate::base::threads;
 const SILENCE_SECONDS: u64 = 33;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns a member whose server says that it is the primary, or sends WAL to this one. The members
-/// in `heard` are left out.
+/// Returns a member whose server is in contact with a majority, or sends WAL to this one. The
+/// members in `heard` are left out.
 pub fn alive(daemon: &Daemon, heard: &BTreeSet<u32>) -> Result<Option<u32>> {
     let members = daemon.state.get().members.into_iter();
     let others =
@@ -30,7 +29,7 @@ pub fn alive(daemon: &Daemon, heard: &BTreeSet<u32>) -> Result<Option<u32>> {
     // after Raft has lost contact with it, so the WAL stream has to be examined at once.
     let (sender, found) = channel();
     for (id, address) in others {
-        for shows_life in [is_primary, sends_wal] {
+        for shows_life in [has_quorum, sends_wal] {
             let (daemon, address, sender) = (daemon.clone(), address.clone(), sender.clone());
             let ask = move || {
                 if shows_life(&daemon, id, address) == Some(true) {
@@ -44,8 +43,13 @@ pub fn alive(daemon: &Daemon, heard: &BTreeSet<u32>) -> Result<Option<u32>> {
     Ok(found.recv().ok())
 }
 
-fn is_primary(daemon: &Daemon, id: u32, address: Address) -> Option<bool> {
-    Some(primary::ask(daemon, &Client::default(), id, address, None).is_ok())
+fn has_quorum(daemon: &Daemon, id: u32, address: Address) -> Option<bool> {
+    let sql = format!(
+        "SELECT 1 FROM pgraft_status() WHERE has_quorum AND (node_id, cluster_id) = ({id}, {})",
+        literal(Some(&daemon.pgraft.cluster_id))
+    );
+    let rows = query(&Target::member(daemon, &address), &sql, daemon.settings.probe_timeout);
+    Some(!rows.ok()?.is_empty())
 }
 
 /// Whether another message arrives from this source; `None` without a connection to it. The
