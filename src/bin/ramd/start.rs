@@ -17,12 +17,12 @@ use crate::act::commands::Commands;
 use crate::act::{
     archived_timelines, control, hooks, interrupted, join, reconciler, site, stand_in, unarchived,
 };
+use crate::api::preflight;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::history::History;
 use crate::base::lock::LockFile;
 use crate::base::logging;
-use crate::base::program::Program;
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
 use crate::cli::options::Options;
@@ -62,7 +62,7 @@ pub fn run(options: &Options) -> Result<()> {
         return Err(Error::Refused(("this server has left its cluster", hint).into()));
     }
     let pgraft = Config::load(&settings.pgraft_config)?;
-    validate::check(&settings, &pgraft)?;
+    preflight::check_agreement(&settings, &pgraft)?;
     logging::start(settings.log_level);
     let log_file = options.daemonize.then(|| settings.daemon_log()).or(settings.log_file.clone());
     let daemon = Daemon::new(settings, pgraft, state, history);
@@ -81,7 +81,9 @@ pub fn run(options: &Options) -> Result<()> {
     let mut signals = signals.map_err(Error::system("handle signals"))?;
     let server = Server::new(&daemon);
     join::prepare(&daemon, &server)?;
-    check_programs(&daemon, &server)?;
+    preflight::check_programs(&server)?;
+    let bin_directory = server.bin_directory().map(Path::to_owned);
+    daemon.state.update(|state| state.bin_directory = bin_directory)?;
     libpq::load(server.bin_directory())?;
     log::info!(
         "ramd {} started for node {} in \"{}\"",
@@ -126,23 +128,6 @@ fn load_settings(options: &Options) -> Result<Settings> {
     }
     settings.log_level = options.log_level.unwrap_or(settings.log_level);
     Ok(settings)
-}
-
-/// Checks that PostgreSQL's programs have the version of the data directory, and saves their
-/// directory.
-fn check_programs(daemon: &Daemon, server: &Server) -> Result<()> {
-    let program = server.program("postgres");
-    let output = Program::new(&program).arg("--version").run(daemon)?;
-    // "postgres (PostgreSQL) 18.1"
-    let version = output.split_whitespace().nth(2).unwrap_or_default();
-    let major = version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
-    if let Some(data_version) = server.data_version()
-        && data_version != major
-    {
-        return Err(Error::ProgramVersion { program, version: version.to_owned(), data_version });
-    }
-    let directory = server.bin_directory().map(Path::to_owned);
-    daemon.state.update(|state| state.bin_directory = directory)
 }
 
 /// Switches to the owner of the data directory, as whom PostgreSQL runs. Before the data directory

@@ -174,3 +174,24 @@ fn the_advised_script_repairs_the_role_while_commits_wait() {
         primary.await_healthy_cluster()
     });
 }
+
+#[test]
+fn wrong_paths_in_the_file_of_ramd_are_found_before_its_next_start() {
+    with(Cluster::form("doctor-paths", Options { failover: true, ..Options::calm() }), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        let good = read(&node.ramd_conf())?;
+        for key in [
+            "postgresql_bin_directory",
+            "postgresql_data_directory",
+            "pgraft_config_file",
+            "http_token_file",
+        ] {
+            let others = good.lines().filter(|line| !line.starts_with(key));
+            let text = format!("{}\n{key} = /mistyped/{key}\n", Vec::from_iter(others).join("\n"));
+            node.account.write_file(&node.ramd_conf(), &text)?;
+            doctor_says(cluster, 4, |text| text.contains(&format!("/mistyped/{key}")))?;
+        }
+        node.account.write_file(&node.ramd_conf(), &good)?;
+        doctor_says(cluster, 0, |text| text == "No problems found.\n")
+    });
+}

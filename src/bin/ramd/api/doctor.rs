@@ -22,7 +22,7 @@ use rustls::pki_types::pem::PemObject;
 
 use super::changes::check_extension;
 use super::connections::{self, advice_on_login};
-use super::{Api, after_restart, forecast, repairs, settings};
+use super::{Api, after_restart, forecast, preflight, repairs, settings};
 use crate::act::control::check_pgraft_files;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
@@ -195,9 +195,10 @@ fn findings(api: &Api) -> Vec<Finding> {
     if let Err(error) = check_pgraft_files(daemon) {
         found.push(Finding::new(error.to_string(), error.hint()));
     }
-    if let Err(error) = Settings::load(&daemon.settings.path) {
-        found.push(Finding::new(error.to_string(), "Correct that before ramd starts again."));
-    }
+    found.extend(
+        next_start_of_ramd(&daemon.settings)
+            .filter(|it| !found.iter().any(|known| known.problem == it.problem)),
+    );
     if let Err(error) = next_start::check(&daemon.settings, &server) {
         found.push(Finding::new(error.to_string(), "Correct that before the next restart."));
     }
@@ -260,6 +261,25 @@ fn findings(api: &Api) -> Vec<Finding> {
         found.push(Finding::new(problem, "Start it, or archive these files yourself."));
     }
     found
+}
+
+/// ramd reads `ramd.conf` only at its start, so an error would show when the machine restarts.
+fn next_start_of_ramd(present: &Settings) -> Option<Finding> {
+    let check = || {
+        let next = Settings::load(&present.path)?;
+        preflight::check(&next).map(|_| next)
+    };
+    let problem = match check() {
+        Err(error) => error.to_string(),
+        Ok(next)
+            if Server::in_directory(&present.data).has_data()
+                && !Server::in_directory(&next.data).has_data() =>
+        {
+            format!("postgresql_data_directory is now {:?}, which has no data", next.data)
+        }
+        Ok(_) => return None,
+    };
+    Some(Finding::new(problem, "Correct that before ramd starts again."))
 }
 
 /// pgraft replaces a file for which it lacks permissions, but cannot do so with an immutable one.

@@ -1,0 +1,60 @@
+//! Whether ramd would start with these settings. Its start, `ramd --validate` and `pgraftctl
+//! doctor` share the checks.
+
+use pgraft::config::Config;
+
+use super::read_files;
+use crate::act::standby::check_conninfo;
+use crate::base::error::{Error, Result};
+use crate::base::program::Program;
+use crate::base::settings::Settings;
+use crate::observe::page::PageReader;
+use crate::observe::server::Server;
+
+/// Checks the files and programs that the settings name. Returns the content of `pgraft.conf`.
+pub fn check(settings: &Settings) -> Result<Config> {
+    let pgraft = Config::load(&settings.pgraft_config)?;
+    check_agreement(settings, &pgraft)?;
+    if let Err(error) = PageReader::new(settings, &pgraft).read()
+        && error.is_of_other_server()
+    {
+        return Err(Error::PageOfOtherServer(error.to_string()));
+    }
+    if settings.http().is_some() {
+        read_files(settings)?;
+    }
+    if settings.bin.is_some() {
+        check_programs(&Server::with_settings(settings, None))?;
+    }
+    Ok(pgraft)
+}
+
+/// Checks settings that depend on each other in the two files.
+pub fn check_agreement(settings: &Settings, pgraft: &Config) -> Result<()> {
+    let key = settings.shmem_key.unwrap_or(pgraft.shmem_key);
+    if key == 0 {
+        return Err(Error::NoSharedMemoryKey(settings.pgraft_config.clone()));
+    }
+    if pgraft.shmem_key != key {
+        return Err(Error::SharedMemoryKeys {
+            ramd: (settings.path.clone(), key),
+            pgraft: (settings.pgraft_config.clone(), pgraft.shmem_key),
+        });
+    }
+    check_conninfo(settings, pgraft)
+}
+
+/// Checks that PostgreSQL's programs have the version of the data directory.
+pub fn check_programs(server: &Server) -> Result<()> {
+    let program = server.program("postgres");
+    let output = Program::new(&program).arg("--version").output()?;
+    // "postgres (PostgreSQL) 18.1"
+    let version = output.split_whitespace().nth(2).unwrap_or_default();
+    let major = version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
+    match server.data_version().filter(|data_version| data_version != major) {
+        Some(data_version) => {
+            Err(Error::ProgramVersion { program, version: version.to_owned(), data_version })
+        }
+        None => Ok(()),
+    }
+}
