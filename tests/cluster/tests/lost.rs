@@ -134,19 +134,32 @@ fn a_primary_is_not_given_up_while_only_its_server_answers() {
         run(cluster.node(1), INSERT)?;
         await_value(cluster.node(3), ROWS, "1")?;
         let give_up = ["recover", "--give-up", "node1,node2", "--yes"];
-        refuses(cluster.node(3), &give_up, "node1 answers")?;
+        refuses(cluster.node(3), &give_up, "answers, but its ramd was not asked")?;
+
         // Only the WAL shows that the primary runs.
-        let (primary, mut writer) = (cluster.node(1), cluster.node(1).session()?);
-        primary.account.write_file(&primary.data().join("pg_hba.conf"), "local all all reject")?;
-        primary.reload();
-        wait_for("logins fail", SOON, || Ok(primary.session().err()))?;
+        let set_rules = |node: &Node, rules: &str| {
+            node.account.write_file(&node.data().join("pg_hba.conf"), rules).map(|()| node.reload())
+        };
+        let mut writer = cluster.node(1).session()?;
+        let rules =
+            fs::read_to_string(cluster.node(2).data().join("pg_hba.conf")).expect("it exists");
+        for node in &cluster.nodes()[..2] {
+            set_rules(node, "local all all reject")?;
+            wait_for("logins fail", SOON, || Ok(node.session().err()))?;
+        }
         std::thread::scope(|scope| {
             let refusal = scope.spawn(|| refuses(cluster.node(3), &give_up, "node1 answers"));
             while !refusal.is_finished() {
                 writer.run("INSERT INTO t SELECT 1 FROM pg_sleep(0.1)")?;
             }
             refusal.join().expect("the thread does not panic")
-        })
+        })?;
+
+        // Only a standby shows it.
+        set_rules(cluster.node(2), &rules)?;
+        wait_for("logins work", SOON, || Ok(cluster.node(2).session().ok()))?;
+        writer.run("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_replication")?;
+        refuses(cluster.node(3), &give_up, "node2 answers")
     });
 }
 
@@ -567,6 +580,28 @@ fn a_new_raft_port_must_be_advertised_and_applies_to_the_stand_in() {
         equal(Api::of(node).post(restart, "")?.status, 200, "the restart")?;
         let known = cluster.node(1).session()?.value(moved)?;
         equal(known, Some(node.place.raft_port.to_string()), "the port that the primary knows")
+    });
+}
+
+#[test]
+fn a_rolling_restart_ends_at_a_server_to_which_others_cannot_connect() {
+    let options = Options { failover: true, ..Options::calm() };
+    with(Cluster::form("lost-listen", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        // The checks before the restart accept this value, but PostgreSQL then ignores IPv4.
+        for node in cluster.nodes() {
+            run(node, "ALTER SYSTEM SET listen_addresses = '::'")?;
+        }
+        let (mut first, mut third) = (cluster.node(1).session()?, cluster.node(3).session()?);
+        for _ in 0..2 {
+            let (code, text) =
+                cluster.node(1).pgraftctl(&["restart", "--all", "--in-place", "--yes"])?;
+            expect(code == 1 && text.contains("node1 cannot connect to node2"), || text)?;
+        }
+        first.run("SELECT 1")?;
+        third.run("SELECT 1")?;
+        let (code, text) = cluster.node(3).pgraftctl(&["restart", "1", "--in-place", "--yes"])?;
+        expect(code == 1 && text.contains("cannot connect to node1"), || text)
     });
 }
 

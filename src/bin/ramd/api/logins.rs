@@ -27,7 +27,7 @@ pub const PATH: &str = "/api/v1/logins";
 /// Less than the time for which a ramd waits for the others.
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// The route needs no token, so its clients must not be able to cause many logins.
-const INTERVAL: Duration = Duration::from_secs(1);
+pub const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Logins {

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
 use super::{Exit, Failure, How, change, interrupt, pretty, print, show};
+use crate::api::logins::{self, Logins};
 use crate::base::clock::unix_ms;
 use crate::base::error::NOT_STARTED;
 use crate::model::answer::DryRun;
@@ -24,6 +25,8 @@ const TIMEOUT: Duration = Duration::from_millis(RESTART_MS);
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, the command says what it waits for.
 const SILENCE: Duration = Duration::from_secs(10);
+/// A login at a restarted server may fail once for a passing reason.
+const LOGIN_ATTEMPTS: u32 = 3;
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 /// Another restart may have extended the pause of this one, and have set its end back.
 const SAME_END_MS: u64 = 3000;
@@ -158,8 +161,38 @@ impl Restart<'_> {
             return Err(Failure::new(Exit::Refused, message).hint(REPEAT));
         }
         self.server(member)?;
-        self.wait_for(member, |cluster| is_standby_again(cluster, member.id, self.is_single))
-            .map(drop)
+        let is_back = |cluster: &Cluster| is_standby_again(cluster, member.id, self.is_single);
+        let cluster = self.wait_for(member, is_back)?;
+        let primary = cluster.primary_id.and_then(|id| cluster.member(id));
+        let is_candidate = member.roles.failover_priority != Some(0) && !member.held_back;
+        match primary.filter(|_| is_candidate && !self.how.mode.dry_run) {
+            Some(primary) => self.check_login(primary, member),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if `node` could not follow the `restarted` server. The other servers may have the same
+    /// error in their files, so the command must not go on.
+    fn check_login(&self, node: &Member, restarted: &Member) -> Result<(), Failure> {
+        let Some(client) = node.api_url.as_deref().map(|url| self.client.only(url)) else {
+            return Ok(());
+        };
+        let is_refused = |_| {
+            // ramd repeats its last answer for a while, and that may be from before the restart.
+            sleep(logins::INTERVAL);
+            // A ramd of version 1.2 does not have the route.
+            let answer = client.get(logins::PATH).ok();
+            let logins = answer.and_then(|it| serde_json::from_value::<Logins>(it.body).ok());
+            logins.is_some_and(|it| it.refused_by.contains(&restarted.id))
+        };
+        if !(0..LOGIN_ATTEMPTS).all(is_refused) {
+            return Ok(());
+        }
+        let message = format!(
+            "{} cannot connect to {} after its restart; no further server was restarted",
+            node.name, restarted.name
+        );
+        Err(Failure::new(Exit::Refused, message).hint("`pgraftctl doctor` shows the reason."))
     }
 
     /// After the switchover, ramd restarts the former primary as a standby.
@@ -199,6 +232,11 @@ impl Restart<'_> {
         let deadline = Instant::now() + SILENCE;
         while Instant::now() < deadline && !self.client.cluster()?.members.iter().all(is_back) {
             sleep(POLL_INTERVAL);
+        }
+        if let Some(standby) =
+            self.client.cluster()?.members.iter().find(|it| !is_back(it) && it.id != primary.id)
+        {
+            self.check_login(standby, primary)?;
         }
         standbys.iter().try_for_each(|standby| self.wait_until(standby, has_replayed))
     }
