@@ -7,8 +7,8 @@ use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Duration;
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_process, equal, expect};
-use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, holds_for};
+use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_process, await_value, equal, expect};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Ramd, Result, holds_for};
 use pgraft_cluster::{wait_for, with};
 use rustix::process::Signal;
 
@@ -91,33 +91,62 @@ fn a_standby_with_an_older_copy_of_its_data_does_not_count() {
     });
 }
 
+/// `pg_basebackup` ends so many seconds late.
+fn start_ramd_with_slow_copies(node: &Node, seconds: u32) -> Result<Ramd> {
+    let programs = node.place.folder.join("programs");
+    fs::create_dir(&programs).map_err(Failure::while_doing("create a folder"))?;
+    let original = |name: &str| node.postgres_program(name);
+    for name in ["postgres", "pg_ctl", "pg_controldata", "pg_rewind", "pg_waldump"] {
+        symlink(original(name), programs.join(name)).map_err(Failure::while_doing("link"))?;
+    }
+    let slow = programs.join("pg_basebackup");
+    let text =
+        format!("#!/bin/sh\n{} \"$@\" && sleep {seconds}\n", original("pg_basebackup").display());
+    fs::write(&slow, text).map_err(Failure::while_doing("write a program"))?;
+    fs::set_permissions(&slow, fs::Permissions::from_mode(0o755))
+        .map_err(Failure::while_doing("make it executable"))?;
+    node.configure_ramd(&format!("postgresql_bin_directory = {}", programs.display()))?;
+    node.start_ramd()
+}
+
+fn begin_copy_of_second(node: &Node) -> Result<()> {
+    wait_for("ramd accepts the request", SOON, || {
+        let answer = Api::of(node).post("/api/v1/nodes/2/reinit?wait=false", "")?;
+        (answer.status == 202).then_some(Some(())).ok_or_else(|| Failure::new(answer.text))
+    })
+}
+
+#[test]
+fn a_copy_is_given_up_when_commits_need_the_old_server() {
+    with(Cluster::prepare("confirmed-needed", quorum()), |cluster| {
+        start(cluster)?;
+        let _ramd = start_ramd_with_slow_copies(cluster.node(2), 600)?;
+        begin_copy_of_second(cluster.node(2))?;
+        let copy = "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'pgraft_2'";
+        await_value(cluster.node(1), copy, "0")?;
+        cluster.node(2).await_output(&["status"], "being copied")?;
+        sleep(STORED_AFTER);
+        cluster.node_mut(3).kill_all();
+        let mut session = cluster.node(1).session()?;
+        let commit = spawn(move || session.run("INSERT INTO t VALUES (1)").is_ok());
+        wait_for("the commit ends", REPAIRED, || Ok(commit.is_finished().then_some(())))?;
+        expect(commit.join().is_ok_and(|is_ok| is_ok), || "the commit has failed".to_owned())?;
+        cluster.node(2).await_output(&["history"], "commits wait for this standby")?;
+        await_value(cluster.node(2), "SELECT count(*) FROM t", "1")
+    });
+}
+
 #[test]
 fn a_standby_confirms_no_commits_while_a_new_copy_is_made_for_it() {
     with(Cluster::prepare("confirmed-reinit", quorum()), |cluster| {
         start(cluster)?;
         let node = cluster.node(2);
         // A copy that takes longer to arrive than the primary takes to send it.
-        let programs = node.place.folder.join("programs");
-        fs::create_dir(&programs).map_err(Failure::while_doing("create a folder"))?;
-        let original = |name: &str| node.postgres_program(name);
-        for name in ["postgres", "pg_ctl", "pg_controldata", "pg_rewind", "pg_waldump"] {
-            symlink(original(name), programs.join(name)).map_err(Failure::while_doing("link"))?;
-        }
-        let slow = programs.join("pg_basebackup");
-        let text =
-            format!("#!/bin/sh\n{} \"$@\" && sleep 2\n", original("pg_basebackup").display());
-        fs::write(&slow, text).map_err(Failure::while_doing("write a program"))?;
-        fs::set_permissions(&slow, fs::Permissions::from_mode(0o755))
-            .map_err(Failure::while_doing("make it executable"))?;
-        node.configure_ramd(&format!("postgresql_bin_directory = {}", programs.display()))?;
-        let _ramd = node.start_ramd()?;
+        let _ramd = start_ramd_with_slow_copies(node, 2)?;
 
         let behind = pause_receiver(cluster.node(3))?;
-        let (api, old) = (Api::of(node), node.postmaster());
-        wait_for("ramd accepts the request", SOON, || {
-            let answer = api.post("/api/v1/nodes/2/reinit?wait=false", "")?;
-            (answer.status == 202).then_some(Some(())).ok_or_else(|| Failure::new(answer.text))
-        })?;
+        let old = node.postmaster();
+        begin_copy_of_second(node)?;
         let rows = insert_rows(cluster.node(1))?;
         wait_for("the old server ends", SOON, || Ok((node.postmaster() != old).then_some(())))?;
         cluster.node_mut(1).kill_all();

@@ -11,6 +11,7 @@ use pgraft::repair::{CopyMethod, Primary, check_backup};
 use super::new_directory::{self, OwnSettings};
 use super::own_files::{copy_own, create_dir};
 use super::progress::{watch_copy, watch_restore};
+use super::replaced::Replaced;
 use super::standby::{self, RESTORE_COMMAND};
 use super::swap::copy_dir;
 use super::tablespaces::{Layout, mapping};
@@ -29,6 +30,8 @@ pub struct Copier<'a> {
     pub primary: &'a Primary,
     /// The directory that has the node's own files now.
     pub own: PathBuf,
+    /// The old server, if it runs during the copy.
+    pub replaced: Option<&'a Replaced>,
 }
 
 impl Copier<'_> {
@@ -83,6 +86,13 @@ impl Copier<'_> {
             .needs(primary::answers(self.daemon, &source.address)))
     }
 
+    fn guarded(&self, program: Program) -> Program {
+        match self.replaced {
+            Some(replaced) => program.guarded_by(replaced.watch(self.daemon, self.primary)),
+            None => program,
+        }
+    }
+
     fn basebackup(
         &self,
         source: &Primary,
@@ -91,12 +101,12 @@ impl Copier<'_> {
     ) -> Result<()> {
         let _progress = watch_copy(self.daemon, &source.address);
         let rate = self.daemon.settings.copy_max_rate.map(|rate| format!("--max-rate={rate}"));
-        let ended = self
+        let program = self
             .client(&self.server.program("pg_basebackup"), "--dbname", source)?
             .args(["-X", "stream", "-c", "fast", "--no-password", "-D"])
             .arg(&to.data)
-            .args(to.mappings().chain(rate).chain(more))
-            .run_with(self.daemon, Duration::MAX, last_part)?;
+            .args(to.mappings().chain(rate).chain(more));
+        let ended = self.guarded(program).run_with(self.daemon, Duration::MAX, last_part)?;
         let lacks_table = names_table(&ended.stderr);
         ended.output()?;
         match lacks_table {
@@ -146,7 +156,7 @@ impl Copier<'_> {
     fn restore(&self, program: Program, to: &Layout) -> Result<()> {
         let _progress =
             watch_restore(self.daemon, &self.primary.address, to.directories().cloned().collect());
-        program.run(self.daemon)?;
+        self.guarded(program).run(self.daemon)?;
         let control = with_label(control_data::read_in(self.server, &to.data)?, &to.data)?;
         let timeline = primary::timeline(self.daemon, self.primary)?;
         check_backup(&control, self.primary, &timeline).map_err(Error::UnusableCopy)?;

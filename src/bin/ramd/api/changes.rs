@@ -91,6 +91,11 @@ pub fn answer(
     if let Some((id, cost)) = stopped.and_then(|id| Some((id, api.cluster().cost_of_stopping(id)?)))
     {
         plan.text += &format!("; WARNING: the server of node {id} stops: {cost}");
+    } else if matches!(plan.executor, Executor::Reconciler(Command::Stop | Command::Reinit))
+        && stopped.is_some_and(|id| api.cluster().is_last_confirmer(id))
+    {
+        plan.remark += "; WARNING: until this standby is back, commits will wait for no standby, \
+                        and no automatic failover is possible";
     }
     plan.check_confirmed(request.param("plan"))?;
     let is_restart = plan.executor == Executor::Reconciler(Command::Restart);

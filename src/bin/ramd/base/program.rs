@@ -33,6 +33,8 @@ pub struct Program {
     command: Command,
     /// Whether the server from which it reads answers.
     source: Option<Box<dyn Fn() -> bool>>,
+    /// An error of this check ends the program.
+    guard: Option<Box<dyn FnMut() -> Result<()>>>,
     may_start_services: bool,
     may_finish: bool,
     /// The program is killed if a subprocess makes no progress for this long.
@@ -47,6 +49,7 @@ impl Program {
             path: path.to_owned(),
             command,
             source: None,
+            guard: None,
             may_start_services: false,
             may_finish: false,
             command_timeout: None,
@@ -96,6 +99,11 @@ impl Program {
     /// Sets the check of the source. Without an answer, a stalled program is killed earlier.
     pub fn needs(self, answers: impl Fn() -> bool + 'static) -> Program {
         Program { source: Some(Box::new(answers)), ..self }
+    }
+
+    /// Kills the program as soon as `guard` fails.
+    pub fn guarded_by(self, guard: impl FnMut() -> Result<()> + 'static) -> Program {
+        Program { guard: Some(Box::new(guard)), ..self }
     }
 
     /// Kills the program if a command that it runs makes no progress for this time. 0: no limit.
@@ -176,19 +184,10 @@ impl Program {
         let stderr = read_in_thread(stderr, last_part);
         let mut watch = Watch::new(child.id().cast_signed());
         let (status, timed_out) = loop {
-            if let Some(idle) = watch.idle(|| daemon.activity().progress)
-                && (idle >= daemon.settings.stall_timeout
-                    || self.command_timeout.is_some_and(|timeout| idle >= timeout)
-                        && !watch.commands().is_empty()
-                    || idle >= WITHOUT_SOURCE_MAX
-                        && self.source.as_ref().is_some_and(|answers| !answers()))
-            {
+            if let Err(error) = self.check_progress(daemon, &mut watch) {
                 watch.kill();
                 child.wait().map_err(Error::system("wait for a program"))?;
-                return Err(Error::ProgramStalled {
-                    program: self.name(),
-                    seconds: idle.as_secs(),
-                });
+                return Err(error);
             }
             let timed_out = started.elapsed() >= timeout;
             let must_end = !self.may_finish && daemon.is_exiting();
@@ -208,6 +207,20 @@ impl Program {
         drop(group);
         let (stdout, stderr) = (received(stdout), received(stderr));
         Ok(Ended { program: self.name(), status, timed_out, stdout, stderr })
+    }
+
+    /// Fails if the running program is to be killed.
+    fn check_progress(&mut self, daemon: &Daemon, watch: &mut Watch) -> Result<()> {
+        if let Some(idle) = watch.idle(|| daemon.activity().progress)
+            && (idle >= daemon.settings.stall_timeout
+                || self.command_timeout.is_some_and(|timeout| idle >= timeout)
+                    && !watch.commands().is_empty()
+                || idle >= WITHOUT_SOURCE_MAX
+                    && self.source.as_ref().is_some_and(|answers| !answers()))
+        {
+            return Err(Error::ProgramStalled { program: self.name(), seconds: idle.as_secs() });
+        }
+        self.guard.as_mut().map_or(Ok(()), |guard| guard())
     }
 }
 

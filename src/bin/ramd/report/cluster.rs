@@ -228,6 +228,14 @@ impl Cluster {
         }
     }
 
+    /// Whether commits would go on without any standby while the server of this node is down.
+    pub fn is_last_confirmer(&self, id: u32) -> bool {
+        let confirms =
+            |it: &&Member| it.confirms_commits == Some(true) && keeps_up(self, it, false);
+        let confirmers = Vec::from_iter(self.members.iter().filter(confirms).map(|it| it.id));
+        self.is_synchronous() && !self.is_strict && !self.is_standby_site() && confirmers == [id]
+    }
+
     /// How many members do their work.
     pub fn healthy_members(&self) -> usize {
         let is_healthy =
@@ -354,6 +362,18 @@ mod tests {
         cluster.members[2].role = Role::QuorumStandby;
         cluster.problems = vec![format!("node1: {}", receives_nothing(3))];
         assert_eq!(cluster.cost_of_stopping(2), Some(COMMITS_WAIT), "a standby that hangs");
+    }
+
+    #[test]
+    fn only_without_strict_mode_do_commits_go_on_without_the_last_standby() {
+        let mut cluster = Cluster::seen_by(&primary()).merge(Vec::new());
+        (cluster.is_strict, cluster.standbys_needed) = (false, Some(1));
+        cluster.members.iter_mut().for_each(|it| it.confirms_commits = Some(true));
+        assert!(!cluster.is_last_confirmer(2));
+        cluster.members[2].state = State::Stopped;
+        assert_eq!([1, 2, 3].map(|id| cluster.is_last_confirmer(id)), [false, true, false]);
+        cluster.is_strict = true;
+        assert!(!cluster.is_last_confirmer(2));
     }
 
     #[test]
