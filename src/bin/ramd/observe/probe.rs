@@ -19,6 +19,8 @@ pub const OWN_NAMES: &str = "\
       AND NOT (setting ~ '^ANY [0-9]+ [(]pgraft_[0-9]+(, pgraft_[0-9]+)*[)]$' \
         AND coalesce(sourcefile ~ 'postgresql.auto.conf$', true))";
 
+pub const NO_MONITOR: &str = "the role of ramd lacks the privileges of pg_monitor";
+
 /// One row about the server, then one for each of its standbys. A standby that has replayed all
 /// that it received is up to date only while it streams: otherwise nobody knows what it has not
 /// received.
@@ -66,7 +68,8 @@ const SQL: &str = "\
     r AND NOT streams AND EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
       WHERE backend_type = 'startup' \
         AND wait_event ~ '^(relation|Buffer(Pin|Cleanup)|RecoveryConflict)'), \
-    NOT r AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'pgraft') \
+    NOT r AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'pgraft'), \
+    pg_has_role('pg_read_all_stats', 'USAGE') \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
@@ -92,6 +95,10 @@ pub fn probe(client: &Client, target: &Target, timeout: Duration) -> Probe {
         error => Err(error),
     });
     let result = rows.and_then(|rows| {
+        // Without that privilege, the views of replication look as if no standby streamed.
+        if rows.first().and_then(|row| row.last()?.as_deref()) == Some("f") {
+            return Err(SqlError::Local(NO_MONITOR.into()));
+        }
         parse(&rows).ok_or_else(|| SqlError::Local("unexpected answer of the server".into()))
     });
     Probe { took: started.elapsed(), ended_ns: now_boottime_ns(), result }

@@ -20,6 +20,7 @@ use crate::model::member::{Member, Role, State};
 use crate::model::reporter::Reporter;
 use crate::model::watch::Follower;
 use crate::observe::page::PageError;
+use crate::observe::probe::NO_MONITOR;
 
 /// The command for what ends by itself.
 pub const WATCH: &str = "pgraftctl status --watch";
@@ -353,6 +354,7 @@ pub fn command(member: &Member) -> String {
             format!("pgraftctl reinit {name}  # if its disk is mounted")
         }
         State::Stopped if !member.start_is_retried => format!("pgraftctl start {name}"),
+        State::Unknown if member.reason == NO_MONITOR => DOCTOR.to_owned(),
         State::Unreachable | State::Unknown => format!("systemctl status ramd  # on {name}"),
         State::Rejecting if is_refused_login(&member.reason) => DOCTOR.to_owned(),
         _ if lacks_page(member, PageError::NotInitialized) => {
