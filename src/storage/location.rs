@@ -49,7 +49,7 @@ pub fn prepare_location(dir: &Path) -> Result<Vec<String>, StorageError> {
 }
 
 /// Only the server's user may create files in the directory, or choose it by a symbolic link.
-fn check_owner(dir: &Path) -> Result<(), StorageError> {
+pub fn check_owner(dir: &Path) -> Result<(), StorageError> {
     let own_uid = effective_uid();
     let found = |meta: io::Result<Metadata>| meta.map_err(StorageError::io("stat", dir));
     let link = found(fs::symlink_metadata(dir))?;

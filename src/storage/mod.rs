@@ -47,7 +47,7 @@ mod wal_positions;
 pub use disk::{Disk, FileDisk, discard_log, remove_file, replace_file};
 pub use error::StorageError;
 pub use identity::Identity;
-pub use location::{check_location, prepare_location};
+pub use location::{check_location, check_owner, prepare_location};
 pub use lock::{Claim, DirLock, Vacancy};
 pub use log::{Recovered, Storage, TornTail};
 pub use owner::Owner;

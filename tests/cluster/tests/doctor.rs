@@ -1,6 +1,7 @@
 //! `pgraftctl doctor` finds what would make a failover fail, and says what to change.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -166,7 +167,15 @@ fn the_advised_script_repairs_the_role_while_commits_wait() {
     with(Cluster::start("doctor-role", options), |cluster| {
         run(cluster.node(1), ROLE)?;
         cluster.init_and_start()?;
-        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        let (_ramds, primary) =
+            (cluster.start_healthy("postgresql_user = pgraft")?, cluster.node(1));
+        run(primary, "REVOKE pg_monitor FROM pgraft")?;
+        primary.await_output(&["status"], "privileges of pg_monitor: pgraftctl doctor")?;
+        let (_, status) = primary.pgraftctl(&["status"])?;
+        expect(status.starts_with("Writes OK"), || status)?;
+        run(primary, ROLE)?;
+        primary.await_healthy_cluster()?;
+
         run(primary, "ALTER ROLE pgraft NOREPLICATION")?;
         run(primary, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
         doctor_says(cluster, 4, |text| has(text, ("start WAL sender", "Run conf/role.sql")))?;
@@ -192,6 +201,31 @@ fn wrong_paths_in_the_file_of_ramd_are_found_before_its_next_start() {
             doctor_says(cluster, 4, |text| text.contains(&format!("/mistyped/{key}")))?;
         }
         node.account.write_file(&node.ramd_conf(), &good)?;
+        doctor_says(cluster, 0, |text| text == "No problems found.\n")
+    });
+}
+
+#[test]
+fn permissions_that_would_stop_the_next_start_are_found() {
+    let options = Options { failover: true, ..Options::calm() };
+    with(Cluster::form("doctor-modes", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        let log = node.write_private("rotated.log", "")?;
+        let settings = format!("{}ramd_log_file = {}\n", read(&node.ramd_conf())?, log.display());
+        node.account.write_file(&node.ramd_conf(), &settings)?;
+        let set_mode = |path: &Path, mode| {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode))
+                .map_err(Failure::while_doing("change a mode"))
+        };
+        for (path, mode) in [(node.raft(), 0o775), (node.ramd_state(), 0o500), (log, 0o400)] {
+            set_mode(&path, mode)?;
+            doctor_says(cluster, 4, |text| text.contains(&format!("{}\"", path.display())))?;
+            if path == node.raft() {
+                let (code, text) = node.pgraftctl(&["restart", "--all", "--in-place", "--yes"])?;
+                expect(code == 1 && text.contains("other users may write there"), || text)?;
+            }
+            set_mode(&path, 0o700)?;
+        }
         doctor_says(cluster, 0, |text| text == "No problems found.\n")
     });
 }

@@ -267,6 +267,7 @@ fn findings(api: &Api) -> Vec<Finding> {
 fn next_start_of_ramd(present: &Settings) -> Option<Finding> {
     let check = || {
         let next = Settings::load(&present.path)?;
+        preflight::check_own_files(&next)?;
         preflight::check(&next).map(|_| next)
     };
     let problem = match check() {

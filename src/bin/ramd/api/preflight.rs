@@ -6,6 +6,8 @@ use pgraft::config::Config;
 use super::read_files;
 use crate::act::standby::check_conninfo;
 use crate::base::error::{Error, Result};
+use crate::base::files::check_writable;
+use crate::base::lock;
 use crate::base::program::Program;
 use crate::base::settings::Settings;
 use crate::observe::page::PageReader;
@@ -27,6 +29,13 @@ pub fn check(settings: &Settings) -> Result<Config> {
         check_programs(&Server::with_settings(settings, None))?;
     }
     Ok(pgraft)
+}
+
+/// Checks that ramd could write its log and its state. Only its own user can find that out.
+pub fn check_own_files(settings: &Settings) -> Result<()> {
+    let state = [settings.state.clone(), settings.state.join(lock::NAME)];
+    let mut paths = state.iter().filter(|it| it.exists()).chain(&settings.log_file);
+    paths.try_for_each(|path| check_writable(path).map_err(Error::file("write", path)))
 }
 
 /// Checks settings that depend on each other in the two files.

@@ -97,3 +97,12 @@ pub fn remove_tree(dir: &Path) -> Result<()> {
 pub fn remove(path: &Path) -> Result<()> {
     if_exists("remove", path, fs::remove_file(path)).map(drop)
 }
+
+/// Checks that this process could write to a file or in a directory. If it is missing, its parent
+/// directory counts.
+pub fn check_writable(path: &Path) -> std::io::Result<()> {
+    use nix::unistd::{AccessFlags, access};
+    let existing = path.parent().filter(|_| !path.exists()).unwrap_or(path);
+    let search = if existing.is_dir() { AccessFlags::X_OK } else { AccessFlags::empty() };
+    Ok(access(existing, AccessFlags::W_OK | search)?)
+}

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::error::{Error, Result};
 
-const NAME: &str = "ramd.lock";
+pub const NAME: &str = "ramd.lock";
 /// A child of a killed ramd holds the locks from its fork until it executes its program.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

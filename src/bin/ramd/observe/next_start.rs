@@ -7,20 +7,25 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::unistd::{AccessFlags, access};
+use pgraft::config::Config;
+use pgraft::storage;
 use pgraft::tls::{Identity, Problem};
 
 use super::configuration::values;
 use super::server::Server;
 use super::sql::{Target, first_value, query};
 use crate::base::error::{Error, Result};
+use crate::base::files::check_writable;
 use crate::base::settings::Settings;
 
 pub fn check(settings: &Settings, server: &Server) -> Result<()> {
     let log = &settings.server_log;
-    if log.is_file() {
-        File::options().append(true).open(log).map_err(|error| obstacle(log, error))?;
-    } else if let Some(directory) = log.parent().filter(|_| !log.exists()) {
-        access(directory, AccessFlags::W_OK).map_err(|errno| obstacle(log, errno.desc()))?;
+    check_writable(log).map_err(|error| obstacle(log, error))?;
+    // pgraft creates a missing directory.
+    let raft = Config::load(&settings.pgraft_config).map(|config| config.data_dir);
+    if let Some(raft) = raft.ok().filter(|raft| raft.exists()) {
+        storage::check_owner(&raft)?;
+        check_writable(&raft).map_err(|error| obstacle(&raft, error))?;
     }
     // The rule of checkDataDir().
     if settings.data.metadata().is_ok_and(|it| it.mode() & 0o027 != 0) {
