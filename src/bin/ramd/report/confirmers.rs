@@ -14,6 +14,8 @@ use crate::model::member::{Member, RoleValues, State};
 /// Warnings at the end of a plan.
 pub const TOO_FEW_STANDBYS: &str =
     "; WARNING: commits will wait, because too few standbys can confirm them";
+const NO_STANDBY: &str =
+    "; WARNING: commits will wait for no standby, so none takes over automatically";
 const ONE_ZONE: &str = "; WARNING: commits will wait for no standby in another zone";
 
 /// Whether the roles let commits on `primary` wait for `member`. `spans_zones`: only standbys in
@@ -103,8 +105,16 @@ fn trouble(cluster: &Cluster, config: &Config) -> Option<&'static str> {
     if lacks_confirmers(cluster, config, primary) {
         return Some(TOO_FEW_STANDBYS);
     }
+    if config.needs_standbys() && commits_alone(cluster, primary) {
+        return Some(NO_STANDBY);
+    }
     let has_other_zone = voters(cluster).any(|it| confirms(it, primary, true));
     (config.needs_standbys() && config.spans_zones && !has_other_zone).then_some(ONE_ZONE)
+}
+
+/// Whether the cluster has other servers, but their roles let none confirm commits on `primary`.
+pub fn commits_alone(cluster: &Cluster, primary: &Member) -> bool {
+    cluster.members.len() > 1 && !cluster.members.iter().any(|it| confirms(it, primary, false))
 }
 
 fn voters(cluster: &Cluster) -> impl Iterator<Item = &Member> {
@@ -293,5 +303,20 @@ mod tests {
         let settings = "synchronous_mode=quorum synchronous_zones=2 synchronous_mode_strict=false";
         assert_eq!(effect(settings, json!([1, { "zone": "" }])), Some(ONE_ZONE));
         assert_eq!(effect(settings, json!([1, { "zone": "b" }])), None);
+    }
+
+    #[test]
+    fn without_strict_mode_a_change_may_leave_commits_without_a_standby() {
+        let member = |id| Member { id, name: format!("db{id}"), ..Member::default() };
+        let members = vec![member(1), member(2)];
+        let cluster = Cluster { members, primary_id: Some(1), ..Cluster::default() };
+        let text = "raft_node_id = 1\nraft_cluster_id = c\nraft_data_dir = /raft\n\
+                    synchronous_mode = quorum\nsynchronous_mode_strict = false";
+        let file = Config::parse("pgraft.conf".as_ref(), text).unwrap();
+        for (node, expected) in [("db1", None), ("db2", Some(NO_STANDBY))] {
+            let roles = RoleValues { apply_delay_ms: Some(1), ..RoleValues::default() };
+            let change = Change::SetRoles { node: NodeName(node.into()), roles };
+            assert_eq!(effect_on_commits(&change, &cluster, &file, &[].into()), expected);
+        }
     }
 }

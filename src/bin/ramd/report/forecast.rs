@@ -9,7 +9,7 @@ use pgraft::config::Config;
 use pgraft::repair::site::Until;
 
 use super::cluster::COMMITS_WAIT;
-use super::confirmers::{confirms, lacks_confirmers, lacks_named, needed};
+use super::confirmers::{commits_alone, confirms, lacks_confirmers, lacks_named, needed};
 use super::findings::resume_replay;
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
@@ -182,6 +182,9 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
             },
         );
     }
+    if cluster.is_synchronous() && !cluster.is_strict && commits_alone(cluster, next) {
+        add(Expected, format!("commits on {name} would wait for no standby"), "");
+    }
     if cascades_from_archive(cluster, next) {
         add(
             Loss,
@@ -329,6 +332,18 @@ mod tests {
             let cluster = Cluster { members: members.into(), ..Cluster::default() };
             let found = of(&cluster, &Facts::default(), &cluster.members[2]);
             assert_eq!(format!("{found:?}").contains("only the archived WAL"), is_reported);
+        }
+    }
+
+    #[test]
+    fn a_switchover_may_leave_commits_without_a_standby() {
+        for (synchronous, is_reported) in [(true, false), (false, true)] {
+            let mut members = [1, 2].map(|id| Member { id, ..Member::default() });
+            members[0].roles.synchronous = Some(synchronous);
+            let cluster =
+                Cluster { members: members.into(), standbys_needed: Some(1), ..Cluster::default() };
+            let found = of(&cluster, &Facts::default(), &cluster.members[1]);
+            assert_eq!(format!("{found:?}").contains("wait for no standby"), is_reported);
         }
     }
 
