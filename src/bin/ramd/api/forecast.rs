@@ -12,7 +12,6 @@ use pgraft::config::Config;
 use pgraft::repair::site::SiteChange;
 
 use super::Api;
-use super::logins::{self, Logins};
 use crate::act::{site, standby};
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
@@ -21,6 +20,7 @@ use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
+use crate::model::logins::{self, Logins};
 use crate::model::member::{Member, State};
 use crate::observe::in_force::InForce;
 use crate::observe::settings::in_log;

@@ -1,7 +1,6 @@
 //! Which servers would refuse this node as their standby. Only a node itself can try its login and
 //! see its files, so the ramd that plans a switchover asks the others.
 
-use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Mutex;
@@ -10,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::{Address, Ping};
 use pgraft::net::probe::ping;
-use serde::{Deserialize, Serialize};
 
 use super::Api;
 use super::forecast::log_in_as_standby;
@@ -18,31 +16,14 @@ use crate::act::control::check_restart;
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
+use crate::model::logins::{INTERVAL, Logins};
 use crate::model::state::KnownMember;
 use crate::observe::server::Server;
 use crate::observe::unloaded;
 use crate::report::status::Status;
 
-pub const PATH: &str = "/api/v1/logins";
 /// Less than the time for which a ramd waits for the others.
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// The route needs no token, so its clients must not be able to cause many logins.
-pub const INTERVAL: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Logins {
-    pub node_id: u32,
-    pub refused_by: Vec<u32>,
-    /// Whether its server would read other rules or settings at a promotion.
-    #[serde(default)]
-    pub has_unloaded_files: bool,
-    /// Whether its server would not start again.
-    #[serde(default)]
-    pub cannot_start: bool,
-    /// The names of the settings of applications and extensions in its files.
-    #[serde(default)]
-    pub custom_settings: BTreeSet<String>,
-}
 
 pub fn own(api: &Api) -> Logins {
     static LAST: Mutex<Option<(Instant, Logins)>> = Mutex::new(None);

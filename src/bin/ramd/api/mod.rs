@@ -24,7 +24,7 @@ mod doctor;
 mod envelope;
 mod forecast;
 mod hosts;
-pub mod logins;
+mod logins;
 mod metrics;
 mod node;
 mod operations;

@@ -90,7 +90,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ("/api/v1/history", Read(history)),
         ("/api/v1/operations", Read(operations)),
         ("/api/v1/view", Read(view)),
-        (logins::PATH, Read(|api, _| envelope::json(200, logins::own(api)))),
+        (crate::model::logins::PATH, Read(|api, _| envelope::json(200, logins::own(api)))),
         ("/api/v1/watch", Read(watch::answer)),
         ("/api/v1/logs", ReadSecret(logs)),
         ("/api/v1/settings", ReadSecret(read_settings)),

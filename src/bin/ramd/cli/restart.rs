@@ -9,12 +9,12 @@ use serde_json::json;
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
 use super::{Exit, Failure, How, change, interrupt, pretty, print, show};
-use crate::api::logins::{self, Logins};
 use crate::base::clock::unix_ms;
 use crate::base::error::NOT_STARTED;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, Command, NodeName, RESTART_MS, Whole};
 use crate::model::cluster::Cluster;
+use crate::model::logins::{self, Logins};
 use crate::model::member::{Member, Role, State};
 use crate::report::successor::{Obstacle, obstacle};
 

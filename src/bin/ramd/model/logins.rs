@@ -1,0 +1,26 @@
+//! What a node reports about its logins at the other servers, and about its own files.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub const PATH: &str = "/api/v1/logins";
+/// How long ramd repeats an answer. The route needs no token, so its clients must not be able to
+/// cause many logins.
+pub const INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Logins {
+    pub node_id: u32,
+    pub refused_by: Vec<u32>,
+    /// Whether its server would read other rules or settings at a promotion.
+    #[serde(default)]
+    pub has_unloaded_files: bool,
+    /// Whether its server would not start again.
+    #[serde(default)]
+    pub cannot_start: bool,
+    /// The names of the settings of applications and extensions in its files.
+    #[serde(default)]
+    pub custom_settings: BTreeSet<String>,
+}
