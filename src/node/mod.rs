@@ -191,6 +191,7 @@ impl NodeHandle {
             replayed: setup.replayed,
             freshness: setup.freshness,
             storage,
+            keeper: Default::default(),
             data_dir,
             net: net.clone(),
             gate,

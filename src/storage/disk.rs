@@ -66,6 +66,11 @@ impl FileDisk {
         Ok(FileDisk { dir: data_dir.to_owned(), open: None })
     }
 
+    /// The next write opens its file anew.
+    pub(super) fn close(&mut self) {
+        self.open = None;
+    }
+
     fn file(&mut self, name: &str) -> io::Result<Arc<File>> {
         if let Some((open, file)) = &self.open
             && open == name

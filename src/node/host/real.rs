@@ -23,7 +23,7 @@ use crate::shmem::{
     ConsensusStatus, Counter, Fence, FenceMode, Freshness, Histogram, Pages, PeerCounters,
     StopCheck, StopDetector, View,
 };
-use crate::storage::{FileDisk, Identity, Storage, StorageError};
+use crate::storage::{FileDisk, Identity, Keeper, Storage, StorageError};
 use crate::wire::{Hello, Packet};
 use crate::{queue, sys};
 
@@ -73,6 +73,8 @@ pub struct Real {
     pub local_answers: Sender<(u64, Answer)>,
     /// The log.
     pub storage: Storage<FileDisk>,
+    /// Restores its deleted files, and when it last looked for them.
+    pub keeper: (Keeper, Option<Instant>),
     /// `raft_data_dir`.
     pub data_dir: PathBuf,
     /// The connections to other nodes.
@@ -108,6 +110,22 @@ pub struct Real {
 }
 
 impl Real {
+    fn restore_deleted_segments(&mut self) {
+        const INTERVAL: Duration = Duration::from_secs(1);
+        let (keeper, looked) = &mut self.keeper;
+        if looked.is_some_and(|at| at.elapsed() < INTERVAL) {
+            return;
+        }
+        *looked = Some(Instant::now());
+        match keeper.restore(&mut self.storage) {
+            Ok(paths) => paths.iter().for_each(|path| {
+                log::warn!("restored {path:?}, a part of the Raft log that was deleted");
+            }),
+            // The next write to that file fails, too, and is reported.
+            Err(error) => log::debug!("{error}"),
+        }
+    }
+
     /// Copies the counters of the network to shared memory, for SQL and metrics.
     fn show_net_counters(&self) {
         let net = &self.counters;
@@ -289,6 +307,7 @@ impl Effects for Real {
         self.show_net_counters();
         self.show_peer_totals(view);
         self.pages.publish(view);
+        self.restore_deleted_segments();
     }
 
     fn publish_consensus(&mut self, consensus: &ConsensusStatus) {

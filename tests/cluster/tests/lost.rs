@@ -617,6 +617,29 @@ fn a_node_whose_raft_directory_was_deleted_is_reported_before_its_restart() {
 }
 
 #[test]
+fn a_job_that_deletes_log_files_on_all_nodes_loses_nothing() {
+    with(Cluster::form("lost-cleanup", options(3, "")), |cluster| {
+        let put = |cluster: &Cluster, key| {
+            run(cluster.node(1), &format!("SELECT pgraft_kv_put('{key}', 'kept')"))
+        };
+        put(cluster, "before")?;
+        for node in cluster.nodes() {
+            remove(&node.raft().join("log"))?;
+        }
+        put(cluster, "meanwhile")?;
+        cluster
+            .nodes()
+            .iter()
+            .try_for_each(|node| await_log(node, "that was deleted").map(drop))?;
+        put(cluster, "after")?;
+        cluster.kill_together(&[1, 2, 3]);
+        cluster.start_all()?;
+        let values = "SELECT pgraft_kv_get('before') || pgraft_kv_get('meanwhile') || pgraft_kv_get('after')";
+        await_value(cluster.node(cluster.await_primary(SOON)?), values, "keptkeptkept")
+    });
+}
+
+#[test]
 fn ramd_follows_a_raft_directory_when_it_is_moved() {
     with(Cluster::form_with_table("lost-directory", options(3, "")), |cluster| {
         let (mut ramds, spare) = (cluster.start_healthy("")?, cluster.add_place()?);
