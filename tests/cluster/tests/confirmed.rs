@@ -116,23 +116,62 @@ fn begin_copy_of_second(node: &Node) -> Result<()> {
     })
 }
 
+/// Begins a copy for node 2 that takes longer than any test.
+fn begin_endless_copy(cluster: &mut Cluster) -> Result<Ramd> {
+    start(cluster)?;
+    let ramd = start_ramd_with_slow_copies(cluster.node(2), 600)?;
+    begin_copy_of_second(cluster.node(2))?;
+    await_copy_of_second(cluster).map(|()| ramd)
+}
+
+fn await_copy_of_second(cluster: &Cluster) -> Result<()> {
+    let label = cluster.node(2).data().with_added_extension("ramd-clone").join("backup_manifest");
+    wait_for("the copy is nearly complete", REPAIRED, || Ok(label.exists().then_some(())))
+}
+
+/// Kills node 3, and commits in a thread.
+fn commit_without_third(cluster: &mut Cluster) -> Result<JoinHandle<bool>> {
+    cluster.node_mut(3).kill_all();
+    let mut session = cluster.node(1).session()?;
+    Ok(spawn(move || session.run("INSERT INTO t VALUES (1)").is_ok()))
+}
+
 #[test]
-fn a_copy_is_given_up_when_commits_need_the_old_server() {
+fn a_copy_is_given_up_when_commits_need_the_old_server_even_after_a_reboot() {
     with(Cluster::prepare("confirmed-needed", quorum()), |cluster| {
-        start(cluster)?;
-        let _ramd = start_ramd_with_slow_copies(cluster.node(2), 600)?;
-        begin_copy_of_second(cluster.node(2))?;
-        let copy = "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'pgraft_2'";
-        await_value(cluster.node(1), copy, "0")?;
-        cluster.node(2).await_output(&["status"], "being copied")?;
-        sleep(STORED_AFTER);
-        cluster.node_mut(3).kill_all();
-        let mut session = cluster.node(1).session()?;
-        let commit = spawn(move || session.run("INSERT INTO t VALUES (1)").is_ok());
+        let mut ramd = begin_endless_copy(cluster)?;
+        cluster.kill_node(&mut ramd);
+        let copy = cluster.node(2).data().with_added_extension("ramd-clone");
+        fs::remove_dir_all(copy).map_err(Failure::while_doing("remove the first copy"))?;
+        let _ramd = cluster.node(2).start_ramd()?;
+        await_copy_of_second(cluster)?;
+        await_value(cluster.node(2), "SELECT count(*) FROM t", "0")?;
+
+        let commit = commit_without_third(cluster)?;
         wait_for("the commit ends", REPAIRED, || Ok(commit.is_finished().then_some(())))?;
         expect(commit.join().is_ok_and(|is_ok| is_ok), || "the commit has failed".to_owned())?;
         cluster.node(2).await_output(&["history"], "commits wait for this standby")?;
         await_value(cluster.node(2), "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
+fn a_copy_goes_on_if_the_primary_has_removed_the_wal_of_the_old_server() {
+    let postgresql = "max_slot_wal_keep_size = 1MB\nwal_keep_size = 0\n".to_owned();
+    with(Cluster::prepare("confirmed-too-late", Options { postgresql, ..quorum() }), |cluster| {
+        let _ramd = begin_endless_copy(cluster)?;
+        for id in 10..14 {
+            let mut session = cluster.node(1).session()?;
+            session.run(&format!("INSERT INTO t VALUES ({id})"))?;
+            session.run("SELECT pg_switch_wal()")?;
+            session.run(&format!("INSERT INTO t VALUES (-{id})"))?;
+            session.run("CHECKPOINT")?;
+        }
+        let _commit = commit_without_third(cluster)?;
+        holds_for("the copy goes on", Duration::from_secs(16), || {
+            let (_, history) = cluster.node(2).pgraftctl(&["history"])?;
+            Ok(!history.contains("commits wait for this standby"))
+        })
     });
 }
 

@@ -9,9 +9,9 @@ use pgraft::cluster::Address;
 use pgraft::repair::{CopyMethod, Primary, check_backup};
 
 use super::new_directory::{self, OwnSettings};
+use super::old_server;
 use super::own_files::{copy_own, create_dir};
 use super::progress::{watch_copy, watch_restore};
-use super::replaced::Replaced;
 use super::standby::{self, RESTORE_COMMAND};
 use super::swap::copy_dir;
 use super::tablespaces::{Layout, mapping};
@@ -30,8 +30,6 @@ pub struct Copier<'a> {
     pub primary: &'a Primary,
     /// The directory that has the node's own files now.
     pub own: PathBuf,
-    /// The old server, if it runs during the copy.
-    pub replaced: Option<&'a Replaced>,
 }
 
 impl Copier<'_> {
@@ -87,10 +85,7 @@ impl Copier<'_> {
     }
 
     fn guarded(&self, program: Program) -> Program {
-        match self.replaced {
-            Some(replaced) => program.guarded_by(replaced.watch(self.daemon, self.primary)),
-            None => program,
-        }
+        program.guarded_by(old_server::guard(self.daemon, self.primary))
     }
 
     fn basebackup(

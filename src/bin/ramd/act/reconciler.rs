@@ -24,7 +24,7 @@ use super::rejoin::{self, Rejoin};
 use super::replaced::forget_interrupted;
 use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
-use super::{control, join, own_files, settings, standby};
+use super::{control, join, old_server, own_files, settings, standby};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, NO_WAL_DISK, Result};
 use crate::base::settings::Settings;
@@ -220,6 +220,11 @@ impl Reconciler {
     /// Replaces the data of this standby by a new copy of the primary.
     fn reinitialize(&mut self, reason: &str) -> Result<String> {
         let primary = self.search.find(&self.daemon, Some(&self.monitor.latest()))?;
+        old_server::record_position(&self.daemon, &primary)?;
+        self.copy_on_request(primary, reason)
+    }
+
+    fn copy_on_request(&mut self, primary: Primary, reason: &str) -> Result<String> {
         let (from, request) =
             (primary.to_string(), rejoin::request(&self.daemon.settings, Goal::Reinit));
         own_files::create_dir(&self.daemon.settings.data)?;
@@ -232,12 +237,24 @@ impl Reconciler {
     fn resume_requested_copy(&mut self) {
         if self.daemon.state.get().progress.copy_requested {
             let result = self.daemon.state.update(|state| state.progress.copy_requested = false);
-            if let Err(error) =
-                result.and_then(|()| self.reinitialize("a requested copy was interrupted"))
-            {
+            if let Err(error) = result.and_then(|()| self.resume_copy()) {
                 log::warn!("{error}");
             }
         }
+    }
+
+    /// After a restart of the machine, the old server runs again during the copy, as it did before.
+    fn resume_copy(&mut self) -> Result<String> {
+        const REASON: &str = "a requested copy was interrupted";
+        let primary = self.search.find(&self.daemon, Some(&self.monitor.latest()))?;
+        let state = self.daemon.state.get();
+        if (state.old_server_lsn.is_some() && state.progress.stage == Stage::None)
+            && (self.server.postmaster().is_none() && self.server.is_standby().unwrap_or(false))
+        {
+            // The history records a failure, and the copy replaces the server anyway.
+            let _ = self.act("start", REASON, |this| control::start(&this.daemon, &this.server));
+        }
+        self.copy_on_request(primary, REASON)
     }
 
     fn set_stopped_by_user(&self, stopped: bool) -> Result<()> {

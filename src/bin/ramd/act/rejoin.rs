@@ -316,8 +316,8 @@ impl<'a> Rejoin<'a> {
             Stage::Rewinding | Stage::Configuring => own_files_dir(&daemon.settings),
             Stage::None | Stage::Replacing => server.data().to_owned(),
         };
-        let (replaced, started) = (self.replaced.as_ref(), Instant::now());
-        let copier = Copier { daemon, server, primary: self.primary()?, own, replaced };
+        let (copier, started) =
+            (Copier { daemon, server, primary: self.primary()?, own }, Instant::now());
         let result = copier.make(method, source).map(|()| String::new());
         // The history has the outcome of the whole repair, too.
         if !is_last {

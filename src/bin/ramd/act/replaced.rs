@@ -2,7 +2,7 @@
 //! With `synchronous_mode = quorum` it must not confirm commits meanwhile: the copy will not
 //! contain them. So the file `replaced.pgraft` in its data directory has pgraft pause its
 //! replication. ramd writes the file in any mode, because it also makes the old server the last
-//! choice for a promotion. If commits come to need the old server, the copy is given up.
+//! choice for a promotion.
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,10 +21,6 @@ use crate::observe::server::Server;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How often the other standbys are counted during a copy.
-const COUNT_INTERVAL: Duration = Duration::from_secs(2);
-/// How long commits may wait for the old server. The restart of another standby takes less.
-const SHORTAGE_MAX: Duration = Duration::from_secs(10);
 
 /// The synchronous standbys, as the primary sees them.
 const SQL: &str = "\
@@ -33,11 +29,7 @@ const SQL: &str = "\
     FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'";
 
 /// Keeps the old server of a standby from confirming commits until this value is dropped.
-pub struct Replaced {
-    file: PathBuf,
-    /// Whether the old server confirmed commits before the copy began.
-    confirmed: bool,
-}
+pub struct Replaced(PathBuf);
 
 impl Replaced {
     /// Has the old server stop confirming commits, if commits wait for it. Fails if they need it.
@@ -47,10 +39,10 @@ impl Replaced {
             return Ok(None);
         }
         check_not_needed(daemon, primary)?;
-        let confirmed = synchronous_standbys(daemon, primary)?.1.contains(&own);
+        let confirms = synchronous_standbys(daemon, primary)?.1.contains(&own);
         let file = daemon.settings.data.join(REPLACED_FILE);
         fs::write(&file, "").map_err(Error::file("write", &file))?;
-        let replaced = Replaced { file, confirmed };
+        let replaced = Replaced(file);
         control::reload(server)?;
         let started = Instant::now();
         while synchronous_standbys(daemon, primary)?.1.contains(&own) {
@@ -63,38 +55,17 @@ impl Replaced {
         }
         // Another standby may have done the same at the same time.
         let (needed, left) = synchronous_standbys(daemon, primary)?;
-        if confirmed && left.len() < needed && daemon.is_strict() {
+        if confirms && left.len() < needed && daemon.is_strict() {
             return Err(Error::NeededByCommits);
         }
         Ok(Some(replaced))
-    }
-
-    /// Returns a check that fails once commits have waited for some time, and the old server would
-    /// end that. A copy can be repeated later, but it may take hours.
-    pub fn watch(&self, daemon: &Daemon, primary: &Primary) -> impl FnMut() -> Result<()> + use<> {
-        let (daemon, primary, confirmed) = (daemon.clone(), primary.clone(), self.confirmed);
-        let (mut counted, mut shortage_began) = (Instant::now(), None);
-        move || {
-            if confirmed && counted.elapsed() >= COUNT_INTERVAL {
-                let is_needed = daemon.is_strict()
-                    && Server::new(&daemon).postmaster().is_some()
-                    && synchronous_standbys(&daemon, &primary)
-                        .is_ok_and(|(needed, left)| left.len() + 1 == needed);
-                counted = Instant::now();
-                shortage_began = shortage_began.or(Some(counted)).filter(|_| is_needed);
-            }
-            match shortage_began {
-                Some(began) if counted - began >= SHORTAGE_MAX => Err(Error::NeededByCommits),
-                _ => Ok(()),
-            }
-        }
     }
 }
 
 impl Drop for Replaced {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_file(&self.file) {
-            log::warn!("{}", Error::file("remove", &self.file)(error));
+        if let Err(error) = fs::remove_file(&self.0) {
+            log::warn!("{}", Error::file("remove", &self.0)(error));
         }
     }
 }
@@ -111,12 +82,12 @@ pub fn check_not_needed(daemon: &Daemon, primary: &Primary) -> Result<()> {
 pub fn forget_interrupted(daemon: &Daemon) {
     let file = daemon.settings.data.join(REPLACED_FILE);
     if file.exists() {
-        drop(Replaced { file, confirmed: false });
+        drop(Replaced(file));
     }
 }
 
 /// How many standbys a commit waits for, and the names of those that may confirm it.
-fn synchronous_standbys(daemon: &Daemon, primary: &Primary) -> Result<(usize, Vec<String>)> {
+pub fn synchronous_standbys(daemon: &Daemon, primary: &Primary) -> Result<(usize, Vec<String>)> {
     let rows = primary::rows(daemon, primary, SQL)?;
     let text = |n: usize| rows.first()?.get(n)?.as_deref();
     let needed =

@@ -46,6 +46,8 @@ pub struct State {
     pub untested_copy: bool,
     /// The tablespace directories of a copy that is not complete yet.
     pub copied_tablespaces: Vec<PathBuf>,
+    /// The end of the server's WAL when a user last requested a copy; `None`: it did not stream.
+    pub old_server_lsn: Option<u64>,
     /// The repair that was in progress.
     #[serde(flatten)]
     pub progress: Progress,
