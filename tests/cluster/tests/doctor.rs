@@ -217,7 +217,12 @@ fn permissions_that_would_stop_the_next_start_are_found() {
             fs::set_permissions(path, fs::Permissions::from_mode(mode))
                 .map_err(Failure::while_doing("change a mode"))
         };
-        for (path, mode) in [(node.raft(), 0o775), (node.ramd_state(), 0o500), (log, 0o400)] {
+        for (path, mode) in [
+            (node.raft(), 0o775),
+            (node.raft().join("log/0000000001.log"), 0o400),
+            (node.ramd_state(), 0o500),
+            (log, 0o400),
+        ] {
             set_mode(&path, mode)?;
             doctor_says(cluster, 4, |text| text.contains(&format!("{}\"", path.display())))?;
             if path == node.raft() {
@@ -226,6 +231,10 @@ fn permissions_that_would_stop_the_next_start_are_found() {
             }
             set_mode(&path, 0o700)?;
         }
+        let (directory, aside) = (node.data().join("pg_notify"), node.place.folder.join("aside"));
+        fs::rename(&directory, &aside).map_err(Failure::while_doing("move a directory"))?;
+        doctor_says(cluster, 4, |text| text.contains("pg_notify\": the directory is missing"))?;
+        fs::rename(&aside, &directory).map_err(Failure::while_doing("move it back"))?;
         doctor_says(cluster, 0, |text| text == "No problems found.\n")
     });
 }

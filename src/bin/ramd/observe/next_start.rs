@@ -18,14 +18,30 @@ use crate::base::error::{Error, Result};
 use crate::base::files::check_writable;
 use crate::base::settings::Settings;
 
+/// The directories that a start or a checkpoint needs, and that are often empty. Some programs for
+/// cleaning up or copying leave empty directories out.
+const DIRECTORIES: [&str; 7] = [
+    "pg_commit_ts",
+    "pg_logical/mappings",
+    "pg_logical/snapshots",
+    "pg_notify",
+    "pg_replslot",
+    "pg_tblspc",
+    "pg_twophase",
+];
+
 pub fn check(settings: &Settings, server: &Server) -> Result<()> {
     let log = &settings.server_log;
     check_writable(log).map_err(|error| obstacle(log, error))?;
     // pgraft creates a missing directory.
     let raft = Config::load(&settings.pgraft_config).map(|config| config.data_dir);
     if let Some(raft) = raft.ok().filter(|raft| raft.exists()) {
-        storage::check_owner(&raft)?;
-        check_writable(&raft).map_err(|error| obstacle(&raft, error))?;
+        check_raft_directory(&raft)?;
+    }
+    if let Some(name) =
+        DIRECTORIES.iter().find(|it| server.has_data() && !server.data().join(it).is_dir())
+    {
+        return Err(obstacle(&server.data().join(name), "the directory is missing"));
     }
     // The rule of checkDataDir().
     if settings.data.metadata().is_ok_and(|it| it.mode() & 0o027 != 0) {
@@ -68,6 +84,21 @@ pub fn error_in_rules(server: &Target, timeout: Duration) -> Option<String> {
     let sql = "SELECT format('line %s of %s: %s', line_number, file_name, error) \
                FROM pg_hba_file_rules WHERE error IS NOT NULL AND type IS NULL";
     first_value(query(server, sql, timeout).ok()?)
+}
+
+/// Files that pgraft replaces as a whole need only be readable.
+fn check_raft_directory(raft: &Path) -> Result<()> {
+    storage::check_owner(raft)?;
+    storage::Identity::load(raft)?;
+    let segments = fs::read_dir(raft.join("log")).into_iter().flatten().flatten();
+    let segments = segments.map(|it| it.path()).filter(|it| it.extension() == Some("log".as_ref()));
+    let others = ["LOCK", "CLAIM", "log", "snapshot"].map(|name| raft.join(name));
+    [raft.to_owned()]
+        .into_iter()
+        .chain(others)
+        .chain(segments)
+        .filter(|path| path.exists())
+        .try_for_each(|path| check_writable(&path).map_err(|error| obstacle(&path, error)))
 }
 
 fn obstacle(file: &Path, why: impl Display) -> Error {
