@@ -763,6 +763,26 @@ fn the_old_data_directory_stays_if_a_copy_fills_the_disk() {
 }
 
 #[test]
+fn a_new_node_without_peers_does_not_form_a_cluster_of_its_own() {
+    with(formed("ramd-join-alone"), |cluster| {
+        // pgraft 1.2 does not write this file.
+        let state = cluster.node(1).data().join("pgraft.state");
+        wait_for("the state is copied", SOON, || Ok(state.exists().then_some(())))?;
+        fs::write(&state, "").map_err(Failure::while_doing("empty pgraft.state"))?;
+        let id = cluster.add_place()?;
+        let node = cluster.node(id);
+        let good = node.pgraft_conf_with(&[])?;
+        node.write_pgraft_conf(&node.pgraft_conf_with(&[("raft_peer_addresses", "")])?)?;
+        node.configure_ramd(&node.configure_outside()?)?;
+        let _ramd = node.start_ramd_with(&[&format!("--join={}", cluster.node(1).pg_address())])?;
+        await_did(node, "join", "would form a cluster of its own")?;
+        node.write_pgraft_conf(&good)?;
+        node.reload();
+        check::await_voters(cluster, &[1, 2, 3, id], &[1, id])
+    });
+}
+
+#[test]
 fn a_new_node_joins_through_any_member() {
     with(formed("ramd-join"), |cluster| {
         let id = cluster.add_place()?;

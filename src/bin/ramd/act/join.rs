@@ -6,7 +6,7 @@ use std::iter::once;
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use pgraft::cluster::Address;
+use pgraft::cluster::{Address, StateCopy};
 use pgraft::numbered::Numbered;
 use pgraft::repair::site::{SiteChange, check_pairing};
 use pgraft::repair::{Goal, Primary, Stage};
@@ -79,6 +79,7 @@ pub fn resume(daemon: &Daemon, server: &Server, member: &str) -> Result<String> 
         log::warn!("{error}");
         copy(daemon, server, &member)?;
     }
+    check_peers(daemon)?;
     let state = start_pgraft(daemon)?;
     if founds_site(daemon) {
         let port =
@@ -147,6 +148,18 @@ fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
     let members = rows.into_iter().filter_map(known).collect();
     daemon.state.update(|state| state.members = members)?;
     PrimarySearch::default().find(daemon, None)
+}
+
+/// A node without peers forms a cluster of its own, unless its copy has the state of a cluster.
+/// A copy of a server with pgraft 1.2 has none.
+fn check_peers(daemon: &Daemon) -> Result<()> {
+    let config = daemon.current_pgraft_conf();
+    let has_state = StateCopy::load(&daemon.settings.data, &config.cluster_id).is_some();
+    if founds_site(daemon) || has_state || !config.peer_addresses.is_empty() {
+        return Ok(());
+    }
+    let why = "this node would form a cluster of its own, because raft_peer_addresses is empty";
+    Err(Error::Refused((why, "Name a member there, and reload the server.").into()))
 }
 
 /// Starts pgraft on the new server and returns its state.
