@@ -191,7 +191,7 @@ impl NodeHandle {
             replayed: setup.replayed,
             freshness: setup.freshness,
             storage,
-            keeper: Default::default(),
+            segments_checked: std::time::Instant::now(),
             data_dir,
             net: net.clone(),
             gate,

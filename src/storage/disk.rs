@@ -1,6 +1,7 @@
 //! The file operations for log and snapshots, as a trait. The simulator and the tests replace the
 //! disk by one that fails and loses data.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
@@ -46,7 +47,9 @@ pub trait Disk: Clone {
 #[derive(Clone, Debug)]
 pub struct FileDisk {
     dir: PathBuf,
-    /// The last written file.
+    /// All segments of the log stay open, so that their content outlasts their names.
+    segments: BTreeMap<String, Arc<File>>,
+    /// The other file that was written last.
     open: Option<(String, Arc<File>)>,
 }
 
@@ -63,15 +66,40 @@ impl FileDisk {
         }
         // Also for existing folders: an earlier process may have been killed before this.
         sync_dir(data_dir).map_err(StorageError::io("sync", data_dir))?;
-        Ok(FileDisk { dir: data_dir.to_owned(), open: None })
+        Ok(FileDisk { dir: data_dir.to_owned(), segments: BTreeMap::new(), open: None })
     }
 
-    /// The next write opens its file anew.
-    pub(super) fn close(&mut self) {
-        self.open = None;
+    /// The names of segments end in `.log`, so a job that cleans up log files may delete them on all
+    /// nodes at once. This restores them from the open files.
+    /// A directory that has also lost its identity was emptied on purpose, and is left alone.
+    pub(super) fn restore_deleted(&mut self) -> Result<Vec<PathBuf>, StorageError> {
+        let is_missing = |name: &str| matches!(self.dir.join(name).try_exists(), Ok(false));
+        if is_missing("identity") {
+            return Ok(Vec::new());
+        }
+        if is_missing(LOG) || is_missing(SNAPSHOT) {
+            FileDisk::open(&self.dir)?;
+        }
+        let mut restored = Vec::new();
+        for (name, segment) in self.segments.iter_mut().filter(|(name, _)| is_missing(name)) {
+            let path = self.dir.join(name);
+            restore(segment, &path).map_err(StorageError::io("restore", &path))?;
+            restored.push(path);
+        }
+        Ok(restored)
+    }
+
+    /// Keeps the file open if it is a segment.
+    fn hold(&mut self, name: &str, file: File) {
+        if Path::new(name).starts_with(LOG) {
+            self.segments.insert(name.to_owned(), Arc::new(file));
+        }
     }
 
     fn file(&mut self, name: &str) -> io::Result<Arc<File>> {
+        if let Some(segment) = self.segments.get(name) {
+            return Ok(segment.clone());
+        }
         if let Some((open, file)) = &self.open
             && open == name
         {
@@ -95,6 +123,10 @@ impl Disk for FileDisk {
         if fs::metadata(&path)?.len() > bytes_max {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too long"));
         }
+        // If the file cannot be written, the next write reports that.
+        if let Ok(file) = OpenOptions::new().read(true).write(true).open(&path) {
+            self.hold(name, file);
+        }
         fs::read(path)
     }
 
@@ -116,7 +148,7 @@ impl Disk for FileDisk {
 
     fn create(&mut self, name: &str) -> io::Result<()> {
         let path = self.dir.join(name);
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+        self.hold(name, create_new(&path, 0o600)?);
         sync_dir(path.parent().unwrap_or(&self.dir))
     }
 
@@ -142,7 +174,11 @@ impl Disk for FileDisk {
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
         self.open = None;
-        fs::remove_file(self.dir.join(name))
+        let was_held = self.segments.remove(name).is_some();
+        match fs::remove_file(self.dir.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && was_held => Ok(()),
+            result => result,
+        }
     }
 
     fn sync_names(&mut self, folder: &str) -> io::Result<()> {
@@ -159,8 +195,26 @@ impl Disk for FileDisk {
 pub(super) fn create_anew(path: &Path, mode: u32) -> io::Result<File> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => OpenOptions::new().write(true).create_new(true).mode(mode).open(path),
+        _ => create_new(path, mode),
     }
+}
+
+fn create_new(path: &Path, mode: u32) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path)
+}
+
+/// Copies a deleted file to `path`, and makes `file` refer to the copy.
+fn restore(file: &mut Arc<File>, path: &Path) -> io::Result<()> {
+    let aside = path.with_added_extension("new");
+    let mut content = vec![0; file.metadata()?.len() as usize];
+    file.read_exact_at(&mut content, 0)?;
+    let mut copy = create_anew(&aside, 0o600)?;
+    copy.write_all(&content)?;
+    fsync(&copy, &aside, File::sync_all)?;
+    fs::rename(&aside, path)?;
+    // The next start reads the copy, so all further records must go there, even after an error.
+    *file = Arc::new(copy);
+    sync_dir(path.parent().unwrap_or(path))
 }
 
 /// Replaces a small text file durably: after a crash, the old or the new one is complete. Only one

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::path::PathBuf;
 
-use super::disk::{Disk, LOG};
+use super::disk::{Disk, FileDisk, LOG};
 use super::error::StorageError;
 use super::log_state::{LogState, in_order, succeeds};
 use super::segment::{self, Header};
@@ -355,6 +355,13 @@ impl<D: Disk> Storage<D> {
         }
         self.len = end;
         Ok(())
+    }
+}
+
+impl Storage<FileDisk> {
+    /// Writes the segments again that another program has deleted, and returns their paths.
+    pub fn restore_deleted(&mut self) -> Result<Vec<PathBuf>, StorageError> {
+        self.disk.restore_deleted()
     }
 }
 

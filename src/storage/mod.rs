@@ -17,7 +17,6 @@
 //! | `log_state.rs` | consistency checks for both |
 //! | `segment.rs` | the format of a segment |
 //! | `snapshot.rs` | [`Snapshots`]: the snapshot file |
-//! | `keeper.rs` | [`Keeper`]: restores segments that another program has deleted |
 //! | `disk.rs` | file operations; `testing.rs` has a disk in memory |
 //! | `wal_positions.rs` | the file `wal` |
 //! | `sealed.rs` | the format of `identity`, `wal` and `pgraft.state` |
@@ -30,7 +29,6 @@
 mod disk;
 mod error;
 mod identity;
-mod keeper;
 mod location;
 mod lock;
 mod log;
@@ -49,7 +47,6 @@ mod wal_positions;
 pub use disk::{Disk, FileDisk, discard_log, remove_file, replace_file};
 pub use error::StorageError;
 pub use identity::Identity;
-pub use keeper::Keeper;
 pub use location::{check_location, check_owner, prepare_location};
 pub use lock::{Claim, DirLock, Vacancy};
 pub use log::{Recovered, Storage, TornTail};

@@ -23,7 +23,7 @@ use crate::shmem::{
     ConsensusStatus, Counter, Fence, FenceMode, Freshness, Histogram, Pages, PeerCounters,
     StopCheck, StopDetector, View,
 };
-use crate::storage::{FileDisk, Identity, Keeper, Storage, StorageError};
+use crate::storage::{FileDisk, Identity, Storage, StorageError};
 use crate::wire::{Hello, Packet};
 use crate::{queue, sys};
 
@@ -73,8 +73,8 @@ pub struct Real {
     pub local_answers: Sender<(u64, Answer)>,
     /// The log.
     pub storage: Storage<FileDisk>,
-    /// Restores its deleted files, and when it last looked for them.
-    pub keeper: (Keeper, Option<Instant>),
+    /// When its files were last checked for deleted ones.
+    pub segments_checked: Instant,
     /// `raft_data_dir`.
     pub data_dir: PathBuf,
     /// The connections to other nodes.
@@ -111,18 +111,16 @@ pub struct Real {
 
 impl Real {
     fn restore_deleted_segments(&mut self) {
-        const INTERVAL: Duration = Duration::from_secs(1);
-        let (keeper, looked) = &mut self.keeper;
-        if looked.is_some_and(|at| at.elapsed() < INTERVAL) {
+        const INTERVAL: Duration = Duration::from_millis(900);
+        if self.segments_checked.elapsed() < INTERVAL {
             return;
         }
-        *looked = Some(Instant::now());
-        match keeper.restore(&mut self.storage) {
+        self.segments_checked = Instant::now();
+        match self.storage.restore_deleted() {
             Ok(paths) => paths.iter().for_each(|path| {
                 log::warn!("restored {path:?}, a part of the Raft log that was deleted");
             }),
-            // The next write to that file fails, too, and is reported.
-            Err(error) => log::debug!("{error}"),
+            Err(error) => log::warn!("{error}"),
         }
     }
 

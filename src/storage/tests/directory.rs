@@ -354,22 +354,23 @@ fn pgdata(top: &TempDir) -> PathBuf {
 
 #[test]
 fn deleted_segments_are_restored_unless_the_identity_is_gone_too() {
-    let dir = TempDir::new("keeper");
+    let dir = TempDir::new("deleted");
     identity().store(dir.path()).unwrap();
     let open = || Storage::open_with(FileDisk::open(dir.path()).unwrap(), 100).unwrap();
-    let (mut storage, mut keeper) = (open().0, Keeper::default());
+    let mut storage = open().0;
     let entries = Vec::from_iter((1..=6).map(|index| entry(1, index, 60)));
+    let segments = || fs::read_dir(dir.path().join("log")).unwrap().map(|it| it.unwrap().path());
     for entry in entries.chunks(1) {
+        segments().for_each(|segment| fs::remove_file(segment).unwrap());
         storage.save(Some(&hard_state(1, 1, 0)), entry, true).unwrap();
-        assert!(keeper.restore(&mut storage).unwrap().is_empty());
-        let segments = fs::read_dir(dir.path().join("log")).unwrap().count();
-        fs::remove_dir_all(dir.path().join("log")).unwrap();
-        assert_eq!(keeper.restore(&mut storage).unwrap().len(), segments);
+        assert!(!storage.restore_deleted().unwrap().is_empty());
+        assert_eq!(segments().count() as u64, storage.number);
+        assert!(storage.restore_deleted().unwrap().is_empty());
     }
     assert!(storage.number > 1, "the log needs several segments");
     assert_eq!(open().1.entries, entries);
 
     fs::remove_file(dir.path().join("identity")).unwrap();
     fs::remove_dir_all(dir.path().join("log")).unwrap();
-    assert!(keeper.restore(&mut storage).unwrap().is_empty());
+    assert!(storage.restore_deleted().unwrap().is_empty());
 }
