@@ -156,6 +156,35 @@ fn a_copy_is_given_up_when_commits_need_the_old_server_even_after_a_reboot() {
 }
 
 #[test]
+fn a_copy_is_given_up_when_the_other_standby_hangs_and_does_not_begin_again() {
+    with(Cluster::prepare("confirmed-hanging", quorum()), |cluster| {
+        let _ramd = begin_endless_copy(cluster)?;
+        let behind = pause_receiver(cluster.node(3))?;
+        let mut session = cluster.node(1).session()?;
+        let commit = spawn(move || session.run("INSERT INTO t VALUES (1)"));
+        // PostgreSQL ends the connection of the standby after a minute.
+        wait_for("the commit ends", Duration::from_secs(40), || {
+            Ok(commit.is_finished().then_some(()))
+        })?;
+        cluster.node(2).await_output(&["history"], "commits wait for this standby")?;
+
+        // Only the old server has that commit, so a copy of node 3 would lack it.
+        let segment = || {
+            cluster
+                .node(1)
+                .session()?
+                .value("SELECT pg_walfile_name(pg_current_wal_lsn())")
+                .map_err(Failure::from)
+        };
+        let before = segment()?;
+        let (code, text) = cluster.node(2).pgraftctl(&["reinit", "2", "--yes"])?;
+        expect(code == 1 && text.contains("commits wait for this standby"), || text)?;
+        behind.resume();
+        equal(segment()?, before, "the WAL segment, which a copy switches")
+    });
+}
+
+#[test]
 fn a_copy_goes_on_if_the_primary_has_removed_the_wal_of_the_old_server() {
     let postgresql = "max_slot_wal_keep_size = 1MB\nwal_keep_size = 0\n".to_owned();
     with(Cluster::prepare("confirmed-too-late", Options { postgresql, ..quorum() }), |cluster| {
@@ -183,9 +212,10 @@ fn a_standby_confirms_no_commits_while_a_new_copy_is_made_for_it() {
         // A copy that takes longer to arrive than the primary takes to send it.
         let _ramd = start_ramd_with_slow_copies(node, 2)?;
 
-        let behind = pause_receiver(cluster.node(3))?;
         let old = node.postmaster();
         begin_copy_of_second(node)?;
+        await_copy_of_second(cluster)?;
+        let behind = pause_receiver(cluster.node(3))?;
         let rows = insert_rows(cluster.node(1))?;
         wait_for("the old server ends", SOON, || Ok((node.postmaster() != old).then_some(())))?;
         cluster.node_mut(1).kill_all();

@@ -11,6 +11,7 @@ use super::replaced::synchronous_standbys;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::observe::primary;
+use crate::observe::sql::Row;
 
 /// How often the other standbys are counted during a copy.
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,10 +35,10 @@ pub fn record_position(daemon: &Daemon, primary: &Primary) -> Result<()> {
 pub fn guard(daemon: &Daemon, primary: &Primary) -> impl FnMut() -> Result<()> + use<> {
     let (daemon, primary, state) = (daemon.clone(), primary.clone(), daemon.state.get());
     let position = state.old_server_lsn.filter(|_| state.progress.copy_requested);
-    let (mut counted, mut shortage_began) = (Instant::now(), None);
+    let (mut counted, mut shortage_began, mut behind) = (Instant::now(), None, Vec::new());
     move || {
         if let Some(lsn) = position.filter(|_| counted.elapsed() >= COUNT_INTERVAL) {
-            let is_needed = is_needed(&daemon, &primary, Lsn(lsn)).unwrap_or(false);
+            let is_needed = is_needed(&daemon, &primary, Lsn(lsn), &mut behind).unwrap_or(false);
             counted = Instant::now();
             shortage_began = shortage_began.or(Some(counted)).filter(|_| is_needed);
         }
@@ -48,14 +49,24 @@ pub fn guard(daemon: &Daemon, primary: &Primary) -> impl FnMut() -> Result<()> +
     }
 }
 
-/// Whether commits lack exactly one standby, and the old server could be that one.
-fn is_needed(daemon: &Daemon, primary: &Primary, position: Lsn) -> Result<bool> {
+/// Whether commits lack exactly one standby, and the old server could be that one. `behind` has
+/// the standbys that lacked WAL at the last call. Those that have made no progress since then hang.
+fn is_needed(
+    daemon: &Daemon,
+    primary: &Primary,
+    position: Lsn,
+    behind: &mut Vec<Row>,
+) -> Result<bool> {
+    const BEHIND: &str = "SELECT pid, flush_lsn FROM pg_stat_replication WHERE state = 'streaming' \
+        AND sync_state = 'quorum' AND flush_lsn < pg_current_wal_flush_lsn()";
+    let before = std::mem::replace(behind, primary::rows(daemon, primary, BEHIND)?);
+    let hanging = behind.iter().filter(|standby| before.contains(standby)).count();
     let (needed, streaming) = synchronous_standbys(daemon, primary)?;
     let is_listed = format!(
         "SELECT current_setting('synchronous_standby_names') ~ '{}[,)]'",
         standby_name(daemon.pgraft.node_id)
     );
-    Ok((daemon.is_strict() && streaming.len() + 1 == needed)
+    Ok((daemon.is_strict() && streaming.len() + 1 == needed + hanging)
         && primary::value(daemon, primary, &is_listed)? == "t"
         && primary::has_wal_from(daemon, primary, position)?)
 }

@@ -18,6 +18,7 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::observe::primary;
 use crate::observe::server::Server;
+use crate::observe::sql::literal;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,10 +54,8 @@ impl Replaced {
             }
             sleep(POLL_INTERVAL);
         }
-        // Another standby may have done the same at the same time.
-        let (needed, left) = synchronous_standbys(daemon, primary)?;
-        if confirms && left.len() < needed && daemon.is_strict() {
-            return Err(Error::NeededByCommits);
+        if confirms && daemon.is_strict() {
+            await_other_standbys(daemon, primary)?;
         }
         Ok(Some(replaced))
     }
@@ -67,6 +66,28 @@ impl Drop for Replaced {
         if let Err(error) = fs::remove_file(&self.0) {
             log::warn!("{}", Error::file("remove", &self.0)(error));
         }
+    }
+}
+
+/// Waits until enough other standbys have the commits that the old server has confirmed. A copy of
+/// a standby or a backup may lack them. Fails if too few stream, for example because another
+/// standby has begun its copy at the same time.
+fn await_other_standbys(daemon: &Daemon, primary: &Primary) -> Result<()> {
+    let end = primary::value(daemon, primary, "SELECT pg_current_wal_flush_lsn()")?;
+    let complete = format!(
+        "SELECT count(*) FROM pg_stat_replication \
+         WHERE state = 'streaming' AND sync_state = 'quorum' AND flush_lsn >= {}",
+        literal(Some(&end))
+    );
+    let started = Instant::now();
+    loop {
+        let (needed, left) = synchronous_standbys(daemon, primary)?;
+        if primary::value(daemon, primary, &complete)?.parse().unwrap_or(0) >= needed {
+            return Ok(());
+        } else if left.len() < needed || started.elapsed() >= TIMEOUT || daemon.is_exiting() {
+            return Err(Error::NeededByCommits);
+        }
+        sleep(POLL_INTERVAL);
     }
 }
 
