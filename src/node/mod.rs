@@ -62,6 +62,7 @@ pub use crate::primary::{Replacement, Wait};
 pub use context::WRONG_DIRECTORY;
 pub use event::{Event, ToMain};
 pub use event_loop::{EventLoop, Start, StartError};
+pub use failover::known_wal::LACKS_CONFIRMED_WAL;
 pub use host::real::MainQueue;
 pub use members::connection_policy::hello;
 

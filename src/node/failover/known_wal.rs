@@ -9,7 +9,7 @@ use crate::bugs::{self, Bug};
 use crate::cluster::{ClusterState, PgRole, ServerReport, WalPositions};
 
 /// Why a standby with an older copy of its data does not count.
-const LACKS_CONFIRMED_WAL: &str =
+pub const LACKS_CONFIRMED_WAL: &str =
     "its data directory was rewound or is an older copy, and lacks WAL that it has confirmed";
 /// Why a standby does not count before its WAL has been compared with what it has confirmed.
 const NOT_COMPARED: &str = "its node does not know the latest timelines yet";

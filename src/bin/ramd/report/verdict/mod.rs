@@ -2,6 +2,7 @@
 
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::{DAMAGED_WAL, Impairment};
+use pgraft::node::LACKS_CONFIRMED_WAL;
 use pgraft::primary::goal::{NO_ROLES, STUCK};
 use pgraft::server::OWN_WAL;
 use pgraft::server::reconciler::{OVERRIDDEN, not_vouched};
@@ -389,7 +390,10 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         };
         return (true, why, command);
     }
-    let next = best(cluster, Occasion::Failover, ON_REQUEST);
+    // The leader refuses to promote a standby that has lost WAL, even on request.
+    let mut able = cluster.clone();
+    able.members.retain(|it| !reason.contains(&format!("node {}: {LACKS_CONFIRMED_WAL}", it.id)));
+    let next = [&able, cluster].into_iter().find_map(|it| best(it, Occasion::Failover, ON_REQUEST));
     let failover = manual_failover(cluster, next);
     let is_all_down = cluster.members.iter().all(|member| !member.is_up());
     let why = match reason {

@@ -212,6 +212,13 @@ fn the_command_fits_the_reason() {
 }
 
 #[test]
+fn a_standby_that_has_lost_confirmed_wal_is_not_advised() {
+    let lost = cluster([State::Unreachable, State::Running, State::Running]);
+    let why = format!("no primary (node 2: {LACKS_CONFIRMED_WAL}, node 3: can be promoted)");
+    assert_eq!(verdict(&lost, &why).2, "pgraftctl failover --to db3");
+}
+
+#[test]
 fn a_former_primary_is_advised_if_no_standby_is_left() {
     let mut cluster = cluster([State::Unreachable, State::Running, State::Streaming]);
     cluster.members[1].role = Role::Deposed;
