@@ -17,8 +17,9 @@ use crate::check::SOON;
 use crate::random::Random;
 use crate::{Failure, Result, wait_for};
 
-/// A site may wait 120 s for its last primary.
-const COMMAND_AT_MOST: Duration = Duration::from_secs(150);
+/// `pgraftctl restart` waits five minutes for a standby on which a lost primary has locked a
+/// catalog. A standby that follows the archive gets the end of that lock only with the next file.
+const COMMAND_AT_MOST: Duration = Duration::from_secs(330);
 const PATIENCE: Duration = Duration::from_secs(8);
 /// What a plan says if commits may be lost.
 const LOSES: [&str; 4] = ["replace node", " is lost", " are lost", "undone"];
