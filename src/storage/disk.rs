@@ -69,9 +69,9 @@ impl FileDisk {
         Ok(FileDisk { dir: data_dir.to_owned(), segments: BTreeMap::new(), open: None })
     }
 
-    /// The names of segments end in `.log`, so a job that cleans up log files may delete them on all
-    /// nodes at once. This restores them from the open files.
-    /// A directory that has also lost its identity was emptied on purpose, and is left alone.
+    /// Restores deleted segments from their open files. Their names end in `.log`, so a job that
+    /// cleans up log files may delete them on all nodes at once. A directory that has also lost its
+    /// identity may have been emptied on purpose, and is left alone.
     pub(super) fn restore_deleted(&mut self) -> Result<Vec<PathBuf>, StorageError> {
         let is_missing = |name: &str| matches!(self.dir.join(name).try_exists(), Ok(false));
         if is_missing("identity") {

@@ -73,7 +73,7 @@ pub struct Real {
     pub local_answers: Sender<(u64, Answer)>,
     /// The log.
     pub storage: Storage<FileDisk>,
-    /// When its files were last checked for deleted ones.
+    /// When the log was last checked for deleted segments.
     pub segments_checked: Instant,
     /// `raft_data_dir`.
     pub data_dir: PathBuf,

@@ -49,8 +49,9 @@ pub fn guard(daemon: &Daemon, primary: &Primary) -> impl FnMut() -> Result<()> +
     }
 }
 
-/// Whether commits lack exactly one standby, and the old server could be that one. `behind` has
-/// the standbys that lacked WAL at the last call. Those that have made no progress since then hang.
+/// Whether commits lack exactly one standby, and the old server could be that one. `behind` lists
+/// the standbys that lacked WAL at the last call. A standby does not count if it has received
+/// nothing since then.
 fn is_needed(
     daemon: &Daemon,
     primary: &Primary,

@@ -243,7 +243,7 @@ impl Reconciler {
         }
     }
 
-    /// After a restart of the machine, the old server runs again during the copy, as it did before.
+    /// Starts the old server if it ran before the interruption, and then begins the copy again.
     fn resume_copy(&mut self) -> Result<String> {
         const REASON: &str = "a requested copy was interrupted";
         let primary = self.search.find(&self.daemon, Some(&self.monitor.latest()))?;

@@ -31,7 +31,7 @@ pub fn check(settings: &Settings) -> Result<Config> {
     Ok(pgraft)
 }
 
-/// Checks that ramd could write its log and its state. Only its own user can find that out.
+/// Checks that ramd could write its log and its state. The caller must run as ramd's user.
 pub fn check_own_files(settings: &Settings) -> Result<()> {
     let state = [settings.state.clone(), settings.state.join(lock::NAME)];
     let mut paths = state.iter().filter(|it| it.exists()).chain(&settings.log_file);

@@ -121,7 +121,7 @@ fn unreadable_file(data: &Path) -> Option<Finding> {
         paths.find(|it| !it.is_symlink() && access(it, AccessFlags::R_OK) == Err(Errno::EACCES))?;
     Some(Finding::new(
         format!("no server could be repaired from this one, because it cannot read {path:?}"),
-        "Give it to the server's user. If PostgreSQL does not need it, you may move it away instead.",
+        "Give it to the server's user. If PostgreSQL does not need it, move it away instead.",
     ))
 }
 

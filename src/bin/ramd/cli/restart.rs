@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_millis(RESTART_MS);
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, the command says what it waits for.
 const SILENCE: Duration = Duration::from_secs(10);
-/// A login at a restarted server may fail once for a passing reason.
+/// How often a login at a restarted server must fail. A single failure may be temporary.
 const LOGIN_ATTEMPTS: u32 = 3;
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 /// Another restart may have extended the pause of this one, and have set its end back.

@@ -86,7 +86,7 @@ pub fn error_in_rules(server: &Target, timeout: Duration) -> Option<String> {
     first_value(query(server, sql, timeout).ok()?)
 }
 
-/// Files that pgraft replaces as a whole need only be readable.
+/// Checks the owner and the mode of `raft_data_dir`, and the files that pgraft writes in place.
 fn check_raft_directory(raft: &Path) -> Result<()> {
     storage::check_owner(raft)?;
     storage::Identity::load(raft)?;
