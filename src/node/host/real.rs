@@ -67,6 +67,9 @@ impl MainQueue {
     }
 }
 
+/// How often the log is checked for deleted segments. The view is published at least once a second.
+const SEGMENTS_INTERVAL: Duration = Duration::from_millis(900);
+
 /// The effects of a server. The consensus thread owns them.
 pub struct Real {
     /// The answers to the requests of `local`.
@@ -111,10 +114,6 @@ pub struct Real {
 
 impl Real {
     fn restore_deleted_segments(&mut self) {
-        const INTERVAL: Duration = Duration::from_millis(900);
-        if self.segments_checked.elapsed() < INTERVAL {
-            return;
-        }
         self.segments_checked = Instant::now();
         match self.storage.restore_deleted() {
             Ok(paths) => paths.iter().for_each(|path| {
@@ -145,6 +144,13 @@ impl Real {
         page.set(Counter::MessagesReceived, total(|peer| peer.messages_received));
         page.set(Counter::BytesSent, total(|peer| peer.bytes_sent));
         page.set(Counter::BytesReceived, total(|peer| peer.bytes_received));
+    }
+}
+
+impl Drop for Real {
+    /// A deleted segment is gone for good when its file is closed.
+    fn drop(&mut self) {
+        self.restore_deleted_segments();
     }
 }
 
@@ -305,7 +311,9 @@ impl Effects for Real {
         self.show_net_counters();
         self.show_peer_totals(view);
         self.pages.publish(view);
-        self.restore_deleted_segments();
+        if self.segments_checked.elapsed() >= SEGMENTS_INTERVAL {
+            self.restore_deleted_segments();
+        }
     }
 
     fn publish_consensus(&mut self, consensus: &ConsensusStatus) {

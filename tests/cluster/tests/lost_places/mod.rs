@@ -145,6 +145,15 @@ fn a_job_that_deletes_log_files_on_all_nodes_loses_nothing() {
         put(cluster, "after")?;
         cluster.kill_together(&[1, 2, 3]);
         cluster.start_all()?;
+        cluster.await_primary(SOON)?;
+        for id in [1, 2, 3] {
+            await_value(cluster.node(id), "SELECT pgraft_kv_get('after')", "kept")?;
+        }
+        for id in [1, 2, 3] {
+            remove(&cluster.node(id).raft().join("log"))?;
+            cluster.node_mut(id).stop(Stop::Fast)?;
+        }
+        cluster.start_all()?;
         let values = "SELECT pgraft_kv_get('before') || pgraft_kv_get('meanwhile') \
             || pgraft_kv_get('after')";
         await_value(cluster.node(cluster.await_primary(SOON)?), values, "keptkeptkept")
