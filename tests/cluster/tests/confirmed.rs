@@ -185,6 +185,20 @@ fn a_copy_is_given_up_when_the_other_standby_hangs_and_does_not_begin_again() {
 }
 
 #[test]
+fn a_copy_is_given_up_when_a_commit_waits_for_the_replay_of_the_other_standby() {
+    with(Cluster::prepare("confirmed-apply", quorum()), |cluster| {
+        let _ramd = begin_endless_copy(cluster)?;
+        cluster.node(3).session()?.run("SELECT pg_wal_replay_pause()")?;
+        await_value(cluster.node(3), "SELECT pg_get_wal_replay_pause_state()", "paused")?;
+        let mut session = cluster.node(1).session()?;
+        session.run("SET synchronous_commit = remote_apply")?;
+        let commit = spawn(move || session.run("INSERT INTO t VALUES (1)"));
+        wait_for("the commit ends", REPAIRED, || Ok(commit.is_finished().then_some(())))?;
+        await_value(cluster.node(2), "SELECT count(*) FROM t", "1")
+    });
+}
+
+#[test]
 fn a_copy_goes_on_if_the_primary_has_removed_the_wal_of_the_old_server() {
     let postgresql = "max_slot_wal_keep_size = 1MB\nwal_keep_size = 0\n".to_owned();
     with(Cluster::prepare("confirmed-too-late", Options { postgresql, ..quorum() }), |cluster| {

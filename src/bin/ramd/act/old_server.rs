@@ -7,16 +7,15 @@ use pgraft::lsn::Lsn;
 use pgraft::repair::Primary;
 use pgraft::server::standby_name;
 
-use super::replaced::synchronous_standbys;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::observe::primary;
 use crate::observe::sql::Row;
 
-/// How often the other standbys are counted during a copy.
-const COUNT_INTERVAL: Duration = Duration::from_secs(2);
+/// How often ramd looks for waiting commits during a copy.
+const INTERVAL: Duration = Duration::from_secs(2);
 /// How long commits may wait for the old server. The restart of another standby takes less.
-const SHORTAGE_MAX: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Records how much WAL the server has, if it streams from the primary. Only such a server is known
 /// to work, and a copy must not be given up for one that cannot confirm commits.
@@ -35,39 +34,37 @@ pub fn record_position(daemon: &Daemon, primary: &Primary) -> Result<()> {
 pub fn guard(daemon: &Daemon, primary: &Primary) -> impl FnMut() -> Result<()> + use<> {
     let (daemon, primary, state) = (daemon.clone(), primary.clone(), daemon.state.get());
     let position = state.old_server_lsn.filter(|_| state.progress.copy_requested);
-    let (mut counted, mut shortage_began, mut behind) = (Instant::now(), None, Vec::new());
+    let (mut checked, mut needed_since, mut waiting) = (Instant::now(), None, Vec::new());
     move || {
-        if let Some(lsn) = position.filter(|_| counted.elapsed() >= COUNT_INTERVAL) {
-            let is_needed = is_needed(&daemon, &primary, Lsn(lsn), &mut behind).unwrap_or(false);
-            counted = Instant::now();
-            shortage_began = shortage_began.or(Some(counted)).filter(|_| is_needed);
+        if let Some(lsn) = position.filter(|_| checked.elapsed() >= INTERVAL) {
+            let is_needed = is_needed(&daemon, &primary, Lsn(lsn), &mut waiting).unwrap_or(false);
+            checked = Instant::now();
+            needed_since = needed_since.or(Some(checked)).filter(|_| is_needed);
         }
-        match shortage_began {
-            Some(began) if counted - began >= SHORTAGE_MAX => Err(Error::NeededByCommits),
+        match needed_since {
+            Some(since) if checked - since >= WAIT_MAX => Err(Error::NeededByCommits),
             _ => Ok(()),
         }
     }
 }
 
-/// Whether commits lack exactly one standby, and the old server could be that one. `behind` lists
-/// the standbys that lacked WAL at the last call. A standby does not count if it has received
-/// nothing since then.
+/// Whether a commit has waited for standbys since the last call, and the old server could confirm
+/// it. `waiting` lists the commits that waited at the last call. The waits are examined instead of
+/// the other standbys, because those may be lost, may hang, or may not replay for `remote_apply`.
 fn is_needed(
     daemon: &Daemon,
     primary: &Primary,
     position: Lsn,
-    behind: &mut Vec<Row>,
+    waiting: &mut Vec<Row>,
 ) -> Result<bool> {
-    const BEHIND: &str = "SELECT pid, flush_lsn FROM pg_stat_replication WHERE state = 'streaming' \
-        AND sync_state = 'quorum' AND flush_lsn < pg_current_wal_flush_lsn()";
-    let before = std::mem::replace(behind, primary::rows(daemon, primary, BEHIND)?);
-    let hanging = behind.iter().filter(|standby| before.contains(standby)).count();
-    let (needed, streaming) = synchronous_standbys(daemon, primary)?;
+    const WAITING: &str = "SELECT pid, query_start, backend_xid FROM pg_stat_activity \
+        WHERE wait_event = 'SyncRep'";
+    let before = std::mem::replace(waiting, primary::rows(daemon, primary, WAITING)?);
     let is_listed = format!(
         "SELECT current_setting('synchronous_standby_names') ~ '{}[,)]'",
         standby_name(daemon.pgraft.node_id)
     );
-    Ok((daemon.is_strict() && streaming.len() + 1 == needed + hanging)
+    Ok((daemon.is_strict() && waiting.iter().any(|commit| before.contains(commit)))
         && primary::value(daemon, primary, &is_listed)? == "t"
         && primary::has_wal_from(daemon, primary, position)?)
 }

@@ -108,7 +108,7 @@ pub fn forget_interrupted(daemon: &Daemon) {
 }
 
 /// How many standbys a commit waits for, and the names of those that may confirm it.
-pub fn synchronous_standbys(daemon: &Daemon, primary: &Primary) -> Result<(usize, Vec<String>)> {
+fn synchronous_standbys(daemon: &Daemon, primary: &Primary) -> Result<(usize, Vec<String>)> {
     let rows = primary::rows(daemon, primary, SQL)?;
     let text = |n: usize| rows.first()?.get(n)?.as_deref();
     let needed =

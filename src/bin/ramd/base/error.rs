@@ -178,7 +178,7 @@ pub enum Error {
     UnusableCopy(&'static str),
     #[error("{0:?} is a mount point, so a new copy cannot replace it")]
     MountPoint(PathBuf),
-    #[error("commits wait for this standby, because too few others stream from the primary")]
+    #[error("commits wait for this standby, because too few others keep up with the primary")]
     NeededByCommits,
     #[error("{0}")]
     NotArchived(String),
@@ -319,7 +319,9 @@ impl Error {
                  postgresql.auto.conf show where it is set."
             }
             Error::SourceLacksTablespace { .. } => "Mount its disk, or stop its server.",
-            Error::NeededByCommits => "Start another standby, or turn synchronous_mode_strict off.",
+            Error::NeededByCommits => {
+                "Start or repair another standby, or turn synchronous_mode_strict off."
+            }
             Error::CommandTimeout => "GET /api/v1/history will show its outcome.",
             Error::MountPoint(_) => "Use a subdirectory of the mount point as the data directory.",
             _ => "",
