@@ -368,7 +368,13 @@ fn deleted_segments_are_restored_unless_the_identity_is_gone_too() {
         assert!(storage.restore_deleted().unwrap().is_empty());
     }
     assert!(storage.number > 1, "the log needs several segments");
-    assert_eq!(open().1.entries, entries);
+    segments().for_each(|segment| fs::remove_file(segment).unwrap());
+    storage.restore_deleted().unwrap();
+    // This record fits in the restored segment, and must not go to the deleted one.
+    storage.segment_bytes = u64::MAX;
+    storage.save(Some(&hard_state(2, 2, 0)), &[], true).unwrap();
+    let recovered = open().1;
+    assert_eq!((recovered.entries, recovered.hard_state), (entries, hard_state(2, 2, 0)));
 
     fs::remove_file(dir.path().join("identity")).unwrap();
     fs::remove_dir_all(dir.path().join("log")).unwrap();
