@@ -148,7 +148,7 @@ impl Real {
 }
 
 impl Drop for Real {
-    /// A deleted segment is gone for good when its file is closed.
+    /// Restores deleted log segments before their files are closed, which would discard their data.
     fn drop(&mut self) {
         self.restore_deleted_segments();
     }

@@ -150,8 +150,8 @@ fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
     PrimarySearch::default().find(daemon, None)
 }
 
-/// A node without peers forms a cluster of its own, unless its copy has the state of a cluster.
-/// A copy of a server with pgraft 1.2 has none.
+/// Fails if this node would form a new cluster. It does so if `raft_peer_addresses` is empty and
+/// the data directory has no `pgraft.state`, as in a copy of a server with pgraft 1.2.
 fn check_peers(daemon: &Daemon) -> Result<()> {
     let config = daemon.current_pgraft_conf();
     let has_state = StateCopy::load(&daemon.settings.data, &config.cluster_id).is_some();

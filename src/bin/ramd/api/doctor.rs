@@ -263,7 +263,8 @@ fn findings(api: &Api) -> Vec<Finding> {
     found
 }
 
-/// ramd reads `ramd.conf` only at its start, so an error would show when the machine restarts.
+/// Reports what would keep ramd from starting again. It reads `ramd.conf` only at its start, so an
+/// error would otherwise go unnoticed until then.
 fn next_start_of_ramd(present: &Settings) -> Option<Finding> {
     let check = || {
         let next = Settings::load(&present.path)?;

@@ -38,7 +38,7 @@ pub fn check_own_files(settings: &Settings) -> Result<()> {
     paths.try_for_each(|path| check_writable(path).map_err(Error::file("write", path)))
 }
 
-/// Checks settings that depend on each other in the two files.
+/// Checks that the settings in `ramd.conf` and `pgraft.conf` agree with each other.
 pub fn check_agreement(settings: &Settings, pgraft: &Config) -> Result<()> {
     let key = settings.shmem_key.unwrap_or(pgraft.shmem_key);
     if key == 0 {

@@ -178,9 +178,9 @@ impl Restart<'_> {
             return Ok(());
         };
         let is_refused = |_| {
-            // ramd repeats its last answer for a while, and that may be from before the restart.
+            // The answer in ramd's cache may be from before the restart.
             sleep(logins::INTERVAL);
-            // A ramd of version 1.2 does not have the route.
+            // If ramd does not answer this request, as in version 1.2, the restart continues.
             let answer = client.get(logins::PATH).ok();
             let logins = answer.and_then(|it| serde_json::from_value::<Logins>(it.body).ok());
             logins.is_some_and(|it| it.refused_by.contains(&restarted.id))

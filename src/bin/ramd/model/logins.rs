@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub const PATH: &str = "/api/v1/logins";
-/// How long ramd repeats an answer. The route needs no token, so its clients must not be able to
-/// cause many logins.
+/// How long ramd caches its answer to [`PATH`]. That route needs no token, so the cache limits the
+/// number of logins that its clients can cause.
 pub const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -17,8 +17,8 @@ use crate::check::SOON;
 use crate::random::Random;
 use crate::{Failure, Result, wait_for};
 
-/// `pgraftctl restart` waits five minutes for a standby on which a lost primary has locked a
-/// catalog. A standby that follows the archive gets the end of that lock only with the next file.
+/// Longer than the five minutes for which `pgraftctl restart` waits for a standby. A standby that
+/// has replayed a lock on a catalog accepts no logins until it replays the release of that lock.
 const COMMAND_AT_MOST: Duration = Duration::from_secs(330);
 const PATIENCE: Duration = Duration::from_secs(8);
 /// What a plan says if commits may be lost.
