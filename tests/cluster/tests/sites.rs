@@ -96,14 +96,6 @@ fn with_sites(name: &str, options: Options, test: impl FnOnce(&mut Site, &mut Si
             let server = east.cluster.nodes().last().unwrap().pg_address();
             west.first().change(&["site", "demote", "--follow", &server, "--yes"])?;
             west.first().await_healthy_cluster()?;
-            // A ramd that is killed before it has stored the pairing does not ask the other site
-            // before it starts its server.
-            let knows_west = |node: &Node| {
-                let state = std::fs::read_to_string(node.ramd_state().join("state.json"));
-                state.is_ok_and(|state| state.contains("\"west\""))
-            };
-            let is_stored = || Ok(east.cluster.nodes().iter().all(knows_west).then_some(()));
-            wait_for("each ramd has stored the pairing", SOON, is_stored)?;
             test(&mut east, &mut west)
         })
     });

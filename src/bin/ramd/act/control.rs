@@ -84,6 +84,7 @@ pub fn start_within(daemon: &Daemon, server: &Server, timeout: Duration) -> Resu
     check_libraries(daemon, server)?;
     remove_stale_lock_files(daemon)?;
     check_wal_is_mounted(server)?;
+    site::watch::recall_pairing(daemon).unwrap_or_else(|error| log::warn!("{error}"));
     if !daemon.state.get().site.follows {
         // This site goes on if the other one does not answer.
         let _ = site::watch::check(daemon);

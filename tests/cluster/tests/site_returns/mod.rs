@@ -28,6 +28,24 @@ fn a_site_learns_of_a_promotion_although_its_login_is_refused() {
 }
 
 #[test]
+fn a_ramd_without_its_state_asks_the_other_site_before_it_starts_the_server() {
+    with_sites("stateless", alone(), |east, west| {
+        east.write(1)?;
+        west.has("1")?;
+        east.kill(1);
+        west.first().change(FORCE)?;
+        west.write(2)?;
+        std::fs::remove_file(east.cluster.node(1).ramd_state().join("state.json")).unwrap();
+        east.start(1)?;
+        wait_for("the east is a standby site", SOON, || {
+            assert!(!east.cluster.running().any(Node::is_open_primary), "both sites accept writes");
+            Ok((east.did("restart") > 0).then_some(()))
+        })?;
+        east.has("1 2")
+    });
+}
+
+#[test]
 fn a_site_that_lacks_the_new_password_can_give_up_its_commits_and_follow() {
     with_sites("password", Options { nodes: 2, ..Options::default() }, |east, west| {
         east.first().session()?.run("CREATE USER keeper SUPERUSER PASSWORD 'old'")?;

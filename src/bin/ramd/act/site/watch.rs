@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use pgraft::cluster::site::{GENERATION_FILE, SITE_SLOT};
-use pgraft::cluster::{Address, PgRole, Site, SiteRole, Version};
+use pgraft::cluster::{Address, PgRole, Site, SiteRole, StateCopy, Version};
 use pgraft::lsn::Lsn;
 use pgraft::repair::site::{PAIR_AGAIN, SiteView, end_after_following};
 use pgraft::timeline_history::{file_name, is_placeholder, of_file_name};
@@ -98,6 +98,19 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
         }
     };
     threads::spawn("ramd site", run)
+}
+
+/// Takes the standby site from `pgraft.state` if ramd knows of none. ramd's own state may be lost,
+/// or the machine may have failed just after the sites were paired.
+pub fn recall_pairing(daemon: &Daemon) -> Result<()> {
+    let copy = StateCopy::load(&daemon.settings.data, &daemon.pgraft.cluster_id);
+    daemon.state.update(|state| {
+        if let Some(copy) =
+            copy.filter(|it| state.site.other.is_empty() && !it.state.site.follows())
+        {
+            state.site.update(&copy.state.site, false);
+        }
+    })
 }
 
 /// Asks the other site, and tells pgraft if that was promoted later than this one. A file does so,
