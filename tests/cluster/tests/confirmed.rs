@@ -199,6 +199,25 @@ fn a_copy_is_given_up_when_a_commit_waits_for_the_replay_of_the_other_standby() 
 }
 
 #[test]
+fn a_cancelled_copy_leaves_the_old_server_as_it_was() {
+    with(Cluster::prepare("confirmed-cancel", quorum()), |cluster| {
+        let _ramd = begin_endless_copy(cluster)?;
+        let (node, cancel) = (cluster.node(2), ["reinit", "2", "--cancel"]);
+        let (old, copy) = (node.postmaster(), node.data().with_added_extension("ramd-clone"));
+        node.change(&cancel)?;
+        equal((copy.exists(), node.postmaster()), (false, old), "the copy and the postmaster")?;
+        let (code, text) = node.pgraftctl(&cancel)?;
+        expect(code == 1 && text.contains("no requested copy"), || text)?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (2)")?;
+        await_value(node, "SELECT count(*) FROM t", "1")?;
+
+        // The next copy is not cancelled.
+        begin_copy_of_second(node)?;
+        await_copy_of_second(cluster)
+    });
+}
+
+#[test]
 fn a_copy_goes_on_if_the_primary_has_removed_the_wal_of_the_old_server() {
     let postgresql = "max_slot_wal_keep_size = 1MB\nwal_keep_size = 0\n".to_owned();
     with(Cluster::prepare("confirmed-too-late", Options { postgresql, ..quorum() }), |cluster| {

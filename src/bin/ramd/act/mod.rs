@@ -20,7 +20,7 @@ pub mod hooks;
 pub mod interrupted;
 pub mod join;
 pub mod new_directory;
-mod old_server;
+pub mod old_server;
 mod own_files;
 mod progress;
 pub mod reconciler;

@@ -1,12 +1,16 @@
-//! Gives up a requested copy if commits need the server that it is to replace. The copy can be
-//! repeated later, and waiting for its end could stop all commits for hours.
+//! Keeps the old server instead of a requested copy: if a user cancels the copy, or if commits need
+//! that server. The copy can be repeated later, and waiting for its end could stop all commits for
+//! hours.
 
+use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use pgraft::lsn::Lsn;
 use pgraft::repair::Primary;
 use pgraft::server::standby_name;
 
+use super::control;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::observe::primary;
@@ -29,13 +33,28 @@ pub fn record_position(daemon: &Daemon, primary: &Primary) -> Result<()> {
     daemon.state.update(|state| state.old_server_lsn = position)
 }
 
-/// Returns a check for the programs of a copy. It fails once the old server has been needed for
-/// some time.
+/// Cancels the requested copy, and waits until its files are removed.
+pub fn cancel_copy(daemon: &Daemon, timeout: Duration) -> Result<String> {
+    let directory = || daemon.settings.data.metadata().map(|it| it.ino()).ok();
+    let before = directory();
+    daemon.is_copy_cancelled.store(true, Relaxed);
+    match control::wait_until(daemon, timeout, || !daemon.state.get().progress.copy_requested) {
+        false => Err(Error::CommandTimeout),
+        true if directory() != before => Err(Error::CopyComplete),
+        true => Ok("cancelled the copy; the node keeps its former data".to_owned()),
+    }
+}
+
+/// Returns a check for the programs of a copy. It fails if the copy is cancelled, or once the old
+/// server has been needed for some time.
 pub fn guard(daemon: &Daemon, primary: &Primary) -> impl FnMut() -> Result<()> + use<> {
     let (daemon, primary, state) = (daemon.clone(), primary.clone(), daemon.state.get());
     let position = state.old_server_lsn.filter(|_| state.progress.copy_requested);
     let (mut checked, mut needed_since, mut waiting) = (Instant::now(), None, Vec::new());
     move || {
+        if state.progress.copy_requested && daemon.is_copy_cancelled.load(Relaxed) {
+            return Err(Error::CopyCancelled);
+        }
         if let Some(lsn) = position.filter(|_| checked.elapsed() >= INTERVAL) {
             let is_needed = is_needed(&daemon, &primary, Lsn(lsn), &mut waiting).unwrap_or(false);
             checked = Instant::now();

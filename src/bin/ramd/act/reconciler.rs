@@ -228,6 +228,7 @@ impl Reconciler {
         let (from, request) =
             (primary.to_string(), rejoin::request(&self.daemon.settings, Goal::Reinit));
         own_files::create_dir(&self.daemon.settings.data)?;
+        self.daemon.is_copy_cancelled.store(false, Relaxed);
         self.repair(Ok(primary), reason, &request)?;
         let started = self.act("start", reason, Reconciler::start_for_user)?;
         Ok(format!("copied {from}; {started}"))

@@ -16,7 +16,7 @@ use pgraft::sys::now_boottime_ns;
 use super::operations::{Outcome, Running};
 use super::{Api, after_restart, doctor, envelope, forecast, recovery, settings};
 use crate::act::control::{check_pgraft_files, check_restart};
-use crate::act::{rejoin, site};
+use crate::act::{old_server, rejoin, site};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::SqlError;
 use crate::base::threads;
@@ -128,7 +128,10 @@ pub fn answer(
     }
     let client = request.from.map_or("unknown".to_owned(), |from| from.ip().to_string());
     let requester = format!("POST {} from {client}", request.path);
-    let operation = api.operations.start(change.name(), requester.clone())?;
+    let operation = match plan.executor {
+        Executor::CancelCopy => api.operations.start_beside(change.name(), requester.clone()),
+        _ => api.operations.start(change.name(), requester.clone())?,
+    };
     let id = operation.id();
     let data = || OneOperation { operation: api.operations.get(id) };
     if wait {
@@ -230,6 +233,9 @@ fn execute(
         Executor::Site(change, servers) => change_site(api, change, servers, operation),
         Executor::Recover(part) => recovery::execute(api, part, requester, operation),
         Executor::Cancel => update_schedule(api, Vec::clear),
+        Executor::CancelCopy => {
+            old_server::cancel_copy(&api.daemon, COMMAND_TIMEOUT).map_err(ApiError::from)
+        }
     };
     // The machine may fail before the monitor has seen the pause.
     if matches!((change, &outcome), (Change::Pause { .. }, Ok(_)))

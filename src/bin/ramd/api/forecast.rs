@@ -74,6 +74,13 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             }
         }
     }
+    if plan.executor == Executor::CancelCopy && !api.daemon.state.get().progress.copy_requested {
+        let hint = match status.activity.repair() {
+            Some(_) => "ramd has begun this repair by itself. To interrupt it, stop ramd.",
+            None => "",
+        };
+        return Err(ApiError::new(409, "refused", "no requested copy is running").hint(hint));
+    }
     if change.ends_pause_early() {
         check_no_restart(&api.cluster())?;
     }

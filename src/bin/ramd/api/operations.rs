@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::base::clock::unix_ms;
 use crate::base::threads;
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
+use crate::model::change::Command;
 use crate::model::operation::{Operation, State, Step};
 
 /// How many operations are kept.
@@ -22,11 +23,23 @@ impl Operations {
     /// Starts an operation. Fails while another one is running.
     pub fn start(&self, name: &'static str, requester: String) -> Result<Running, ApiError> {
         let mut all = self.lock();
-        if let Some(other) = all.back().filter(|other| other.state == State::Running) {
+        if let Some(other) = all.iter().find(|other| other.state == State::Running) {
             let message = format!("operation {} ({}) is running", other.id, other.name);
-            return Err(ApiError::new(409, "busy", message)
-                .hint("It ends by itself. GET /api/v1/operations shows its progress."));
+            let hint = match other.name == Command::Reinit.name() {
+                true => "Wait for the copy, or end it with `pgraftctl reinit NODE --cancel`.",
+                false => "It ends by itself. GET /api/v1/operations shows its progress.",
+            };
+            return Err(ApiError::new(409, "busy", message).hint(hint));
         }
+        Ok(self.add(&mut all, name, requester))
+    }
+
+    /// Starts an operation whose purpose is to end the running one.
+    pub fn start_beside(&self, name: &'static str, requester: String) -> Running {
+        self.add(&mut self.lock(), name, requester)
+    }
+
+    fn add(&self, all: &mut VecDeque<Operation>, name: &str, requester: String) -> Running {
         let id = all.back().map_or(1, |last| last.id + 1);
         all.push_back(Operation {
             id,
@@ -43,7 +56,7 @@ impl Operations {
         if all.len() > OPERATIONS_MAX {
             all.pop_front();
         }
-        Ok(Running { all: self.clone(), id })
+        Running { all: self.clone(), id }
     }
 
     pub fn get(&self, id: u64) -> Option<Operation> {

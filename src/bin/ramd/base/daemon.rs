@@ -29,6 +29,8 @@ pub struct Daemon {
     pub history: Arc<History>,
     /// Whether a standby starts on the latest timeline of the archive, whoever has begun it.
     pub follows_archive: Arc<AtomicBool>,
+    /// Whether a user has cancelled the latest requested copy.
+    pub is_copy_cancelled: Arc<AtomicBool>,
     /// The timeline in the archive that an abandoned promotion has begun; 0: none.
     pub abandoned_timeline: Arc<AtomicU32>,
     /// The page on which the stand-in publishes.
@@ -50,6 +52,7 @@ impl Daemon {
             state: Arc::new(state),
             history: Arc::new(history),
             follows_archive: Arc::default(),
+            is_copy_cancelled: Arc::default(),
             abandoned_timeline: Arc::default(),
             stand_in_page: StatusPage::private(),
             activity: Arc::default(),

@@ -180,6 +180,10 @@ pub enum Error {
     MountPoint(PathBuf),
     #[error("commits wait for this standby, because too few others keep up with the primary")]
     NeededByCommits,
+    #[error("a user has cancelled the copy")]
+    CopyCancelled,
+    #[error("the copy was complete already, and has replaced the data")]
+    CopyComplete,
     #[error("{0}")]
     NotArchived(String),
     #[error("{0:?} already exists")]

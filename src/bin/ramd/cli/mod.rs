@@ -214,6 +214,9 @@ pub enum Command {
     Reinit {
         /// The id or name of the node.
         node: String,
+        /// End the copy that is running. The node keeps its present data.
+        #[arg(long)]
+        cancel: bool,
         #[command(flatten)]
         how: How,
     },
@@ -411,7 +414,8 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Restart { servers, in_place: true, .. } => servers.restart_in_place(),
         Command::Restart { servers, .. } => servers.run(Restart),
         Command::Reload(servers) => servers.run(Reload),
-        Command::Reinit { node, how } => servers::one(how, Reinit, node),
+        Command::Reinit { node, cancel: true, how } => servers::cancel_copy(how, node),
+        Command::Reinit { node, how, .. } => servers::one(how, Reinit, node),
         Command::Join { id, address, how } => {
             how.request(Change::AddNode { id: Whole((*id).into()), address: address.clone() })
         }

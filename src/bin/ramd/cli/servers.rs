@@ -143,6 +143,12 @@ pub fn cancel(how: &How) -> Result<Exit, Failure> {
     outcome
 }
 
+pub fn cancel_copy(how: &How, node: &str) -> Result<Exit, Failure> {
+    let client = Client::new(&how.connection)?;
+    let own = client_of(&client, find(&client.cluster()?, node)?)?;
+    how.request_at(&own, Change::CancelCopy {})
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,7 +12,7 @@ use super::member::RoleValues;
 pub const RESTART_MS: u64 = 300_000;
 
 /// The name of each change, which is that of its variant, and its path.
-pub const ROUTES: [(&str, &str); 14] = [
+pub const ROUTES: [(&str, &str); 15] = [
     ("switchover", "/api/v1/cluster/switchover"),
     ("failover", "/api/v1/cluster/failover"),
     ("pause", "/api/v1/cluster/pause"),
@@ -26,6 +26,7 @@ pub const ROUTES: [(&str, &str); 14] = [
     ("promote_site", "/api/v1/site/promote"),
     ("demote_site", "/api/v1/site/demote"),
     ("detach_site", "/api/v1/site/detach"),
+    ("cancel_copy", "/api/v1/copy/cancel"),
     ("reload", "/api/v1/config/reload"),
 ];
 
@@ -94,6 +95,8 @@ pub enum Change {
         force: bool,
     },
     DetachSite {},
+    /// Ends the copy that a user has requested for this node.
+    CancelCopy {},
     Reload {},
     /// A command for the server of the node that gets the request. Both are in the path.
     #[serde(skip)]
@@ -134,7 +137,7 @@ impl Change {
         match self {
             Switchover { .. } | Failover { .. } | RemoveNode { .. } | Recover { .. } => true,
             PromoteSite { .. } | DemoteSite { .. } | DetachSite {} => true,
-            Pause { .. } | Resume {} | Cancel {} | Reload {} => false,
+            Pause { .. } | Resume {} | Cancel {} | CancelCopy {} | Reload {} => false,
             AddNode { .. } | SetRoles { .. } | SetSettings { .. } => false,
             Server { command, .. } => !matches!(command, Command::Start | Command::Reload),
         }

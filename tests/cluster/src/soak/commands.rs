@@ -84,6 +84,7 @@ pub static COMMANDS: &[Command] = &[
     line("reload NODE", Any, ""),
     line("reload --all", Any, ""),
     line("reinit NODE", Copies, ""),
+    line("reinit NODE --cancel", Any, ""),
     line("remove NODE", Any, "join ID ADDRESS"),
     line("join ID ADDRESS", Any, ""),
     line("leave", Leaves, ""),

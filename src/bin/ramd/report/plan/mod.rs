@@ -46,6 +46,7 @@ pub enum Executor {
     /// This ramd executes the change later.
     Schedule(Scheduled),
     Cancel,
+    CancelCopy,
 }
 
 /// The servers of this site, that of the leader first.
@@ -155,6 +156,10 @@ impl Change {
                 let text =
                     format!("cancel the switchover planned on node {}", status.snapshot.node_id);
                 Ok(Plan::new(text, Executor::Cancel))
+            }
+            Change::CancelCopy {} => {
+                let text = format!("cancel the copy for node {}", status.snapshot.node_id);
+                Ok(Plan::new(text, Executor::CancelCopy))
             }
             Change::AddNode { id: Whole(id), address } => {
                 let is_id = (1..=u32::MAX.into()).contains(id);
