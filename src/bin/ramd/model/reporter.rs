@@ -37,6 +37,8 @@ pub struct Reporter {
     pub rejoin_is_off: bool,
     /// Whether its server is a primary without the extension in the database of ramd.
     pub lacks_extension: bool,
+    /// Whether its node runs, although the files in `raft_data_dir` were deleted.
+    pub has_lost_raft_files: bool,
     /// What is wrong with its files.
     pub mistakes: Vec<String>,
     /// The oldest file that its server has not archived as the primary, if it is no longer that.

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use pgraft::backoff::Backoff;
 use pgraft::cluster::Impairment;
 use pgraft::repair::policy::{Orders, ServerState};
+use pgraft::storage::Identity;
 use pgraft::sys::{is_stopped, now_boottime_ns};
 
 use super::arrival::Arrival;
@@ -248,6 +249,8 @@ impl Observer {
                 false => previous.lacked_standbys_ns,
             },
             mistakes: self.daemon.settings.mistakes(&self.daemon.current_pgraft_conf()),
+            has_lost_raft_files: page.as_ref().is_ok_and(|page| page.is_member())
+                && matches!(Identity::load(&in_force.data_dir), Ok(None)),
             orders: Orders {
                 auto_start: settings.auto_start,
                 // Without the integration, the log may name a primary that is outdated.

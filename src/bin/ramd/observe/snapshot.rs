@@ -48,6 +48,8 @@ pub struct Snapshot {
     pub lacked_standbys_ns: Option<u64>,
     /// What `ramd --validate` would refuse, although ramd runs.
     pub mistakes: Vec<String>,
+    /// The node runs, and has not noticed that its open files were deleted.
+    pub has_lost_raft_files: bool,
     /// The oldest file that the server has not archived as the primary, if it is no longer that.
     pub unarchived_wal: Option<String>,
     /// The timeline in the archive that an abandoned promotion has begun; 0: none.
@@ -80,6 +82,7 @@ impl Default for Snapshot {
             is_strict: true,
             lacked_standbys_ns: None,
             mistakes: Vec::new(),
+            has_lost_raft_files: false,
             unarchived_wal: None,
             abandoned_timeline: 0,
             disk: None,

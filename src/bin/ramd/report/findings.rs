@@ -192,6 +192,9 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
                         DOCTOR,
                     );
                 }
+                if own.has_lost_raft_files {
+                    add(&format!("{name} has lost the files in its raft_data_dir"), DOCTOR);
+                }
                 for mistake in &own.mistakes {
                     add(
                         &format!("{name}: {mistake}"),

@@ -25,6 +25,7 @@ impl Reporter {
             lacks_integration: status.page.as_ref().is_ok_and(|page| !page.has_integration()),
             rejoin_is_off: !snapshot.orders.auto_rejoin,
             lacks_extension: snapshot.server.info.as_ref().is_some_and(|it| it.lacks_extension),
+            has_lost_raft_files: snapshot.has_lost_raft_files,
             mistakes: snapshot.mistakes.clone(),
             unarchived_wal: snapshot.unarchived_wal.clone(),
             abandoned_timeline: Some(snapshot.abandoned_timeline).filter(|timeline| *timeline > 0),

@@ -123,6 +123,8 @@ fn a_node_whose_raft_directory_was_deleted_is_reported_before_its_restart() {
         let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
         remove(&node.raft())?;
         refuses(node, &["restart", "2", "--yes"], "has lost its files")?;
+        cluster.node(1).await_output(&["status"], "has lost the files in its raft_data_dir")?;
+        equal(cluster.node(1).pgraftctl(&["status"])?.0, 4, "the exit status")?;
         node.await_output(&["doctor"], "has lost its files")
     });
 }
