@@ -1,5 +1,6 @@
 //! `pgraft_set_config()` and `pgraft_get_config()`.
 
+use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use crate::pg::{command, configuration, facts, guc, report, shared, slots};
 use crate::raft::NodeId;
 use crate::server::ledger::digest;
 use crate::server::privileges::is_allowed;
-use crate::server::reconciler::SavedSetting;
+use crate::server::reconciler::{SavedSetting, slot_owner};
 use crate::server::settings::{disables_pgraft, is_reserved};
 
 use super::changes::checked_node;
@@ -80,6 +81,11 @@ fn check(name: &str, value: Option<&str>) {
     {
         refuse(&format!("\"{slot}\" is a logical slot. Its option \"failover\" keeps it."));
     }
+    if name == PERMANENT_SLOTS
+        && let Some(needed) = lacking_slots(value.unwrap_or_default())
+    {
+        refuse(&format!("First raise max_replication_slots to at least {needed}."));
+    }
     if value.is_some() && !is_valid_in_file(name) {
         refuse(
             "A configuration file cannot have such a name. Use ALTER DATABASE or ALTER ROLE to \
@@ -122,6 +128,16 @@ fn check(name: &str, value: Option<&str>) {
             false,
         )
     };
+}
+
+/// The number of slots that these permanent ones and those of the other members need, if the server
+/// has fewer.
+fn lacking_slots(list: &str) -> Option<usize> {
+    let permanent = BTreeSet::from_iter(slot_names(list)).len();
+    let of_members = slots::physical().iter().filter_map(|slot| slot_owner(&slot.name)).count();
+    // SAFETY: set when the postmaster started.
+    let limit = usize::try_from(unsafe { pg_sys::max_replication_slots }).unwrap_or(0);
+    Some(permanent + of_members).filter(|needed| *needed > limit)
 }
 
 /// Raises an error if the change needs a grant that the user lacks.

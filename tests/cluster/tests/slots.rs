@@ -258,6 +258,18 @@ fn a_logical_slot_cannot_be_a_permanent_one() {
 }
 
 #[test]
+fn permanent_slots_must_fit_beside_those_of_the_members() {
+    with(formed("slots-too-many", "", "max_replication_slots = 4"), |cluster| {
+        await_value(cluster.node(1), "SELECT count(*) FROM pg_replication_slots", "2")?;
+        let mut session = cluster.node(1).session()?;
+        let text =
+            format!("{:?}", session.run("SELECT pgraft_set_config('permanent_slots', 'a,b,c')"));
+        expect(text.contains("max_replication_slots to at least 5"), || text)?;
+        Ok(session.run("SELECT pgraft_set_config('permanent_slots', 'a,b')")?)
+    });
+}
+
+#[test]
 fn permanent_slots_keep_wal_on_all_servers_and_end_with_their_member() {
     const NAMES: &str = "SELECT concat(string_agg(slot_name, ' ' ORDER BY slot_name)) \
                          FROM pg_replication_slots WHERE slot_name !~ 'pgraft'";
