@@ -149,9 +149,9 @@ fn lost_members(best: &Survivor, survivors: &[&Survivor]) -> Known<BTreeSet<u32>
     let silent = BTreeSet::from_iter(best.members.keys().copied().filter(|node| !answers(node)));
     if let Some(node) = silent.intersection(&heard).find(|node| !best.witnesses.contains(node)) {
         let message = format!("{} answers, but its ramd was not asked", members.of(*node));
-        let hint = "Start ramd there, give its address with --url, or repair the network. If the \
-                    other nodes have a primary, no recovery is needed: see \
-                    docs/operations/lost.md.";
+        let hint = "Start ramd there, give its address with --url, or repair the network. To give \
+                    the node up, stop its server. If the other nodes have a primary, no recovery \
+                    is needed: see docs/operations/lost.md.";
         return refuse(message, hint);
     }
     let has_vote =

@@ -157,10 +157,13 @@ fn a_primary_is_not_given_up_while_only_its_server_answers() {
             refusal.join().expect("the thread does not panic")
         })?;
 
+        // Only the refusals show it.
+        writer.run("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_replication")?;
+        refuses(cluster.node(3), &give_up, "answers, but its ramd was not asked")?;
+
         // Only a standby shows it.
         set_rules(cluster.node(2), &rules)?;
         wait_for("logins work", SOON, || Ok(cluster.node(2).session().ok()))?;
-        writer.run("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_replication")?;
         refuses(cluster.node(3), &give_up, "node2 answers")
     });
 }

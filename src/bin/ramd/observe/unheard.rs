@@ -18,8 +18,13 @@ use crate::base::threads;
 const SILENCE_SECONDS: u64 = 33;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns a member whose server is in contact with a majority, or sends WAL to this one. The
-/// members in `heard` are left out.
+type Check = fn(&Daemon, u32, Address) -> Option<bool>;
+/// Each check, and whether it proves that the server must not be given up.
+const CHECKS: [(Check, bool); 3] = [(has_quorum, true), (sends_wal, true), (refuses_login, false)];
+
+/// Returns a member whose server is in contact with a majority, or sends WAL to this one. Failing
+/// that, it returns one whose server refuses the login, because that may belong to a majority, too.
+/// The members in `heard` are left out.
 pub fn alive(daemon: &Daemon, heard: &BTreeSet<u32>) -> Result<Option<u32>> {
     let members = daemon.state.get().members.into_iter();
     let others =
@@ -29,18 +34,30 @@ pub fn alive(daemon: &Daemon, heard: &BTreeSet<u32>) -> Result<Option<u32>> {
     // after Raft has lost contact with it, so the WAL stream has to be examined at once.
     let (sender, found) = channel();
     for (id, address) in others {
-        for shows_life in [has_quorum, sends_wal] {
+        for (shows_life, is_proof) in CHECKS {
             let (daemon, address, sender) = (daemon.clone(), address.clone(), sender.clone());
             let ask = move || {
                 if shows_life(&daemon, id, address) == Some(true) {
-                    let _ = sender.send(id); // another answer may have come first
+                    let _ = sender.send((id, is_proof)); // another answer may have come first
                 }
             };
             threads::spawn("ramd query", ask)?;
         }
     }
     drop(sender);
-    Ok(found.recv().ok())
+    let mut suspect = None;
+    for (id, is_proof) in found {
+        if is_proof {
+            return Ok(Some(id));
+        }
+        suspect = Some(id);
+    }
+    Ok(suspect)
+}
+
+fn refuses_login(daemon: &Daemon, _: u32, address: Address) -> Option<bool> {
+    let answer = query(&Target::member(daemon, &address), "", daemon.settings.probe_timeout);
+    answer.err().map(|error| error.is_refused_login() || error.is_too_many_connections())
 }
 
 fn has_quorum(daemon: &Daemon, id: u32, address: Address) -> Option<bool> {
