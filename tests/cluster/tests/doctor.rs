@@ -176,6 +176,20 @@ fn the_advised_script_repairs_the_role_while_commits_wait() {
         run(primary, ROLE)?;
         primary.await_healthy_cluster()?;
 
+        // The restore of a dump without privileges does this.
+        run(primary, "DROP EXTENSION pgraft; CREATE EXTENSION pgraft")?;
+        let functions = "pgraft_set_config, pgraft_alter_node, pgraft_set_site";
+        doctor_says(cluster, 4, |text| has(text, (functions, "Run conf/role.sql")))?;
+        let (code, text) = primary.pgraftctl(&["switchover", "--dry-run"])?;
+        expect(code == 1 && text.contains("as a superuser"), || text)?;
+        run(primary, ROLE)?;
+        primary.change(&["switchover", "--dry-run"])?;
+
+        let location = "EXECUTE ON FUNCTION pg_tablespace_location";
+        run(primary, &format!("REVOKE {location} FROM PUBLIC"))?;
+        doctor_says(cluster, 4, |text| has(text, ("pg_tablespace_location", "Grant that")))?;
+        run(primary, &format!("GRANT {location} TO pgraft"))?;
+
         run(primary, "ALTER ROLE pgraft NOREPLICATION")?;
         run(primary, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
         doctor_says(cluster, 4, |text| has(text, ("start WAL sender", "Run conf/role.sql")))?;

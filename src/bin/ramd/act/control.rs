@@ -175,6 +175,10 @@ fn launch(daemon: &Daemon, server: &Server, timeout: Duration) -> Result<String>
 /// Fails if the server would not start again as a member, because of an error in its files.
 pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     let settings = &daemon.settings;
+    // The files may be empty, or those of another node.
+    if daemon.state.get().progress.stage != Stage::None {
+        return Err(Error::RepairPending);
+    }
     check_pgraft_files(daemon)?;
     // `postgres -C` fails on an invalid name from pgraft 1.2, which `start` removes.
     if !settings::has_invalid_name(daemon) && !loads_pgraft(settings, server)? && is_member(daemon)

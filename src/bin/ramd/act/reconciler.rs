@@ -764,6 +764,13 @@ mod tests {
     }
 
     #[test]
+    fn a_restart_during_a_rewind_does_not_blame_the_files_that_the_rewind_has_emptied() {
+        let (reconciler, _dir) = reconciler();
+        reconciler.daemon.state.update(|state| state.progress.stage = Stage::Rewinding).unwrap();
+        assert!(matches!(reconciler.restart_in_order(), Err(Error::RepairPending)));
+    }
+
+    #[test]
     fn a_copy_is_tested_when_it_was_stable_or_has_written_data() {
         let (mut reconciler, dir) = reconciler();
         let is_untested = |reconciler: &Reconciler| reconciler.daemon.state.get().untested_copy;

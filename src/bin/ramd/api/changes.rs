@@ -56,6 +56,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
 const MISSED_AFTER_MS: u64 = 60_000;
 
+const FORBIDDEN_HINT: &str =
+    "Run conf/role.sql on the primary. If there is none, call the function as a superuser.";
+
 /// Answers an authorized request for a change. `waits` is the default of the parameter `wait`.
 pub fn answer(
     api: &Arc<Api>,
@@ -111,11 +114,14 @@ pub fn answer(
                 query(&Target::local(&api.daemon)?, sql, SQL_TIMEOUT)
                     .map_err(|error| api_error(&error))?;
             }
-            (None, Executor::LocalServer(_) | Executor::LeaderServer(_)) => check_extension(api)?,
+            (None, Executor::LocalServer(sql) | Executor::LeaderServer(sql)) => {
+                check_extension(api).and_then(|()| check_statement(api, sql))?
+            }
             (None, Executor::Reconciler(Command::Reinit)) => check_copy(api)?,
             (None, _) => {}
         }
-        if is_restart {
+        // The restart waits for a running repair, and the files are checked after that.
+        if is_restart && api.daemon.activity().repair().is_none() {
             check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(|error| {
                 ApiError::new(409, "refused", error.to_string()).hint(&error.hint())
             })?;
@@ -163,8 +169,13 @@ fn plan_after_recovery(api: &Api, change: &Change) -> Result<Plan, ApiError> {
 
 /// Fails if the local server says that ramd cannot call the functions of pgraft.
 pub fn check_extension(api: &Api) -> Result<(), ApiError> {
+    check_statement(api, "SELECT FROM pgraft_status()")
+}
+
+/// Fails if the functions in a single statement are missing or forbidden. It is not executed.
+fn check_statement(api: &Api, sql: &str) -> Result<(), ApiError> {
     let Ok(target) = Target::local(&api.daemon) else { return Ok(()) };
-    match query(&target, "SELECT FROM pgraft_status()", CHECK_TIMEOUT) {
+    match query(&target, &format!("EXPLAIN {sql}"), CHECK_TIMEOUT) {
         Err(error @ SqlError::Server { .. }) if api_error(&error).reason == "not_set_up" => {
             Err(api_error(&error))
         }
@@ -423,6 +434,9 @@ pub fn api_error(error: &SqlError) -> ApiError {
                 "22023" | "22004" | "42704" => (412, "refused"),
                 CANNOT_CONNECT_NOW => (409, "unavailable"),
                 // insufficient_privilege, undefined_function
+                "42501" if hint.is_empty() && message.contains(" pgraft_") => {
+                    return ApiError::new(500, "not_set_up", message.clone()).hint(FORBIDDEN_HINT);
+                }
                 "42501" | "42883" => (500, "not_set_up"),
                 _ => (409, "refused"),
             };

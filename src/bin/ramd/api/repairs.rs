@@ -1,4 +1,4 @@
-//! The part of the doctor that finds what would make the next rewind or copy fail.
+//! The part of the doctor that finds what would make the next rewind, copy or command fail.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -10,6 +10,7 @@ use nix::unistd::{AccessFlags, access};
 use pgraft::node::host::tables::is_version_directory;
 use pgraft::size;
 
+use super::connections::ROLE_SQL;
 use crate::base::daemon::Daemon;
 use crate::base::files::{inner_links, is_mount_point, link_target};
 use crate::model::finding::Finding;
@@ -24,11 +25,25 @@ const MISSING_PRIVILEGES: &str = "\
     SELECT string_agg(name, ', ') FROM ( \
         SELECT name FROM unnest(ARRAY['pg_ls_dir(text, boolean, boolean)', \
             'pg_stat_file(text, boolean)', 'pg_read_file(text)', 'pg_read_binary_file(text)', \
-            'pg_read_binary_file(text, bigint, bigint, boolean)', 'pgraft_is_leader()']) name \
+            'pg_read_binary_file(text, bigint, bigint, boolean)', 'pgraft_is_leader()', \
+            'pg_tablespace_location(oid)', 'pg_control_checkpoint()', 'pg_control_init()', \
+            'pg_control_recovery()', 'pg_control_system()', 'pg_current_wal_insert_lsn()', \
+            'pg_current_wal_lsn()', 'pg_walfile_name(pg_lsn)']) name \
         WHERE NOT has_function_privilege(name, 'EXECUTE') \
         UNION ALL SELECT name FROM unnest(ARRAY['pg_tablespace', 'pg_database']) name \
         WHERE NOT has_table_privilege(name, 'SELECT') \
         UNION ALL SELECT 'CHECKPOINT' WHERE NOT pg_has_role('pg_checkpoint', 'USAGE')) missing";
+
+/// The functions for commands that the role of ramd may not call. An older extension lacks some.
+const FORBIDDEN_COMMANDS: &str = "\
+    SELECT string_agg(split_part(name, '(', 1), ', ') FROM unnest(ARRAY[ \
+        'pgraft_transfer_leadership(integer)', 'pgraft_force_election()', \
+        'pgraft_pause(timestamptz)', 'pgraft_resume()', 'pgraft_add_node(text, integer)', \
+        'pgraft_remove_node(integer, boolean)', \
+        'pgraft_set_config(text[], text[], integer, boolean)', \
+        to_regproc('pgraft_alter_node')::regprocedure::text, \
+        to_regproc('pgraft_set_site')::regprocedure::text]) name \
+    WHERE NOT has_function_privilege(to_regprocedure(name), 'EXECUTE')";
 
 /// The tar format has 99 bytes for the target of a link. A copy adds a directory to the location.
 const LONG_LOCATION: &str = "SELECT location \
@@ -41,6 +56,11 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
             format!("a rewind would fail, because the role of ramd may not use {missing}");
         Finding::new(problem, "Grant that on the primary, as conf/role.sql does.")
     });
+    let commands = value(FORBIDDEN_COMMANDS).map(|missing| {
+        let problem =
+            format!("commands would fail, because the role of ramd may not use {missing}");
+        Finding::new(problem, ROLE_SQL)
+    });
     let bytes = value("SELECT pg_tablespace_size('pg_default')").and_then(|it| it.parse().ok());
     let copy = no_copy(server.data(), bytes.unwrap_or(0)).filter(|_| server.has_data());
     let tablespace = value(LONG_LOCATION).map(|location| {
@@ -50,6 +70,7 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
     let data = server.data();
     [
         privileges,
+        commands,
         copy,
         tablespace,
         inner_location(data),
