@@ -115,6 +115,7 @@ pub fn run(options: &Options) -> Result<()> {
     daemon.exit();
     // The next ramd continues an action that has not ended.
     let _ = reconciler.recv_timeout(EXIT_TIMEOUT);
+    stand_in::finish();
     unarchived::finish()
 }
 

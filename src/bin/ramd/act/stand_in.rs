@@ -2,6 +2,7 @@
 //! or is rewound, copied or upgraded (docs/decisions/vote-without-server.md).
 
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use pgraft::backoff::Backoff;
@@ -18,6 +19,14 @@ use crate::base::threads;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval of checks whether the node has joined a cluster.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Locked while the stand-in votes.
+static VOTING: Mutex<()> = Mutex::new(());
+
+/// Waits for the end of consensus after [`Daemon::exit`], which restores deleted log segments.
+pub fn finish() {
+    drop(threads::lock(&VOTING));
+}
 
 pub fn start(daemon: &Daemon) -> Result<()> {
     if !daemon.settings.stand_in {
@@ -77,12 +86,14 @@ impl StandIn {
             Err(_) if !vacancy.lasts() => return Ok(()),
             Err(failure) => return Err(failure.message),
         };
+        let _voting = threads::lock(&VOTING);
         log::info!("ramd votes for this node until its server does again");
         let mut outcome = Ok(true);
         let is_unchanged = || {
             config == self.daemon.current_pgraft_conf() && modified == config.security.modified()
         };
-        while outcome == Ok(true) && vacancy.lasts() && is_unchanged() {
+        while outcome == Ok(true) && vacancy.lasts() && is_unchanged() && !self.daemon.is_exiting()
+        {
             outcome = node.wait(POLL_INTERVAL);
         }
         assert!(node.stop(), "only the end of ramd releases raft_data_dir");

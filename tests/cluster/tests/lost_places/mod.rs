@@ -163,6 +163,20 @@ fn a_job_that_deletes_log_files_on_all_nodes_loses_nothing() {
 }
 
 #[test]
+fn the_stand_in_restores_its_deleted_log_when_ramd_exits() {
+    with(Cluster::form("lost-cleanup-ramd", options(3, "")), |cluster| {
+        let (mut ramds, node) = (cluster.start_healthy("")?, cluster.node(3));
+        node.change(&["stop", "3", "--yes"])?;
+        let votes = || Ok(ramds[2].log().contains("ramd votes for this node").then_some(()));
+        wait_for("ramd votes", SOON, votes)?;
+        remove(&node.raft().join("log"))?;
+        ramds[2].terminate()?;
+        let segments = fs::read_dir(node.raft().join("log")).map_or(0, Iterator::count);
+        equal(segments, 1, "the number of segments")
+    });
+}
+
+#[test]
 fn ramd_follows_a_raft_directory_when_it_is_moved() {
     with(Cluster::form_with_table("lost-directory", options(3, "")), |cluster| {
         let (mut ramds, spare) = (cluster.start_healthy("")?, cluster.add_place()?);
