@@ -375,6 +375,20 @@ fn the_last_standby_is_neither_removed_without_a_warning_nor_stopped_alone() {
 }
 
 #[test]
+fn no_server_is_stopped_if_the_ramd_of_the_primary_refuses_the_token() {
+    let pgraft = "auto_failover_enabled = false".to_owned();
+    let options = Options { nodes: 2, failover: true, pgraft, ..Options::default() };
+    with(Cluster::form("forecast-token", options), |cluster| {
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        primary.await_output(&["status"], "automatic failover off")?;
+        std::fs::write(primary.token_file(), "a-token-that-only-this-node-knows").unwrap();
+        let (code, text) = cluster.node(2).pgraftctl(&["stop", "--all", "--yes"])?;
+        expect(code == 1 && text.contains("invalid token"), || text)?;
+        await_value(primary, "SELECT count(*) FROM pg_stat_replication", "1")
+    });
+}
+
+#[test]
 fn no_server_is_stopped_if_a_standby_without_its_ramd_would_take_over() {
     let options = Options { failover: true, ..Options::default() };
     with(Cluster::form("forecast-stop", options), |cluster| {

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::client::Client;
-use super::{Exit, Failure, How, Servers, restart};
+use super::{Exit, Failure, How, Servers, change, restart};
 use crate::model::change::{Change, Command};
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, State};
@@ -87,7 +87,8 @@ fn all(how: &How, command: Command) -> Result<Exit, Failure> {
     let is_primary = |member: &Member| Some(member.id) == cluster.primary_id;
     // Otherwise, the primary would go on without its standbys, or a standby would take over.
     for member in cluster.members.iter().filter(|it| command == Command::Stop && it.is_up()) {
-        client_of(&client, member)?;
+        let stop = Change::Server { command, node: member.id.to_string() };
+        change::dry_run(&client_of(&client, member)?, &stop)?;
     }
     let mut failure = None;
     let mut order: Vec<&Member> = cluster.members.iter().collect();

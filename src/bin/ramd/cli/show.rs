@@ -27,6 +27,7 @@ pub fn status(cluster: &Cluster) -> String {
         match cluster.pause {
             true => "PAUSED",
             false if cluster.lacks_integration() => "off",
+            false if cluster.members.iter().any(|it| it.failover_is_off) => "off",
             false => "on",
         },
         cluster.mode()

@@ -98,6 +98,8 @@ pub struct Member {
     pub lacks_integration: bool,
     /// Whether its ramd does not repair it automatically.
     pub rejoin_is_off: bool,
+    /// Whether it would promote no standby as the Raft leader.
+    pub failover_is_off: bool,
     /// Whether its server is being shut down, which may wait for sessions.
     pub is_stopping: bool,
     /// Whether it is one of the standbys in the rule for commits.

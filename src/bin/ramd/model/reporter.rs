@@ -35,6 +35,8 @@ pub struct Reporter {
     pub lacks_integration: bool,
     /// Whether it does not repair its server, for that reason or by `auto_rejoin_enabled`.
     pub rejoin_is_off: bool,
+    /// Whether it has `auto_failover_enabled = false`.
+    pub failover_is_off: bool,
     /// Whether its server is a primary without the extension in the database of ramd.
     pub lacks_extension: bool,
     /// Whether its node runs, although the files in `raft_data_dir` were deleted.

@@ -244,6 +244,7 @@ impl Observer {
             synchronous: in_force.synchronous,
             needs_zones: in_force.needs_standbys() && in_force.spans_zones && is_strict,
             is_strict,
+            failover_is_off: !in_force.auto_failover,
             lacked_standbys_ns: match page.as_ref().is_ok_and(Page::lacks_standbys) {
                 true => Some(now_ns),
                 false => previous.lacked_standbys_ns,

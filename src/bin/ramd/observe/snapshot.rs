@@ -44,6 +44,7 @@ pub struct Snapshot {
     pub synchronous: bool,
     /// Whether commits go on waiting if the synchronous standbys are lost.
     pub is_strict: bool,
+    pub failover_is_off: bool,
     /// When the status page last showed too few standbys that receive WAL, on `CLOCK_BOOTTIME`.
     pub lacked_standbys_ns: Option<u64>,
     /// What `ramd --validate` would refuse, although ramd runs.
@@ -80,6 +81,7 @@ impl Default for Snapshot {
             needs_zones: false,
             synchronous: false,
             is_strict: true,
+            failover_is_off: false,
             lacked_standbys_ns: None,
             mistakes: Vec::new(),
             has_lost_raft_files: false,

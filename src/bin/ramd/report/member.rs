@@ -84,6 +84,7 @@ impl Member {
     pub fn update(&mut self, own: &Reporter, primary_id: Option<u32>, synchronous: bool) {
         let postgres = &own.postgres;
         (self.keeps_vote, self.rejoin_is_off) = (own.keeps_vote, own.rejoin_is_off);
+        self.failover_is_off = own.failover_is_off;
         self.lacks_integration |= own.lacks_integration;
         self.named_standbys.clone_from(&postgres.named_standbys);
         (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);

@@ -24,6 +24,7 @@ impl Reporter {
             starts_server: snapshot.orders.keep_down().is_none(),
             lacks_integration: status.page.as_ref().is_ok_and(|page| !page.has_integration()),
             rejoin_is_off: !snapshot.orders.auto_rejoin,
+            failover_is_off: snapshot.failover_is_off,
             lacks_extension: snapshot.server.info.as_ref().is_some_and(|it| it.lacks_extension),
             has_lost_raft_files: snapshot.has_lost_raft_files,
             mistakes: snapshot.mistakes.clone(),
