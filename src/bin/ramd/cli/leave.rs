@@ -216,9 +216,10 @@ impl Options {
             let member = cluster.member(own);
             member.is_some_and(|it| it.repair.is_some() || (it.role == Role::Deposed && may_rejoin))
         };
-        if is_incomplete(settings)? && !LockFile::is_locked(&settings.state) {
-            return Err(refused("a repair of this server was interrupted")
-                .hint("Start ramd, which completes it, and repeat the command."));
+        if !LockFile::is_locked(&settings.state) {
+            let interrupted = refused("a repair of this server was interrupted")
+                .hint("Start ramd, which completes it, and repeat the command.");
+            return if is_incomplete(settings)? { Err(interrupted) } else { Ok(()) };
         }
         let cluster = || Client::new(&self.how.connection).and_then(|client| client.cluster());
         let is_idle =
