@@ -229,7 +229,12 @@ impl Reconciler {
             (primary.to_string(), rejoin::request(&self.daemon.settings, Goal::Reinit));
         own_files::create_dir(&self.daemon.settings.data)?;
         self.daemon.is_copy_cancelled.store(false, Relaxed);
-        self.repair(Ok(primary), reason, &request)?;
+        self.repair(Ok(primary), reason, &request).inspect_err(|_| {
+            // A cancellation is not the reason for the state of the server.
+            if self.daemon.is_copy_cancelled.load(Relaxed) {
+                self.daemon.set_last_error(&Ok(()));
+            }
+        })?;
         let started = self.act("start", reason, Reconciler::start_for_user)?;
         Ok(format!("copied {from}; {started}"))
     }
