@@ -21,7 +21,7 @@ use crate::api::preflight;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::history::History;
-use crate::base::lock::LockFile;
+use crate::base::lock::{self, LockFile};
 use crate::base::logging;
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
@@ -33,6 +33,8 @@ use crate::{api, validate};
 
 /// How long the current action may take to end when ramd exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval of checks for signals.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the daemon until it receives SIGTERM or SIGINT.
 pub fn run(options: &Options) -> Result<()> {
@@ -104,12 +106,17 @@ pub fn run(options: &Options) -> Result<()> {
     let reconciler = reconciler::start(&daemon, &monitor, receiver)?;
     let api = listener.map(|listener| api::start(&daemon, &monitor, commands, listener));
     let api = api.transpose()?;
-    for signal in signals.forever() {
-        if signal != SIGHUP {
-            break;
+    loop {
+        match signals.pending().next() {
+            None => std::thread::sleep(POLL_INTERVAL),
+            Some(SIGHUP) => {
+                reopen_log(log_file.as_deref());
+                api.iter().for_each(|api| api::reload(api, &daemon.settings));
+            }
+            Some(_) => break,
         }
-        reopen_log(log_file.as_deref());
-        api.iter().for_each(|api| api::reload(api, &daemon.settings));
+        // The doctor reports a directory that stays missing.
+        let _ = restore_state_directory(&daemon, &mut lock);
     }
     log::info!("ramd exits; PostgreSQL keeps running");
     daemon.exit();
@@ -158,6 +165,17 @@ fn become_owner(settings: &Settings) -> Result<()> {
 fn create_state_directory(state: &Path) -> Result<()> {
     let created = fs::DirBuilder::new().recursive(true).mode(0o750).create(state);
     created.map_err(Error::file("create", state))
+}
+
+/// Creates the lock file and `state.json` again if they were deleted. No repair works without them.
+fn restore_state_directory(daemon: &Daemon, lock: &mut LockFile) -> Result<()> {
+    let directory = &daemon.settings.state;
+    if matches!(directory.join(lock::NAME).try_exists(), Ok(false)) {
+        create_state_directory(directory)?;
+        *lock = LockFile::lock(directory)?;
+        lock.write_pid().map_err(Error::system("write the lock file"))?;
+    }
+    daemon.state.restore()
 }
 
 /// Continues in a child process without a terminal. Standard error remains the log.

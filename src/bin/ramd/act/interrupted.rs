@@ -2,16 +2,23 @@
 //! place, and the node's own files are in it. Then the reconciler continues the repair.
 
 use pgraft::repair::Stage;
+use pgraft::timeline_history;
 
 use super::own_files::{copy_own, restore_links};
 use super::swap::{
     copy_dir, finish_replacement, own_files_dir, remove_own_files, replace_data_directory,
 };
+use super::tablespaces::uses_any;
 use crate::base::error::Result;
+use crate::base::files::{remove_tree, rename};
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
+use crate::model::state::State;
+use crate::observe::control_data;
+use crate::observe::server::Server;
 
 pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
+    forget_completed(settings, state)?;
     let saved = own_files_dir(settings);
     match state.get().progress.stage {
         // At least the first of the two renames was made.
@@ -35,11 +42,46 @@ pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
     }
 }
 
+/// Forgets a repair that the data directory shows to be complete. The state directory may come from
+/// a backup that was taken during that repair.
+fn forget_completed(settings: &Settings, state: &StateFile) -> Result<()> {
+    let State { progress, copied_tablespaces, bin_directory, .. } = state.get();
+    let is_complete = match (progress.stage, progress.undoes) {
+        (Stage::None, _) => uses_any(&settings.data, &copied_tablespaces)?,
+        (Stage::Rewinding, Some(undoes)) => {
+            was_started_after_rewind(&Server::with_settings(settings, bin_directory), undoes)
+        }
+        _ => false,
+    };
+    if is_complete {
+        // These files are still needed if a user has started the server just after pg_rewind.
+        let (saved, kept) = (own_files_dir(settings), settings.state.join("own-files.old"));
+        if saved.exists() {
+            remove_tree(&kept).and_then(|()| rename(&saved, &kept))?;
+        }
+        state.update(|state| {
+            (state.progress, state.copied_tablespaces) = Default::default();
+        })?;
+        log::warn!("ignoring a repair in state.json that is complete already");
+    }
+    Ok(())
+}
+
+/// Whether the server is on another timeline at the LSN from which a rewind was to undo `undone`.
+/// An incomplete rewind may have replaced or removed the history file of that timeline, so the
+/// server must also have been started with this file.
+fn was_started_after_rewind(server: &Server, (undone, lsn): (u32, u64)) -> bool {
+    let Ok(control) = control_data::read(server) else { return false };
+    let timeline = control.position().timeline_at(lsn);
+    let modified = |name: &str| server.data().join(name).metadata().ok()?.modified().ok();
+    let history = modified(&format!("pg_wal/{}", timeline_history::file_name(timeline)));
+    timeline != undone && history.is_some() && modified("postmaster.opts") > history
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::own_files::{resolve_links, save_own};
     use super::*;
-    use crate::base::files::rename;
     use crate::base::settings::beside;
     use std::fs;
     use std::path::{Path, PathBuf};

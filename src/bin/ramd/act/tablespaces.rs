@@ -196,6 +196,16 @@ pub fn remove_incomplete(state: &StateFile) -> Result<()> {
     state.update(|state| state.copied_tablespaces.clear())
 }
 
+/// Whether a tablespace or `pg_wal` of this data directory is in one of `directories`.
+pub fn uses_any(data: &Path, directories: &[PathBuf]) -> Result<bool> {
+    let mut existing = directories.iter().filter_map(|it| it.canonicalize().ok()).peekable();
+    if existing.peek().is_none() {
+        return Ok(false);
+    }
+    let used = Vec::from_iter(locations(data)?.into_iter().chain(wal_location(data)));
+    Ok(existing.any(|directory| used.contains(&directory)))
+}
+
 /// Moves the tablespaces of a data directory that `copy` replaces to directories of their own.
 /// Their locations could not be used by `CREATE TABLESPACE` otherwise.
 pub fn set_aside(data: &Path, copy: &Path) -> Result<()> {

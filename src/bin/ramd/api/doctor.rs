@@ -202,6 +202,10 @@ fn findings(api: &Api) -> Vec<Finding> {
     if let Err(error) = next_start::check(&daemon.settings, &server) {
         found.push(Finding::new(error.to_string(), "Correct that before the next restart."));
     }
+    if !daemon.settings.state.exists() {
+        let problem = format!("no repair is possible without {:?}", daemon.settings.state);
+        found.push(Finding::new(problem, "Create that directory for the server's user."));
+    }
     found.extend(after_restart::obstacle(api));
     match configuration::warnings(&daemon.settings, &daemon.current_pgraft_conf(), &server) {
         Ok(warnings) => found.extend(warnings),

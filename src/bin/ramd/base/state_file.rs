@@ -45,12 +45,25 @@ impl StateFile {
         let mut new = state.clone();
         change(&mut new);
         if new != *state {
-            let text = serde_json::to_string_pretty(&new).map_err(io::Error::other);
-            let text = text.map_err(Error::file("write", &self.path))? + "\n";
-            replace_file(&self.path, &text, 0o640)?;
+            self.write(&new)?;
             *state = new;
         }
         Ok(())
+    }
+
+    /// Writes the file again if it was deleted.
+    pub fn restore(&self) -> Result<()> {
+        if matches!(self.path.try_exists(), Ok(false)) {
+            self.write(&self.lock())?;
+            log::warn!("restored {:?}, which was deleted", self.path);
+        }
+        Ok(())
+    }
+
+    fn write(&self, state: &State) -> Result<()> {
+        let text = serde_json::to_string_pretty(state).map_err(io::Error::other);
+        let text = text.map_err(Error::file("write", &self.path))? + "\n";
+        Ok(replace_file(&self.path, &text, 0o640)?)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
