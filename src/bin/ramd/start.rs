@@ -57,6 +57,7 @@ pub fn run(options: &Options) -> Result<()> {
     let mut lock = LockFile::lock(&settings.state)?;
     let history = History::open(&settings.state)?;
     let state = StateFile::open(&settings.state)?;
+    logging::start(settings.log_level);
     // Must come first, because pgraft.conf may be in the data directory.
     interrupted::restore(&settings, &state)?;
     if settings.data.join(LEFT_FILE).exists() {
@@ -65,7 +66,6 @@ pub fn run(options: &Options) -> Result<()> {
     }
     let pgraft = Config::load(&settings.pgraft_config)?;
     preflight::check_agreement(&settings, &pgraft)?;
-    logging::start(settings.log_level);
     let log_file = options.daemonize.then(|| settings.daemon_log()).or(settings.log_file.clone());
     let daemon = Daemon::new(settings, pgraft, state, history);
     daemon.lock_data_directory()?;

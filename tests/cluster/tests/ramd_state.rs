@@ -36,22 +36,19 @@ fn the_record_of_a_completed_rewind_does_not_bring_old_files_back() {
         cluster.node_mut(1).kill_all();
         let (next, node) = (cluster.node(cluster.primary_after(1)?), cluster.node(1));
         await_streams(node, next)?;
-        node.await_healthy_cluster()?;
-        node.change(&["switchover", "--to", "1", "--yes"])?;
         ramds[0].terminate()?;
 
         let (saved, hba) = (node.ramd_state().join("own-files"), node.data().join("pg_hba.conf"));
         let rules = fs::read_to_string(&hba).unwrap();
-        let history = fs::read_to_string(node.data().join("pg_wal/00000002.history")).unwrap();
-        let fork = history.split(['/', '\t']).nth(2).unwrap();
-        let fork = u64::from_str_radix(fork, 16).unwrap();
-        fs::create_dir(&saved).unwrap();
-        fs::write(saved.join("pg_hba.conf"), "# the rules of that time\n").unwrap();
-        add_to_state(node, serde_json::json!({ "repair": "rewinding", "undoes": [1, fork] }))?;
+        let label = fs::read_to_string(node.data().join("ramd.rewinds")).unwrap();
+        node.account.write_file(&saved.with_extension("label"), &label)?;
+        fs::rename(cluster.make_folder("own-files")?, &saved).unwrap();
+        node.account.write_file(&saved.join("pg_hba.conf"), "# the rules of that time\n")?;
+        add_to_state(node, serde_json::json!({ "repair": "rewinding" }))?;
         ramds[0] = node.start_ramd()?;
         node.await_healthy_cluster()?;
         equal(fs::read_to_string(&hba).unwrap(), rules, "pg_hba.conf")?;
-        node.change(&["restart", "1", "--in-place", "--yes"]).map(drop)
+        equal(node.ramd_did("rewind", ""), 1, "the number of rewinds")
     });
 }
 

@@ -2,20 +2,17 @@
 //! place, and the node's own files are in it. Then the reconciler continues the repair.
 
 use pgraft::repair::Stage;
-use pgraft::timeline_history;
 
 use super::own_files::{copy_own, restore_links};
 use super::swap::{
-    copy_dir, finish_replacement, own_files_dir, remove_own_files, replace_data_directory,
+    are_own_files_outdated, copy_dir, finish_replacement, own_files_dir, remove_own_files,
+    replace_data_directory,
 };
 use super::tablespaces::uses_any;
 use crate::base::error::Result;
-use crate::base::files::{remove_tree, rename};
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
 use crate::model::state::State;
-use crate::observe::control_data;
-use crate::observe::server::Server;
 
 pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
     forget_completed(settings, state)?;
@@ -45,43 +42,26 @@ pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
 /// Forgets a repair that the data directory shows to be complete. The state directory may come from
 /// a backup that was taken during that repair.
 fn forget_completed(settings: &Settings, state: &StateFile) -> Result<()> {
-    let State { progress, copied_tablespaces, bin_directory, .. } = state.get();
-    let is_complete = match (progress.stage, progress.undoes) {
-        (Stage::None, _) => uses_any(&settings.data, &copied_tablespaces)?,
-        (Stage::Rewinding, Some(undoes)) => {
-            was_started_after_rewind(&Server::with_settings(settings, bin_directory), undoes)
-        }
-        _ => false,
+    let State { progress, copied_tablespaces, .. } = state.get();
+    let is_complete = match progress.stage {
+        Stage::None => uses_any(&settings.data, &copied_tablespaces)?,
+        Stage::Rewinding | Stage::Configuring => are_own_files_outdated(settings)?,
+        Stage::Replacing => false,
     };
     if is_complete {
-        // These files are still needed if a user has started the server just after pg_rewind.
-        let (saved, kept) = (own_files_dir(settings), settings.state.join("own-files.old"));
-        if saved.exists() {
-            remove_tree(&kept).and_then(|()| rename(&saved, &kept))?;
-        }
-        state.update(|state| {
-            (state.progress, state.copied_tablespaces) = Default::default();
-        })?;
+        remove_own_files(settings)?;
+        state.update(|state| (state.progress, state.copied_tablespaces) = Default::default())?;
         log::warn!("ignoring a repair in state.json that is complete already");
     }
     Ok(())
 }
 
-/// Whether the server is on another timeline at the LSN from which a rewind was to undo `undone`.
-/// An incomplete rewind may have replaced or removed the history file of that timeline, so the
-/// server must also have been started with this file.
-fn was_started_after_rewind(server: &Server, (undone, lsn): (u32, u64)) -> bool {
-    let Ok(control) = control_data::read(server) else { return false };
-    let timeline = control.position().timeline_at(lsn);
-    let modified = |name: &str| server.data().join(name).metadata().ok()?.modified().ok();
-    let history = modified(&format!("pg_wal/{}", timeline_history::file_name(timeline)));
-    timeline != undone && history.is_some() && modified("postmaster.opts") > history
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::own_files::{resolve_links, save_own};
+    use super::super::swap::label_own_files;
     use super::*;
+    use crate::base::files::rename;
     use crate::base::settings::beside;
     use std::fs;
     use std::path::{Path, PathBuf};
@@ -137,7 +117,7 @@ mod tests {
         let data = &node.settings.data;
         let steps: [&dyn Fn(); 7] = [
             &|| create_data_directory(&saved.with_extension("new"), "incomplete"),
-            &|| save_own(data, &saved).unwrap(),
+            &|| save_own(data, &saved).and_then(|()| label_own_files(&node.settings)).unwrap(),
             &|| node.set_repair(Stage::Rewinding),
             &|| node.overwrite(),
             &|| node.set_repair(Stage::Configuring),
@@ -193,6 +173,34 @@ mod tests {
             assert_eq!(node.state().get().progress.stage, repair, "{steps} steps");
             assert_eq!(node.version().as_deref(), Some("original"), "{steps} steps");
         }
+    }
+
+    #[test]
+    fn only_a_rewind_that_has_ended_is_forgotten() {
+        let node = Node::new();
+        let backup = beside(&node.settings.state, "backup");
+        rewind(&node, 4);
+        let copy = std::process::Command::new("cp")
+            .arg("-r")
+            .args([&node.settings.state, &backup])
+            .status();
+        assert!(copy.unwrap().success());
+        restart(&node, "the first rewind");
+        node.set_repair(Stage::None);
+        restart(&node, "its end");
+
+        // The record of the first rewind says nothing about the second.
+        rewind(&node, 4);
+        restart(&node, "the second rewind");
+        assert_eq!(node.state().get().progress.stage, Stage::Rewinding);
+        node.set_repair(Stage::None);
+        restart(&node, "its end");
+
+        fs::remove_dir_all(&node.settings.state).unwrap();
+        rename(&backup, &node.settings.state).unwrap();
+        fs::write(own_files_dir(&node.settings).join("postgresql.conf"), "outdated").unwrap();
+        restart(&node, "the backup");
+        assert_eq!(node.state().get().progress.stage, Stage::None);
     }
 
     #[test]

@@ -14,8 +14,8 @@ use super::replaced::{Replaced, check_not_needed};
 use super::saved_wal::{self, Saved};
 use super::site::watch::remove_later_histories;
 use super::swap::{
-    copy_dir, finish_replacement, own_files_dir, remove_failed_copy, remove_old_copies,
-    remove_own_files, replace_data_directory,
+    copy_dir, finish_replacement, label_own_files, own_files_dir, remove_failed_copy,
+    remove_old_copies, remove_own_files, replace_data_directory,
 };
 use super::tablespaces::{Layout, check_source, remove_incomplete};
 use super::{control, shared_locations, slots, standby, unarchived};
@@ -185,7 +185,10 @@ impl<'a> Rejoin<'a> {
             Step::Stop(shutdown) => drop(control::stop(daemon, server, shutdown)?),
             Step::EnableRestore => drop(standby::enable_restore(daemon, data)?),
             Step::KeepUnarchived => unarchived::keep(daemon, server, self.primary.as_ref().ok())?,
-            Step::KeepOwnFiles => save_own(data, saved).and_then(|()| slots::copy(data, saved))?,
+            Step::KeepOwnFiles => {
+                save_own(data, saved).and_then(|()| slots::copy(data, saved))?;
+                label_own_files(&daemon.settings)?;
+            }
             Step::RestoreOwnFiles => {
                 copy_own(saved, data).and_then(|()| slots::copy(saved, data))?
             }
