@@ -233,6 +233,22 @@ fn a_restart_in_place_keeps_a_pause_that_another_user_has_begun_meanwhile() {
 }
 
 #[test]
+fn a_restart_in_place_keeps_a_longer_pause_that_replaces_its_own_at_once() {
+    with_slow_archive("longer-pause", |cluster, slow| {
+        let (primary, mut session) = (cluster.node(1), cluster.node(2).session()?);
+        std::fs::remove_dir(slow).expect("a directory");
+        let restart = start_on_terminal(primary, "restart 1 --in-place --yes")?;
+        session.run(
+            "DO $$ BEGIN WHILE NOT (SELECT paused FROM pgraft_status()) LOOP END LOOP; \
+             PERFORM pgraft_pause(now() + interval '1 h'); END $$",
+        )?;
+        outcome(finish(restart, String::new())?, 0, &["node1:"])?;
+        let (_, text) = primary.pgraftctl(&["status"])?;
+        expect(text.contains("automatic failover PAUSED"), || text.clone())
+    });
+}
+
+#[test]
 fn a_rolling_restart_makes_no_switchover_in_a_pause_that_has_begun_meanwhile() {
     let options = Options { failover: true, ..Options::calm() };
     with(Cluster::form_with_table("late-pause", options), |cluster| {

@@ -30,6 +30,8 @@ const LOGIN_ATTEMPTS: u32 = 3;
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 /// Another restart may have extended the pause of this one, and have set its end back.
 const SAME_END_MS: u64 = 3000;
+/// The clock of the node that has timed a pause may be ahead by this much.
+const CLOCKS_APART_MS: u64 = 30_000;
 const IN_PLACE: &str = "With --in-place, the primary keeps its role.";
 const INTERRUPTED: &str = "waiting for the restart of the primary; a second interrupt leaves \
     automatic failover paused for up to five minutes";
@@ -266,16 +268,20 @@ impl Restart<'_> {
     }
 
     /// Pauses automatic failover, and returns the time at which the pause ends. It has an end
-    /// because this command may be killed. It replaces the pause that has `former_end`.
+    /// because this command may be killed. It replaces the pause that has `former_end`. `None`:
+    /// another user has replaced it at once by a longer one.
     fn pause(&self, former_end: Option<u64>) -> Result<Option<u64>, Failure> {
         notice!("pausing automatic failover:");
         self.change(Change::Pause { duration_ms: Some(Whole(TIMEOUT.as_millis() as u64)) })?;
         let deadline = Instant::now() + RESUME_TIMEOUT;
         loop {
             let cluster = self.client.cluster()?;
-            if (cluster.pause && end_of_pause(&cluster) != former_end) || Instant::now() >= deadline
+            let end = end_of_pause(&cluster);
+            if (cluster.pause && (former_end.is_none() || end != former_end))
+                || Instant::now() >= deadline
             {
-                return Ok(end_of_pause(&cluster));
+                let latest = cluster.reported_by.unix_ms + RESTART_MS + CLOCKS_APART_MS;
+                return Ok(end.filter(|end| *end <= latest));
             }
             sleep(POLL_INTERVAL);
         }
