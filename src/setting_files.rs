@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::cluster::{SettingChanges, SettingValues};
 use crate::server::auto_conf;
 use crate::server::ledger::{self, Ledger, digest};
-use crate::storage::{StorageError, replace_file};
+use crate::storage::{StorageError, replace_data_file, replace_file};
 
 /// The places of these files.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ impl SettingFiles {
 
     /// Replaces the ledger.
     pub fn store(&self, ledger: &Ledger) -> Result<(), StorageError> {
-        replace_file(&self.data.join(ledger::FILE), ledger.to_string(), 0o600)
+        replace_data_file(&self.data.join(ledger::FILE), ledger.to_string())
     }
 
     /// The values in `postgresql.auto.conf`, and the digests of the authentication files.
@@ -66,10 +66,10 @@ impl SettingFiles {
             let (old, copy) = (read(path)?, self.data.join(format!("pgraft.{name}.old")));
             let ledger = self.ledger()?;
             if ledger.undoes(name, Some(&digest(&old))) {
-                replace_file(&copy, &old, 0o600)?;
+                replace_data_file(&copy, &old)?;
             }
             if !ledger.has_written(name, &digest(&old)) {
-                replace_file(&copy.with_extension("own"), &old, 0o600)?;
+                replace_data_file(&copy.with_extension("own"), &old)?;
             }
             let text = text.map(String::into_bytes);
             let former = || fs::read(&copy).map_err(StorageError::io("read", &copy));

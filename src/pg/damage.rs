@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use super::{facts, guc, latch, wal_on_disk, wal_segment};
 use crate::cluster::PgRole;
 use crate::lsn::Lsn;
-use crate::storage::replace_file;
+use crate::storage::replace_data_file;
 
 /// In the data directory. Backups leave it out. [`crate::cluster::DAMAGED_WAL`] names it.
 const FILE: &str = "pgsql_tmp.pgraft_damage";
@@ -22,7 +22,7 @@ pub(super) fn find() -> Result<Option<Lsn>, String> {
         return Ok(None);
     }
     let text = format!("{lsn} {} {timeline}\n", end.max(lost_end().unwrap_or(0)));
-    match replace_file(&guc::data_directory().join(FILE), &text, 0o600) {
+    match replace_data_file(&guc::data_directory().join(FILE), &text) {
         Ok(()) => Ok(Some(Lsn(lsn))),
         Err(error) => Err(format!("could not record damaged WAL at {}: {error}", Lsn(lsn))),
     }

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind::NotFound, Read};
 use std::path::{Path, PathBuf};
 
 use crate::cluster::{PgRole, Switch};
-use crate::storage::replace_file;
+use crate::storage::replace_data_file;
 use crate::timeline_history::{self, HISTORY_BYTES_MAX};
 
 use super::{facts, guc};
@@ -99,7 +99,7 @@ fn archived_mark(timeline: u32) -> PathBuf {
 }
 
 fn write(path: &Path, text: &str) -> Result<(), String> {
-    replace_file(path, text, 0o600).map_err(|error| error.to_string())
+    replace_data_file(path, text).map_err(|error| error.to_string())
 }
 
 fn create_placeholders(timelines: &[u32]) -> Result<(), String> {

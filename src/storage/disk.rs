@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -230,6 +230,13 @@ pub fn replace_file(path: &Path, text: impl AsRef<[u8]>, mode: u32) -> Result<()
     durable.map_err(StorageError::io("write", &aside))?;
     fs::rename(&aside, path).map_err(StorageError::io("replace", path))?;
     sync_dir(dir).map_err(StorageError::io("sync", dir))
+}
+
+/// Like [`replace_file`], with the mode of PostgreSQL's own files: the group may read the file if it
+/// may read the directory. A backup by a member of that group would fail otherwise.
+pub fn replace_data_file(path: &Path, text: impl AsRef<[u8]>) -> Result<(), StorageError> {
+    let dir = path.parent().and_then(|dir| dir.metadata().ok());
+    replace_file(path, text, 0o600 | dir.map_or(0, |dir| dir.mode() & 0o040))
 }
 
 /// Removes a file durably. Returns false if it does not exist.

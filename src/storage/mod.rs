@@ -44,7 +44,7 @@ pub mod testing;
 mod tests;
 mod wal_positions;
 
-pub use disk::{Disk, FileDisk, discard_log, remove_file, replace_file};
+pub use disk::{Disk, FileDisk, discard_log, remove_file, replace_data_file, replace_file};
 pub use error::StorageError;
 pub use identity::Identity;
 pub use location::{check_location, check_owner, prepare_location};

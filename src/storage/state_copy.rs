@@ -1,11 +1,10 @@
 //! The file `pgraft.state` in the data directory of a member's server.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::disk::replace_file;
+use super::disk::replace_data_file;
 use super::error::StorageError;
 use super::sealed::{self, Lines};
 use crate::cluster::{StateCopy, Version};
@@ -32,14 +31,13 @@ impl StateCopy {
         (*values.get("cluster_id")? == cluster_id).then_some(StateCopy { term, state })
     }
 
-    /// Replaces the file in `data`. A backup by a member of the directory's group must read it.
+    /// Replaces the file in `data`.
     pub fn store(&self, data: &Path, cluster_id: &str) -> Result<(), StorageError> {
         let mut lines = Lines::new("members and settings for pgraftctl recover; do not edit");
         lines.add("cluster_id", cluster_id);
         lines.add("term", self.term.0);
         lines.add("state", hex(&wire::encode_state(&self.state)));
-        let group = fs::metadata(data).map_or(0, |dir| dir.mode() & 0o040);
-        replace_file(&data.join(StateCopy::FILE), lines.seal(), 0o600 | group)
+        replace_data_file(&data.join(StateCopy::FILE), lines.seal())
     }
 }
 
@@ -47,6 +45,7 @@ impl StateCopy {
 mod tests {
     use super::*;
     use crate::cluster::ClusterState;
+    use std::fs;
 
     #[test]
     fn a_copy_counts_only_if_it_is_whole_and_of_this_cluster() {

@@ -15,7 +15,7 @@ use super::{Lane, login};
 use crate::pg::{facts, guc, shared, slots, synchronous};
 use crate::server::auto_conf;
 use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, decode};
-use crate::storage::replace_file;
+use crate::storage::replace_data_file;
 use crate::text::one_line;
 
 /// The longest error message in the outcome.
@@ -162,7 +162,7 @@ fn alter_system(action: &str) -> Result<(), String> {
     if is_denied(auto_conf::FILE)
         && let Ok(text) = fs::read(auto_conf::FILE)
     {
-        let _ = replace_file(&guc::data_directory().join(auto_conf::FILE), text, 0o600);
+        let _ = replace_data_file(&guc::data_directory().join(auto_conf::FILE), text);
     }
     // SAFETY: within a transaction, in whose memory the parse tree lives. One statement of this
     // form gives a list of one RawStmt around an AlterSystemStmt.

@@ -6,14 +6,13 @@
 //! data directory have the file, too: without it, two copies would be two primaries.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use crate::config::Config;
 use crate::pg::guc;
 use crate::server::release::LEFT_FILE;
 use crate::shmem::FenceMode;
-use crate::storage::{Identity, StorageError, remove_file, replace_file};
+use crate::storage::{Identity, StorageError, remove_file, replace_data_file};
 
 /// The file `pgraft.member`.
 pub(in crate::pg) struct Marker {
@@ -42,7 +41,7 @@ impl Marker {
         if fs::read_to_string(&self.path).is_ok_and(|found| found == text) {
             return Ok(());
         }
-        replace_file(&self.path, &text, self.file_mode())
+        replace_data_file(&self.path, &text)
     }
 
     /// Whether this data directory is a copy that has not run on this node yet.
@@ -56,12 +55,6 @@ impl Marker {
     /// Removes the marker. Returns whether there was one.
     pub(in crate::pg) fn remove(&self) -> Result<bool, StorageError> {
         remove_file(&self.path)
-    }
-
-    /// The mode of PostgreSQL's own files: the group may read them if it may read the directory.
-    pub(super) fn file_mode(&self) -> u32 {
-        let dir = self.path.parent().and_then(|dir| fs::metadata(dir).ok());
-        dir.map_or(0o600, |dir| 0o600 | dir.permissions().mode() & 0o040)
     }
 }
 

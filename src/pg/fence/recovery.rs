@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::lsn::Lsn;
 use crate::older_copy::WalFiles;
 use crate::pg::{facts, guc, report};
-use crate::storage::{Owner, StorageError, remove_file, replace_file};
+use crate::storage::{Owner, StorageError, remove_file, replace_data_file, replace_file};
 
 const SIGNAL: &str = "standby.signal";
 const MARK: &str = "pgraft.standby";
@@ -170,6 +170,5 @@ fn has(name: &str) -> bool {
 }
 
 fn create(name: &str) -> Result<(), StorageError> {
-    let mode = Marker::of_server().file_mode();
-    replace_file(&guc::data_directory().join(name), "", mode)
+    replace_data_file(&guc::data_directory().join(name), "")
 }

@@ -17,7 +17,7 @@ use crate::raft::NodeId;
 use crate::server::reconciler::{Action, AdminWorker, Reconciler, Server};
 use crate::server::settings::warnings;
 use crate::server::{DesiredRole, DesiredState};
-use crate::storage::replace_file;
+use crate::storage::replace_data_file;
 use crate::sys;
 
 use super::check::Check;
@@ -199,7 +199,7 @@ impl Reconciliation {
             }
             Action::PromptStandbys => synchronous::prompt_standbys(),
             Action::SaveSetting(setting, value) => {
-                replace_file(&configuration::saved_file(setting), &value, 0o600)
+                replace_data_file(&configuration::saved_file(setting), &value)
                     .map_err(|error| error.to_string())?;
             }
             Action::ForgetSetting(setting) => {

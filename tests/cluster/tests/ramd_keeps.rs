@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::process::Command;
 use std::time::Duration;
 
 use pgraft_cluster::check::{SOON, await_did, await_log, await_streams};
@@ -470,6 +471,40 @@ fn a_ramd_that_hangs_gets_no_command_that_it_would_execute_later() {
         expect(code == 3 && !text.contains("the outcome is unknown"), || text.clone())?;
         holds_for("the server runs", Duration::from_secs(2), || {
             Ok(cluster.node(2).postmaster().is_some())
+        })
+    });
+}
+
+#[test]
+fn the_group_can_read_all_files_after_a_rewind_and_a_copy() {
+    with(Cluster::form_with_table("keeps-group", options("")), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let first = cluster.node(1);
+        first.change(&["stop", "--all", "--yes"])?;
+        for node in cluster.nodes() {
+            assert!(
+                Command::new("chmod")
+                    .args(["-R", "g+rX"])
+                    .arg(node.data())
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+        }
+        first.change(&["start", "--all"])?;
+        first.await_healthy_cluster()?;
+        first.change(&["config", "set", "work_mem=5MB"])?;
+        let old = cluster.await_primary(SOON)?;
+        cluster.node_mut(old).kill_all();
+        let (old, next) = (cluster.node(old), cluster.node(cluster.primary_after(old)?));
+        await_streams(old, next)?;
+        next.await_healthy_cluster()?;
+        next.change(&["switchover", "--to", &old.id().to_string(), "--yes"])?;
+        old.await_healthy_cluster()?;
+        next.change(&["reinit", &next.id().to_string(), "--yes"])?;
+        cluster.nodes().iter().try_for_each(|node| {
+            let found = Command::new("find").arg(node.data()).args(["!", "-perm", "-040"]).output();
+            equal(&*String::from_utf8_lossy(&found.unwrap().stdout), "", "the unreadable files")
         })
     });
 }

@@ -41,7 +41,7 @@ fn the_record_of_a_completed_rewind_does_not_bring_old_files_back() {
         let (saved, hba) = (node.ramd_state().join("own-files"), node.data().join("pg_hba.conf"));
         let rules = fs::read_to_string(&hba).unwrap();
         let label = fs::read_to_string(node.data().join("ramd.rewinds")).unwrap();
-        node.account.write_file(&saved.with_extension("label"), &label)?;
+        node.account.write_file(&saved.with_extension("label"), label.trim_end())?;
         fs::rename(cluster.make_folder("own-files")?, &saved).unwrap();
         node.account.write_file(&saved.join("pg_hba.conf"), "# the rules of that time\n")?;
         add_to_state(node, serde_json::json!({ "repair": "rewinding" }))?;

@@ -1,13 +1,11 @@
 //! Restores a consistent state after ramd was killed in a repair: the data directory is in its
 //! place, and the node's own files are in it. Then the reconciler continues the repair.
 
-use pgraft::repair::Stage;
+use pgraft::repair::{Progress, Stage};
 
 use super::own_files::{copy_own, restore_links};
-use super::swap::{
-    are_own_files_outdated, copy_dir, finish_replacement, own_files_dir, remove_own_files,
-    replace_data_directory,
-};
+use super::saved_files::{has_ended, own_files_dir, remove_own_files, saved_label};
+use super::swap::{copy_dir, finish_replacement, replace_data_directory};
 use super::tablespaces::uses_any;
 use crate::base::error::Result;
 use crate::base::settings::Settings;
@@ -16,6 +14,7 @@ use crate::model::state::State;
 
 pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
     forget_completed(settings, state)?;
+    recall_incomplete(settings, state)?;
     let saved = own_files_dir(settings);
     match state.get().progress.stage {
         // At least the first of the two renames was made.
@@ -42,24 +41,37 @@ pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
 /// Forgets a repair that the data directory shows to be complete. The state directory may come from
 /// a backup that was taken during that repair.
 fn forget_completed(settings: &Settings, state: &StateFile) -> Result<()> {
-    let State { progress, copied_tablespaces, .. } = state.get();
+    let State { progress, copied_tablespaces, rewind_label, .. } = state.get();
     let is_complete = match progress.stage {
         Stage::None => uses_any(&settings.data, &copied_tablespaces)?,
-        Stage::Rewinding | Stage::Configuring => are_own_files_outdated(settings)?,
+        Stage::Rewinding | Stage::Configuring => has_ended(settings, &rewind_label)?,
         Stage::Replacing => false,
     };
     if is_complete {
-        remove_own_files(settings)?;
         state.update(|state| (state.progress, state.copied_tablespaces) = Default::default())?;
         log::warn!("ignoring a repair in state.json that is complete already");
     }
     Ok(())
 }
 
+/// Takes up a rewind whose files are saved, but which `state.json` does not know, because that file
+/// was lost or is older. Removes the saved files of a rewind that has ended.
+fn recall_incomplete(settings: &Settings, state: &StateFile) -> Result<()> {
+    match saved_label(settings)? {
+        Some(label) if has_ended(settings, &label)? => remove_own_files(settings),
+        Some(label) if label != state.get().rewind_label => {
+            log::warn!("continuing a rewind that is missing in state.json");
+            let progress = Progress { stage: Stage::Rewinding, ..Progress::default() };
+            state.update(|state| (state.progress, state.rewind_label) = (progress, label))
+        }
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::own_files::{resolve_links, save_own};
-    use super::super::swap::label_own_files;
+    use super::super::saved_files::label_own_files;
     use super::*;
     use crate::base::files::rename;
     use crate::base::settings::beside;
@@ -117,7 +129,11 @@ mod tests {
         let data = &node.settings.data;
         let steps: [&dyn Fn(); 7] = [
             &|| create_data_directory(&saved.with_extension("new"), "incomplete"),
-            &|| save_own(data, &saved).and_then(|()| label_own_files(&node.settings)).unwrap(),
+            &|| {
+                save_own(data, &saved)
+                    .and_then(|()| label_own_files(&node.settings, &node.state()))
+                    .unwrap()
+            },
             &|| node.set_repair(Stage::Rewinding),
             &|| node.overwrite(),
             &|| node.set_repair(Stage::Configuring),
@@ -201,6 +217,29 @@ mod tests {
         fs::write(own_files_dir(&node.settings).join("postgresql.conf"), "outdated").unwrap();
         restart(&node, "the backup");
         assert_eq!(node.state().get().progress.stage, Stage::None);
+    }
+
+    #[test]
+    fn the_state_file_alone_may_be_lost_or_outdated() {
+        let node = Node::new();
+        let (file, stage) =
+            (node.settings.state.join("state.json"), || node.state().get().progress.stage);
+        rewind(&node, 4);
+        let backup = fs::read(&file).unwrap();
+        fs::remove_file(&file).unwrap();
+        restart(&node, "lost in a rewind");
+        assert_eq!(stage(), Stage::Rewinding);
+        node.set_repair(Stage::None);
+        restart(&node, "its end");
+
+        fs::write(&file, &backup).unwrap();
+        restart(&node, "restored after the rewind");
+        assert_eq!(stage(), Stage::None);
+
+        rewind(&node, 4);
+        fs::write(&file, &backup).unwrap();
+        restart(&node, "restored in the next rewind");
+        assert_eq!(stage(), Stage::Rewinding);
     }
 
     #[test]

@@ -26,6 +26,7 @@ mod progress;
 pub mod reconciler;
 pub mod rejoin;
 mod replaced;
+mod saved_files;
 mod saved_wal;
 pub mod settings;
 mod shared_locations;

@@ -11,11 +11,11 @@ use pgraft::repair::{
 use super::copy::{Copier, sync};
 use super::own_files::{copy_own, release, resolve_links, restore_links, save_own};
 use super::replaced::{Replaced, check_not_needed};
+use super::saved_files::{existing_own_files, label_own_files, own_files_dir, remove_own_files};
 use super::saved_wal::{self, Saved};
 use super::site::watch::remove_later_histories;
 use super::swap::{
-    copy_dir, finish_replacement, label_own_files, own_files_dir, remove_failed_copy,
-    remove_old_copies, remove_own_files, replace_data_directory,
+    copy_dir, finish_replacement, remove_failed_copy, remove_old_copies, replace_data_directory,
 };
 use super::tablespaces::{Layout, check_source, remove_incomplete};
 use super::{control, shared_locations, slots, standby, unarchived};
@@ -187,10 +187,11 @@ impl<'a> Rejoin<'a> {
             Step::KeepUnarchived => unarchived::keep(daemon, server, self.primary.as_ref().ok())?,
             Step::KeepOwnFiles => {
                 save_own(data, saved).and_then(|()| slots::copy(data, saved))?;
-                label_own_files(&daemon.settings)?;
+                label_own_files(&daemon.settings, &daemon.state)?;
             }
             Step::RestoreOwnFiles => {
-                copy_own(saved, data).and_then(|()| slots::copy(saved, data))?
+                copy_own(&existing_own_files(&daemon.settings)?, data)?;
+                slots::copy(saved, data)?;
             }
             Step::DiscardOwnFiles => remove_own_files(&daemon.settings)?,
             Step::TryRewind => {
@@ -203,7 +204,7 @@ impl<'a> Rejoin<'a> {
                 // A table's first file is removed last, so that a later attempt finds the rest.
                 unlogged.iter().rev().try_for_each(|file| remove(file))?;
                 shared_locations::protect(daemon, server, self.primary()?, recovers)?;
-                release(data, saved)?;
+                release(data, &existing_own_files(&daemon.settings)?)?;
                 self.pg_rewind(if recovers { &[] } else { &["--no-ensure-shutdown"] })?;
                 if daemon.state.get().site.follows {
                     // pg_rewind does nothing if the server has not replayed the WAL of a drill.
@@ -316,7 +317,7 @@ impl<'a> Rejoin<'a> {
     fn copy(&self, method: &CopyMethod, source: Option<u32>, is_last: bool) -> Result<()> {
         let Rejoin { daemon, server, .. } = *self;
         let own = match daemon.state.get().progress.stage {
-            Stage::Rewinding | Stage::Configuring => own_files_dir(&daemon.settings),
+            Stage::Rewinding | Stage::Configuring => existing_own_files(&daemon.settings)?,
             Stage::None | Stage::Replacing => server.data().to_owned(),
         };
         let (copier, started) =

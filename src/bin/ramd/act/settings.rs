@@ -10,6 +10,7 @@ use pgraft::cluster::{AdminRequest, FailureKind, SettingValues, SharedSettings};
 use pgraft::config::LOGINS_FILE;
 use pgraft::server::ledger::{self, Ledger};
 use pgraft::setting_files::SettingFiles;
+use pgraft::storage::replace_file;
 
 use super::standby::RESTORE_COMMAND;
 use crate::base::daemon::Daemon;
@@ -194,7 +195,7 @@ pub fn publish_login(daemon: &Daemon) -> Result<()> {
         (daemon.current_pgraft_conf().data_dir.join(LOGINS_FILE), login_parameters(daemon));
     let is_due = path.with_file_name("identity").exists()
         && fs::read_to_string(&path).ok().as_ref() != Some(&text);
-    if is_due { replace(&path, &text) } else { Ok(()) }
+    if is_due { Ok(replace_file(&path, &text, 0o600)?) } else { Ok(()) }
 }
 
 /// Removes the exceptions and the results of checks that a base backup has copied from another

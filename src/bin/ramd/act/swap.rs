@@ -3,76 +3,29 @@
 //! never worked. If the data directory is a symbolic link, its target is replaced.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use pgraft::repair::Stage;
-use pgraft::storage::replace_file;
-use pgraft::sys::random_bytes;
-use pgraft::text::hex;
 
+use super::saved_files::remove_own_files;
 use super::tablespaces::{remove_data_directory, set_aside};
 use crate::base::clock::unix_ms;
 use crate::base::error::{Error, Result};
-use crate::base::files::{link_target, read_text, remove, remove_tree, rename, replace};
+use crate::base::files::{link_target, rename};
 use crate::base::settings::{Settings, beside};
 use crate::base::state_file::StateFile;
 
 /// Previous data directories have this suffix and the Unix time.
 const OLD: &str = "old-";
-/// The file in the data directory that lists the rewinds after which its own files were restored.
-const ENDED_REWINDS: &str = "ramd.rewinds";
 
 /// Where a copy is made.
 pub fn copy_dir(settings: &Settings) -> PathBuf {
     beside(&link_target(&settings.data), "ramd-clone")
 }
 
-/// Where the node's own files are saved while a rewind replaces them.
-pub fn own_files_dir(settings: &Settings) -> PathBuf {
-    settings.state.join("own-files")
-}
-
 /// Where a copy that never worked is moved before it is removed.
 fn failed_dir(settings: &Settings) -> PathBuf {
     beside(&link_target(&settings.data), "ramd-failed")
-}
-
-/// The file with the label of the saved files.
-fn label_file(settings: &Settings) -> PathBuf {
-    own_files_dir(settings).with_extension("label")
-}
-
-/// Gives the saved files a random label, which is entered in [`ENDED_REWINDS`] at their removal.
-pub fn label_own_files(settings: &Settings) -> Result<()> {
-    let label = random_bytes::<8>().map_err(Error::system("get random bytes"))?;
-    replace(&label_file(settings), hex(&label) + "\n")
-}
-
-/// Whether the saved files belong to a rewind that has ended, and so must not be restored.
-pub fn are_own_files_outdated(settings: &Settings) -> Result<bool> {
-    let Some(label) = read_text(&label_file(settings))? else { return Ok(false) };
-    let ended = read_text(&settings.data.join(ENDED_REWINDS))?.unwrap_or_default();
-    Ok(ended.lines().any(|line| line == label.trim_end()))
-}
-
-/// Removes the saved files, because keys may be among them.
-pub fn remove_own_files(settings: &Settings) -> Result<()> {
-    let saved = own_files_dir(settings);
-    if let Some(label) = read_text(&label_file(settings))? {
-        // A full disk must not keep the server from starting.
-        enter_rewind(&settings.data, &label).unwrap_or_else(|error| log::warn!("{error}"));
-    }
-    remove_tree(&saved.with_extension("new"))?;
-    remove_tree(&saved)?;
-    remove(&label_file(settings))
-}
-
-/// A backup by a member of the directory's group must be able to read the file.
-fn enter_rewind(data: &Path, label: &str) -> Result<()> {
-    let (ended, group) =
-        (data.join(ENDED_REWINDS), data.metadata().map_or(0, |it| it.mode() & 0o040));
-    Ok(replace_file(&ended, read_text(&ended)?.unwrap_or_default() + label, 0o600 | group)?)
 }
 
 /// Moves the complete copy to the place of the data directory, on which no server runs. `untested`:
@@ -142,6 +95,7 @@ fn previous_directories(data: &Path) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::files::remove_tree;
 
     #[test]
     fn only_copies_that_never_worked_are_not_kept() {

@@ -184,6 +184,8 @@ pub enum Error {
     CopyCancelled,
     #[error("the copy was complete already, and has replaced the data")]
     CopyComplete,
+    #[error("this node's files were lost during a rewind; put its configuration files into {0:?}")]
+    OwnFilesLost(PathBuf),
     #[error("{0}")]
     NotArchived(String),
     #[error("{0:?} already exists")]

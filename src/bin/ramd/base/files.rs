@@ -6,7 +6,7 @@ use std::iter::successors;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use pgraft::storage::replace_file;
+use pgraft::storage::replace_data_file;
 use serde::de::DeserializeOwned;
 
 use super::error::{Error, Result};
@@ -83,9 +83,9 @@ pub fn rename(from: &Path, to: &Path) -> Result<()> {
     sync_dir(to.parent().unwrap_or(Path::new("/")))
 }
 
-/// Replaces a file durably and atomically.
+/// Replaces a file durably and atomically. The group may read it if it may read the directory.
 pub fn replace(path: &Path, text: impl AsRef<[u8]>) -> Result<()> {
-    Ok(replace_file(path, text, 0o600)?)
+    Ok(replace_data_file(path, text)?)
 }
 
 /// Removes a directory with its contents, if it exists.

@@ -48,6 +48,8 @@ pub struct State {
     pub copied_tablespaces: Vec<PathBuf>,
     /// The end of the server's WAL when a user last requested a copy; `None`: it did not stream.
     pub old_server_lsn: Option<u64>,
+    /// Identifies the latest rewind.
+    pub rewind_label: String,
     /// The repair that was in progress.
     #[serde(flatten)]
     pub progress: Progress,

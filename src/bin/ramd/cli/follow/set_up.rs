@@ -7,6 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use super::Files;
+use pgraft::storage::replace_file;
+
 use super::console::Console;
 use super::ini::{self, Entry, OF_STANDBYS};
 use crate::base::clock::{iso8601, unix_ms};
@@ -78,7 +80,9 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
         chown(path, Some(owner.uid()), Some(owner.gid()))
             .map_err(Error::file("change the owner of", path))
     };
-    let write = |path: &Path, text: &[u8]| files::replace(path, text).and_then(|()| own(path));
+    let write = |path: &Path, text: &[u8]| {
+        replace_file(path, text, 0o600).map_err(Error::from).and_then(|()| own(path))
+    };
     // In place, because the file keeps its owner and its mode.
     let write_ini =
         |text: &[u8]| fs::write(&files.ini, text).map_err(Error::file("write", &files.ini));
