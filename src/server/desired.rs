@@ -42,6 +42,8 @@ pub struct DesiredState {
     pub permanent_slots: Option<BTreeSet<String>>,
     /// What logical failover slots need; `None` if there are none, or nothing must change now.
     pub failover_slots: Option<FailoverSlots>,
+    /// Whether automatic failover is paused.
+    pub is_paused: bool,
     /// The standbys that commits wait for; `None` if the setting must not change now.
     pub synchronous_standbys: Option<SynchronousStandbys>,
 }

@@ -122,7 +122,7 @@ impl OwnServer {
             && self.successor_is_promoted == successor_is_promoted
             && (&desired.indirect, desired.delay_ms) == (&indirect, delay_ms)
             && (self.settings_at, self.site_serial) == (settings_at, now.cluster.site.serial)
-            && desired.failover_slots == failover_slots
+            && (&desired.failover_slots, desired.is_paused) == (&failover_slots, now.cluster.paused)
             && (desired.removed == now.cluster.removed || !knows_log)
             && desired.slots.iter().copied().eq(slots());
         if is_unchanged {
@@ -147,7 +147,7 @@ impl OwnServer {
         desired.timeline_of_other = other.map(|primary| primary.timeline);
         desired.abandoned_timeline = now.cluster.abandoned_timeline();
         desired.permanent_slots = settings_at.map(|_| now.cluster.permanent_slots());
-        desired.failover_slots = failover_slots;
+        (desired.failover_slots, desired.is_paused) = (failover_slots, now.cluster.paused);
         desired.removed = now.cluster.removed.iter().copied().filter(|_| knows_log).collect();
         desired.leads_site =
             now.cluster.site.follows() && now.primary().is_some_and(|named| named.node == now.node);

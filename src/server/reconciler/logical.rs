@@ -4,7 +4,7 @@
 use super::{Action, AdminCommand, Changes, Server};
 use crate::cluster::SlotReport;
 use crate::cluster::settings::slot_names;
-use crate::server::{DesiredRole, FailoverSlots, standby_name};
+use crate::server::{DesiredRole, DesiredState, FailoverSlots, standby_name};
 
 const RECORD_EVERY_NS: u64 = 500_000_000;
 
@@ -62,12 +62,12 @@ pub(super) struct Synchronization {
 impl Synchronization {
     pub(super) fn plan(
         &mut self,
-        role: &DesiredRole,
-        wanted: Option<&FailoverSlots>,
+        desired: &DesiredState,
         primary: SlotReport,
         server: &Server,
         to_do: &mut Changes,
     ) {
+        let (role, wanted) = (&desired.role, desired.failover_slots.as_ref());
         let replayed = server.recovery.replayed_timeline;
         let follows = server.is_standby()
             && matches!(role, DesiredRole::Standby { timeline, .. } if replayed >= *timeline);
@@ -77,6 +77,16 @@ impl Synchronization {
             to_do.actions.push(Action::EndSlotSync);
         } else if is_on && streams && std::mem::replace(&mut self.requested, primary) != primary {
             to_do.actions.push(Action::WakeSlotSync);
+        }
+        // The primary may be restored from a backup, which has no slots. PostgreSQL would drop the
+        // copies, although the administrator can still give the restore up.
+        let has_copies = server.is_standby() && server.logical.slots.iter().any(|it| it.is_copy);
+        if desired.is_paused && has_copies && (!streams || primary.ready == 0) {
+            if is_on {
+                to_do.set("sync_replication_slots", "off".to_owned());
+                to_do.commands.push(AdminCommand::Reload);
+            }
+            return;
         }
         let is_settled = streams
             || server.is_standby()

@@ -592,13 +592,7 @@ impl Reconciler {
             };
             to_do.commands.extend(slots::commands(&server.slots, &desired.slots, retention));
         }
-        self.synchronization.plan(
-            role,
-            desired.failover_slots.as_ref(),
-            self.primary_slots,
-            server,
-            to_do,
-        );
+        self.synchronization.plan(&desired, self.primary_slots, server, to_do);
         let are_names_new = self.names_change.is_recent(server);
         let is_deposed =
             !is_standby && !matches!(role, DesiredRole::Primary { .. } | DesiredRole::Unchanged);

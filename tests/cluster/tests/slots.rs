@@ -230,6 +230,31 @@ fn a_former_primary_replaces_its_slot_by_a_copy_and_drops_that_when_delayed() {
 }
 
 #[test]
+fn during_a_pause_the_standbys_keep_the_slots_that_a_restored_primary_lacks() {
+    with(formed("slots-restore", "", LOGICAL), |cluster| {
+        let create =
+            "SELECT pg_create_logical_replication_slot('s', 'test_decoding', failover => true)";
+        let consume =
+            "SELECT pg_log_standby_snapshot(), pg_logical_slot_get_changes('s', NULL, NULL)";
+        let mut session = cluster.node(1).session()?;
+        session.run(create)?;
+        await_ready(cluster, 1, &[2, 3], "1", || Ok(session.run(consume)?))?;
+        session.run("SELECT pgraft_pause()")?;
+        cluster.node_mut(1).stop(Stop::Fast)?;
+        await_value(cluster.node(2), "SHOW sync_replication_slots", "off")?;
+        std::fs::remove_dir_all(cluster.node(1).data().join("pg_replslot/s")).unwrap();
+        cluster.node_mut(1).start()?;
+        cluster.await_streaming(1, REPAIRED)?;
+        holds_for("the copy stays", Duration::from_secs(2), || {
+            Ok(cluster.node(2).session()?.value(READY)?.as_deref() == Some("1"))
+        })?;
+
+        cluster.node(1).session()?.run("SELECT pgraft_resume()")?;
+        await_value(cluster.node(2), READY, "0")
+    });
+}
+
+#[test]
 fn feedback_can_be_turned_off_while_slots_are_copied() {
     with(formed("slots-feedback", "", LOGICAL), |cluster| {
         await_version(cluster.node(1))?;
