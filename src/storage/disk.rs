@@ -232,8 +232,8 @@ pub fn replace_file(path: &Path, text: impl AsRef<[u8]>, mode: u32) -> Result<()
     sync_dir(dir).map_err(StorageError::io("sync", dir))
 }
 
-/// Like [`replace_file`], with the mode of PostgreSQL's own files: the group may read the file if it
-/// may read the directory. A backup by a member of that group would fail otherwise.
+/// Like [`replace_file`], with the mode of PostgreSQL's own files: the group may read the file if
+/// it may read the directory. A backup by a member of that group would fail otherwise.
 pub fn replace_data_file(path: &Path, text: impl AsRef<[u8]>) -> Result<(), StorageError> {
     let dir = path.parent().and_then(|dir| dir.metadata().ok());
     replace_file(path, text, 0o600 | dir.map_or(0, |dir| dir.mode() & 0o040))

@@ -1,6 +1,7 @@
 //! The directory that holds the node's own files during a rewind. Each rewind has a random label,
-//! which is kept beside that directory and in `state.json`, and is entered in the data directory at
-//! the end. So ramd can tell which rewind is incomplete, even if one of the two comes from a backup.
+//! which is stored beside that directory and in `state.json`. When the rewind ends, the label is
+//! also recorded in the data directory. So ramd can tell whether a rewind is incomplete, even if
+//! its state was lost or restored from a backup.
 
 use std::path::PathBuf;
 

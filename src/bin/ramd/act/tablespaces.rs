@@ -198,12 +198,12 @@ pub fn remove_incomplete(state: &StateFile) -> Result<()> {
 
 /// Whether a tablespace or `pg_wal` of this data directory is in one of `directories`.
 pub fn uses_any(data: &Path, directories: &[PathBuf]) -> Result<bool> {
-    let mut existing = directories.iter().filter_map(|it| it.canonicalize().ok()).peekable();
-    if existing.peek().is_none() {
-        return Ok(false);
+    for directory in directories.iter().filter_map(|it| it.canonicalize().ok()) {
+        if locations(data)?.contains(&directory) || wal_location(data) == Some(directory) {
+            return Ok(true);
+        }
     }
-    let used = Vec::from_iter(locations(data)?.into_iter().chain(wal_location(data)));
-    Ok(existing.any(|directory| used.contains(&directory)))
+    Ok(false)
 }
 
 /// Moves the tablespaces of a data directory that `copy` replaces to directories of their own.
