@@ -7,6 +7,8 @@ use crate::cluster::settings::slot_names;
 use crate::server::{DesiredRole, DesiredState, FailoverSlots, standby_name};
 
 const RECORD_EVERY_NS: u64 = 500_000_000;
+/// A WAL receiver that cannot follow the primary's timeline also streams, but only for a moment.
+const STEADY_AFTER_NS: u64 = 1_000_000_000;
 
 /// The logical failover slots of a server, and its settings for them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -57,6 +59,8 @@ pub(super) struct Synchronization {
     /// The slots of the primary when PostgreSQL was last asked to copy them.
     requested: SlotReport,
     next_record_ns: u64,
+    /// The WAL receiver that streams, and since when it has done so.
+    stream: Option<(i32, u64)>,
 }
 
 impl Synchronization {
@@ -78,10 +82,14 @@ impl Synchronization {
         } else if is_on && streams && std::mem::replace(&mut self.requested, primary) != primary {
             to_do.actions.push(Action::WakeSlotSync);
         }
-        // The primary may be restored from a backup, which has no slots. PostgreSQL would drop the
-        // copies, although the administrator can still give the restore up.
+        let pid = server.receiver.streaming_pid.filter(|_| streams);
+        let same = self.stream.filter(|(known, _)| Some(*known) == pid);
+        self.stream = same.or(pid.map(|pid| (pid, server.now_ns)));
+        let is_steady = self.stream.is_some_and(|(_, ns)| server.now_ns >= ns + STEADY_AFTER_NS);
+        // A primary that this standby does not follow may be restored from a backup, which has no
+        // slots. PostgreSQL would drop the copies, although the restore can still be given up.
         let has_copies = server.is_standby() && server.logical.slots.iter().any(|it| it.is_copy);
-        if desired.is_paused && has_copies && (!streams || primary.ready == 0) {
+        if desired.is_paused && has_copies && !is_steady {
             if is_on {
                 to_do.set("sync_replication_slots", "off".to_owned());
                 to_do.commands.push(AdminCommand::Reload);

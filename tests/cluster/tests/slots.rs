@@ -243,13 +243,18 @@ fn during_a_pause_the_standbys_keep_the_slots_that_a_restored_primary_lacks() {
         cluster.node_mut(1).stop(Stop::Fast)?;
         await_value(cluster.node(2), "SHOW sync_replication_slots", "off")?;
         std::fs::remove_dir_all(cluster.node(1).data().join("pg_replslot/s")).unwrap();
+        // As after a restore, the standbys can log in, but get no WAL.
+        let hba = cluster.node(1).data().join("pg_hba.conf");
+        let rules = std::fs::read_to_string(&hba).unwrap();
+        std::fs::write(&hba, format!("host replication all all reject\n{rules}")).unwrap();
         cluster.node_mut(1).start()?;
-        cluster.await_streaming(1, REPAIRED)?;
         holds_for("the copy stays", Duration::from_secs(2), || {
             Ok(cluster.node(2).session()?.value(READY)?.as_deref() == Some("1"))
         })?;
 
-        cluster.node(1).session()?.run("SELECT pgraft_resume()")?;
+        // A primary that they follow has dropped the slot on purpose.
+        std::fs::write(&hba, rules).unwrap();
+        cluster.node(1).reload();
         await_value(cluster.node(2), READY, "0")
     });
 }
