@@ -33,7 +33,7 @@ use crate::{api, validate};
 
 /// How long the current action may take to end when ramd exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The interval of checks for signals.
+/// How often the main thread checks for signals and for a deleted state directory.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the daemon until it receives SIGTERM or SIGINT.
@@ -115,7 +115,7 @@ pub fn run(options: &Options) -> Result<()> {
             }
             Some(_) => break,
         }
-        // The doctor reports a directory that stays missing.
+        // Errors are ignored here. `pgraftctl doctor` reports a missing state directory.
         let _ = restore_state_directory(&daemon, &mut lock);
     }
     log::info!("ramd exits; PostgreSQL keeps running");

@@ -7,7 +7,8 @@ use crate::cluster::settings::slot_names;
 use crate::server::{DesiredRole, DesiredState, FailoverSlots, standby_name};
 
 const RECORD_EVERY_NS: u64 = 500_000_000;
-/// A WAL receiver that cannot follow the primary's timeline also streams, but only for a moment.
+/// How long a WAL receiver must stream before the standby counts as following its primary. A
+/// receiver that cannot follow the primary's timeline reports streaming briefly before it fails.
 const STEADY_AFTER_NS: u64 = 1_000_000_000;
 
 /// The logical failover slots of a server, and its settings for them.

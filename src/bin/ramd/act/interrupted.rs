@@ -38,8 +38,8 @@ pub fn restore(settings: &Settings, state: &StateFile) -> Result<()> {
     }
 }
 
-/// Forgets a repair that the data directory shows to be complete. The state directory may come from
-/// a backup that was taken during that repair.
+/// Removes a repair from the state if it has been completed in the data directory. The two differ
+/// if the state was restored from a backup that was taken during the repair.
 fn forget_completed(settings: &Settings, state: &StateFile) -> Result<()> {
     let State { progress, copied_tablespaces, rewind_label, .. } = state.get();
     let is_complete = match progress.stage {
@@ -54,8 +54,8 @@ fn forget_completed(settings: &Settings, state: &StateFile) -> Result<()> {
     Ok(())
 }
 
-/// Takes up a rewind whose files are saved, but which `state.json` does not know, because that file
-/// was lost or is older. Removes the saved files of a rewind that has ended.
+/// Adds an interrupted rewind to the state if it is missing there, because `state.json` was lost or
+/// is outdated. If that rewind has ended, its saved files are removed instead.
 fn recall_incomplete(settings: &Settings, state: &StateFile) -> Result<()> {
     match saved_label(settings)? {
         Some(label) if has_ended(settings, &label)? => remove_own_files(settings),

@@ -1,6 +1,5 @@
-//! Keeps the old server instead of a requested copy: if a user cancels the copy, or if commits need
-//! that server. The copy can be repeated later, and waiting for its end could stop all commits for
-//! hours.
+//! Ends a requested copy early, so that the standby keeps its present data. This happens if a user
+//! cancels the copy, or if commits wait for this standby. Otherwise they might wait for hours.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -45,8 +44,8 @@ pub fn cancel_copy(daemon: &Daemon, timeout: Duration) -> Result<String> {
     }
 }
 
-/// Returns a check for the programs of a copy. It fails if the copy is cancelled, or once the old
-/// server has been needed for some time.
+/// Returns a check for the programs of a copy. It fails if the copy is cancelled, or once commits
+/// have waited for the old server for [`WAIT_MAX`].
 pub fn guard(daemon: &Daemon, primary: &Primary) -> impl FnMut() -> Result<()> + use<> {
     let (daemon, primary, state) = (daemon.clone(), primary.clone(), daemon.state.get());
     let position = state.old_server_lsn.filter(|_| state.progress.copy_requested);

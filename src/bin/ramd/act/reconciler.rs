@@ -230,7 +230,7 @@ impl Reconciler {
         own_files::create_dir(&self.daemon.settings.data)?;
         self.daemon.is_copy_cancelled.store(false, Relaxed);
         self.repair(Ok(primary), reason, &request).inspect_err(|_| {
-            // A cancellation is not the reason for the state of the server.
+            // Otherwise, `status` would show the cancellation as the reason for a stopped server.
             if self.daemon.is_copy_cancelled.load(Relaxed) {
                 self.daemon.set_last_error(&Ok(()));
             }

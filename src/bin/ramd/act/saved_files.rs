@@ -21,7 +21,7 @@ pub fn own_files_dir(settings: &Settings) -> PathBuf {
     settings.state.join("own-files")
 }
 
-/// The same, but fails if the directory is lost.
+/// Like [`own_files_dir`], but fails if the directory does not exist.
 pub fn existing_own_files(settings: &Settings) -> Result<PathBuf> {
     let saved = own_files_dir(settings);
     if saved.exists() { Ok(saved) } else { Err(Error::OwnFilesLost(saved)) }
@@ -52,7 +52,7 @@ pub fn has_ended(settings: &Settings, label: &str) -> Result<bool> {
 /// Removes the saved files, because keys may be among them.
 pub fn remove_own_files(settings: &Settings) -> Result<()> {
     if let Some(label) = saved_label(settings)? {
-        // A full disk must not keep the server from starting.
+        // Failure is not fatal, because the server must start even if its disk is full.
         record_end(settings, &label).unwrap_or_else(|error| log::warn!("{error}"));
     }
     remove(&label_file(settings))?;

@@ -23,7 +23,8 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Locked while the stand-in votes.
 static VOTING: Mutex<()> = Mutex::new(());
 
-/// Waits for the end of consensus after [`Daemon::exit`], which restores deleted log segments.
+/// Waits until the stand-in has stopped after [`Daemon::exit`]. It restores any deleted log
+/// segments when it stops.
 pub fn finish() {
     drop(threads::lock(&VOTING));
 }

@@ -172,7 +172,8 @@ pub fn check_extension(api: &Api) -> Result<(), ApiError> {
     check_statement(api, "SELECT FROM pgraft_status()")
 }
 
-/// Fails if the functions in a single statement are missing or forbidden. It is not executed.
+/// Fails if a function in `sql` is missing or forbidden. `sql` must be a single statement, and is
+/// only explained, not executed.
 fn check_statement(api: &Api, sql: &str) -> Result<(), ApiError> {
     let Ok(target) = Target::local(&api.daemon) else { return Ok(()) };
     match query(&target, &format!("EXPLAIN {sql}"), CHECK_TIMEOUT) {
