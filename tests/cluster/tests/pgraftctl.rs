@@ -373,7 +373,9 @@ fn a_new_copy_shows_its_progress() {
     let options = Options { nodes: 2, failover: true, ..Options::default() };
     with(Cluster::form_with_table("progress", options), |cluster| {
         let programs = cluster.node(2).wrap_programs(|name, real, _| {
-            let limit = if name == "pg_basebackup" { "--max-rate=12M" } else { "" };
+            // ramd measures once a second and passes the figure on once a second, so the first
+            // one may appear after two seconds. At this rate, a copy takes about five.
+            let limit = if name == "pg_basebackup" { "--max-rate=5M" } else { "" };
             format!("exec {} {limit} \"$@\"\n", real.display())
         })?;
         let _ramds =
