@@ -61,6 +61,9 @@ pub struct Context<E: Effects> {
     /// refused its connection. It dials no peers then. It still votes, because a leader that adds
     /// it again may need its vote.
     pub(super) removed: bool,
+    /// Until this time, a removed node dials peers nevertheless, because a node of another cluster
+    /// has dialled it. Only the answer to its own call can tell it of a recovery.
+    pub(super) calls_back_until_ns: u64,
     /// The log or the snapshot on disk records that this directory takes part in the cluster.
     pub(super) confirmed: bool,
     /// The time up to which `raft` knows that time has passed.

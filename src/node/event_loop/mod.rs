@@ -233,6 +233,7 @@ impl<E: Effects> EventLoop<E> {
             latest,
             raft,
             removed: cluster.removed.contains(&identity.node),
+            calls_back_until_ns: 0,
             identity,
             cluster,
             applied_term,

@@ -24,6 +24,8 @@ impl<E: Effects> EventLoop<E> {
             NetEvent::HandshakeRefused { address, refusal, by_us, .. } => {
                 if let (Some(address), false) = (address, by_us) {
                     self.on_refused(address, refusal);
+                } else if by_us && refusal == Refusal::ClusterUuid && self.cx.removed {
+                    self.connections.call_back(&mut self.cx);
                 }
             }
             NetEvent::Packet { from, packet, .. } => self.on_packet(from, packet),

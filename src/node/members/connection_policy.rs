@@ -19,6 +19,8 @@ use crate::wire::{Directories, Hello, Packet, Versions};
 
 /// After this time without a majority, a member also dials its `raft_peer_addresses`.
 const SEEK_AFTER_NS: u64 = 3_000_000_000;
+/// How long a removed node dials its former peers after a node of another cluster has dialled it.
+const CALL_BACK_NS: u64 = 10_000_000_000;
 
 /// The facts beside the applied members that decide about connections.
 #[derive(Debug, Default)]
@@ -155,6 +157,13 @@ impl ConnectionPolicy {
         cx.fx.update_gate(hello, directories, removed);
     }
 
+    /// A node of another cluster has dialled this removed node. That may be its own cluster, which
+    /// was recovered meanwhile and adds it again.
+    pub(crate) fn call_back<E: Effects>(&self, cx: &mut Context<E>) {
+        cx.calls_back_until_ns = cx.fx.now_ns() + CALL_BACK_NS;
+        self.dial(cx);
+    }
+
     /// Dials the nodes that this node needs a connection to, and closes the others.
     pub(crate) fn dial<E: Effects>(&self, cx: &mut Context<E>) {
         let own = cx.identity.node;
@@ -164,13 +173,14 @@ impl ConnectionPolicy {
             false => &cx.recorded.members,
         };
         let others = members.values().filter(|member| member.id != own);
-        let mut wanted: BTreeSet<Address> = match cx.removed {
+        let is_silent = cx.removed && cx.fx.now_ns() >= cx.calls_back_until_ns;
+        let mut wanted: BTreeSet<Address> = match is_silent {
             true => BTreeSet::new(),
             false => others.map(|member| member.raft_address.clone()).collect(),
         };
         // Without a leader, the log cannot learn that the members have other addresses now.
         let seeks = cx.fx.now_ns() >= cx.quorum_ns + SEEK_AFTER_NS;
-        if (!is_member || seeks) && !cx.removed {
+        if (!is_member || seeks) && !is_silent {
             wanted.extend(cx.config.peer_addresses.iter().cloned());
         }
         // After a start, only a leader can say that the last change of an address is committed.

@@ -146,6 +146,26 @@ fn a_removed_node_loses_its_slot_stops_following_and_may_return() {
 }
 
 #[test]
+fn a_node_that_was_removed_before_a_recovery_may_return() {
+    with(formed("strangers-recovered", 3, ""), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["remove", "node3", "--yes"])?;
+        await_value(cluster.node(3), "SHOW primary_conninfo", "")?;
+        cluster.kill_node(&mut ramds[1]);
+        let (primary, removed) = (cluster.node(1), cluster.node(3));
+        primary.await_output(&["recover"], "add --give-up")?;
+        primary.change(&["recover", "--give-up", "2", "--yes"])?;
+
+        for (id, is_lost) in [(2, true), (3, false)] {
+            let address = cluster.node(id).raft_address();
+            let (code, text) = primary.pgraftctl(&["join", &id.to_string(), &address])?;
+            equal((code, text.contains("has not connected")), (0, is_lost), &text)?;
+        }
+        await_streams(removed, primary)
+    });
+}
+
+#[test]
 fn a_removed_server_without_pgraft_does_not_confirm_for_the_next_node_with_its_id() {
     with(formed("strangers-id", 3, ""), |cluster| {
         cluster.node(3).session()?.run("SELECT pgraft_stop()")?;

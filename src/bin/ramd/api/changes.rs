@@ -21,7 +21,7 @@ use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::answer::{ApiError, DryRun, OUTCOME_UNKNOWN, OneOperation};
-use crate::model::change::{Change, Command, NodeName};
+use crate::model::change::{Change, Command, NodeName, Whole};
 use crate::model::member::State;
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
@@ -46,6 +46,8 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// A checkpoint or a large transaction may undo the gain of so many attempts in a row.
 const SETBACKS_MAX: u32 = 3;
+/// For the first connection of a node that was added.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For the election of another Raft leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a stop and a start of the server.
@@ -249,6 +251,12 @@ fn execute(
             old_server::cancel_copy(&api.daemon, COMMAND_TIMEOUT).map_err(ApiError::from)
         }
     };
+    let outcome = match (change, outcome) {
+        (Change::AddNode { id: Whole(id), .. }, Ok(done)) => {
+            Ok(done + &unless_connected(api, *id as u32))
+        }
+        (_, outcome) => outcome,
+    };
     // The machine may fail before the monitor has seen the pause.
     if matches!((change, &outcome), (Change::Pause { .. }, Ok(_)))
         && let Err(error) = api.daemon.state.update(|state| state.paused = true)
@@ -259,6 +267,23 @@ fn execute(
     let reason = format!("{} ({requester})", plan.text);
     api.daemon.history.finished(change.name(), &reason, result, started.elapsed());
     outcome
+}
+
+/// A warning if the node that was added does not connect soon. That is no error, because a node
+/// may be added before it is started.
+fn unless_connected(api: &Api, id: u32) -> String {
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
+    let is_connected = |page: Page| page.member(id).is_some_and(|it| it.reachable == Some(true));
+    while !api.monitor.read_page().is_ok_and(is_connected) {
+        if Instant::now() >= deadline {
+            return format!(
+                "; WARNING: node {id} has not connected. Start it, or look for the cause in its \
+                 log"
+            );
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    String::new()
 }
 
 fn change_site(
