@@ -126,7 +126,9 @@ impl Synchronization {
         if list != server.settings.synchronized_standby_slots {
             to_do.set("synchronized_standby_slots", list);
         }
-        if is_settled && synchronizes != Some(is_on) {
+        // A node that has just started may not know of a pause yet.
+        let is_too_early = !is_on && has_copies && streams && !is_steady;
+        if is_settled && !is_too_early && synchronizes != Some(is_on) {
             to_do.set("sync_replication_slots", if is_on { "off" } else { "on" }.to_owned());
         }
         if to_do.commands.len() > before {

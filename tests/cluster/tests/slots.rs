@@ -260,6 +260,42 @@ fn during_a_pause_the_standbys_keep_the_slots_that_a_restored_primary_lacks() {
 }
 
 #[test]
+fn a_standby_that_starts_during_a_restore_keeps_its_slots() {
+    with(formed("slots-restore-start", "", LOGICAL), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let create =
+            "SELECT pg_create_logical_replication_slot('s', 'test_decoding', failover => true)";
+        let consume =
+            "SELECT pg_log_standby_snapshot(), pg_logical_slot_get_changes('s', NULL, NULL)";
+        let mut session = cluster.node(1).session()?;
+        session.run(create)?;
+        await_ready(cluster, 1, &[2, 3], "1", || Ok(session.run(consume)?))?;
+        // Node 2 does not learn of the pause.
+        cluster.kill_node(&mut ramds[1]);
+        let (primary, standby) = (cluster.node(1), cluster.node(2));
+        primary.change(&["pause"])?;
+        // As after a restore, the standbys can log in, but get no WAL.
+        let hba = primary.data().join("pg_hba.conf");
+        let rules = std::fs::read_to_string(&hba).unwrap();
+        std::fs::write(&hba, format!("host replication all all reject\n{rules}")).unwrap();
+        primary.reload();
+        session.run("SELECT pg_drop_replication_slot('s')")?;
+
+        let before = standby.log().len();
+        ramds[1] = standby.start_ramd()?;
+        primary.await_output(&["status"], "pgraftctl start node2")?;
+        primary.change(&["start", "node2"])?;
+        await_value(standby, READY, "1")?;
+        holds_for("no slots are copied", Duration::from_secs(2), || {
+            Ok(!standby.log()[before..].contains("slot sync worker started"))
+        })?;
+        std::fs::write(&hba, rules).unwrap();
+        primary.reload();
+        await_value(standby, READY, "0")
+    });
+}
+
+#[test]
 fn feedback_can_be_turned_off_while_slots_are_copied() {
     with(formed("slots-feedback", "", LOGICAL), |cluster| {
         await_version(cluster.node(1))?;

@@ -90,6 +90,9 @@ pub fn start_within(daemon: &Daemon, server: &Server, timeout: Duration) -> Resu
         let _ = site::watch::check(daemon);
     }
     demote_if_behind_archive(daemon, server)?;
+    if is_member(daemon) {
+        slots::suspend_synchronization(daemon, server).unwrap_or_else(|it| log::warn!("{it}"));
+    }
     let mut started = launch(daemon, server, timeout);
     let again = || {
         end_orphans(daemon, server)?;

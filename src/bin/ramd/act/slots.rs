@@ -1,7 +1,8 @@
 //! Keeps the positions of permanent slots and of the members' slots through a rewind. `pg_rewind`
 //! removes all slots, and a new one cannot begin in the past.
 //!
-//! Also drops pgraft's slots on a stopped server if it leaves its cluster, or they are damaged.
+//! Also drops pgraft's slots on a stopped server if it leaves its cluster, or they are damaged,
+//! and protects the copies of logical slots in a start.
 
 use std::fs;
 use std::path::Path;
@@ -10,9 +11,13 @@ use pgraft::cluster::settings::slot_names;
 use pgraft::server::reconciler::slot_owner;
 use pgraft::server::release::is_ours;
 
+use super::standby;
+use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::{entries, read, read_text, remove_tree, rename, replace};
 use crate::observe::checkpoint::read_label;
+use crate::observe::configuration;
+use crate::observe::server::Server;
 
 /// pgraft lists the permanent slots of the server here.
 const LIST: &str = "pgraft.slots";
@@ -43,6 +48,24 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
             remove_tree(&slot)?;
             rename(&new, &slot)?;
         }
+    }
+    Ok(())
+}
+
+/// Keeps a standby with logical slots from synchronizing them until pgraft has seen it follow its
+/// primary. A primary that was restored meanwhile has no slots, and PostgreSQL would drop the
+/// copies as soon as it starts, although the restore can still be given up.
+pub fn suspend_synchronization(daemon: &Daemon, server: &Server) -> Result<()> {
+    const NAME: &str = "sync_replication_slots";
+    let is_logical = |slot: &fs::DirEntry| {
+        let state = fs::read(slot.path().join("state")).unwrap_or_default();
+        state.get(DATABASE).is_some_and(|oid| oid != [0; 4])
+    };
+    if server.data().join("standby.signal").exists()
+        && entries(&server.data().join("pg_replslot"))?.iter().any(is_logical)
+        && configuration::value(&daemon.settings, server, NAME)? == "on"
+    {
+        standby::alter(server.data(), [(NAME, Some("off".to_owned()))])?;
     }
     Ok(())
 }
