@@ -244,7 +244,8 @@ impl Options {
             _ if self.force => return Ok(None),
             _ => {
                 return Err(refused("no majority of the nodes answers").hint(
-                    "To go on with the cluster, use `pgraftctl recover`. Otherwise, add --force.",
+                    "Check the network first, because the other nodes may have a primary. If they \
+                     are lost, use `pgraftctl recover` to go on with the cluster, or add --force.",
                 ));
             }
         };
