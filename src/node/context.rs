@@ -25,6 +25,9 @@ pub const WRONG_DIRECTORY: &str = "\
 
 /// A peer that sent nothing for this long counts as unreachable: each sends a report every second.
 const SILENT_US_MAX: i64 = 2_500_000;
+/// A peer counts as unreachable if one of the two connections is missing for longer than it takes
+/// to make it again.
+const ONE_WAY_NS_MAX: u64 = 2_500_000_000;
 
 /// State that several components of this node share.
 pub struct Context<E: Effects> {
@@ -249,7 +252,8 @@ impl<E: Effects> Context<E> {
         let unreached: Vec<String> = self
             .known_members()
             .values()
-            .filter(|member| member.id != self.identity.node && !self.is_heard(member.id))
+            .filter(|member| member.id != self.identity.node)
+            .filter(|member| !(self.is_heard(member.id) && self.is_connected(member.id)))
             .map(|member| format!("node {} ({})", member.id, member.raft_address))
             .collect();
         unreached.join(", ")
@@ -270,6 +274,13 @@ impl<E: Effects> Context<E> {
         self.peers
             .get(node)
             .is_some_and(|peer| silence_us(peer.last_contact_unix_us) < SILENT_US_MAX)
+    }
+
+    /// Whether `node` is connected in both directions. Each connection carries only the packets
+    /// of the node that has dialled it.
+    pub(super) fn is_connected(&self, node: NodeId) -> bool {
+        let is_recent = |since_ns| self.fx.now_ns() < since_ns + ONE_WAY_NS_MAX;
+        self.peers.get(node).is_some_and(|peer| peer.one_way_since_ns.is_none_or(is_recent))
     }
 
     /// The nodes of `raft_peer_addresses` that are not connected.

@@ -122,7 +122,7 @@ fn heard_leader<E: Effects>(cx: &Context<E>) -> Option<NodeId> {
 fn is_reachable<E: Effects>(cx: &Context<E>, node: NodeId) -> bool {
     match cx.raft.role() {
         RoleKind::Leader => cx.is_alive(node),
-        _ => node == cx.identity.node || cx.peers.get(node).is_some(),
+        _ => node == cx.identity.node || cx.is_connected(node),
     }
 }
 

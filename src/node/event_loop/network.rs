@@ -72,7 +72,7 @@ impl<E: Effects> EventLoop<E> {
     fn on_closed(&mut self, node: NodeId, conn: ConnId, outbound: bool) {
         let cx = &mut self.cx;
         let route = cx.peers.route(node).cloned().or_else(|| cx.address_of(node));
-        cx.peers.closed(node, conn);
+        cx.peers.closed(node, conn, cx.fx.now_ns());
         cx.raft.peer_unreachable(node);
         cx.status_changed = true;
         if let Some(address) = route

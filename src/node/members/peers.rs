@@ -22,6 +22,8 @@ pub struct Peer {
     pub address: Option<Address>,
     /// The time of its first present connection, on CLOCK_BOOTTIME.
     pub since_ns: u64,
+    /// Since when only one of the two connections exists, on CLOCK_BOOTTIME.
+    pub one_way_since_ns: Option<u64>,
     /// The time of its last packet, in microseconds since 1970.
     pub last_contact_unix_us: i64,
     /// The last report on its PostgreSQL server.
@@ -38,6 +40,13 @@ pub struct Peer {
     pub round_trip_us: u64,
     /// The log contains a line saying that its messages are ignored.
     pub ignored: bool,
+}
+
+impl Peer {
+    fn on_connections_changed(&mut self, now_ns: u64) {
+        let is_one_way = self.inbound.is_none() || self.outbound.is_none();
+        self.one_way_since_ns = is_one_way.then(|| self.one_way_since_ns.unwrap_or(now_ns));
+    }
 }
 
 /// All connected nodes.
@@ -121,6 +130,7 @@ impl Peers {
             proven,
             address: None,
             since_ns: now_ns,
+            one_way_since_ns: Some(now_ns),
             last_contact_unix_us: now_unix_us,
             report: ServerReport::default(),
             applied: LogIndex(0),
@@ -147,6 +157,7 @@ impl Peers {
             if is_newest {
                 peer.inbound = Some(conn);
                 peer.address = address;
+                peer.on_connections_changed(now_ns);
             }
             return None;
         }
@@ -159,13 +170,14 @@ impl Peers {
             }
             _ => {
                 peer.outbound = Some((conn, address));
+                peer.on_connections_changed(now_ns);
                 None
             }
         }
     }
 
     /// Records the end of a connection.
-    pub fn closed(&mut self, node: NodeId, conn: ConnId) {
+    pub fn closed(&mut self, node: NodeId, conn: ConnId, now_ns: u64) {
         let Some(peer) = self.nodes.get_mut(&node) else { return };
         if peer.inbound == Some(conn) {
             peer.inbound = None;
@@ -174,6 +186,7 @@ impl Peers {
             peer.outbound = None;
             self.aliases.retain(|_, leads_to| *leads_to != node);
         }
+        peer.on_connections_changed(now_ns);
         if peer.inbound.is_none() && peer.outbound.is_none() {
             self.nodes.remove(&node);
         }

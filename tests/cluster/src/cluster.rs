@@ -343,6 +343,12 @@ impl Cluster {
         self.network()?.cut(from, to)
     }
 
+    /// Keeps `from` from connecting to pgraft on `to`, for good.
+    pub fn close_raft_port(&mut self, from: u32, to: u32) -> Result<()> {
+        let address = self.node(to).raft_address();
+        self.network()?.close_port(from, &address)
+    }
+
     /// Drops all packets between two nodes.
     pub fn cut_both(&mut self, a: u32, b: u32) -> Result<()> {
         self.cut(a, b)?;

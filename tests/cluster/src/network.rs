@@ -146,6 +146,13 @@ impl Network {
         self.namespace(from).ip(&format!("neighbour delete {to} dev eth0\n"))
     }
 
+    /// Keeps `from` from connecting to `host:port`, as a firewall does. That host can still connect
+    /// to `from`.
+    pub fn close_port(&self, from: u32, address: &str) -> Result<()> {
+        let to = address.replace(':', " ipproto tcp dport ");
+        self.namespace(from).ip(&format!("rule add to {to} prohibit\n"))
+    }
+
     /// The pairs of sender and receiver between which packets are lost.
     pub fn cuts(&self) -> &BTreeSet<(u32, u32)> {
         &self.cuts

@@ -214,6 +214,21 @@ fn all_nodes_know_when_commits_depend_on_a_link_to_another_zone() {
 }
 
 #[test]
+fn a_raft_port_that_is_closed_in_one_direction_is_found() {
+    let options = Options { failover: true, network: true, ..Options::default() };
+    with(Cluster::form_with_table("forecast-one-way", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        cluster.close_raft_port(2, 3)?;
+        let finding = |id| format!("node2: this node cannot reach pgraft on node{id}");
+        cluster.node(1).await_output(&["doctor"], &finding(3))?;
+        cluster.close_raft_port(2, 1)?;
+        cluster.node(1).await_output(&["doctor"], &finding(1))?;
+        let (code, text) = cluster.node(2).pgraftctl(&["switchover", "--to", "2", "--dry-run"])?;
+        expect(code != 0, || text)
+    });
+}
+
+#[test]
 fn the_loss_of_a_failover_includes_what_only_the_witness_has_heard() {
     let pgraft = "synchronous_mode = quorum".to_owned();
     let options = Options {

@@ -1,9 +1,11 @@
 //! The doctor's checks of the connections that this node needs after a failover.
 
+use std::io::ErrorKind;
+
 use pgraft::cluster::Address;
 
 use super::doctor::TIMEOUT;
-use super::logins::{is_cut_off, unreached_raft_address};
+use super::logins::{connections_fail, is_cut_off, unreached_raft_address};
 use super::{Api, forecast};
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
@@ -30,12 +32,12 @@ pub fn within_site(api: &Api, status: &Status) -> Vec<Finding> {
     };
     let logins = Vec::from_iter(others.filter_map(|member| Some((member, begin(member)?))));
     let servers = logins.into_iter().filter_map(|(member, login)| {
-        login.recv().ok()?.or_else(|| raft_link(status, member.id, &member.name))
+        login.recv().ok()?.or_else(|| raft_link(api, status, member.id, &member.name))
     });
     let page = status.page().ok();
     let witnesses =
         page.iter().flat_map(|page| page.members.iter().filter(|it| page.is_witness(it.id)));
-    let witnesses = witnesses.filter_map(|it| raft_link(status, it.id, &it.name));
+    let witnesses = witnesses.filter_map(|it| raft_link(api, status, it.id, &it.name));
     servers.chain(witnesses).collect()
 }
 
@@ -67,8 +69,15 @@ fn login(daemon: &Daemon, address: &Address, name: &str, streams: bool) -> Optio
 
 /// Reports a member whose Raft port this node cannot reach. `pgraftctl status` does not show that,
 /// because it has only the leader's view of the connections.
-fn raft_link(status: &Status, node: u32, name: &str) -> Option<Finding> {
-    let address = unreached_raft_address(status, node).filter(is_cut_off)?;
+fn raft_link(api: &Api, status: &Status, node: u32, name: &str) -> Option<Finding> {
+    let address = unreached_raft_address(status, node)?;
+    // If the leader reaches that node, a refusal comes from a firewall.
+    let cluster = api.cluster();
+    let mut all = cluster.members.iter().chain(&cluster.witnesses);
+    let listens = all.any(|it| it.id == node && it.reachable == Some(true));
+    if !connections_fail(&address, |error| listens || error != ErrorKind::ConnectionRefused) {
+        return None;
+    }
     let problem = format!("this node cannot reach pgraft on {name} at {address}");
     Some(Finding::new(problem, NETWORK))
 }

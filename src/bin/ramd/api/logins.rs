@@ -89,9 +89,12 @@ fn is_refused(daemon: &Daemon, address: &Address, runs: bool) -> bool {
 /// Whether TCP connections to this address get no answer. A server that is only slow or stopped
 /// does not cause that, because its kernel still accepts or refuses them.
 pub fn is_cut_off(address: &Address) -> bool {
-    let is_dropped = |target| {
-        let connection = TcpStream::connect_timeout(&target, TIMEOUT);
-        connection.is_err_and(|error| error.kind() != ErrorKind::ConnectionRefused)
-    };
-    (address.host(), address.port()).to_socket_addrs().is_ok_and(|mut all| all.all(is_dropped))
+    connections_fail(address, |error| error != ErrorKind::ConnectionRefused)
+}
+
+/// Whether a TCP connection to each IP address of this host fails with an error that `counts`.
+pub fn connections_fail(address: &Address, counts: impl Fn(ErrorKind) -> bool) -> bool {
+    let fails =
+        |target| TcpStream::connect_timeout(&target, TIMEOUT).is_err_and(|it| counts(it.kind()));
+    (address.host(), address.port()).to_socket_addrs().is_ok_and(|mut all| all.all(fails))
 }
