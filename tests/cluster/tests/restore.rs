@@ -86,6 +86,46 @@ fn a_cluster_can_be_restored_to_an_earlier_time() {
     });
 }
 
+/// After a crash, the replay begins before the point at which the restored timeline branches off.
+#[test]
+fn a_standby_that_has_crashed_during_a_restore_keeps_the_present_data() {
+    let options = Options { failover: true, postgresql: ARCHIVE.to_owned(), ..Options::default() };
+    with(Cluster::prepare("restore-crash", options), |cluster| {
+        cluster.make_folder("archive")?;
+        cluster.start_all()?;
+        cluster.init_and_start()?;
+        cluster.settled_primary(SOON)?;
+        let _ramds = cluster.start_healthy("")?;
+        let backup = cluster.add_place()?;
+        let node = cluster.node(1);
+        let mut session = node.session()?;
+        session.run("CREATE TABLE t AS SELECT 1 AS a")?;
+        cluster.node(backup).base_backup(node)?;
+        let noon = session.value("SELECT clock_timestamp()")?.unwrap_or_default();
+        session.run("INSERT INTO t VALUES (2)")?;
+        await_rows(cluster, "1,2")?;
+        node.change(&["pause"])?;
+        wait_for("node 2 knows of the pause", SOON, || {
+            Ok(cluster.node(2).ramd_state_file().contains("\"paused\": true").then_some(()))
+        })?;
+        cluster.node_mut(2).kill_all();
+
+        let (node, standby) = (cluster.node(1), cluster.node(2));
+        node.change(&["stop", "node1", "--yes"])?;
+        restore(cluster, backup, &noon, "current")?;
+        node.change(&["start", "node1"])?;
+        node.await_output(&["status"], "pg_wal_replay_resume()")?;
+        node.session()?.run("SELECT pg_wal_replay_resume()")?;
+        node.await_output(&["status"], "Writes OK on node1")?;
+        node.change(&["start", "node2"])?;
+        await_log(standby, "ignoring timeline 2, because it lacks WAL of this standby")?;
+
+        node.change(&["stop", "node1", "--yes"])?;
+        node.change(&["failover", "--to", "node2", "--yes"])?;
+        await_value(standby, ROWS, "1,2")
+    });
+}
+
 /// Writes some pages of WAL and a row. Returns a position in these pages.
 fn write_pages(node: &Node, row: u32) -> Result<u64> {
     let mut session = node.session()?;

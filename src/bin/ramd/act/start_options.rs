@@ -83,7 +83,9 @@ fn of_recovery(daemon: &Daemon, server: &Server) -> Result<(Vec<String>, u32)> {
     }
     let hidden = needed.into_iter().find(|it| archive::hides(daemon, server, *it));
     options.extend(hidden.map(without_archive));
-    Ok((options, target))
+    // During a pause, the primary may be a restored backup, which can still be given up. The
+    // standby must then keep the WAL that the primary lacks.
+    Ok((options, if daemon.state.get().paused { 0 } else { target }))
 }
 
 /// A primary may have inherited a higher limit from its predecessor than its own files have. It
