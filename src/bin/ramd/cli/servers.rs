@@ -63,7 +63,7 @@ pub fn client_of(client: &Client, member: &Member) -> Result<Client, Failure> {
     }
     let url = url.as_deref().ok_or_else(|| {
         Failure::new(Exit::NoAnswer, format!("the ramd of {} does not answer", member.name))
-            .hint("Start it, or give its URL with --url.")
+            .hint("Start it, check the network between the nodes, or give its URL with --url.")
     })?;
     Ok(client.only(url))
 }

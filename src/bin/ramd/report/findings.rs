@@ -319,7 +319,7 @@ pub fn command_in(cluster: &Cluster, member: &Member) -> String {
 }
 
 fn restart_ramd(name: &str) -> String {
-    format!("sudo systemctl restart ramd  # on {name}")
+    format!("sudo systemctl restart ramd  # on {name}; if it runs, check the network")
 }
 
 /// Whether the text of an error ends with an SQLSTATE of the authentication.
