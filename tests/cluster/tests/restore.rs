@@ -86,9 +86,10 @@ fn a_cluster_can_be_restored_to_an_earlier_time() {
     });
 }
 
-/// After a crash, the replay begins before the point at which the restored timeline branches off.
+/// Their replay begins before the point at which the restored timeline branches off. Node 3 gets
+/// the rest of its timeline only from the archive.
 #[test]
-fn a_standby_that_has_crashed_during_a_restore_keeps_the_present_data() {
+fn standbys_that_start_during_a_restore_keep_the_present_data() {
     let options = Options { failover: true, postgresql: ARCHIVE.to_owned(), ..Options::default() };
     with(Cluster::prepare("restore-crash", options), |cluster| {
         cluster.make_folder("archive")?;
@@ -101,28 +102,31 @@ fn a_standby_that_has_crashed_during_a_restore_keeps_the_present_data() {
         let mut session = node.session()?;
         session.run("CREATE TABLE t AS SELECT 1 AS a")?;
         cluster.node(backup).base_backup(node)?;
+        node.change(&["stop", "node3", "--yes"])?;
         let noon = session.value("SELECT clock_timestamp()")?.unwrap_or_default();
         session.run("INSERT INTO t VALUES (2)")?;
-        await_rows(cluster, "1,2")?;
+        await_value(cluster.node(2), ROWS, "1,2")?;
         node.change(&["pause"])?;
-        wait_for("node 2 knows of the pause", SOON, || {
-            Ok(cluster.node(2).ramd_state_file().contains("\"paused\": true").then_some(()))
-        })?;
+        let knows = |id| cluster.node(id).ramd_state_file().contains("\"paused\": true");
+        wait_for("all know of the pause", SOON, || Ok((knows(2) && knows(3)).then_some(())))?;
         cluster.node_mut(2).kill_all();
 
-        let (node, standby) = (cluster.node(1), cluster.node(2));
+        let node = cluster.node(1);
         node.change(&["stop", "node1", "--yes"])?;
         restore(cluster, backup, &noon, "current")?;
         node.change(&["start", "node1"])?;
         node.await_output(&["status"], "pg_wal_replay_resume()")?;
         node.session()?.run("SELECT pg_wal_replay_resume()")?;
         node.await_output(&["status"], "Writes OK on node1")?;
-        node.change(&["start", "node2"])?;
-        await_log(standby, "ignoring timeline 2, because it lacks WAL of this standby")?;
+        for id in [2, 3] {
+            node.change(&["start", &id.to_string()])?;
+            await_log(cluster.node(id), "forked off current database system timeline 1")?;
+        }
 
         node.change(&["stop", "node1", "--yes"])?;
-        node.change(&["failover", "--to", "node2", "--yes"])?;
-        await_value(standby, ROWS, "1,2")
+        node.change(&["failover", "--to", "node3", "--yes"])?;
+        cluster.node(3).session()?.run("INSERT INTO t VALUES (3)")?;
+        await_value(cluster.node(2), ROWS, "1,2,3")
     });
 }
 

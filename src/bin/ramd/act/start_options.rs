@@ -83,9 +83,7 @@ fn of_recovery(daemon: &Daemon, server: &Server) -> Result<(Vec<String>, u32)> {
     }
     let hidden = needed.into_iter().find(|it| archive::hides(daemon, server, *it));
     options.extend(hidden.map(without_archive));
-    // During a pause, the primary may be a restored backup, which can still be given up. The
-    // standby must then keep the WAL that the primary lacks.
-    Ok((options, if daemon.state.get().paused { 0 } else { target }))
+    Ok((options, target))
 }
 
 /// A primary may have inherited a higher limit from its predecessor than its own files have. It
@@ -146,7 +144,11 @@ fn timelines(daemon: &Daemon, server: &Server, own: &WalPosition) -> Timelines {
     let foreign = primary.iter().flat_map(|it| histories::foreign(daemon, it, &later)).collect();
     let named = primary.map(|it| it.timeline).or(histories::received(data).max());
     let named = named.unwrap_or(own.timeline);
-    let usable = later.iter().filter(|later| later.timeline <= named && !has_diverged(own, later));
+    // During a pause, the primary may be a restored backup, which can still be given up. So the
+    // standby first replays all that it has, or finds in the archive, of its own timeline.
+    let received = histories::received(data).max().filter(|_| daemon.state.get().paused);
+    let last = received.map_or(named, |received| received.min(named));
+    let usable = later.iter().filter(|later| later.timeline <= last && !has_diverged(own, later));
     let target = usable.map(|later| later.timeline).max().unwrap_or(own.timeline);
     Timelines { target, named, latest, foreign }
 }
