@@ -33,7 +33,10 @@ fn refuse<T>(message: String, hint: &str) -> Known<T> {
 pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> Known<Plan> {
     let Some(best) = best_state(answers) else { return refuse("no node answers".to_owned(), "") };
     let members = Names(&best.members);
-    let is_member = |it: &&Survivor| best.members.is_empty() || best.members.contains_key(&it.node);
+    // A removed node may have the latest log. The recovery then makes it a member again.
+    let is_member = |it: &&Survivor| {
+        best.members.is_empty() || best.members.contains_key(&it.node) || it.node == best.node
+    };
     let survivors = Vec::from_iter(answers.iter().filter(is_member));
     let ids = Vec::from_iter(survivors.iter().map(|it| it.node));
     if answers.iter().any(|it| it.has_quorum && it.recovered_ms == best.recovered_ms) {
@@ -254,6 +257,12 @@ fn describe(
             "Only the settings in the files of {source} are kept. Add the other nodes again."
         ),
     });
+    if !founder.members.is_empty() && !founder.members.contains_key(&founder.node) {
+        lines.push(format!(
+            "WARNING: node {source} was removed, and becomes a member again. To keep it out, stop \
+             its server and its ramd first."
+        ));
+    }
     if !lost.is_empty() {
         let names = members.list(lost);
         lines.push(format!("Given up: {names}. Make sure that no client can reach them."));

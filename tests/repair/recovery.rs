@@ -158,3 +158,15 @@ fn the_plan_warns_of_lost_nodes_that_would_not_notice_the_recovery() {
         assert_eq!(text.contains("if they return with pgraft 1.2"), has_old_members, "{text}");
     }
 }
+
+#[test]
+fn a_removed_node_with_the_latest_log_is_a_survivor() {
+    let mut answers = [survivor(4), survivor(5)];
+    answers[0].members.remove(&4);
+    answers[0].voters.remove(&4);
+    (answers[0].last_entry.1, answers[0].position.lsn) = (51, 600);
+    let plan = plan(&answers, &["1", "2", "3"].map(str::to_owned), None).unwrap();
+    assert!(plan.text.contains("WARNING: node 4 was removed, and becomes a member"), "{plan:?}");
+    let (founder, recovery) = plan.founder.unwrap();
+    assert_eq!((founder, recovery.primary.unwrap().get()), (4, 4));
+}
