@@ -3,8 +3,8 @@
 use std::process::{Child, Stdio};
 use std::time::Instant;
 
-use pgraft_cluster::check::{await_value, equal, expect, pause_sender};
-use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, with};
+use pgraft_cluster::check::{SOON, await_value, equal, expect, pause_sender};
+use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, wait_for, with};
 
 fn run(node: &Node, sql: &str) -> Result<()> {
     Ok(node.session()?.run(sql)?)
@@ -223,8 +223,40 @@ fn a_raft_port_that_is_closed_in_one_direction_is_found() {
         cluster.node(1).await_output(&["doctor"], &finding(3))?;
         cluster.close_raft_port(2, 1)?;
         cluster.node(1).await_output(&["doctor"], &finding(1))?;
-        let (code, text) = cluster.node(2).pgraftctl(&["switchover", "--to", "2", "--dry-run"])?;
-        expect(code != 0, || text)
+        let two = cluster.node(2);
+        two.await_output(&["status"], "node2 runs, but has no contact with the Raft leader")?;
+        for command in ["switchover", "failover"] {
+            wait_for(&format!("the {command} is refused"), SOON, || {
+                Ok((two.pgraftctl(&[command, "--to", "2", "--dry-run"])?.0 != 0).then_some(()))
+            })?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_witness_that_cannot_reach_a_standby_is_found() {
+    let options =
+        Options { nodes: 2, witness: true, failover: true, network: true, ..Options::default() };
+    with(Cluster::form_with_table("forecast-witness-way", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        cluster.close_raft_port(3, 2)?;
+        cluster.node(1).await_output(&["doctor"], "node2: node3 cannot reach pgraft on this node")
+    });
+}
+
+#[test]
+fn a_rolling_restart_spares_a_standby_that_could_not_connect_again() {
+    let options = Options { nodes: 2, failover: true, ..Options::default() };
+    with(Cluster::form_with_table("forecast-return", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let primary = cluster.node(1);
+        let hba = primary.data().join("pg_hba.conf");
+        let rules = std::fs::read_to_string(&hba).unwrap();
+        std::fs::write(&hba, format!("host replication all all reject\n{rules}")).unwrap();
+        primary.reload();
+        let restart = ["restart", "--all", "--in-place", "--dry-run"];
+        primary.await_output(&restart, "node2: it could not connect to node1 again")
     });
 }
 

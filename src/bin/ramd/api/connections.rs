@@ -1,11 +1,9 @@
 //! The doctor's checks of the connections that this node needs after a failover.
 
-use std::io::ErrorKind;
-
 use pgraft::cluster::Address;
 
 use super::doctor::TIMEOUT;
-use super::logins::{connections_fail, is_cut_off, unreached_raft_address};
+use super::logins::{is_cut_off, is_raft_port_closed};
 use super::{Api, forecast};
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
@@ -62,23 +60,27 @@ fn login(daemon: &Daemon, address: &Address, name: &str, streams: bool) -> Optio
     let advice = match advice_on_login(&error) {
         Some(advice) => advice,
         None if is_cut_off(address) => NETWORK,
-        None => "Start that server, or allow the connection in its pg_hba.conf.",
+        None => "Start that server, or allow the connection in its pg_hba.conf and its firewall.",
     };
     Some(Finding::new(problem, advice))
 }
 
-/// Reports a member whose Raft port this node cannot reach. `pgraftctl status` does not show that,
-/// because it has only the leader's view of the connections.
+/// Reports a Raft connection between this node and another that could not be made. `pgraftctl
+/// status` does not show that, because it has only the leader's view of the present connections.
 fn raft_link(api: &Api, status: &Status, node: u32, name: &str) -> Option<Finding> {
-    let address = unreached_raft_address(status, node)?;
-    // If the leader reaches that node, a refusal comes from a firewall.
-    let cluster = api.cluster();
+    let (page, cluster) = (status.page().ok()?, api.cluster());
+    let member = page.member(node)?;
     let mut all = cluster.members.iter().chain(&cluster.witnesses);
-    let listens = all.any(|it| it.id == node && it.reachable == Some(true));
-    if !connections_fail(&address, |error| listens || error != ErrorKind::ConnectionRefused) {
+    let answers_leader = all.any(|it| it.id == node && it.reachable == Some(true));
+    let problem = if is_raft_port_closed(member, answers_leader) {
+        let address = Address::new(&member.host, member.port).ok()?;
+        format!("this node cannot reach pgraft on {name} at {address}")
+    } else if page.is_witness(node) && answers_leader && member.reachable == Some(false) {
+        // A witness has no ramd that would report it.
+        format!("{name} cannot reach pgraft on this node")
+    } else {
         return None;
-    }
-    let problem = format!("this node cannot reach pgraft on {name} at {address}");
+    };
     Some(Finding::new(problem, NETWORK))
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use pgraft::cluster::{Address, Ping};
 use pgraft::net::probe::ping;
+use pgraft::shmem::MemberView;
 
 use super::Api;
 use super::forecast::log_in_as_standby;
@@ -44,11 +45,12 @@ fn try_all(api: &Api) -> Logins {
     let (node_id, status) = (api.daemon.pgraft.node_id.get(), Status::now(api));
     let begin = |member: &KnownMember| {
         let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
-        let raft = unreached_raft_address(&status, member.id);
-        let view = status.page().ok().and_then(|page| page.member(member.id));
-        let runs = view.is_some_and(|it| it.reachable == Some(true) && it.pg_role.is_some());
-        let ask =
-            move || raft.is_some_and(|it| is_cut_off(&it)) || is_refused(&daemon, &address, runs);
+        let view = status.page().ok().and_then(|page| page.member(member.id)).cloned();
+        let ask = move || {
+            let runs = |it: &MemberView| it.reachable == Some(true) && it.pg_role.is_some();
+            view.as_ref().is_some_and(|it| is_raft_port_closed(it, false))
+                || is_refused(&daemon, &address, view.as_ref().is_some_and(runs))
+        };
         Some((member.id, threads::ask("ramd query", ask).ok()?))
     };
     let members = api.daemon.state.get().members;
@@ -70,11 +72,14 @@ fn try_all(api: &Api) -> Logins {
     Logins { node_id, refused_by, cannot_start, has_unloaded_files, custom_settings }
 }
 
-/// The Raft address of a member to which pgraft on this node is not connected. Without that
-/// connection, this node could neither follow that member nor confirm its commits.
-pub fn unreached_raft_address(status: &Status, node: u32) -> Option<Address> {
-    let member = status.page().ok()?.member(node).filter(|it| it.reachable == Some(false))?;
-    Address::new(&member.host, member.port).ok()
+/// Whether the network keeps this node from making a new connection to pgraft on `member`. Without
+/// one, it could neither follow that member nor confirm its commits. A refusal counts only if the
+/// member is connected, or if it is otherwise known that it `listens`.
+pub fn is_raft_port_closed(member: &MemberView, listens: bool) -> bool {
+    let listens = listens || member.proof.is_some();
+    Address::new(&member.host, member.port).is_ok_and(|address| {
+        connections_fail(&address, |error| listens || error != ErrorKind::ConnectionRefused)
+    })
 }
 
 /// A server that is starting does not count, because the answer is still used after its start. A
@@ -93,7 +98,7 @@ pub fn is_cut_off(address: &Address) -> bool {
 }
 
 /// Whether a TCP connection to each IP address of this host fails with an error that `counts`.
-pub fn connections_fail(address: &Address, counts: impl Fn(ErrorKind) -> bool) -> bool {
+fn connections_fail(address: &Address, counts: impl Fn(ErrorKind) -> bool) -> bool {
     let fails =
         |target| TcpStream::connect_timeout(&target, TIMEOUT).is_err_and(|it| counts(it.kind()));
     (address.host(), address.port()).to_socket_addrs().is_ok_and(|mut all| all.all(fails))

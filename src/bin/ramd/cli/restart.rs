@@ -69,8 +69,11 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
         notice!("{name} is delayed and stays stopped. `pgraftctl start {name}` starts it.");
     }
     let is_due = |member: &&&Member| !is_kept(member) && is_named(member);
+    for standby in standbys.iter().filter(is_due) {
+        restart.check(standby)?;
+        primary.iter().try_for_each(|primary| restart.check_return(standby, primary))?;
+    }
     let primary = primary.iter().find(is_due);
-    standbys.iter().filter(is_due).try_for_each(|standby| restart.check(standby).map(drop))?;
     let changes = primary.map_or(Ok(Vec::new()), |primary| restart.check(primary))?;
     let restart_standbys =
         || standbys.iter().filter(is_due).try_for_each(|standby| restart.standby(standby));
@@ -176,18 +179,9 @@ impl Restart<'_> {
     /// Fails if `node` could not follow the `restarted` server. The other servers may have the same
     /// error in their files, so the command must not go on.
     fn check_login(&self, node: &Member, restarted: &Member) -> Result<(), Failure> {
-        let Some(client) = node.api_url.as_deref().map(|url| self.client.only(url)) else {
-            return Ok(());
-        };
-        let is_refused = |_| {
-            // The answer in ramd's cache may be from before the restart.
-            sleep(logins::INTERVAL);
-            // If ramd does not answer this request, as in version 1.2, the restart continues.
-            let answer = client.get(logins::PATH).ok();
-            let logins = answer.and_then(|it| serde_json::from_value::<Logins>(it.body).ok());
-            logins.is_some_and(|it| it.refused_by.contains(&restarted.id))
-        };
-        if !(0..LOGIN_ATTEMPTS).all(is_refused) {
+        // The answer in ramd's cache may be from before the restart.
+        sleep(logins::INTERVAL);
+        if !self.cannot_connect(node, restarted) {
             return Ok(());
         }
         let message = format!(
@@ -195,6 +189,35 @@ impl Restart<'_> {
             node.name, restarted.name
         );
         Err(Failure::new(Exit::Refused, message).hint("`pgraftctl doctor` shows the reason."))
+    }
+
+    /// Fails if `standby` streams only because its present connections are still open.
+    fn check_return(&self, standby: &Member, primary: &Member) -> Result<(), Failure> {
+        if self.is_single
+            || standby.state != State::Streaming
+            || !self.cannot_connect(standby, primary)
+        {
+            return Ok(());
+        }
+        let message = format!(
+            "cannot restart {}: it could not connect to {} again",
+            standby.name, primary.name
+        );
+        Err(Failure::new(Exit::Refused, message).hint("`pgraftctl doctor` shows the reason."))
+    }
+
+    /// Whether the ramd of `node` says so several times in a row. If it does not answer this
+    /// request, as in version 1.2, the restart continues.
+    fn cannot_connect(&self, node: &Member, to: &Member) -> bool {
+        let Some(url) = &node.api_url else { return false };
+        (0..LOGIN_ATTEMPTS).all(|attempt| {
+            if attempt > 0 {
+                sleep(logins::INTERVAL);
+            }
+            let answer = self.client.only(url).get(logins::PATH).ok();
+            let logins = answer.and_then(|it| serde_json::from_value::<Logins>(it.body).ok());
+            logins.is_some_and(|it| it.refused_by.contains(&to.id))
+        })
     }
 
     /// After the switchover, ramd restarts the former primary as a standby.

@@ -342,6 +342,11 @@ fn usable_page(status: &Status) -> Result<&Page, ApiError> {
         let message = format!("this node is not a member of a cluster ({})", page.state.name());
         return Err(ApiError::new(409, "not_a_member", message));
     }
+    // This node may hear a leader to which it cannot connect.
+    if page.member(page.leader).is_some_and(|it| it.reachable == Some(false)) {
+        return Err(ApiError::new(503, "no_quorum", "this node cannot reach the Raft leader")
+            .hint("Run `pgraftctl doctor`, or send the request to the ramd of another node."));
+    }
     // In other states the snapshot may be outdated, so the statement is worth a try.
     if let (ServerState::Stopped | ServerState::Hung, Err(reason)) =
         (status.snapshot.server.state, status.server())
