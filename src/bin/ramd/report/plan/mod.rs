@@ -343,7 +343,8 @@ fn usable_page(status: &Status) -> Result<&Page, ApiError> {
         return Err(ApiError::new(409, "not_a_member", message));
     }
     // This node may hear a leader to which it cannot connect.
-    if page.member(page.leader).is_some_and(|it| it.reachable == Some(false)) {
+    if page.member(page.leader).is_some_and(|it| it.reachable == Some(false) && it.proof.is_some())
+    {
         return Err(ApiError::new(503, "no_quorum", "this node cannot reach the Raft leader")
             .hint("Run `pgraftctl doctor`, or send the request to the ramd of another node."));
     }
