@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::counters::{PeerCounters, add, count};
 use super::frames::{Patience, ReadError, Session};
 use super::handshake::{Failed, Handshake, Peer};
-use super::inbounds::{Inbound, establish, source_of};
+use super::inbounds::{Inbound, establish, has_link_from, source_of};
 use super::log_limiter::{Kind, Source};
 use super::peer::weight;
 use super::{BUFFER_BYTES, ConnId, Inner, NetEvent};
@@ -171,7 +171,9 @@ fn report(net: &Inner, from: SocketAddr, failed: Failed) {
         Failed::Lost(_) if lock(&net.opened).contains(&from) => {}
         Failed::Lost(why) => {
             count(&net.counters.handshakes_failed);
-            if let Some(more) = may_log(Kind::NoHandshake) {
+            // The ramd on a member's machine opens this port to check the firewalls.
+            let is_check = !from.ip().is_loopback() && has_link_from(&net.inbounds, from.ip());
+            if !is_check && let Some(more) = may_log(Kind::NoHandshake) {
                 log::warn!(
                     "closed a connection from {from} before the handshake was complete: {why}{more}"
                 );

@@ -113,6 +113,12 @@ pub(super) fn has_room(inbounds: &Inbounds, member: bool) -> bool {
     member || inbounds.with_all(|all| all.values().filter(is_stranger).count()) < STRANGERS_MAX
 }
 
+/// Whether a node at this address has an established link.
+pub(super) fn has_link_from(inbounds: &Inbounds, ip: IpAddr) -> bool {
+    let is_from = |c: &Connection<Inbound>| c.data.link.is_some() && c.data.source == source_of(ip);
+    inbounds.with_all(|all| all.values().any(is_from))
+}
+
 /// Records that a connection has completed its handshake. Closes the same node's older link if it
 /// dialled the same address, because a dialler has only one and the older is dead. Also closes the
 /// node's oldest link if it has too many. False if the connection was closed meanwhile.

@@ -121,7 +121,7 @@ fn may_accept(bound: &str, address: &Address) -> bool {
 }
 
 /// Whether a host has an address that other machines can reach.
-fn is_remote(host: &str) -> bool {
+pub fn is_remote(host: &str) -> bool {
     resolve(host).iter().any(|ip| !ip.is_loopback())
 }
 
