@@ -241,7 +241,10 @@ fn a_witness_that_cannot_reach_a_standby_is_found() {
     with(Cluster::form_with_table("forecast-witness-way", options), |cluster| {
         let _ramds = cluster.start_healthy("")?;
         cluster.close_raft_port(3, 2)?;
-        cluster.node(1).await_output(&["doctor"], "node2: node3 cannot reach pgraft on this node")
+        let finding = "node2: node3 cannot reach pgraft on this node";
+        cluster.node(1).await_output(&["doctor"], finding)?;
+        let log = cluster.node(1).log();
+        expect(!log.contains("before the handshake was complete"), || log)
     });
 }
 
@@ -251,11 +254,17 @@ fn a_rolling_restart_spares_a_standby_that_could_not_connect_again() {
     with(Cluster::form_with_table("forecast-return", options), |cluster| {
         let _ramds = cluster.start_healthy("")?;
         let primary = cluster.node(1);
+        let restart = ["restart", "--all", "--in-place", "--dry-run"];
+        // The standby would get its own WAL sender back.
+        let holders = (0..9).map(|_| hold_sender(primary)).collect::<Result<Vec<_>>>()?;
+        await_value(primary, "SELECT count(*) FROM pg_stat_replication", "10")?;
+        primary.change(&restart)?;
+        drop(holders);
+
         let hba = primary.data().join("pg_hba.conf");
         let rules = std::fs::read_to_string(&hba).unwrap();
         std::fs::write(&hba, format!("host replication all all reject\n{rules}")).unwrap();
         primary.reload();
-        let restart = ["restart", "--all", "--in-place", "--dry-run"];
         primary.await_output(&restart, "node2: it could not connect to node1 again")
     });
 }

@@ -12,6 +12,7 @@ use pgraft::net::probe::ping;
 use pgraft::shmem::MemberView;
 
 use super::Api;
+use super::after_restart::is_remote;
 use super::forecast::log_in_as_standby;
 use crate::act::control::check_restart;
 use crate::base::daemon::Daemon;
@@ -77,16 +78,18 @@ fn try_all(api: &Api) -> Logins {
 /// member is connected, or if it is otherwise known that it `listens`.
 pub fn is_raft_port_closed(member: &MemberView, listens: bool) -> bool {
     let listens = listens || member.proof.is_some();
-    Address::new(&member.host, member.port).is_ok_and(|address| {
-        connections_fail(&address, |error| listens || error != ErrorKind::ConnectionRefused)
-    })
+    let counts = |error| listens || error != ErrorKind::ConnectionRefused;
+    is_remote(&member.host)
+        && Address::new(&member.host, member.port).is_ok_and(|it| connections_fail(&it, counts))
 }
 
 /// A server that is starting does not count, because the answer is still used after its start. A
 /// closed port counts only if pgraft reports that the server `runs`.
 fn is_refused(daemon: &Daemon, address: &Address, runs: bool) -> bool {
-    let fails =
-        || log_in_as_standby(daemon, address, TIMEOUT).is_err_and(|it| it != SqlError::Timeout);
+    // A standby that restarts frees its WAL sender, and a switchover counts the senders itself.
+    let is_lasting =
+        |error: SqlError| error != SqlError::Timeout && !error.is_too_many_connections();
+    let fails = || log_in_as_standby(daemon, address, TIMEOUT).is_err_and(is_lasting);
     let counts = |answer| answer == Ping::Accept || (runs && answer != Ping::Reject);
     is_cut_off(address) || fails() && counts(ping(address, TIMEOUT)) && fails()
 }

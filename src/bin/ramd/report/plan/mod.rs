@@ -126,6 +126,18 @@ impl Plan {
 
 impl Change {
     pub fn plan(&self, status: &Status) -> Result<Plan, ApiError> {
+        let plan = self.plan_unchecked(status)?;
+        // Another node may be able to execute it. During an election, the statement waits instead.
+        let is_cut_off = |page: &Page| !page.has_quorum && page.reachable <= page.voters / 2;
+        match matches!(plan.executor, Executor::LocalServer(_))
+            && status.page().is_ok_and(is_cut_off)
+        {
+            true => Err(no_quorum()),
+            false => Ok(plan),
+        }
+    }
+
+    fn plan_unchecked(&self, status: &Status) -> Result<Plan, ApiError> {
         let sql = |sql: &str| Executor::LocalServer(sql.to_owned());
         match self {
             Change::Switchover { leader, candidate, at_unix_ms } => {
@@ -240,6 +252,10 @@ impl Change {
             }
         }
     }
+}
+
+fn no_quorum() -> ApiError {
+    ApiError::new(409, "no_quorum", "this node cannot reach a majority")
 }
 
 fn given(node: &Option<NodeName>) -> Option<&str> {
@@ -553,12 +569,18 @@ mod tests {
         assert_eq!(refused(&switchover(None, Some("node1")), &status), (412, "already_primary"));
         let to_2 = switchover(None, Some("2"));
         let (any, pause) = (switchover(None, None), Change::Pause { duration_ms: None });
-        let table: [(_, Situation, _); 7] = [
+        let hear_leader_only: Situation = |page| {
+            let leader = &mut page.view.members[0];
+            (leader.reachable, leader.proof) = (Some(false), Some(pgraft::security::Proof::Token));
+        };
+        let table: [(_, Situation, _); 9] = [
             (&to_2, |p| p.view.members[1].voter = false, (412, "not_a_voter")),
             (&to_2, |p| p.view.members[1].reachable = Some(false), (412, "not_a_standby")),
             (&to_2, |p| p.view.members[1].pg_role = Some(PgRole::Primary), (412, "not_a_standby")),
             (&to_2, |p| p.primary_id = 0, (409, "no_primary")),
             (&to_2, |p| p.view.has_quorum = false, (409, "no_quorum")),
+            (&pause, |p| (p.view.has_quorum, p.view.reachable) = (false, 1), (409, "no_quorum")),
+            (&pause, hear_leader_only, (503, "no_quorum")),
             (&pause, |p| set_state(p, NodeState::Joining), (409, "not_a_member")),
             (&any, |p| p.view.members.truncate(1), (409, "no_candidate")),
         ];

@@ -5,7 +5,9 @@ use pgraft::cluster::{AdminRequest, Impairment, NoPrimary, PgRole};
 use pgraft::raft::NodeId;
 use pgraft::shmem::{MemberView, RaftRole};
 
-use super::{Executor, Plan, find_member, leading_role, name, page_without_login, usable_page};
+use super::{
+    Executor, Plan, find_member, leading_role, name, no_quorum, page_without_login, usable_page,
+};
 use crate::model::answer::ApiError;
 use crate::model::cluster::Cluster;
 use crate::model::member::Member;
@@ -181,7 +183,7 @@ fn expected_loss(
 
 fn find_primary(page: &Page) -> Result<&MemberView, ApiError> {
     if !page.has_quorum {
-        return Err(ApiError::new(409, "no_quorum", "this node cannot reach a majority"));
+        return Err(no_quorum());
     }
     page.member(page.primary_id)
         .ok_or_else(|| ApiError::new(409, "no_primary", "there is no primary"))
