@@ -54,6 +54,15 @@ pub fn is_placeholder(text: &str) -> bool {
     text.starts_with(MARK)
 }
 
+/// Whether the last switch in this history was made at a recovery target. PostgreSQL writes the
+/// reason in English (src/backend/access/transam/xlogrecovery.c, getRecoveryStopReason).
+pub fn ends_at_target(text: &str) -> bool {
+    let reason = text.lines().rev().find_map(|line| line.splitn(3, '\t').nth(2)).unwrap_or("");
+    ["before ", "after ", "at restore point ", "reached consistency"]
+        .iter()
+        .any(|begin| reason.starts_with(begin))
+}
+
 /// The placeholders of promotions that did not happen: those above every real history file and
 /// above `current`. `files` has the timeline of each history file, and whether it is a placeholder.
 pub fn stray(files: &[(u32, bool)], current: u32) -> Vec<u32> {
@@ -111,6 +120,18 @@ pub fn parse(text: &str) -> Option<Vec<Switch>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_reason_tells_a_restore_from_a_promotion() {
+        let promotion = "1\t0/3000000\tno recovery target specified\n";
+        for target in ["before 2026-12-24 18:00:00+00", "after LSN 0/5", "at restore point \"a\""] {
+            // PostgreSQL adds an empty line after some reasons.
+            let restore = format!("2\t0/4000000\t{target}\n\n");
+            assert!(ends_at_target(&format!("{promotion}\n{restore}")));
+            assert!(!ends_at_target(&format!("{restore}{promotion}")));
+        }
+        assert!(!ends_at_target("") && !ends_at_target(&placeholder(2)));
+    }
     use proptest::prelude::*;
 
     #[test]

@@ -130,6 +130,27 @@ fn standbys_that_start_during_a_restore_keep_the_present_data() {
     });
 }
 
+/// The former primary still runs, and would send WAL from beyond the switchover.
+#[test]
+fn a_standby_that_has_missed_a_switchover_in_a_pause_follows_the_new_primary() {
+    let options = Options { failover: true, postgresql: ARCHIVE.to_owned(), ..Options::default() };
+    with(Cluster::prepare("restore-switchover", options), |cluster| {
+        cluster.make_folder("archive")?;
+        cluster.start_all()?;
+        cluster.init_and_start()?;
+        cluster.settled_primary(SOON)?;
+        let _ramds = cluster.start_healthy("")?;
+        let (old, new) = (cluster.node(1), cluster.node(2));
+        old.change(&["pause"])?;
+        old.change(&["stop", "node3", "--yes"])?;
+        old.change(&["switchover", "--to", "node2", "--yes"])?;
+        new.session()?.run("CREATE TABLE t AS SELECT 1 AS a")?;
+        await_value(new, "SELECT last_archived_wal >= '00000002' FROM pg_stat_archiver", "t")?;
+        new.change(&["start", "node3"])?;
+        await_value(cluster.node(3), ROWS, "1")
+    });
+}
+
 /// Writes some pages of WAL and a row. Returns a position in these pages.
 fn write_pages(node: &Node, row: u32) -> Result<u64> {
     let mut session = node.session()?;

@@ -83,7 +83,8 @@ fn of_recovery(daemon: &Daemon, server: &Server) -> Result<(Vec<String>, u32)> {
     }
     let hidden = needed.into_iter().find(|it| archive::hides(daemon, server, *it));
     options.extend(hidden.map(without_archive));
-    Ok((options, target))
+    // A restore without a target looks like a promotion, so in a pause pgraft checks any timeline.
+    Ok((options, if daemon.state.get().paused { 0 } else { target }))
 }
 
 /// A primary may have inherited a higher limit from its predecessor than its own files have. It
@@ -144,11 +145,12 @@ fn timelines(daemon: &Daemon, server: &Server, own: &WalPosition) -> Timelines {
     let foreign = primary.iter().flat_map(|it| histories::foreign(daemon, it, &later)).collect();
     let named = primary.map(|it| it.timeline).or(histories::received(data).max());
     let named = named.unwrap_or(own.timeline);
-    // During a pause, the primary may be a restored backup, which can still be given up. So the
-    // standby first replays all that it has, or finds in the archive, of its own timeline.
-    let received = histories::received(data).max().filter(|_| daemon.state.get().paused);
-    let last = received.map_or(named, |received| received.min(named));
-    let usable = later.iter().filter(|later| later.timeline <= last && !has_diverged(own, later));
+    // A restore can be given up until the pause ends, so the standby must keep the present data.
+    let is_on_trial =
+        |timeline| daemon.state.get().paused && histories::is_of_restore(daemon, server, timeline);
+    let usable = later.iter().filter(|later| {
+        later.timeline <= named && !has_diverged(own, later) && !is_on_trial(later.timeline)
+    });
     let target = usable.map(|later| later.timeline).max().unwrap_or(own.timeline);
     Timelines { target, named, latest, foreign }
 }

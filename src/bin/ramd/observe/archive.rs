@@ -41,6 +41,11 @@ pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<W
     timelines_after(daemon, server, timeline, RESTORE_TIMEOUT).0
 }
 
+/// The history file of `timeline` in the archive.
+pub fn history(daemon: &Daemon, server: &Server, timeline: u32) -> Option<String> {
+    history_file(daemon, &own_restore_command(daemon, server)?, timeline, RESTORE_TIMEOUT)?
+}
+
 /// Like [`later_timelines`], but also returns whether `restore_command` has answered each time.
 fn timelines_after(
     daemon: &Daemon,

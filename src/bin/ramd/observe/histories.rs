@@ -5,11 +5,13 @@ use std::path::Path;
 
 use pgraft::cluster::WalPosition;
 use pgraft::repair::Primary;
-use pgraft::timeline_history::of_file_name;
+use pgraft::timeline_history::{ends_at_target, file_name, of_file_name};
 use pgraft::wal_files::{history_of, is_segment_name};
 
-use super::primary;
+use super::server::Server;
+use super::{archive, primary};
 use crate::base::daemon::Daemon;
+use crate::base::files::read_text;
 
 fn names(data: &Path) -> impl Iterator<Item = String> {
     let files = fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten();
@@ -27,6 +29,13 @@ pub fn after(data: &Path, timeline: u32) -> Vec<WalPosition> {
     let later = names(data).filter_map(|name| of_file_name(&name)).filter(|it| *it > timeline);
     let read = |timeline| WalPosition { timeline, lsn: 0, history: history_of(data, timeline) };
     later.map(read).filter(|later| !later.history.is_empty()).collect()
+}
+
+/// Whether `timeline` has begun at the recovery target of a restore.
+pub fn is_of_restore(daemon: &Daemon, server: &Server, timeline: u32) -> bool {
+    let own = read_text(&server.data().join("pg_wal").join(file_name(timeline))).ok().flatten();
+    let text = own.or_else(|| archive::history(daemon, server, timeline));
+    text.is_some_and(|text| ends_at_target(&text))
 }
 
 /// Returns the `timelines` that this standby has not received, and whose history contradicts that
