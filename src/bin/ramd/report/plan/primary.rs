@@ -114,8 +114,13 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
         if let Some(node) = locked.and(NodeId::new(candidate.id.into())) {
             plan.executor = Executor::Node(AdminRequest::TransferLeadership { node });
         }
+        // Only the leader knows for certain whether the other standby can be promoted.
+        let other = best.filter(|_| Member::new(status, page, candidate).held_back);
+        let warning = other.map_or(String::new(), |other| {
+            format!("; WARNING: this is refused if {} can be promoted instead", name(other))
+        });
         return match is_lost {
-            true => Ok(Plan { text: replace(candidate), ..plan }),
+            true => Ok(Plan { text: replace(candidate) + &warning, ..plan }),
             false => check_standby(status, page, candidate).map(|()| plan),
         };
     }
