@@ -655,6 +655,9 @@ mod tests {
             "{}",
             text(&status)
         );
+        let delayed = Standing { id: 3, is_delayed: true, ..Standing::default() };
+        page_of(&mut status).view.standings = vec![delayed];
+        assert!(text(&status).contains("refused if node 2 (node2) can be"), "{}", text(&status));
         // Node 3 has more WAL than the primary, but on a timeline that was given up.
         let view = &mut page_of(&mut status).view;
         view.standings = (1..=3).map(|id| Standing { id, ..Standing::default() }).collect();
