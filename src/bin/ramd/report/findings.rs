@@ -12,7 +12,6 @@ use pgraft::shmem::NodeState;
 
 use super::confirmers::confirms;
 use super::forecast::misses_wal;
-use super::status::Reason;
 use super::successor::{is_irreplaceable, obstacle};
 use crate::base::error::{NO_DATA, NO_WAL_DISK};
 use crate::model::cluster::{Cluster, Writes};
@@ -366,10 +365,6 @@ pub fn command(member: &Member) -> String {
         }
         _ if lacks_page(member, PageError::NotStarted) => {
             format!("{PSQL} -c 'SELECT pgraft_start()'  # on {name}")
-        }
-        // A removed node dials nobody until its next start, and so learns of no recovery.
-        _ if member.reason.ends_with(&Reason::IsRemoved.to_string()) => {
-            format!("pgraftctl restart {name}  # it has not noticed that it was added again")
         }
         _ if member.lacks_integration => {
             format!("pgraftctl restart {name}  # after you have turned its integration on")

@@ -202,20 +202,3 @@ fn ramd_follows_a_raft_directory_when_it_is_moved() {
         await_value(cluster.node(1), "SELECT pgraft_kv_put('a', 'b') IS NOT NULL", "t")
     });
 }
-
-#[test]
-fn status_advises_the_restart_of_a_node_that_was_removed_before_a_recovery_and_is_added_again() {
-    with(Cluster::form("lost-removed", options(3, "")), |cluster| {
-        let mut ramds = cluster.start_healthy("")?;
-        cluster.node(1).change(&["remove", "3", "--yes"])?;
-        await_value(cluster.node(3), "SELECT state FROM pgraft_status()", "removed")?;
-        cluster.kill_node(&mut ramds[0]);
-        let left = cluster.node(2);
-        left.await_output(&["recover"], "add --give-up node1")?;
-        left.change(&["recover", "--give-up", "node1", "--yes"])?;
-        left.change(&["join", "3", &cluster.node(3).raft_address()])?;
-        left.await_output(&["status"], "pgraftctl restart node3")?;
-        left.change(&["restart", "node3", "--yes"])?;
-        left.await_healthy_cluster()
-    });
-}
