@@ -49,6 +49,8 @@ fn follows(cluster: &Cluster, member: &Member, primary: &Member) -> bool {
     match member.is_primary() {
         // During a pause, ramd does not make a standby of a former primary.
         true => member.is_up() && !cluster.pause,
+        // Nor does it rewind a standby. If a restore is given up, all standbys have diverged.
+        false if cluster.pause && member.has_diverged() && !primary.has_diverged() => false,
         // The promotion releases the locks of the lost primary on all standbys.
         false if primary.is_locked_standby() && member.is_locked_standby() => true,
         false => keeps_up(cluster, member, !primary.is_primary() || cluster.is_standby_site()),
@@ -218,7 +220,13 @@ mod tests {
     fn the_standbys_that_an_administrator_has_named_must_follow_the_primary() {
         type Situation = fn(&mut Cluster);
         // db1 is the primary now.
-        let table: [(_, _, _, Situation, _); 18] = [
+        fn diverge(cluster: &mut Cluster, index: usize) {
+            let member = &mut cluster.members[index];
+            (member.wal_end, member.branch_lsn, cluster.pause) = (Some(9), Some(5), true);
+        }
+        let table: [(_, _, _, Situation, _); 20] = [
+            ("pgraft_3", 2, Some(1), |it| diverge(it, 2), true),
+            ("pgraft_3", 2, Some(1), |it| (1..=2).for_each(|index| diverge(it, index)), false),
             ("pgraft_2", 1, None, |_| {}, false),
             ("pgraft_2", 2, None, |_| {}, true),
             ("pgraft_2", 1, Some(2), |_| {}, true),
