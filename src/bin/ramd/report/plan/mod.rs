@@ -129,7 +129,7 @@ impl Change {
         let plan = self.plan_unchecked(status)?;
         // Another node may be able to execute it. During an election, the statement waits instead.
         let is_cut_off = |page: &Page| !page.has_quorum && page.reachable <= page.voters / 2;
-        match matches!(plan.executor, Executor::LocalServer(_))
+        match matches!(plan.executor, Executor::LocalServer(_) | Executor::Removal(..))
             && status.page().is_ok_and(is_cut_off)
         {
             true => Err(no_quorum()),
