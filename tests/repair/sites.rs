@@ -77,6 +77,7 @@ fn world(case: &mut Case) -> Vec<SiteView> {
     let mut assigned = |site| case.value(site).map_or(0, |number| number.parse().unwrap());
     let east_assigned = assigned("east_assigned");
     west.last_timeline = assigned("west_assigned");
+    west.is_named = !case.has("no_primary_here");
     let east = east.map(|role| {
         let paired_with = case.value("east_paired_with").unwrap_or(other("west").to_owned());
         let mut east = leader("east", role, &paired_with);

@@ -214,7 +214,8 @@ impl Sites {
         if other.system_identifier != own.system_identifier {
             return refuse(format!("site {theirs} holds another database cluster"), "");
         }
-        let writes = !own.site.follows() && own.is_named;
+        // In a failover, the leader is not named yet. A new cluster of standbys has no timeline.
+        let writes = !own.site.follows() && (own.is_named || own.last_timeline > 0);
         if writes && !other.site.follows() && !force {
             return refuse(
                 format!("both sites accept writes, and those of site {name} would be undone"),

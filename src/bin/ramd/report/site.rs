@@ -38,6 +38,10 @@ impl SiteState {
             (true, false) if self.role == Some(SiteRole::Demoting) => {
                 Some(("no site accepts writes; the primary here must restart first".to_owned(), ""))
             }
+            (true, false) if self.link.diverged => Some((
+                "no site accepts writes, and the sites are on different timelines".to_owned(),
+                "pgraftctl site promote  # at the site whose commits are to stay",
+            )),
             (true, false) => Some(("no site accepts writes".to_owned(), "pgraftctl site promote")),
             (false, true) => Some(("both sites are primary sites".to_owned(), status)),
             (true, _) if self.link.diverged => {
