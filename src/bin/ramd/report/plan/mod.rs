@@ -655,6 +655,8 @@ mod tests {
             "{}",
             text(&status)
         );
+        change_snapshot(&mut status, |snapshot| snapshot.synchronous = true);
+        assert!(text(&status).contains("refused if it cannot fetch"), "{}", text(&status));
         let delayed = Standing { id: 3, is_delayed: true, ..Standing::default() };
         page_of(&mut status).view.standings = vec![delayed];
         assert!(text(&status).contains("refused if node 2 (node2) can be"), "{}", text(&status));
@@ -664,6 +666,7 @@ mod tests {
         (view.members[2].wal_lsn, view.branch_lsns) = (0x600_0000, vec![0, 0, 0x500_0060]);
         let loss = "at least 4 bytes of WAL are lost; commits that an earlier failover";
         assert!(text(&status).contains(loss), "{}", text(&status));
+        assert!(text(&status).contains("refused if node 2 (node2) can be"), "{}", text(&status));
         page_of(&mut status).view.members[0].reachable = Some(true);
         let refusal = switchover(None, Some("3")).plan(&status).unwrap_err().message;
         assert!(refusal.ends_with("not in the primary's history"), "{refusal}");

@@ -114,11 +114,8 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
         if let Some(node) = locked.and(NodeId::new(candidate.id.into())) {
             plan.executor = Executor::Node(AdminRequest::TransferLeadership { node });
         }
-        // Only the leader knows for certain whether the other standby can be promoted.
-        let other = best.filter(|_| Member::new(status, page, candidate).held_back);
-        let warning = other.map_or(String::new(), |other| {
-            format!("; WARNING: this is refused if {} can be promoted instead", name(other))
-        });
+        let warning = best.and_then(|best| possible_refusal(status, page, candidate, best));
+        let warning = warning.unwrap_or_default();
         return match is_lost {
             true => Ok(Plan { text: replace(candidate) + &warning, ..plan }),
             false => check_standby(status, page, candidate).map(|()| plan),
@@ -136,6 +133,25 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
     let sql = "SELECT pgraft_force_election() FROM pgraft_status() WHERE raft_role = 'leader'";
     let executor = Executor::LeaderServer(sql.to_owned());
     Ok(Plan { replaces: Some(primary.id), ..Plan::new(text, executor) })
+}
+
+/// Warns that the leader may refuse to prefer `candidate` to `best`. Only the leader knows for
+/// certain which servers can be promoted, and whether they can fetch WAL.
+fn possible_refusal(
+    status: &Status,
+    page: &Page,
+    candidate: &MemberView,
+    best: &MemberView,
+) -> Option<String> {
+    let [member, other] = [candidate, best].map(|it| Member::new(status, page, it));
+    let condition = if member.id != other.id && (member.held_back || member.has_diverged()) {
+        format!("{} can be promoted instead", name(best))
+    } else if status.snapshot.synchronous && member.shared_wal_end() < other.shared_wal_end() {
+        format!("it cannot fetch the WAL of {}", name(best))
+    } else {
+        return None;
+    };
+    Some(format!("; WARNING: this is refused if {condition}"))
 }
 
 /// What is lost if the standby replaces a primary that does not respond.
