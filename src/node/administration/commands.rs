@@ -319,9 +319,11 @@ impl<E: Effects> Operator<'_, E> {
         }
         if member.voter && !force {
             let is_lost = |node| !self.cx.is_alive(node) || self.cx.is_serverless(node);
-            let rule = cluster.rule.as_ref().filter(|rule| rule.needed == 1);
-            if rule.is_some_and(|rule| rule.standbys.contains(&node))
-                && cluster.primary.is_some_and(|primary| is_lost(primary.node))
+            let primary = cluster.primary.filter(|_| self.cx.config.integration_enabled);
+            // Unless the rule names the standbys that confirm commits, any may be ahead.
+            if cluster.rule.as_ref().is_none_or(|rule| rule.standbys.contains(&node))
+                && !member.is_witness()
+                && primary.is_some_and(|primary| is_lost(primary.node))
             {
                 return refused(failures::may_have_last_commits(node));
             }

@@ -55,6 +55,18 @@ fn a_standby_that_may_have_the_last_commits_of_a_lost_primary_is_not_removed() {
     assert!(refusal.message.contains("last commits"), "{refusal:?}");
 }
 
+#[test]
+fn without_named_standbys_none_is_removed_while_the_primary_is_lost() {
+    for mix in [servers(), synchronous()] {
+        let mut world = with_primary(1, mix, &[1, 2, 3, 4, 5]);
+        world.ask(1, AdminRequest::SetPaused { paused: true }, 3000).unwrap();
+        kill_ahead_of(&mut world, 3);
+        world.run_ms(3000);
+        let refusal = world.ask(3, remove(2), 5000).unwrap_err();
+        assert!(refusal.message.contains("last commits"), "{refusal:?}");
+    }
+}
+
 /// Adds node 4, whose server is behind and receives no WAL.
 fn add_stalled(world: &mut World) {
     world.boot(4, &[1]);

@@ -2,6 +2,7 @@
 //! still refuse the change when it is executed.
 
 mod primary;
+mod removal;
 
 pub use primary::runs_as_standby;
 
@@ -13,6 +14,7 @@ use pgraft::repair::site::SiteChange;
 use pgraft::shmem::MemberView;
 
 use self::primary::{failover, is_lost, switchover};
+use self::removal::remove;
 use super::status::Status;
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
@@ -185,25 +187,7 @@ impl Change {
                 let add = format!("SELECT pgraft_add_node('{raft_address}', {id})");
                 Ok(Plan { remark, ..Plan::new(text, sql(&add)) })
             }
-            Change::RemoveNode { node: NodeName(node), force } => {
-                let page = usable_page(status)?;
-                let member = find_member(page, node)?;
-                if member.id == page.primary_id && !force {
-                    let message = format!("node {} is {}", member.id, leading_role(page));
-                    return Err(ApiError::new(409, "refused", message)
-                        .hint("First run `pgraftctl switchover`. --force may lose commits."));
-                }
-                let mut text =
-                    format!("remove {} from the cluster; its data remains", name(member));
-                if member.id == page.primary_id {
-                    text += &format!("; WARNING: it is {}", leading_role(page));
-                }
-                if page.standing(member.id).is_some_and(|it| it.roles != Default::default()) {
-                    text += "; its roles are forgotten";
-                }
-                let remove = format!("SELECT pgraft_remove_node({}, {force})", member.id);
-                Ok(Plan { removes: Some(member.id), ..Plan::new(text, sql(&remove)) })
-            }
+            Change::RemoveNode { node: NodeName(node), force } => remove(status, node, *force),
             Change::Recover {
                 give_up,
                 founder,
@@ -705,6 +689,20 @@ mod tests {
         let remove = |force| Change::RemoveNode { node: NodeName("1".into()), force };
         assert_eq!(remove(false).plan(&primary()).unwrap_err().message, "node 1 is the primary");
         assert!(remove(true).plan(&primary()).unwrap().text.ends_with("it is the primary"));
+    }
+
+    #[test]
+    fn a_standby_of_a_lost_primary_is_removed_only_by_force() {
+        let remove = |force| Change::RemoveNode { node: NodeName("3".into()), force };
+        let mut status = standby();
+        assert!(remove(false).plan(&status).is_ok());
+        page_of(&mut status).view.members[0].reachable = Some(false);
+        assert!(remove(false).plan(&status).unwrap_err().message.contains("the last commits"));
+        assert!(remove(true).plan(&status).unwrap().text.contains("WARNING: it may be the only"));
+        // Commits wait for another standby.
+        change_snapshot(&mut status, |snapshot| snapshot.synchronous = true);
+        page_of(&mut status).view.standings = vec![Standing { id: 3, ..Standing::default() }];
+        assert!(remove(false).plan(&status).is_ok());
     }
 
     #[test]

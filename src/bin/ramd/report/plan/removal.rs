@@ -1,0 +1,43 @@
+//! The plan that removes a member.
+
+use pgraft::shmem::MemberView;
+
+use super::primary::is_lost;
+use super::{Executor, Plan, find_member, leading_role, name, usable_page};
+use crate::model::answer::ApiError;
+use crate::observe::page::Page;
+use crate::report::status::Status;
+
+pub(super) fn remove(status: &Status, node: &str, force: bool) -> Result<Plan, ApiError> {
+    let page = usable_page(status)?;
+    let member = find_member(page, node)?;
+    let mut text = format!("remove {} from the cluster; its data remains", name(member));
+    let risk = if member.id == page.primary_id {
+        Some((format!("is {}", leading_role(page)), "run `pgraftctl switchover`"))
+    } else if may_have_last_commits(status, page, member) {
+        let what = "may be the only standby with the last commits of the lost primary";
+        Some((what.to_owned(), "start the primary, or replace it"))
+    } else {
+        None
+    };
+    if let Some((what, remedy)) = risk {
+        if !force {
+            return Err(ApiError::new(409, "refused", format!("node {} {what}", member.id))
+                .hint(&format!("First {remedy}. --force may lose commits.")));
+        }
+        text += &format!("; WARNING: it {what}");
+    }
+    if page.standing(member.id).is_some_and(|it| it.roles != Default::default()) {
+        text += "; its roles are forgotten";
+    }
+    let sql = format!("SELECT pgraft_remove_node({}, {force})", member.id);
+    Ok(Plan { removes: Some(member.id), ..Plan::new(text, Executor::LocalServer(sql)) })
+}
+
+fn may_have_last_commits(status: &Status, page: &Page, standby: &MemberView) -> bool {
+    let is_unawaited = status.snapshot.synchronous
+        && page.standing(standby.id).is_some_and(|it| !it.is_synchronous);
+    (standby.voter && !page.is_witness(standby.id) && !is_unawaited)
+        && page.has_integration()
+        && page.member(page.primary_id).is_some_and(|primary| is_lost(page, primary))
+}
