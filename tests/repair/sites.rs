@@ -90,6 +90,9 @@ fn world(case: &mut Case) -> Vec<SiteView> {
         if case.has("same_number") {
             (east.timeline, east.history) = (2, vec![Switch { timeline: 1, ends: 0x20 }]);
         }
+        if case.has("forked") {
+            (east.timeline, east.history) = (12, vec![end]);
+        }
         if case.has("second_forked") {
             (east.timeline, east.history) = (west.timeline, west.history.clone());
         }

@@ -2,6 +2,7 @@
 
 use super::{HELD, Next, SiteChange, SiteView, Sites, Step};
 use crate::calendar::iso8601;
+use crate::cluster::site::NO_WAL;
 use crate::cluster::{SiteRole, Switch};
 use crate::repair::{Known, refuse};
 
@@ -234,6 +235,9 @@ impl Sites {
             "; WARNING: no site accepts writes until one is promoted"
         } else if force {
             "; WARNING: commits that only this site has are undone"
+        } else if own.has_forked(other) && own.site.end.is_some_and(|end| end != NO_WAL) {
+            "; WARNING: if this site has commits from after the other's promotion, it follows only \
+             with --force, which undoes them"
         } else {
             ""
         };
