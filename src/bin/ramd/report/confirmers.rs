@@ -1,5 +1,6 @@
 //! Whether a change of roles, settings or members leaves enough standbys that confirm commits.
 
+use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_of_pgraft;
 use pgraft::cluster::{Demand, SettingValues};
 use pgraft::config::Config;
@@ -7,6 +8,7 @@ use pgraft::primary::goal::{demanded, receives_nothing};
 use pgraft::server::reconciler::not_vouched;
 
 use super::member::NO_WAL;
+use super::successor::best;
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, RoleValues, State};
@@ -103,7 +105,10 @@ pub fn effect_on_commits(
 }
 
 fn trouble(cluster: &Cluster, config: &Config) -> Option<&'static str> {
-    let primary = cluster.member(cluster.primary_id?).filter(|_| !cluster.is_standby_site())?;
+    let named = cluster.member(cluster.primary_id?).filter(|_| !cluster.is_standby_site())?;
+    // If the primary is lost, the change concerns the commits of its successor.
+    let primary = best(cluster, Occasion::Failover, None).filter(|_| !named.is_up());
+    let primary = primary.unwrap_or(named);
     if lacks_confirmers(cluster, config, primary) {
         return Some(TOO_FEW_STANDBYS);
     }
@@ -185,13 +190,16 @@ mod tests {
     use serde_json::{Value, json};
 
     /// db1 is the primary, db1 and db2 are in one zone, and db4 is stopped. If the settings end
-    /// with `cascade`, db2 follows db3.
+    /// with `cascade`, db2 follows db3. If they end with `lost`, db1 is stopped, too.
     fn effect(settings: &str, change: Value) -> Option<&'static str> {
         let member = |(id, zone): (u32, &str)| Member {
             id,
             name: format!("db{id}"),
             role: if id == 1 { Role::Leader } else { Role::Replica },
-            state: if id == 4 { State::Stopped } else { State::Streaming },
+            state: match id == 4 || (id == 1 && settings.ends_with("lost")) {
+                true => State::Stopped,
+                false => State::Streaming,
+            },
             roles: RoleValues {
                 zone: Some(zone.to_owned()),
                 replicate_from: (id == 2 && settings.ends_with("cascade")).then(|| "db3".into()),
@@ -284,6 +292,7 @@ mod tests {
     #[test]
     fn a_change_stops_commits_if_too_few_working_standbys_may_confirm_them() {
         const ZONES: &str = "synchronous_mode=quorum synchronous_zones=2";
+        const ONE: &str = "synchronous_mode=quorum synchronous_node_count=1";
         for (settings, change, expected) in [
             (ZONES, json!([3, { "zone": "a" }]), true),
             (ZONES, json!([3, { "zone": "c" }]), false),
@@ -297,7 +306,9 @@ mod tests {
             (ZONES, json!({ "synchronous_node_count": "2" }), true),
             (ZONES, json!({ "synchronous_zones": null, "work_mem": "1MB" }), false),
             ("synchronous_zones=2", json!("db3"), false),
-            ("synchronous_mode=quorum synchronous_node_count=1 cascade", json!("db3"), false),
+            (&format!("{ONE} cascade"), json!("db3"), false),
+            (ONE, json!([3, { "synchronous": false }]), false),
+            (&format!("{ONE} lost"), json!([3, { "synchronous": false }]), true),
             ("max_loss=1s synchronous_zones=2 synchronous_mode_strict=false", json!("3"), false),
             ("synchronous_node_count=3", json!({ "max_loss": "1s" }), true),
         ] {
