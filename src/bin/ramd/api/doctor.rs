@@ -237,7 +237,8 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(site_promotion(api, &status));
     found.extend(archive_for_site(api, &status, &server));
     found.extend(repairs::findings(daemon, &server));
-    found.extend(full_file_systems(&daemon.settings.data, &daemon.current_pgraft_conf().data_dir));
+    let raft = &daemon.current_pgraft_conf().data_dir;
+    found.extend(full_file_systems(&daemon.settings.data, raft, &daemon.settings.state));
     found.extend(certificates(api));
     found.extend(later_timeline(api, &status));
     found.extend(removed_wal(api, &status).unwrap_or_default());
@@ -429,15 +430,21 @@ fn archive_for_site(api: &Api, status: &Status, server: &Server) -> Option<Findi
     command.is_empty().then(|| Finding::new(problem, "Set it by pgraftctl config set."))
 }
 
-/// A full file system stops PostgreSQL or pgraft. Several directories may share one.
-fn full_file_systems(data: &Path, raft: &Path) -> Vec<Finding> {
+/// A full file system stops PostgreSQL, pgraft or ramd. Several directories may share one.
+fn full_file_systems(data: &Path, raft: &Path, state: &Path) -> Vec<Finding> {
     let directories = [
         ("the data directory", data.to_owned()),
         ("pg_wal", data.join("pg_wal")),
         ("raft_data_dir", raft.to_owned()),
+        ("ramd_state_directory", state.to_owned()),
     ];
+    let links = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
+    let tablespaces = links.map(|link| {
+        (format!("the tablespace with OID {}", link.file_name().display()), link.path())
+    });
+    let directories = directories.map(|(name, path)| (name.to_owned(), path));
     let mut devices = BTreeSet::new();
-    let mut check = |(name, path): (&str, PathBuf)| {
+    let mut check = |(name, path): (String, PathBuf)| {
         let is_next = devices.insert(fs::metadata(&path).ok()?.dev());
         let disk = Disk::of(&path).filter(|_| is_next)?;
         let is_full = disk.free_bytes < DISK_FREE_MIN || disk.free_bytes < disk.total_bytes / 20;
@@ -446,7 +453,7 @@ fn full_file_systems(data: &Path, raft: &Path) -> Vec<Finding> {
         let advice = "Enlarge it, or remove files that do not belong to PostgreSQL or pgraft.";
         is_full.then(|| Finding::new(problem, advice))
     };
-    directories.into_iter().filter_map(&mut check).collect()
+    directories.into_iter().chain(tablespaces).filter_map(&mut check).collect()
 }
 
 fn certificates(api: &Api) -> Vec<Finding> {
@@ -501,7 +508,7 @@ mod tests {
     fn each_full_file_system_is_found_once() {
         let data = tempfile::tempdir().unwrap();
         let found = |raft: &str| {
-            let found = full_file_systems(data.path(), Path::new(raft)).into_iter();
+            let found = full_file_systems(data.path(), Path::new(raft), data.path()).into_iter();
             let problems = found.map(|finding| finding.problem);
             // The temporary directory may be full, too.
             problems.filter(|problem| !problem.contains("the data directory")).collect::<Vec<_>>()
@@ -514,6 +521,9 @@ mod tests {
         symlink("/proc", data.path().join("pg_wal")).unwrap();
         assert_eq!(found("/proc"), [wal]);
         assert_eq!(found("/sys"), [wal, raft]);
+        fs::create_dir(data.path().join("pg_tblspc")).unwrap();
+        symlink("/sys", data.path().join("pg_tblspc/16384")).unwrap();
+        assert!(found("/proc")[1].contains("the tablespace with OID 16384 has only 0 B"));
     }
 
     #[test]

@@ -28,6 +28,7 @@ use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::confirmers::{TOO_FEW_STANDBYS, effect_on_commits, lacks_confirmers};
+use crate::report::findings::full_state_disk;
 use crate::report::forecast::{self, Facts, Outlook, Severity};
 use crate::report::plan::{Executor, Plan};
 use crate::report::status::Status;
@@ -80,6 +81,11 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             None => "",
         };
         return Err(ApiError::new(409, "refused", "no requested copy is running").hint(hint));
+    }
+    if plan.executor == Executor::Reconciler(Command::Stop)
+        && status.snapshot.state_disk.is_some_and(|disk| disk.is_full())
+    {
+        plan.remark += &format!("; WARNING: {}", full_state_disk(&status.snapshot.node_name));
     }
     if change.ends_pause_early() {
         check_no_restart(&api.cluster())?;
@@ -150,11 +156,14 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
                        ramd does not repair while automatic failover is paused";
         return Err(ApiError::new(409, "refused", message).hint("First run `pgraftctl resume`."));
     }
-    plan.remark = long_transactions(api, &cluster).unwrap_or_default();
+    plan.remark += &long_transactions(api, &cluster).unwrap_or_default();
     if let Some(Member { name, rejoin_is_off: true, .. }) = replaced {
         plan.remark += &format!(
             "; WARNING: {name} does not become a standby, because its auto_rejoin_enabled is off"
         );
+    }
+    if let Some(Member { name, has_full_state_disk: true, .. }) = replaced {
+        plan.remark += &format!("; WARNING: {}", full_state_disk(name));
     }
     for follower in cluster.followers.iter().filter(|it| it.is_silent || it.is_failing) {
         plan.remark +=

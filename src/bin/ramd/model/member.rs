@@ -113,6 +113,12 @@ pub struct Member {
     /// Whether `default_transaction_read_only` is on in the configuration of its server.
     #[serde(skip)]
     pub is_read_only: bool,
+    /// Whether the file system of its data directory is full.
+    #[serde(skip)]
+    pub has_full_disk: bool,
+    /// Whether the file system of its `ramd_state_directory` is full.
+    #[serde(skip)]
+    pub has_full_state_disk: bool,
     /// Whether it is a standby with a setting such as `recovery_target_time`.
     #[serde(skip)]
     pub has_recovery_target: bool,

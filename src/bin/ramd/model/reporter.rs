@@ -27,6 +27,8 @@ pub struct Reporter {
     pub pgraft: Pgraft,
     pub postgres: Postgres,
     pub disk: Option<Disk>,
+    /// The file system of `ramd_state_directory`.
+    pub state_disk: Option<Disk>,
     pub activity: Activity,
     pub keeps_vote: bool,
     /// Whether it starts its server by itself when that is down.
@@ -169,6 +171,13 @@ pub struct Disk {
     pub total_bytes: u64,
     /// Space that the server's user can use.
     pub free_bytes: u64,
+}
+
+impl Disk {
+    /// File systems refuse writes before their last blocks are used.
+    pub fn is_full(self) -> bool {
+        self.total_bytes > 0 && self.free_bytes < 1 << 20
+    }
 }
 
 /// What helps against the loss of the primary.

@@ -268,6 +268,7 @@ impl Observer {
             unarchived_wal: self.unarchived_wal(page.as_ref().ok()),
             abandoned_timeline: self.daemon.abandoned_timeline.load(Relaxed),
             disk: Disk::of(&self.daemon.settings.data),
+            state_disk: Disk::of(&self.daemon.settings.state),
             page,
             server,
             taken_ns: previous.taken_ns,

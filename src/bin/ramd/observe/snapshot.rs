@@ -57,6 +57,7 @@ pub struct Snapshot {
     pub abandoned_timeline: u32,
     /// The file system of the data directory.
     pub disk: Option<Disk>,
+    pub state_disk: Option<Disk>,
     /// The members when the status page was last known.
     pub known_members: Vec<KnownMember>,
     /// Changes that users have planned for later.
@@ -88,6 +89,7 @@ impl Default for Snapshot {
             unarchived_wal: None,
             abandoned_timeline: 0,
             disk: None,
+            state_disk: None,
             known_members: Vec::new(),
             scheduled: Vec::new(),
             primary_wal: (0, 0),

@@ -39,6 +39,15 @@ pub const TURN_ON: &str =
 const REPLACE_RAFT: &str = "docs/troubleshooting.md#replace-raft_data_dir";
 /// The command that begins a later timeline.
 const MOVE: &str = "pgraftctl switchover";
+const FREE_SPACE: &str = "df -h  # there; then enlarge it, or free some space";
+
+/// Before ramd acts, it records the action and saves the files that it would overwrite.
+pub fn full_state_disk(name: &str) -> String {
+    format!(
+        "the file system of ramd_state_directory of {name} is full, so its ramd can neither stop \
+         nor repair the server"
+    )
+}
 
 /// `reporters` are the ramds that answer.
 pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
@@ -56,6 +65,14 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     }
     if cluster.lacks_integration() {
         add(NO_INTEGRATION, TURN_ON);
+    }
+    // These come early, because they may be the cause of other problems.
+    for Member { name, has_full_disk, has_full_state_disk, .. } in &cluster.members {
+        if *has_full_disk {
+            add(&format!("the file system of the data directory of {name} is full"), FREE_SPACE);
+        } else if *has_full_state_disk {
+            add(&full_state_disk(name), FREE_SPACE);
+        }
     }
     if let Some(site) = &cluster.site {
         // A site that does not follow may lack the present password.

@@ -19,6 +19,7 @@ impl Reporter {
             pgraft: Pgraft::new(status),
             postgres: Postgres::new(status),
             disk: snapshot.disk,
+            state_disk: snapshot.state_disk,
             activity: status.activity.clone(),
             keeps_vote: status.keeps_vote,
             starts_server: snapshot.orders.keep_down().is_none(),

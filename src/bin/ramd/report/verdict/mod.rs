@@ -42,6 +42,8 @@ impl Verdict {
             }
             if member.is_read_only {
                 text += ", but only in sessions that turn default_transaction_read_only off";
+            } else if member.has_full_disk {
+                text += ", but its disk is full, so those that need more space fail";
             }
             // Such a primary stays if too few standbys work, but cannot be used to repair them.
             let next =

@@ -53,6 +53,17 @@ fn a_primary_whose_sessions_are_read_only_by_default_says_so() {
 }
 
 #[test]
+fn full_disks_are_reported() {
+    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+    (cluster.members[0].has_full_disk, cluster.members[2].has_full_state_disk) = (true, true);
+    let (writes, text, _) = verdict(&cluster, "");
+    assert!(writes == Writes::Ok && text.contains("its disk is full"), "{text}");
+    let found = findings::of(&cluster, &[]);
+    assert!(found[0].problem.contains("the data directory of db1 is full"), "{found:?}");
+    assert!(found[1].problem.contains("ramd_state_directory of db3 is full"), "{found:?}");
+}
+
+#[test]
 fn a_server_that_is_named_but_not_promoted_is_not_said_to_write() {
     let mut cluster = cluster([State::Running; 3]);
     cluster.members[0].is_promoted = false;
