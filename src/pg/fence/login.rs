@@ -1,7 +1,8 @@
-//! Login triggers in the sessions of ramd, which must log in to make the standby that commits need.
+//! The logins of ramd and of standbys.
 //!
-//! What they write waits for no standby. But they may also need a lock that a waiting commit holds,
-//! so they do not run at all while standbys are missing. Any client can call itself ramd, so that
+//! ramd must log in to make the standby that commits need. So what login triggers write in its
+//! sessions waits for no standby. But they may also need a lock that a waiting commit holds, so
+//! they do not run at all while standbys are missing. Any client can call itself ramd, so that
 //! needs the attribute `REPLICATION`, whose physical connections never fire these triggers.
 
 use std::ffi::CStr;
@@ -12,6 +13,7 @@ use pgrx::pg_sys;
 
 use super::admission::message_start;
 use crate::pg::synchronous;
+use crate::server::release;
 
 /// The statement timestamp during the login, if ramd is the client. Its first query gets a new one.
 static LOGIN_OF_RAMD: AtomicI64 = AtomicI64::new(i64::MIN);
@@ -23,7 +25,11 @@ static LOGIN_OF_RAMD: AtomicI64 = AtomicI64::new(i64::MIN);
 pub(super) extern "C-unwind" fn before_triggers() {
     // SAFETY: variables of this process, which is in a transaction. The name is never null.
     unsafe {
-        let is_ramd = CStr::from_ptr(pg_sys::application_name) == c"ramd";
+        let client = CStr::from_ptr(pg_sys::application_name);
+        if client.to_str().is_ok_and(release::is_ours) {
+            allow_idling();
+        }
+        let is_ramd = client == c"ramd";
         super::reserve::publish_limit(is_ramd);
         if !is_ramd {
             return super::reserve::check_login();
@@ -35,6 +41,20 @@ pub(super) extern "C-unwind" fn before_triggers() {
         {
             pg_sys::MyDatabaseHasLoginEventTriggers = false;
         }
+    }
+}
+
+/// A standby copies the failover slots in an ordinary session, which is idle for up to 30 s. If
+/// that ends, PostgreSQL drops the copies that are not ready yet.
+fn allow_idling() {
+    // SAFETY: sets an integer without hooks, which any user may set.
+    unsafe {
+        pg_sys::SetConfigOption(
+            c"idle_session_timeout".as_ptr(),
+            c"0".as_ptr(),
+            pg_sys::GucContext::PGC_USERSET,
+            pg_sys::GucSource::PGC_S_OVERRIDE,
+        );
     }
 }
 

@@ -161,6 +161,23 @@ fn a_consumer_waits_for_a_standby_until_that_counts_as_lost() {
     });
 }
 
+/// PostgreSQL drops the copies that are not ready yet if their connection ends.
+#[test]
+fn the_connection_that_copies_slots_has_no_idle_session_timeout() {
+    with(Cluster::start("slots-idle", Options { nodes: 1, ..Options::default() }), |cluster| {
+        let node = cluster.node(1);
+        node.session()?.run("ALTER DATABASE postgres SET idle_session_timeout = '1h'")?;
+        for (client, timeout) in [("pgraft_2", "0\n"), ("psql", "1h\n")] {
+            let conninfo =
+                format!("{} dbname=postgres application_name={client}", cluster.conninfo());
+            let mut psql = node.account.command(node.postgres_program("psql"));
+            let output = psql.args(["-XAtc", "SHOW idle_session_timeout", &conninfo]).output();
+            equal(&*String::from_utf8_lossy(&output.unwrap().stdout), timeout, client)?;
+        }
+        Ok(())
+    });
+}
+
 fn await_found(primary: &Node, conninfo: &str) -> Result<()> {
     wait_for("libpq finds the primary", SOON, || {
         let mut psql = primary.account.command(primary.postgres_program("psql"));
