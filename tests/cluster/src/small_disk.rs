@@ -71,6 +71,14 @@ impl SmallDisk {
         run("fallocate", &["--length", &size], &self.filler())
     }
 
+    /// Makes empty files until the file system has no inode left.
+    pub fn use_up_inodes(&self) -> Result<()> {
+        const INODES: u32 = 5000;
+        run("mount", &["-o", &format!("remount,nr_inodes={INODES}")], &self.mount)?;
+        let fails = |n| fs::write(self.filler().with_extension(format!("{n}")), "").is_err();
+        crate::check::expect((0..INODES).any(fails), || "inodes are left".into())
+    }
+
     /// Frees the space again.
     pub fn empty(&self) -> Result<()> {
         fs::remove_file(self.filler()).map_err(Failure::while_doing("remove what fills a disk"))

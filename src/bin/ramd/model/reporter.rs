@@ -169,7 +169,7 @@ impl Activity {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disk {
     pub total_bytes: u64,
-    /// Space that the server's user can use.
+    /// Space that the server's user can use; 0 if it can create no more files.
     pub free_bytes: u64,
 }
 

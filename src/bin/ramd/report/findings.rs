@@ -39,7 +39,7 @@ pub const TURN_ON: &str =
 const REPLACE_RAFT: &str = "docs/troubleshooting.md#replace-raft_data_dir";
 /// The command that begins a later timeline.
 const MOVE: &str = "pgraftctl switchover";
-const FREE_SPACE: &str = "df -h  # there; then enlarge it, or free some space";
+const FREE_SPACE: &str = "df -h; df -i  # there; then enlarge it, or free some space";
 
 /// Before ramd acts, it records the action and saves the files that it would overwrite.
 pub fn full_state_disk(name: &str) -> String {
