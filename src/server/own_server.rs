@@ -222,9 +222,10 @@ impl OwnServer {
             })
         };
         let roles = members.roles(now.node);
-        // The log of a standby site does not have the timelines that the other site begins.
+        // The log of a standby site does not have the timelines that the other site begins, and may
+        // still have that of a promotion which was given up.
         let followed = now.cluster.site.follows().then(|| now.report_of(primary.node).timeline);
-        let timeline = primary.timeline.max(followed.unwrap_or(0));
+        let timeline = followed.filter(|timeline| *timeline != 0).unwrap_or(primary.timeline);
         let role = match (self.pause, roles.source) {
             // The next timeline is not known yet, and the cluster waits for this server.
             (Some(ReplicationPause { source: Some(node), .. }), _) => follow(node, u32::MAX, true),

@@ -1,7 +1,7 @@
 //! What a node assigns to its own server.
 
 use super::*;
-use crate::cluster::{RoleChange, Source, Version};
+use crate::cluster::{RoleChange, SiteRole, Source, Version};
 use crate::server::{DesiredRole, OwnServer};
 
 /// Node 1 with a follower's view. Node 2 leads, and its server is the primary.
@@ -38,6 +38,19 @@ fn a_server_follows_the_primary_that_leads() {
     assert_eq!((desired.epoch, &desired.role), (1, &standby_of(2, 1)));
     assert_eq!(desired.slots, [id(2), id(3)].into());
     assert_eq!(server.update(&cluster.observed()), None, "nothing has changed");
+}
+
+/// The log still has the timeline of a promotion that was given up.
+#[test]
+fn a_server_of_a_standby_site_follows_the_timeline_of_its_leader() {
+    for (reported, followed) in [(2, 2), (40, 40), (0, 34)] {
+        let mut cluster = follower();
+        let primary = Primary { node: id(2), epoch: 2, timeline: 34 };
+        cluster.apply(Command::SetPrimary { primary });
+        cluster.state.site.role = SiteRole::Standby;
+        cluster.nodes.get_mut(&id(2)).unwrap().report.as_mut().unwrap().timeline = reported;
+        assert_eq!(role(&mut OwnServer::default(), &cluster.observed()), standby_of(2, followed));
+    }
 }
 
 /// A follower that replicates from node 3.
