@@ -51,8 +51,8 @@ pub(super) struct Search {
     lease_ended_round: u64,
     /// The last answers.
     answers: BTreeMap<NodeId, WalStatus>,
-    /// The reasons of the servers that should pause replication and have not done so yet.
-    not_paused: BTreeMap<NodeId, String>,
+    /// The answers of the servers that should pause replication and have not done so yet.
+    not_paused: BTreeMap<NodeId, WalStatus>,
     fetch: Option<Fetch>,
     returning: Returning,
 }
@@ -91,7 +91,7 @@ impl Search {
         }
         if request.pause_replication && !cannot_acknowledge(&status) {
             // The server may still acknowledge commits that this answer does not contain.
-            self.not_paused.insert(from, status.blocker);
+            self.not_paused.insert(from, status);
             return;
         }
         let counts = is_final(&status) || request.round >= self.lease_ended_round;
@@ -149,7 +149,12 @@ impl Search {
         let may_choose =
             may_choose && !self.answers.is_empty() && !lost.is_returning(self.started_ns);
         if may_choose {
-            match lost.choose(&self.answers, &self.returning, &mut self.fetch) {
+            // A server that cannot be paused may have commits that a manual failover can keep.
+            let mut answers = self.answers.clone();
+            if synchronous && lost.manual.is_some() {
+                answers.extend(self.unpausable().map(|(node, status)| (*node, status.clone())));
+            }
+            match lost.choose(&answers, &self.returning, &mut self.fetch) {
                 Ok(choice) => return self.replace(lost, choice, actions),
                 Err(reason) => result = SearchResult::Blocked(reason),
             }
@@ -224,8 +229,12 @@ impl Search {
             None => "it has WAL that is not in the primary's history".to_owned(),
         };
         let answers = self.answers.iter().map(|(node, status)| (*node, reason(status)));
-        let not_paused = self.not_paused.iter().filter(|(_, why)| !why.is_empty());
-        answers.chain(not_paused.map(|(node, why)| (*node, why.clone()))).collect()
+        answers.chain(self.unpausable().map(|(node, it)| (*node, it.blocker.clone()))).collect()
+    }
+
+    /// The servers that have said why they do not pause replication.
+    fn unpausable(&self) -> impl Iterator<Item = (&NodeId, &WalStatus)> {
+        self.not_paused.iter().filter(|(_, status)| !status.blocker.is_empty())
     }
 }
 

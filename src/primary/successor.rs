@@ -12,7 +12,7 @@ use super::controller::Action;
 use super::observed::Observed;
 use super::outage::ManualFailover;
 use super::pace::merit;
-use super::search::{PATIENCE_NS, Replacement};
+use super::search::{PATIENCE_NS, Replacement, cannot_acknowledge};
 use crate::bugs::{self, Bug};
 use crate::cluster::{
     Backlog, DAMAGED_WAL, Impairment, NoPrimary, PgRole, Version, WalPosition, WalPositions,
@@ -119,17 +119,42 @@ impl LostPrimary<'_> {
         let candidate = self.manual.and_then(|manual| manual.candidate);
         let best = choose(cluster, answers, candidate.unwrap_or(self.now.node))
             .map_err(|reasons| self.no_candidate(&reasons, "no server can be promoted"))?;
+        let unpaused = self.unpaused_ahead_of(best.node, answers);
         if let Some(candidate) = candidate {
             self.check_requested(candidate, answers)?;
-            self.fetch(candidate, best.node, answers, fetch)?;
-            return self.prefer(candidate, best.node, answers);
+            let source = unpaused.unwrap_or(best.node);
+            self.fetch(candidate, source, answers, fetch)?;
+            return self.prefer(candidate, source, answers);
         }
         let best = self.best_candidate(best.node, answers, fetch)?;
+        if let Some(source) = unpaused {
+            self.fetch(best.node, source, answers, fetch)?;
+            return self.prefer(best.node, source, answers);
+        }
         let objection = self
             .lacks_wal_of_stopped(answers, best.node)
             .or_else(|| self.recovering(answers, best.node, returning))
             .or_else(|| self.is_too_far_behind(answers, best.node));
         objection.map_or(Ok(best), Err)
+    }
+
+    /// The standby with the most WAL among those that have more than `node`, and still confirm
+    /// commits because they cannot be paused.
+    fn unpaused_ahead_of(
+        &self,
+        node: NodeId,
+        answers: &BTreeMap<NodeId, WalStatus>,
+    ) -> Option<NodeId> {
+        let cluster = self.now.cluster;
+        let is_ahead = |other: &WalStatus| {
+            (cluster.synchronous && !cannot_acknowledge(other))
+                && other.system_identifier == answers[&node].system_identifier
+                && shows_all_commits(cluster, other)
+                && cluster.epoch_of(&other.position).is_some()
+                && answers[&node].position.compare(&other.position) == Some(Ordering::Less)
+        };
+        let ahead = answers.iter().filter(|(_, other)| self.manual.is_some() && is_ahead(other));
+        ahead.max_by_key(|(_, other)| other.position.lsn).map(|(node, _)| *node)
     }
 
     /// Why `node` must not be promoted because of `failover_max_lag`.
