@@ -63,6 +63,8 @@ pub(super) fn logical() -> Logical {
         slots: slots.collect(),
         is_enabled: facts::setting_named(c"wal_level") == "logical",
         has_feedback: facts::setting_named(c"hot_standby_feedback") == "on",
+        has_copied: wait_events::of_backends()
+            .any(|(_, event)| event == WaitEventActivity::WAIT_EVENT_REPLICATION_SLOTSYNC_MAIN),
     }
 }
 

@@ -10,6 +10,8 @@ const RECORD_EVERY_NS: u64 = 500_000_000;
 /// How long a WAL receiver must stream before the standby counts as following its primary. A
 /// receiver that cannot follow the primary's timeline reports streaming briefly before it fails.
 const STEADY_AFTER_NS: u64 = 1_000_000_000;
+/// PostgreSQL starts its slot synchronization worker again 10 s after a failure.
+const STALE_AFTER_NS: u64 = 15_000_000_000;
 
 /// The logical failover slots of a server, and its settings for them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -20,6 +22,8 @@ pub struct Logical {
     pub is_enabled: bool,
     /// `hot_standby_feedback`.
     pub has_feedback: bool,
+    /// Whether the slot synchronization worker has copied the slots, and waits for its next round.
+    pub has_copied: bool,
 }
 
 /// A logical slot with the option `failover`.
@@ -40,7 +44,7 @@ pub struct LogicalSlot {
 }
 
 pub(super) fn report(server: &Server) -> SlotReport {
-    let Logical { slots, is_enabled, has_feedback } = &server.logical;
+    let Logical { slots, is_enabled, has_feedback, .. } = &server.logical;
     let mut report = SlotReport {
         can_synchronize: *is_enabled && *has_feedback,
         is_managed: server.settings.synchronized_standby_slots.contains("pgraft_"),
@@ -62,9 +66,30 @@ pub(super) struct Synchronization {
     next_record_ns: u64,
     /// The WAL receiver that streams, and since when it has done so.
     stream: Option<(i32, u64)>,
+    /// Since when PostgreSQL should have copied the slots, but was not seen to.
+    awaited_since_ns: Option<u64>,
+    /// Whether the copying has stopped. The originals may have been dropped or replaced since.
+    is_stale: bool,
 }
 
 impl Synchronization {
+    /// The slots of the server without stale copies.
+    pub(super) fn current(&self, slots: SlotReport, server: &Server) -> SlotReport {
+        match self.is_stale && server.is_standby() {
+            true => SlotReport { ready: 0, names: 0, progress: 0, ..slots },
+            false => slots,
+        }
+    }
+
+    /// `should_copy`: the copying is on, and the primary can be reached.
+    fn watch(&mut self, should_copy: bool, server: &Server) {
+        let (now_ns, has_copied) = (server.now_ns, server.logical.has_copied);
+        let since_ns = self.awaited_since_ns.unwrap_or(now_ns);
+        self.awaited_since_ns = (should_copy && !has_copied).then_some(since_ns);
+        let is_overdue = self.awaited_since_ns.is_some_and(|ns| now_ns >= ns + STALE_AFTER_NS);
+        self.is_stale = (self.is_stale && !has_copied) || is_overdue;
+    }
+
     pub(super) fn plan(
         &mut self,
         desired: &DesiredState,
@@ -78,6 +103,7 @@ impl Synchronization {
             && matches!(role, DesiredRole::Standby { timeline, .. } if replayed >= *timeline);
         let streams = follows && server.receiver.streaming_pid.is_some();
         let is_on = server.settings.sync_replication_slots;
+        self.watch(is_on && streams, server);
         if is_on && server.is_standby() && !follows && *role != DesiredRole::Unchanged {
             to_do.actions.push(Action::EndSlotSync);
         } else if is_on && streams && std::mem::replace(&mut self.requested, primary) != primary {

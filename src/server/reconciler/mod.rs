@@ -358,6 +358,7 @@ impl Reconciler {
             names_in_force: self.confirmation.in_force(),
             names_confirmed: self.confirmation.confirmed(),
             backlog: self.backlog,
+            slots: self.synchronization.current(report.slots, server),
             ..report
         }
     }
@@ -717,7 +718,7 @@ impl Reconciler {
             !server.is_standby() || (server.recovery.has_reached_end_of_wal && !may_receive);
         if is_final || !is_answered {
             let backlog = if server.is_standby() { self.backlog } else { Backlog::default() };
-            let ready_slots = server.report().slots.kept(&self.primary_slots);
+            let ready_slots = self.report(server).slots.kept(&self.primary_slots);
             let status = server.wal_status(request, is_paused);
             let status = Box::new(WalStatus { backlog, ready_slots, ..status });
             log::debug!("answering {request:?}: {status:?}");

@@ -450,3 +450,25 @@ fn when_a_former_primary_takes_over_again_slots_are_set_back_and_status_warns_of
         old.await_healthy_cluster()
     });
 }
+
+/// Such copies may belong to slots that the primary no longer has.
+#[test]
+fn copies_that_are_no_longer_updated_are_not_ready() {
+    let conninfo = "replication_conninfo = \"user=postgres dbname=slots\"";
+    with(formed("slots-stale", conninfo, LOGICAL), |cluster| {
+        let primary = cluster.node(1);
+        let mut session = primary.session()?;
+        session.run("CREATE DATABASE slots")?;
+        let _ramds = cluster.start_healthy("")?;
+        let _connector = Connector::start(cluster)?;
+        await_ready(cluster, 1, &[2, 3], "1", || Ok(()))?;
+        session.run("DROP DATABASE slots WITH (FORCE)")?;
+        wait_for("status reports the copies", 3 * SOON, || {
+            let (_, text) = primary.pgraftctl(&["status"])?;
+            Ok(text.contains("node2 has only 0 of 1 failover slots ready").then_some(()))
+        })?;
+        primary.await_output(&["doctor"], "cannot copy failover slots from the server of node1")?;
+        session.run("CREATE DATABASE slots")?;
+        primary.await_healthy_cluster()
+    });
+}

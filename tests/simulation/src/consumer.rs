@@ -61,6 +61,7 @@ impl World {
             slots: self.has_failover_slot(host).then(slot).into_iter().collect(),
             is_enabled,
             has_feedback: is_enabled,
+            has_copied: true,
         }
     }
 }

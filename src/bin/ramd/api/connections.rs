@@ -5,6 +5,7 @@ use pgraft::cluster::Address;
 use super::doctor::TIMEOUT;
 use super::logins::{is_cut_off, is_raft_port_closed};
 use super::{Api, forecast};
+use crate::act::standby::base_conninfo;
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
@@ -23,10 +24,15 @@ pub fn within_site(api: &Api, status: &Status) -> Vec<Finding> {
     // The state of the cluster says which servers are down.
     let others =
         others.filter(|member| !status.page().is_ok_and(|page| page.has_stand_in(member.id)));
+    let has_slots = status.page().is_ok_and(|page| page.ready_slots(page.primary_id) > 0);
     let begin = |member: &KnownMember| {
         let (daemon, address) = (api.daemon.clone(), Address::parse(&member.pg_address).ok()?);
         let name = format!("the server of {}", member.name);
-        threads::ask("ramd query", move || login(&daemon, &address, &name, true)).ok()
+        let check = move || {
+            let for_slots = || has_slots.then(|| login_for_slots(&daemon, &address, &name))?;
+            login(&daemon, &address, &name, true).or_else(for_slots)
+        };
+        threads::ask("ramd query", check).ok()
     };
     let logins = Vec::from_iter(others.filter_map(|member| Some((member, begin(member)?))));
     let servers = logins.into_iter().filter_map(|(member, login)| {
@@ -63,6 +69,17 @@ fn login(daemon: &Daemon, address: &Address, name: &str, streams: bool) -> Optio
         None => "Start that server, or allow the connection in its pg_hba.conf and its firewall.",
     };
     Some(Finding::new(problem, advice))
+}
+
+/// Reports a server from which this one could not copy failover slots.
+fn login_for_slots(daemon: &Daemon, address: &Address, name: &str) -> Option<Finding> {
+    let login = base_conninfo(daemon, &daemon.settings.data).ok()?;
+    let error = query(&Target::for_slots(address, login), "SELECT 1", TIMEOUT).err()?;
+    Some(Finding::new(
+        format!("this node cannot copy failover slots from {name}: {error}"),
+        "Let the role of the standbys connect to that database, or set another dbname in \
+         replication_conninfo.",
+    ))
 }
 
 /// Reports a Raft connection between this node and another that could not be made. `pgraftctl

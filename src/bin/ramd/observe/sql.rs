@@ -116,6 +116,14 @@ impl Target {
         Target { hosts, port: address.port(), parameters, is_plain: false }
     }
 
+    /// The connection by which a standby with this login copies failover slots.
+    pub fn for_slots(address: &Address, login: Conninfo) -> Target {
+        let database = login.get("dbname").unwrap_or("postgres").to_owned();
+        let parameters = login.with("dbname", &database);
+        let hosts = vec![address.host().to_owned()];
+        Target { hosts, port: address.port(), parameters, is_plain: false }
+    }
+
     /// A connection that only sends a [`pgraft::site_proof::question`], and never a password.
     pub fn for_question(address: &Address, question: &str) -> Target {
         let parameters = Conninfo::default()
