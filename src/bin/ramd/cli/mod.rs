@@ -248,7 +248,8 @@ pub enum Command {
     Remove {
         /// The id or name of the node.
         node: String,
-        /// Also if the node is the primary, or the cluster loses its majority.
+        /// Also if the node is the primary or may have the last commits of a lost one, or if the
+        /// cluster loses its majority.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -18,6 +18,8 @@ use crate::report::successor::{
     obstacle,
 };
 
+const NO_STANDBY: &str = "this is refused if no server can be promoted";
+
 pub(super) fn switchover(
     status: &Status,
     leader: Option<&str>,
@@ -127,7 +129,7 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
         (Some(best), _) => format!("{by_best}; {}", expected_loss(status, page, primary, best)),
         // If the server that the log names still runs, the leader may promote that one again.
         (None, Some(former)) if !Member::new(status, page, primary).is_up() => replace(former),
-        (None, _) => format!("{by_best}; the loss is unknown"),
+        (None, _) => format!("{by_best}; the loss is unknown; WARNING: {NO_STANDBY}"),
     };
     // On another node than the leader, the function would only elect a leader.
     let sql = "SELECT pgraft_force_election() FROM pgraft_status() WHERE raft_role = 'leader'";

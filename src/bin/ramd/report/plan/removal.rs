@@ -39,5 +39,6 @@ fn may_have_last_commits(status: &Status, page: &Page, standby: &MemberView) -> 
         && page.standing(standby.id).is_some_and(|it| !it.is_synchronous);
     (standby.voter && !page.is_witness(standby.id) && !is_unawaited)
         && page.has_integration()
-        && page.member(page.primary_id).is_some_and(|primary| is_lost(page, primary))
+        && page.primary_id != 0
+        && page.member(page.primary_id).is_none_or(|primary| is_lost(page, primary))
 }

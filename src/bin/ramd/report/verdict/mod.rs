@@ -339,7 +339,7 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
         return (is_known, format!("{why}{down}"), regain_majority(cluster, start()));
     }
     let Some(primary) = cluster.primary_id.and_then(|id| cluster.member(id)) else {
-        let (why, command) = without_primary(cluster, reason, help);
+        let (why, command) = without_primary(cluster, reason, help, may_start.then(start));
         return (true, why, command);
     };
     let name = &primary.name;
@@ -526,14 +526,19 @@ fn keep_last_commits(cluster: &Cluster) -> Option<String> {
             foremost.name
         ));
     }
-    let cannot_send = foremost.is_locked_standby() || next.is_some_and(|it| it.held_back);
+    let cannot_send = foremost.is_locked_standby() || next.is_none_or(|it| it.held_back);
     (cannot_send && !has_priority(foremost)).then(|| {
         format!("pgraftctl node {} --failover-priority 1  # it has the last commits", foremost.name)
     })
 }
 
-/// Why no member is the primary, and the command that helps.
-fn without_primary(cluster: &Cluster, reason: &str, help: Help) -> (String, String) {
+/// Why no member is the primary, and the command that helps. `start` starts a stopped server.
+fn without_primary(
+    cluster: &Cluster,
+    reason: &str,
+    help: Help,
+    start: Option<String>,
+) -> (String, String) {
     const REMOVED: &str = "the primary was removed from the cluster";
     let next = best(cluster, Occasion::Failover, ON_REQUEST).filter(|_| help != Help::None);
     match (cluster.primary_id, next) {
@@ -541,10 +546,17 @@ fn without_primary(cluster: &Cluster, reason: &str, help: Help) -> (String, Stri
         _ if cluster.pause => {
             (format!("{REMOVED}, and automatic failover is paused"), "pgraftctl resume".to_owned())
         }
-        (_, Some(Member { id, name, .. })) => (
-            format!("{REMOVED}; {reason}"),
-            format!("{} -c 'SELECT pgraft_transfer_leadership({id})'  # on {name}", findings::PSQL),
-        ),
+        _ if let (Help::Start, Some(start)) = (help, start) => {
+            (format!("{REMOVED}; {reason}"), start)
+        }
+        (_, Some(Member { id, name, .. })) => {
+            let loss = if help == Help::Start { "; this may lose commits" } else { "" };
+            let sql = format!("SELECT pgraft_transfer_leadership({id})");
+            (
+                format!("{REMOVED}; {reason}"),
+                format!("{} -c '{sql}'  # on {name}{loss}", findings::PSQL),
+            )
+        }
         (_, None) => (REMOVED.to_owned(), String::new()),
     }
 }
