@@ -1,6 +1,7 @@
 //! A file system for the files of a node, which tests can fill or freeze. Needs root.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -69,6 +70,15 @@ impl SmallDisk {
         let bytes = (stat.f_bavail * stat.f_frsize).saturating_sub(mb << 20);
         let size = bytes.to_string();
         run("fallocate", &["--length", &size], &self.filler())
+    }
+
+    /// Fills the file system, while others may write to it, too.
+    pub fn fill(&self) -> Result<()> {
+        self.fill_but(1)?;
+        let file = fs::File::options().append(true).open(self.filler());
+        let mut file = file.map_err(Failure::while_doing("fill a disk"))?;
+        while file.write_all(&[0; 4096]).is_ok() {}
+        Ok(())
     }
 
     /// Makes empty files until the file system has no inode left.

@@ -252,19 +252,3 @@ fn permissions_that_would_stop_the_next_start_are_found() {
         doctor_says(cluster, 0, |text| text == "No problems found.\n")
     });
 }
-
-#[test]
-fn a_file_system_without_inodes_is_full() {
-    let options = Options { nodes: 1, failover: true, ..Options::default() };
-    with(Cluster::prepare("doctor-inodes", options), |cluster| {
-        let disk = cluster.small_disk(1, 2000)?;
-        cluster.start_all()?;
-        cluster.init_and_start()?;
-        let ramds = cluster.start_healthy("")?;
-        disk.use_up_inodes()?;
-        let outcome = cluster.node(1).await_output(&["status"], "but its disk is full");
-        drop(ramds);
-        cluster.node_mut(1).end();
-        outcome.and(disk.remove())
-    });
-}

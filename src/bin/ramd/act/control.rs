@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::fs;
+use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -22,6 +23,7 @@ use crate::base::error::{Error, Result};
 use crate::base::files;
 use crate::base::program::Program;
 use crate::base::watch::Watch;
+use crate::model::reporter::Disk;
 use crate::observe::configuration::loads_pgraft;
 use crate::observe::page::Page;
 use crate::observe::server::{Server, is_hidden, parse_pid_file, works_in};
@@ -183,6 +185,10 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
         return Err(Error::RepairPending);
     }
     check_pgraft_files(daemon)?;
+    // The shutdown would end in a crash. The start of a server that is down may free some space.
+    if server.postmaster().is_some() {
+        check_space(&settings.data)?;
+    }
     // `postgres -C` fails on an invalid name from pgraft 1.2, which `start` removes.
     if !settings::has_invalid_name(daemon) && !loads_pgraft(settings, server)? && is_member(daemon)
     {
@@ -193,6 +199,14 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
     let own = Target::local(daemon).ok();
     let error = own.and_then(|own| next_start::error_in_rules(&own, settings.probe_timeout));
     error.map_or(Ok(()), |error| Err(Error::BrokenFile(error)))
+}
+
+/// Fails if the file system of this path is full.
+pub fn check_space(path: &Path) -> Result<()> {
+    match Disk::of(path).is_some_and(Disk::is_full) {
+        true => Err(Error::FullDisk(path.to_owned())),
+        false => Ok(()),
+    }
 }
 
 /// Fails if `pgraft.conf` or a file that it names has an error. A reload would ignore them all.

@@ -28,7 +28,7 @@ use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::confirmers::{TOO_FEW_STANDBYS, effect_on_commits, lacks_confirmers};
-use crate::report::findings::full_state_disk;
+use crate::report::findings::{full_disk, full_state_disk};
 use crate::report::forecast::{self, Facts, Outlook, Severity};
 use crate::report::plan::{Executor, Plan};
 use crate::report::status::Status;
@@ -138,6 +138,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
             && next.is_some_and(|it| lacks_confirmers(&cluster, &config, it))
         {
             plan.remark += TOO_FEW_STANDBYS;
+        }
+        if let Some(Member { name, has_full_disk: true, .. }) = next {
+            plan.remark += &format!("; WARNING: {}", full_disk(name));
         }
         if let (Change::Switchover { .. }, Some(next)) = (change, next)
             && cluster.is_standby_site()

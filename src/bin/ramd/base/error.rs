@@ -129,6 +129,8 @@ pub enum Error {
     WithoutPgraft,
     #[error("the server would not start because of {0}")]
     BrokenFile(String),
+    #[error("the file system of {0:?} is full")]
+    FullDisk(PathBuf),
     #[error("{NOT_STARTED}: {reason}; see {log:?}")]
     StartFailed { reason: String, log: PathBuf },
     #[error("its replay has failed: {0}")]
@@ -328,6 +330,7 @@ impl Error {
             Error::NeededByCommits => {
                 "Start or repair another standby, or turn synchronous_mode_strict off."
             }
+            Error::FullDisk(_) => "First enlarge it, or free some space.",
             Error::CommandTimeout => "GET /api/v1/history will show its outcome.",
             Error::MountPoint(_) => "Use a subdirectory of the mount point as the data directory.",
             _ => "",

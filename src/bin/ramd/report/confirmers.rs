@@ -39,6 +39,7 @@ pub fn keeps_up(cluster: &Cluster, member: &Member, of_next: bool) -> bool {
     // Only its own ramd knows whether it streams.
     let is_idle = member.accepts_writes.is_some() && member.state != State::Streaming;
     let is_cut_off = (primary.is_some() && member.reason == NO_WAL)
+        || (of_next && member.has_full_disk)
         || (member.holds_replay() && (must_replay || is_idle))
         || [receives_nothing(member.id), not_vouched(member.id)]
             .iter()

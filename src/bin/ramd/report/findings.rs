@@ -41,6 +41,11 @@ const REPLACE_RAFT: &str = "docs/troubleshooting.md#replace-raft_data_dir";
 const MOVE: &str = "pgraftctl switchover";
 const FREE_SPACE: &str = "df -h; df -i  # there; then enlarge it, or free some space";
 
+/// A standby changes its settings when it is promoted.
+pub fn full_disk(name: &str) -> String {
+    format!("the disk of {name} is full, so its promotion or its writes may fail")
+}
+
 /// Before ramd acts, it records the action and saves the files that it would overwrite.
 pub fn full_state_disk(name: &str) -> String {
     format!(

@@ -10,7 +10,7 @@ use pgraft::repair::site::Until;
 
 use super::cluster::COMMITS_WAIT;
 use super::confirmers::{commits_alone, confirms, lacks_confirmers, lacks_named, needed};
-use super::findings::resume_replay;
+use super::findings::{full_disk, resume_replay};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
@@ -191,6 +191,9 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
             format!("{name} may not take over after a crash: its source has only the archived WAL"),
             "Give it another source, or failover priority 0. See pgraftctl node --help.",
         );
+    }
+    if next.has_full_disk {
+        add(Loss, full_disk(name), "Enlarge it, or free some space.");
     }
     if next.is_impaired {
         add(Loss, format!("{name} is impaired, and may not take over"), "See pgraftctl status.");
