@@ -8,7 +8,7 @@ use pgraft::server::OWN_WAL;
 use pgraft::server::reconciler::{OVERRIDDEN, not_vouched};
 use pgraft::shmem::NodeState;
 
-use super::confirmers::{awaited_replay, confirms};
+use super::confirmers::{awaited_replay, commits_alone, confirms};
 use super::findings;
 use super::member::{NO_CONSENSUS, NO_WAL};
 use super::successor::{
@@ -232,6 +232,13 @@ fn why_unknown(cluster: &Cluster, primary: &Member) -> Option<String> {
     } else if primary.accepts_writes.is_none() && has_lost_confirmers(cluster) {
         Some(format!(
             "the ramd of {name} does not answer, and commits may wait for a standby that is cut off"
+        ))
+    } else if primary.accepts_writes.is_none()
+        && (cluster.is_strict && cluster.standbys_needed > Some(0))
+        && commits_alone(cluster, primary)
+    {
+        Some(format!(
+            "the ramd of {name} does not answer, and the roles let no standby confirm commits"
         ))
     } else {
         None

@@ -53,6 +53,26 @@ fn a_primary_whose_sessions_are_read_only_by_default_says_so() {
 }
 
 #[test]
+fn writes_are_unknown_if_the_ramd_of_the_primary_is_silent_and_no_standby_may_confirm() {
+    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+    (cluster.is_strict, cluster.standbys_needed) = (true, Some(1));
+    cluster.members[2].roles.apply_delay_ms = Some(1000);
+    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
+    cluster.members[1].roles.replicate_from = Some("db3".to_owned());
+    assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
+}
+
+#[test]
+fn a_stopped_standby_is_started_before_a_removed_primary_is_replaced_with_a_loss() {
+    let mut cluster = cluster([State::Running, State::Stopped, State::Running]);
+    cluster.members.remove(0);
+    let pgraft = Pgraft { no_primary: Some((String::new(), Help::Start)), ..Pgraft::default() };
+    assert_eq!(Verdict::of(&cluster, &pgraft).command, "pgraftctl start db2");
+    cluster.members[0].state = State::Unreachable;
+    assert!(Verdict::of(&cluster, &pgraft).command.ends_with("this may lose commits"));
+}
+
+#[test]
 fn full_disks_are_reported() {
     let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
     (cluster.members[0].has_full_disk, cluster.members[2].has_full_state_disk) = (true, true);
