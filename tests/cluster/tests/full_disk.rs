@@ -29,11 +29,12 @@ fn dry_run_says(cluster: &Cluster, command: &[&str], part: &str) -> Result<()> {
 }
 
 #[test]
-fn dry_runs_report_a_full_disk() {
+fn commands_report_a_full_disk_before_they_act() {
     with_full_standby("full-plans", |cluster| {
         dry_run_says(cluster, &["restart", "node2"], "is full")?;
         dry_run_says(cluster, &["restart", "--all"], "is full")?;
-        dry_run_says(cluster, &["reinit", "node2"], "is full")?;
+        let (_, text) = cluster.node(3).pgraftctl(&["reinit", "node2", "--yes"])?;
+        expect(text.contains("is full"), || text.clone())?;
         dry_run_says(cluster, &["switchover", "--to", "node2"], "WARNING: the disk of node2")
     });
 }

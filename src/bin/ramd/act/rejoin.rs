@@ -339,8 +339,6 @@ fn check_rename(data: &Path) -> Result<()> {
 /// Fails if a copy would be refused before it begins.
 pub fn check_copy(daemon: &Daemon, snapshot: &Snapshot) -> Result<()> {
     check_rename(&daemon.settings.data)?;
-    control::check_space(&daemon.settings.data)?;
-    control::check_space(&daemon.settings.state)?;
     let primary = PrimarySearch::default().find(daemon, Some(snapshot))?;
     if !daemon.state.get().site.follows {
         check_not_needed(daemon, &primary)?;

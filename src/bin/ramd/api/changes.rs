@@ -15,10 +15,10 @@ use pgraft::sys::now_boottime_ns;
 
 use super::operations::{Outcome, Running};
 use super::{Api, after_restart, doctor, envelope, forecast, recovery, settings};
-use crate::act::control::{check_pgraft_files, check_restart};
+use crate::act::control::{check_pgraft_files, check_restart, check_space};
 use crate::act::{old_server, rejoin, site};
 use crate::base::clock::{iso8601, unix_ms};
-use crate::base::error::SqlError;
+use crate::base::error::{Error, SqlError};
 use crate::base::threads;
 use crate::model::answer::{ApiError, DryRun, OUTCOME_UNKNOWN, OneOperation};
 use crate::model::change::{Change, Command, NodeName, Whole};
@@ -103,9 +103,15 @@ pub fn answer(
                         and no automatic failover is possible";
     }
     plan.check_confirmed(request.param("plan"))?;
+    let refused =
+        |error: Error| ApiError::new(409, "refused", error.to_string()).hint(&error.hint());
     let is_restart = plan.executor == Executor::Reconciler(Command::Restart);
     if is_restart && let Some(found) = after_restart::obstacle(api) {
         return Err(ApiError::new(409, "refused", found.problem).hint(&found.advice));
+    }
+    if plan.executor == Executor::Reconciler(Command::Reinit) {
+        let settings = &api.daemon.settings;
+        check_space(&settings.data).and_then(|()| check_space(&settings.state)).map_err(refused)?;
     }
     if dry_run {
         match (&plan.check, &plan.executor) {
@@ -124,9 +130,7 @@ pub fn answer(
         }
         // The restart waits for a running repair, and the files are checked after that.
         if is_restart && api.daemon.activity().repair().is_none() {
-            check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(|error| {
-                ApiError::new(409, "refused", error.to_string()).hint(&error.hint())
-            })?;
+            check_restart(&api.daemon, &Server::new(&api.daemon)).map_err(refused)?;
         }
         let limits = is_restart.then(|| doctor::limits(api)).flatten();
         let (would, candidate) = (plan.text.clone() + &plan.remark, plan.candidate);

@@ -39,7 +39,10 @@ pub const TURN_ON: &str =
 const REPLACE_RAFT: &str = "docs/troubleshooting.md#replace-raft_data_dir";
 /// The command that begins a later timeline.
 const MOVE: &str = "pgraftctl switchover";
-const FREE_SPACE: &str = "df -h; df -i  # there; then enlarge it, or free some space";
+
+pub fn free_space(member: &Member) -> String {
+    format!("df -h; df -i  # then enlarge the full disk of {}, or free some space", member.name)
+}
 
 /// A standby changes its settings when it is promoted.
 pub fn full_disk(name: &str) -> String {
@@ -72,11 +75,14 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         add(NO_INTEGRATION, TURN_ON);
     }
     // These come early, because they may be the cause of other problems.
-    for Member { name, has_full_disk, has_full_state_disk, .. } in &cluster.members {
+    for member @ Member { name, has_full_disk, has_full_state_disk, .. } in &cluster.members {
         if *has_full_disk {
-            add(&format!("the file system of the data directory of {name} is full"), FREE_SPACE);
+            add(
+                &format!("the file system of the data directory of {name} is full"),
+                &free_space(member),
+            );
         } else if *has_full_state_disk {
-            add(&full_state_disk(name), FREE_SPACE);
+            add(&full_state_disk(name), &free_space(member));
         }
     }
     if let Some(site) = &cluster.site {

@@ -208,8 +208,10 @@ fn find_primary(page: &Page) -> Result<&MemberView, ApiError> {
     if !page.has_quorum {
         return Err(no_quorum());
     }
-    page.member(page.primary_id)
-        .ok_or_else(|| ApiError::new(409, "no_primary", "there is no primary"))
+    page.member(page.primary_id).ok_or_else(|| {
+        ApiError::new(409, "no_primary", "there is no primary")
+            .hint("`pgraftctl status` shows how to get one.")
+    })
 }
 
 /// Finds a member that can become the primary.

@@ -110,6 +110,7 @@ fn why_commits_wait(
             State::Streaming if standby.reachable == Some(false) => {
                 Some((why, findings::DOCTOR.to_owned()))
             }
+            _ if standby.has_full_disk => Some((why, findings::free_space(standby))),
             _ => Some((why, findings::command_in(cluster, standby))),
         }
     } else if let Some(why) = pgraft.server_problems.iter().find(stops) {
@@ -524,9 +525,11 @@ fn keep_last_commits(cluster: &Cluster) -> Option<String> {
     let has_priority = |it: &Member| it.roles.failover_priority != Some(0);
     let foremost = standbys().max_by_key(|it| (it.shared_wal_end(), has_priority(it)))?;
     let next = best(cluster, Occasion::Failover, ON_REQUEST);
-    if foremost.lacks_integration
-        && Some(foremost.shared_wal_end()) > next.map(Member::shared_wal_end)
-    {
+    let is_ahead = Some(foremost.shared_wal_end()) > next.map(Member::shared_wal_end);
+    if foremost.has_full_disk && is_ahead {
+        return Some(findings::free_space(foremost) + ", because it has the last commits");
+    }
+    if foremost.lacks_integration && is_ahead {
         return Some(format!(
             "pgraftctl restart {}  # it has the last commits; first turn \
              postgresql_integration_enabled on there",
@@ -555,6 +558,9 @@ fn without_primary(
         }
         _ if let (Help::Start, Some(start)) = (help, start) => {
             (format!("{REMOVED}; {reason}"), start)
+        }
+        _ if let Some(command) = keep_last_commits(cluster).filter(|_| help == Help::Start) => {
+            (format!("{REMOVED}; {reason}"), command)
         }
         (_, Some(Member { id, name, .. })) => {
             let loss = if help == Help::Start { "; this may lose commits" } else { "" };

@@ -73,6 +73,25 @@ fn a_stopped_standby_is_started_before_a_removed_primary_is_replaced_with_a_loss
 }
 
 #[test]
+fn a_priority_is_advised_if_no_standby_may_replace_a_removed_primary() {
+    let mut cluster = cluster([State::Running; 3]);
+    cluster.members.remove(0);
+    cluster.members.iter_mut().for_each(|it| it.roles.failover_priority = Some(0));
+    let pgraft = Pgraft { no_primary: Some((String::new(), Help::Start)), ..Pgraft::default() };
+    assert!(Verdict::of(&cluster, &pgraft).command.contains("--failover-priority 1"));
+}
+
+#[test]
+fn space_is_freed_on_the_standby_with_the_last_commits_before_a_failover() {
+    let mut cluster = cluster([State::Unreachable, State::Running, State::Running]);
+    (cluster.pause, cluster.members[2].wal_end) = (true, Some(100));
+    let full = &mut cluster.members[1];
+    (full.has_full_disk, full.reachable, full.wal_end) = (true, Some(false), Some(200));
+    let (.., command) = verdict(&cluster, "");
+    assert!(command.starts_with("df -h") && command.contains("db2"), "{command}");
+}
+
+#[test]
 fn full_disks_are_reported() {
     let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
     (cluster.members[0].has_full_disk, cluster.members[2].has_full_state_disk) = (true, true);
