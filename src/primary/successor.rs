@@ -138,8 +138,8 @@ impl LostPrimary<'_> {
         objection.map_or(Ok(best), Err)
     }
 
-    /// The standby with the most WAL among those that have more than `node`, and still confirm
-    /// commits because they cannot be paused.
+    /// In a manual failover, the standby that has the most WAL beyond that of `node`, and cannot
+    /// pause replication. It cannot be promoted, but it may have confirmed commits.
     fn unpaused_ahead_of(
         &self,
         node: NodeId,

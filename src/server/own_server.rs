@@ -222,8 +222,8 @@ impl OwnServer {
             })
         };
         let roles = members.roles(now.node);
-        // The log of a standby site does not have the timelines that the other site begins, and may
-        // still have that of a promotion which was given up.
+        // The log of a standby site does not have the timelines that the other site begins. It may
+        // also still name the timeline of a drill, so the report of the site's leader counts.
         let followed = now.cluster.site.follows().then(|| now.report_of(primary.node).timeline);
         let timeline = followed.filter(|timeline| *timeline != 0).unwrap_or(primary.timeline);
         let role = match (self.pause, roles.source) {

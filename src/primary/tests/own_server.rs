@@ -40,7 +40,7 @@ fn a_server_follows_the_primary_that_leads() {
     assert_eq!(server.update(&cluster.observed()), None, "nothing has changed");
 }
 
-/// The log still has the timeline of a promotion that was given up.
+/// After a drill, the Raft log still names the timeline of the site's promotion.
 #[test]
 fn a_server_of_a_standby_site_follows_the_timeline_of_its_leader() {
     for (reported, followed) in [(2, 2), (40, 40), (0, 34)] {

@@ -66,9 +66,9 @@ pub(super) struct Synchronization {
     next_record_ns: u64,
     /// The WAL receiver that streams, and since when it has done so.
     stream: Option<(i32, u64)>,
-    /// Since when PostgreSQL should have copied the slots, but was not seen to.
+    /// Since when no observation has shown that the worker has copied the slots.
     awaited_since_ns: Option<u64>,
-    /// Whether the copying has stopped. The originals may have been dropped or replaced since.
+    /// Whether the copies are no longer updated. The primary may have other slots by now.
     is_stale: bool,
 }
 

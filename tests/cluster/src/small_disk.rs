@@ -72,7 +72,7 @@ impl SmallDisk {
         run("fallocate", &["--length", &size], &self.filler())
     }
 
-    /// Fills the file system, while others may write to it, too.
+    /// Fills the file system completely, even if a server writes to it at the same time.
     pub fn fill(&self) -> Result<()> {
         self.fill_but(1)?;
         let file = fs::File::options().append(true).open(self.filler());

@@ -39,7 +39,7 @@ fn commands_report_a_full_disk_before_they_act() {
     });
 }
 
-/// That standby confirms commits, but cannot change the settings that would pause it.
+/// A standby with a full disk confirms commits, but cannot change the settings that would pause it.
 #[test]
 fn a_manual_failover_keeps_the_commits_of_a_standby_with_a_full_disk() {
     with_full_standby("full-failover", |cluster| {

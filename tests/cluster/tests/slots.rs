@@ -161,7 +161,7 @@ fn a_consumer_waits_for_a_standby_until_that_counts_as_lost() {
     });
 }
 
-/// PostgreSQL drops the copies that are not ready yet if their connection ends.
+/// If that connection ends, PostgreSQL drops the copies of slots that are not ready yet.
 #[test]
 fn the_connection_that_copies_slots_has_no_idle_session_timeout() {
     with(Cluster::start("slots-idle", Options { nodes: 1, ..Options::default() }), |cluster| {
@@ -451,7 +451,7 @@ fn when_a_former_primary_takes_over_again_slots_are_set_back_and_status_warns_of
     });
 }
 
-/// Such copies may belong to slots that the primary no longer has.
+/// Stale copies may belong to slots that the primary no longer has.
 #[test]
 fn copies_that_are_no_longer_updated_are_not_ready() {
     let conninfo = "replication_conninfo = \"user=postgres dbname=slots\"";

@@ -185,7 +185,7 @@ pub fn check_restart(daemon: &Daemon, server: &Server) -> Result<()> {
         return Err(Error::RepairPending);
     }
     check_pgraft_files(daemon)?;
-    // The shutdown would end in a crash. The start of a server that is down may free some space.
+    // With a full disk, the shutdown ends in a crash. A server that is down may still be started.
     if server.postmaster().is_some() {
         check_space(&settings.data)?;
     }

@@ -174,7 +174,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// File systems refuse writes before their last blocks are used.
+    /// Less than 1 MB counts as full, because writes fail before the last block is used.
     pub fn is_full(self) -> bool {
         self.total_bytes > 0 && self.free_bytes < 1 << 20
     }

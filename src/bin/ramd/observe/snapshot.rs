@@ -200,7 +200,7 @@ impl Disk {
     pub fn of(path: &Path) -> Option<Disk> {
         let stat = statvfs(path).ok()?;
         let unit = stat.fragment_size();
-        // File systems without a limit report 0 for both.
+        // A file system without a limit on inodes reports a total of 0.
         let lacks_inodes = stat.files() > 0 && stat.files_available() == 0;
         let free = if lacks_inodes { 0 } else { stat.blocks_available() };
         Some(Disk { total_bytes: stat.blocks() * unit, free_bytes: free * unit })

@@ -44,12 +44,12 @@ pub fn free_space(member: &Member) -> String {
     format!("df -h; df -i  # then enlarge the full disk of {}, or free some space", member.name)
 }
 
-/// A standby changes its settings when it is promoted.
+/// The warning for a next primary with a full disk. A promotion must write files.
 pub fn full_disk(name: &str) -> String {
     format!("the disk of {name} is full, so its promotion or its writes may fail")
 }
 
-/// Before ramd acts, it records the action and saves the files that it would overwrite.
+/// The warning for a full `ramd_state_directory`, where ramd records each action before it begins.
 pub fn full_state_disk(name: &str) -> String {
     format!(
         "the file system of ramd_state_directory of {name} is full, so its ramd can neither stop \

@@ -542,7 +542,8 @@ fn keep_last_commits(cluster: &Cluster) -> Option<String> {
     })
 }
 
-/// Why no member is the primary, and the command that helps. `start` starts a stopped server.
+/// Why no member is the primary, and the command that helps. `start` is the command that starts a
+/// stopped server, if there is one.
 fn without_primary(
     cluster: &Cluster,
     reason: &str,
