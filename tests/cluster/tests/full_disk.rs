@@ -1,4 +1,4 @@
-//! Commands at a cluster in which the disk of a data directory is full.
+//! Commands at a cluster in which a disk is full.
 
 use pgraft_cluster::check::{await_value, expect, pause_sender};
 use pgraft_cluster::{Cluster, Options, Result, with};
@@ -35,7 +35,7 @@ fn commands_report_a_full_disk_before_they_act() {
         dry_run_says(cluster, &["restart", "--all"], "is full")?;
         let (_, text) = cluster.node(3).pgraftctl(&["reinit", "node2", "--yes"])?;
         expect(text.contains("is full"), || text.clone())?;
-        dry_run_says(cluster, &["switchover", "--to", "node2"], "WARNING: the disk of node2")
+        dry_run_says(cluster, &["switchover", "--to", "node2"], "WARNING: a disk of node2")
     });
 }
 
@@ -53,6 +53,25 @@ fn a_manual_failover_keeps_the_commits_of_a_standby_with_a_full_disk() {
         expect(text.contains("No space left on device"), || text.clone())?;
         cluster.node(3).change(&["failover", "--to", "node3", "--yes"])?;
         await_value(cluster.node(3), "SELECT count(*) FROM t", "2")
+    });
+}
+
+#[test]
+fn status_reports_a_full_tablespace_until_it_has_space_again() {
+    let options = Options { nodes: 1, failover: true, ..Options::default() };
+    with(Cluster::form("full-tablespace", options), |cluster| {
+        let (ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        let location = node.place.folder.join("space");
+        let disk = cluster.small_disk_at(1, &location, 20)?;
+        node.session()?.run(&format!("CREATE TABLESPACE s LOCATION '{}'", location.display()))?;
+        disk.fill()?;
+        node.await_output(&["status"], "but a tablespace is full")?;
+        node.await_output(&["status"], "the file system of a tablespace of node1 is full")?;
+        disk.empty()?;
+        node.await_output(&["status"], "Writes OK on node1\n")?;
+        drop(ramds);
+        cluster.node_mut(1).end();
+        disk.remove()
     });
 }
 

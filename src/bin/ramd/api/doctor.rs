@@ -33,9 +33,12 @@ use crate::model::member::{Member, State};
 use crate::model::reporter::Disk;
 use crate::model::settings::{Limits, Setting};
 use crate::observe::page::Page;
+use crate::observe::recovery::local_value;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::{abandoned, archive, configuration, next_start, unarchived, unloaded};
+use crate::observe::{
+    abandoned, archive, configuration, next_start, tablespaces, unarchived, unloaded,
+};
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::findings::misleads_restore;
 use crate::report::forecast::{
@@ -438,9 +441,8 @@ fn full_file_systems(data: &Path, raft: &Path, state: &Path) -> Vec<Finding> {
         ("raft_data_dir", raft.to_owned()),
         ("ramd_state_directory", state.to_owned()),
     ];
-    let links = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten().flatten();
-    let tablespaces = links.map(|link| {
-        (format!("the tablespace with OID {}", link.file_name().display()), link.path())
+    let tablespaces = tablespaces::links(data).into_iter().filter_map(|link| {
+        Some((format!("the tablespace with OID {}", link.file_name()?.display()), link))
     });
     let directories = directories.map(|(name, path)| (name.to_owned(), path));
     let mut devices = BTreeSet::new();

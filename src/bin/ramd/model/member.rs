@@ -119,6 +119,9 @@ pub struct Member {
     /// Whether the file system of its `ramd_state_directory` is full.
     #[serde(skip)]
     pub has_full_state_disk: bool,
+    /// Whether the file system of one of its tablespaces is full.
+    #[serde(skip)]
+    pub has_full_tablespace: bool,
     /// Whether it is a standby with a setting such as `recovery_target_time`.
     #[serde(skip)]
     pub has_recovery_target: bool,

@@ -29,6 +29,7 @@ pub struct Reporter {
     pub disk: Option<Disk>,
     /// The file system of `ramd_state_directory`.
     pub state_disk: Option<Disk>,
+    pub has_full_tablespace: bool,
     pub activity: Activity,
     pub keeps_vote: bool,
     /// Whether it starts its server by itself when that is down.

@@ -25,6 +25,7 @@ pub mod settings;
 pub mod site;
 pub mod snapshot;
 pub mod sql;
+pub mod tablespaces;
 pub mod trends;
 pub mod unarchived;
 pub mod unheard;

@@ -23,8 +23,8 @@ use super::server::{Postmaster, Server};
 use super::settings::Seen;
 use super::snapshot::{INTERVAL_OF_CHANGES, SNAPSHOT_AGE_MAX, ServerInfo, ServerStatus, Snapshot};
 use super::sql::{Client, Target};
-use super::unarchived;
 use super::writes::Outage;
+use super::{tablespaces, unarchived};
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
@@ -84,6 +84,7 @@ impl Monitor {
             primary_wal: PrimaryWal::default(),
             silent: BTreeSet::new(),
             seen: Seen::default(),
+            tablespaces: tablespaces::Space::default(),
             state_error: String::new(),
         };
         threads::spawn("ramd monitor", move || observer.run(&latest))
@@ -187,6 +188,7 @@ struct Observer {
     primary_wal: PrimaryWal,
     silent: BTreeSet<u32>,
     seen: Seen,
+    tablespaces: tablespaces::Space,
     /// The last error of the state file, which is logged once.
     state_error: String,
 }
@@ -269,6 +271,7 @@ impl Observer {
             abandoned_timeline: self.daemon.abandoned_timeline.load(Relaxed),
             disk: Disk::of(&self.daemon.settings.data),
             state_disk: Disk::of(&self.daemon.settings.state),
+            has_full_tablespace: self.tablespaces.is_any_full(&settings.data),
             page,
             server,
             taken_ns: previous.taken_ns,

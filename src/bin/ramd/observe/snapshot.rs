@@ -58,6 +58,7 @@ pub struct Snapshot {
     /// The file system of the data directory.
     pub disk: Option<Disk>,
     pub state_disk: Option<Disk>,
+    pub has_full_tablespace: bool,
     /// The members when the status page was last known.
     pub known_members: Vec<KnownMember>,
     /// Changes that users have planned for later.
@@ -90,6 +91,7 @@ impl Default for Snapshot {
             abandoned_timeline: 0,
             disk: None,
             state_disk: None,
+            has_full_tablespace: false,
             known_members: Vec::new(),
             scheduled: Vec::new(),
             primary_wal: (0, 0),

@@ -46,7 +46,7 @@ pub fn free_space(member: &Member) -> String {
 
 /// The warning for a next primary with a full disk. A promotion must write files.
 pub fn full_disk(name: &str) -> String {
-    format!("the disk of {name} is full, so its promotion or its writes may fail")
+    format!("a disk of {name} is full, so its promotion or its writes may fail")
 }
 
 /// The warning for a full `ramd_state_directory`, where ramd records each action before it begins.
@@ -83,6 +83,8 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             );
         } else if *has_full_state_disk {
             add(&full_state_disk(name), &free_space(member));
+        } else if member.has_full_tablespace {
+            add(&format!("the file system of a tablespace of {name} is full"), &free_space(member));
         }
     }
     if let Some(site) = &cluster.site {

@@ -192,7 +192,7 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
             "Give it another source, or failover priority 0. See pgraftctl node --help.",
         );
     }
-    if next.has_full_disk {
+    if next.has_full_disk || next.has_full_tablespace {
         add(Loss, full_disk(name), "Enlarge it, or free some space.");
     }
     if next.is_impaired {

@@ -87,6 +87,7 @@ impl Member {
         self.failover_is_off = own.failover_is_off;
         [self.has_full_disk, self.has_full_state_disk] =
             [own.disk, own.state_disk].map(|disk| disk.is_some_and(|disk| disk.is_full()));
+        self.has_full_tablespace = own.has_full_tablespace;
         self.lacks_integration |= own.lacks_integration;
         self.named_standbys.clone_from(&postgres.named_standbys);
         (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);

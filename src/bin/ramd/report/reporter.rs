@@ -20,6 +20,7 @@ impl Reporter {
             postgres: Postgres::new(status),
             disk: snapshot.disk,
             state_disk: snapshot.state_disk,
+            has_full_tablespace: snapshot.has_full_tablespace,
             activity: status.activity.clone(),
             keeps_vote: status.keeps_vote,
             starts_server: snapshot.orders.keep_down().is_none(),

@@ -44,6 +44,8 @@ impl Verdict {
                 text += ", but only in sessions that turn default_transaction_read_only off";
             } else if member.has_full_disk {
                 text += ", but its disk is full, so those that need more space fail";
+            } else if member.has_full_tablespace {
+                text += ", but a tablespace is full, so those that need more space there fail";
             }
             // Such a primary stays if too few standbys work, but cannot be used to repair them.
             let next =
