@@ -186,6 +186,25 @@ fn only_force_removes_the_primary(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+fn a_removed_primary_is_replaced_by_a_manual_failover() {
+    let pgraft = "auto_failover_enabled = false".to_owned();
+    let options = Options { nodes: 4, failover: true, pgraft, ..Options::default() };
+    with(Cluster::form("pgraftctl-removed", options), |cluster| {
+        let (_ramds, node) = (cluster.start_ramds("")?, cluster.node(2));
+        node.await_output(&["status"], "Writes OK on node1")?;
+        node.change(&["remove", "node1", "--force", "--yes"])?;
+        node.await_output(&["status"], "pgraftctl failover --to node")?;
+        let text = node.change(&["failover", "--to", "node3", "--yes"])?;
+        expect(text.contains("replace node 1 (removed) by node 3"), || text.clone())?;
+        node.await_output(&["status"], "Writes OK on node3")?;
+        node.change(&["remove", "node3", "--force", "--yes"])?;
+        node.await_output(&["status"], "pgraftctl failover --to node")?;
+        node.change(&["failover", "--yes"])?;
+        node.await_output(&["status"], "Writes OK")
+    });
+}
+
+#[test]
 fn rare_commands_do_what_they_say() {
     let options = Options { failover: true, ..Options::default() };
     with(Cluster::prepare("pgraftctl", options), |cluster| {

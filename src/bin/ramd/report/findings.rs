@@ -29,7 +29,7 @@ pub const DOCTOR: &str = "pgraftctl doctor";
 /// The command for a member whose problem only its log explains.
 pub const LOGS: &str = "pgraftctl logs";
 /// Connects to a standby even if its data is older than `pgraft.read` allows.
-pub const PSQL: &str = "psql options=-cpgraft.read=any";
+const PSQL: &str = "psql options=-cpgraft.read=any";
 /// The problem of a cluster that only elects leaders, and its remedy.
 pub const NO_INTEGRATION: &str =
     "postgresql_integration_enabled is off, so pgraft does not control which server accepts writes";

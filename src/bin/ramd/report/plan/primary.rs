@@ -88,10 +88,10 @@ fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
 }
 
 pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> {
-    let is_urgent = |page: &&Page| find_primary(page).is_ok_and(|it| is_lost(page, it));
+    let is_urgent = |page: &&Page| named_primary(page).is_ok_and(|it| is_lost(page, &it));
     let locked = page_without_login(status).filter(is_urgent).filter(|_| candidate.is_some());
     let page = locked.map_or_else(|| usable_page(status), Ok)?;
-    let primary = find_primary(page)?;
+    let primary = &named_primary(page)?;
     let is_lost = is_lost(page, primary);
     let best = best_candidate(status, page, Occasion::Failover);
     // A former primary that is not rewound yet may be the only server that is left.
@@ -212,6 +212,15 @@ fn find_primary(page: &Page) -> Result<&MemberView, ApiError> {
         ApiError::new(409, "no_primary", "there is no primary")
             .hint("`pgraftctl status` shows how to get one.")
     })
+}
+
+/// The primary that the log names. If it was removed from the cluster, it counts as lost.
+fn named_primary(page: &Page) -> Result<MemberView, ApiError> {
+    let (id, name) = (page.primary_id, "removed".to_owned());
+    match page.has_quorum && id != 0 && page.member(id).is_none() {
+        true => Ok(MemberView { id, name, reachable: Some(false), ..MemberView::default() }),
+        false => find_primary(page).cloned(),
+    }
 }
 
 /// Finds a member that can become the primary.

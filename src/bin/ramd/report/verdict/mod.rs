@@ -565,13 +565,9 @@ fn without_primary(
         _ if let Some(command) = keep_last_commits(cluster).filter(|_| help == Help::Start) => {
             (format!("{REMOVED}; {reason}"), command)
         }
-        (_, Some(Member { id, name, .. })) => {
-            let loss = if help == Help::Start { "; this may lose commits" } else { "" };
-            let sql = format!("SELECT pgraft_transfer_leadership({id})");
-            (
-                format!("{REMOVED}; {reason}"),
-                format!("{} -c '{sql}'  # on {name}{loss}", findings::PSQL),
-            )
+        (_, Some(Member { name, .. })) => {
+            let loss = if help == Help::Start { "  # this may lose commits" } else { "" };
+            (format!("{REMOVED}; {reason}"), format!("pgraftctl failover --to {name}{loss}"))
         }
         (_, None) => (REMOVED.to_owned(), String::new()),
     }

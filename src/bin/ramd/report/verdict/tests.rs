@@ -313,7 +313,7 @@ fn a_way_out_is_advised_after_the_removal_of_the_primary() {
     let mut cluster = cluster([State::Running; 3]);
     cluster.members.remove(0);
     assert_eq!(verdict(&cluster, "").2, "", "a standby takes over");
-    assert!(verdict(&cluster, "why").2.contains("pgraft_transfer_leadership"));
+    assert!(verdict(&cluster, "why").2.starts_with("pgraftctl failover --to db2"));
     cluster.pause = true;
     assert_eq!(verdict(&cluster, "why").2, "pgraftctl resume");
 }
