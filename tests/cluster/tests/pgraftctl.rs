@@ -129,6 +129,16 @@ fn planned_switchovers_take_place_on_time_or_never(
     })?;
     cluster.node(3).await_healthy_cluster()?;
 
+    // The state file cannot be written, as on a full disk.
+    plan(cluster, "node1", 2)?;
+    let (node, obstacle) = (cluster.node(3), cluster.node(3).ramd_state().join("state.json.new"));
+    std::fs::create_dir(&obstacle).unwrap();
+    node.await_output(&["history"], "state.json.new")?;
+    std::fs::remove_dir(&obstacle).unwrap();
+    wait_for("the plan is dropped", SOON, || {
+        Ok((!node.ramd_state_file().contains("switchover")).then_some(()))
+    })?;
+
     plan(cluster, "node1", 10)?;
     // Another plan does not prove that the silent node has none.
     cluster.node(1).change(&["switchover", "--at", "2100-01-01T00:00:00Z", "--yes"])?;

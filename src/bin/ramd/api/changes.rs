@@ -311,27 +311,37 @@ fn update_schedule(api: &Api, update: impl FnOnce(&mut Vec<Scheduled>)) -> Outco
 /// Executes switchovers that were planned for now.
 pub fn run_schedule(api: &Arc<Api>) {
     let due = |change: &Scheduled| change.unix_ms <= unix_ms();
+    let mut attempted = None;
     while !api.daemon.is_exiting() {
         std::thread::sleep(SCHEDULE_INTERVAL);
-        if let Some(planned) = api.daemon.state.get().scheduled.into_iter().find(due) {
-            run_planned(api, &planned);
+        let planned = api.daemon.state.get().scheduled.into_iter().find(due);
+        match planned {
+            // It has failed, because the state file could not be written.
+            Some(planned) if attempted.as_ref() == Some(&planned) => _ = unschedule(api, &planned),
+            planned => attempted = planned.filter(|planned| run_planned(api, planned)),
         }
     }
 }
 
-/// A switchover that was missed is dropped, because it would surprise its users later.
-fn run_planned(api: &Api, planned: &Scheduled) {
+fn unschedule(api: &Api, planned: &Scheduled) -> Outcome {
+    update_schedule(api, |all| all.retain(|other| other != planned))
+}
+
+/// A switchover that was missed is dropped, because it would surprise its users later. Returns
+/// false if it has to wait for another operation.
+fn run_planned(api: &Api, planned: &Scheduled) -> bool {
     let change = Change::Switchover {
         leader: planned.leader.map(|id| NodeName(id.to_string())),
         candidate: planned.candidate.clone().map(NodeName),
         at_unix_ms: None,
     };
     let requester = format!("planned for {}", iso8601(planned.unix_ms));
-    // While another operation is running, this one waits.
-    let Ok(operation) = api.operations.start(change.name(), requester.clone()) else { return };
+    let Ok(operation) = api.operations.start(change.name(), requester.clone()) else {
+        return false;
+    };
     let prepare = || {
         // Before it takes place: a switchover must not be repeated.
-        update_schedule(api, |all| all.retain(|other| other != planned))?;
+        unschedule(api, planned)?;
         if unix_ms() >= planned.unix_ms + MISSED_AFTER_MS {
             return Err(ApiError::new(409, "missed", "ramd could not do it at that time"));
         }
@@ -346,6 +356,7 @@ fn run_planned(api: &Api, planned: &Scheduled) {
         }
     };
     operation.finish(&outcome);
+    true
 }
 
 pub fn send_command(api: &Api, command: Command, requester: &str, operation: &Running) -> Outcome {
