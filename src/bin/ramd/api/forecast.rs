@@ -251,7 +251,8 @@ fn check_majority_without(cluster: &Cluster, id: u32) -> Result<(), ApiError> {
         return Ok(());
     }
     let message = format!("removing node {id} would leave the cluster without a quorum");
-    Err(ApiError::new(409, "refused", message).hint("Start the other nodes first, or use --force."))
+    Err(ApiError::new(409, "refused", message)
+        .hint("Start the other nodes first, or use `pgraftctl remove --force`."))
 }
 
 /// The text for a plan. `refuses`: an outage is an error instead.

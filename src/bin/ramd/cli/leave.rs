@@ -105,11 +105,7 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         what += "; any subscriptions are held";
     }
     if let Some((client, change)) = &removal {
-        let mut answer = dry_run(client, change);
-        if let Err(Failure { hint, .. }) = &mut answer {
-            *hint = hint.replace("--force", "`pgraftctl remove --force`");
-        }
-        let would = answer?.data::<DryRun>()?.would;
+        let would = dry_run(client, change)?.data::<DryRun>()?.would;
         let warnings = would.split("; WARNING: ").skip(1).map(|it| format!("; WARNING: {it}"));
         what.extend(warnings);
     }

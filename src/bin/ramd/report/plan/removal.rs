@@ -23,7 +23,7 @@ pub(super) fn remove(status: &Status, node: &str, force: bool) -> Result<Plan, A
     if let Some((what, remedy)) = risk {
         if !force {
             return Err(ApiError::new(409, "refused", format!("node {} {what}", member.id))
-                .hint(&format!("First {remedy}. --force may lose commits.")));
+                .hint(&format!("First {remedy}. `pgraftctl remove --force` may lose commits.")));
         }
         text += &format!("; WARNING: it {what}");
     }
