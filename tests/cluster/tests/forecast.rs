@@ -243,6 +243,8 @@ fn a_witness_that_cannot_reach_a_standby_is_found() {
         cluster.close_raft_port(3, 2)?;
         let finding = "node2: node3 cannot reach pgraft on this node";
         cluster.node(1).await_output(&["doctor"], finding)?;
+        let warning = "WARNING: as the primary, node2 would lack the vote of node3";
+        cluster.node(1).await_output(&["switchover", "--dry-run"], warning)?;
         let log = cluster.node(1).log();
         expect(!log.contains("before the handshake was complete"), || log)
     });
@@ -265,6 +267,23 @@ fn a_rolling_restart_spares_a_standby_that_could_not_connect_again() {
         let rules = std::fs::read_to_string(&hba).unwrap();
         std::fs::write(&hba, format!("host replication all all reject\n{rules}")).unwrap();
         primary.reload();
+        primary.await_output(&restart, "node2: it could not connect to node1 again")
+    });
+}
+
+#[test]
+fn a_wrong_password_of_a_standby_is_found_while_all_wal_senders_are_in_use() {
+    let options = Options { nodes: 2, failover: true, ..Options::default() };
+    with(Cluster::form("forecast-password", options), |cluster| {
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        let _holders = (0..9).map(|_| hold_sender(primary)).collect::<Result<Vec<_>>>()?;
+        await_value(primary, "SELECT count(*) FROM pg_stat_replication", "10")?;
+        let hba = primary.data().join("pg_hba.conf");
+        let rules = std::fs::read_to_string(&hba).unwrap();
+        std::fs::write(&hba, format!("host all,replication all all scram-sha-256\n{rules}"))
+            .unwrap();
+        primary.reload();
+        let restart = ["restart", "--all", "--in-place", "--dry-run"];
         primary.await_output(&restart, "node2: it could not connect to node1 again")
     });
 }

@@ -469,6 +469,9 @@ fn copies_that_are_no_longer_updated_are_not_ready() {
         })?;
         primary.await_output(&["doctor"], "cannot copy failover slots from the server of node1")?;
         session.run("CREATE DATABASE slots")?;
-        primary.await_healthy_cluster()
+        primary.await_healthy_cluster()?;
+        primary.change(&["config", "set", "--node", "node2", "hot_standby_feedback=off"])?;
+        let finding = "node2: this standby cannot copy failover slots with hot_standby_feedback";
+        primary.await_output(&["doctor"], finding)
     });
 }

@@ -5,7 +5,6 @@ use pgraft::cluster::Address;
 use super::doctor::TIMEOUT;
 use super::logins::{is_cut_off, is_raft_port_closed};
 use super::{Api, forecast};
-use crate::act::standby::base_conninfo;
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
@@ -73,12 +72,12 @@ fn login(daemon: &Daemon, address: &Address, name: &str, streams: bool) -> Optio
 
 /// Reports a server from which this one could not copy failover slots.
 fn login_for_slots(daemon: &Daemon, address: &Address, name: &str) -> Option<Finding> {
-    let login = base_conninfo(daemon, &daemon.settings.data).ok()?;
-    let error = query(&Target::for_slots(address, login), "SELECT 1", TIMEOUT).err()?;
+    let sql = "SELECT FROM pg_replication_slots";
+    let error = forecast::query_as_standby(daemon, address, sql, TIMEOUT).err()?;
     Some(Finding::new(
         format!("this node cannot copy failover slots from {name}: {error}"),
-        "Let the role of the standbys connect to that database, or set another dbname in \
-         replication_conninfo.",
+        "Let the role of the standbys connect to that database and read pg_replication_slots, or \
+         set another dbname in replication_conninfo.",
     ))
 }
 
@@ -118,5 +117,5 @@ pub fn advice_on_login(error: &SqlError) -> Option<&'static str> {
     if matches!(error, SqlError::Server { sqlstate, .. } if sqlstate == "42501") {
         return Some(ROLE_SQL);
     }
-    error.to_string().contains("password").then_some(PASSWORD)
+    error.concerns_password().then_some(PASSWORD)
 }

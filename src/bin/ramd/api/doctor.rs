@@ -236,6 +236,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     }
     found.extend(connections::within_site(api, &status));
     found.extend(connections::to_other_site(api, &status));
+    found.extend(settings_for_slots(api, &status));
     found.extend(successors(api, &status));
     found.extend(site_promotion(api, &status));
     found.extend(archive_for_site(api, &status, &server));
@@ -431,6 +432,20 @@ fn archive_for_site(api: &Api, status: &Status, server: &Server) -> Option<Findi
     let command = configuration::value(&api.daemon.settings, server, "restore_command").ok()?;
     let problem = "without restore_command, this server gets no WAL as the leader of its site";
     command.is_empty().then(|| Finding::new(problem, "Set it by pgraftctl config set."))
+}
+
+/// Reports a setting that keeps this standby from copying the failover slots of the primary.
+fn settings_for_slots(api: &Api, status: &Status) -> Option<Finding> {
+    const SQL: &str = "SELECT name || ' = ' || setting FROM pg_settings \
+        WHERE (name, setting) IN (('hot_standby_feedback', 'off'), ('wal_level', 'replica'))";
+    let page = status.page().ok()?;
+    let lacks_slots = page.ready_slots(page.node_id) < page.ready_slots(page.primary_id);
+    page.standing(page.node_id).filter(|own| lacks_slots && own.roles.is_candidate())?;
+    let setting = local_value(&api.daemon, SQL).ok().filter(|it| !it.is_empty())?;
+    Some(Finding::new(
+        format!("this standby cannot copy failover slots with {setting}"),
+        "Give it the value of the primary, or failover priority 0.",
+    ))
 }
 
 /// A full file system stops PostgreSQL, pgraft or ramd. Several directories may share one.

@@ -325,11 +325,12 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
     let answers = outlooks.map(|(id, outlook)| {
         let refused = logins.iter().filter(|(_, it)| it.refused_by.contains(&id));
         let refuses = refused.map(|(_, it)| it.node_id).collect();
-        let own = logins.iter().find(|(_, it)| it.node_id == id);
-        let (has_unloaded_files, cannot_start) =
-            own.map(|(_, it)| (it.has_unloaded_files, it.cannot_start)).unwrap_or_default();
+        let own = logins.iter().find(|(_, it)| it.node_id == id).map(|(_, it)| it.clone());
+        let Logins { has_unloaded_files, cannot_start, missed_witnesses, .. } =
+            own.unwrap_or_default();
         let settings = settings.remove(&id).unwrap_or_default();
-        (id, Outlook { refuses, has_unloaded_files, cannot_start, settings, ..outlook })
+        let outlook = Outlook { refuses, settings, ..outlook };
+        (id, Outlook { has_unloaded_files, cannot_start, missed_witnesses, ..outlook })
     });
     let spans_zones = api.daemon.pgraft_in_force().spans_zones;
     Facts { servers: answers.collect(), unlogged, spans_zones }
@@ -392,6 +393,18 @@ pub fn log_in_as_standby(
     let login = standby::base_conninfo(daemon, &daemon.settings.data);
     let login = login.map_err(|error| SqlError::Local(error.to_string()))?;
     query(&Target::for_replication(address, login), "IDENTIFY_SYSTEM", timeout).map(drop)
+}
+
+/// Runs a query on another server as this node does when it copies failover slots.
+pub fn query_as_standby(
+    daemon: &Daemon,
+    address: &Address,
+    sql: &str,
+    timeout: Duration,
+) -> Result<(), SqlError> {
+    let login = standby::base_conninfo(daemon, &daemon.settings.data);
+    let login = login.map_err(|error| SqlError::Local(error.to_string()))?;
+    query(&Target::for_slots(address, login), sql, timeout).map(drop)
 }
 
 /// The databases with unlogged tables. All servers have the empty files from which these start, and

@@ -13,13 +13,14 @@ use pgraft::shmem::MemberView;
 
 use super::Api;
 use super::after_restart::is_remote;
-use super::forecast::log_in_as_standby;
+use super::forecast::{log_in_as_standby, query_as_standby};
 use crate::act::control::check_restart;
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
 use crate::base::threads;
 use crate::model::logins::{INTERVAL, Logins};
 use crate::model::state::KnownMember;
+use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::unloaded;
 use crate::report::status::Status;
@@ -70,7 +71,19 @@ fn try_all(api: &Api) -> Logins {
         (refused.map(|(id, _)| *id).collect(), unloaded::custom_settings(&api.daemon));
     let _ = start.map(|end| end.recv_timeout(TIMEOUT.saturating_sub(began.elapsed())));
     let cannot_start = CANNOT_START.load(Relaxed);
-    Logins { node_id, refused_by, cannot_start, has_unloaded_files, custom_settings }
+    let page = status.page().ok();
+    let is_missed =
+        |page: &Page, it: &MemberView| page.is_witness(it.id) && it.reachable == Some(false);
+    let missed = page.iter().flat_map(|page| page.members.iter().filter(|it| is_missed(page, it)));
+    let missed_witnesses = missed.map(|it| it.id).collect();
+    Logins {
+        node_id,
+        refused_by,
+        cannot_start,
+        has_unloaded_files,
+        custom_settings,
+        missed_witnesses,
+    }
 }
 
 /// Whether the network keeps this node from making a new connection to pgraft on `member`. Without
@@ -86,10 +99,15 @@ pub fn is_raft_port_closed(member: &MemberView, listens: bool) -> bool {
 /// A server that is starting does not count, because the answer is still used after its start. A
 /// closed port counts only if pgraft reports that the server `runs`.
 fn is_refused(daemon: &Daemon, address: &Address, runs: bool) -> bool {
-    // A standby that restarts frees its WAL sender, and a switchover counts the senders itself.
-    let is_lasting =
-        |error: SqlError| error != SqlError::Timeout && !error.is_too_many_connections();
-    let fails = || log_in_as_standby(daemon, address, TIMEOUT).is_err_and(is_lasting);
+    let fails = || match log_in_as_standby(daemon, address, TIMEOUT) {
+        // A standby that restarts frees its WAL sender, and a switchover counts the senders itself.
+        // But the server has refused the connection before it has checked the password.
+        Err(error) if error.is_too_many_connections() => {
+            query_as_standby(daemon, address, "SELECT 1", TIMEOUT)
+                .is_err_and(|error| error.concerns_password())
+        }
+        outcome => outcome.is_err_and(|error| error != SqlError::Timeout),
+    };
     let counts = |answer| answer == Ping::Accept || (runs && answer != Ping::Reject);
     is_cut_off(address) || fails() && counts(ping(address, TIMEOUT)) && fails()
 }

@@ -241,6 +241,11 @@ impl SqlError {
     pub fn is_too_many_connections(&self) -> bool {
         matches!(self, SqlError::Server { sqlstate, .. } if sqlstate == "53300")
     }
+
+    /// Whether a password is wrong or missing. libpq reports a missing one without an SQLSTATE.
+    pub fn concerns_password(&self) -> bool {
+        self.to_string().contains("password")
+    }
 }
 
 /// Why a member is not the primary that this server can follow.

@@ -23,4 +23,7 @@ pub struct Logins {
     /// The names of the settings of applications and extensions in its files.
     #[serde(default)]
     pub custom_settings: BTreeSet<String>,
+    /// The witnesses with which this node has no contact.
+    #[serde(default)]
+    pub missed_witnesses: BTreeSet<u32>,
 }

@@ -50,6 +50,8 @@ pub struct Outlook {
     pub login_error: Option<String>,
     /// The nodes whose ramds say that they cannot connect to it as standbys.
     pub refuses: BTreeSet<u32>,
+    /// The witnesses with which its node has no contact.
+    pub missed_witnesses: BTreeSet<u32>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -147,6 +149,14 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
         let problem =
             format!("as the primary, {name} would have too few workers for subscriptions");
         add(Loss, problem, "Raise max_logical_replication_workers there.");
+    }
+    // A witness that is down is no reason to prefer the present primary.
+    let witnesses = cluster.witnesses.iter().filter(|it| it.reachable == Some(true));
+    for witness in
+        witnesses.filter(|it| own.is_some_and(|own| own.missed_witnesses.contains(&it.id)))
+    {
+        let problem = format!("as the primary, {name} would lack the vote of {}", witness.name);
+        add(Loss, problem, "Check the network and the firewalls.");
     }
     if own.is_some_and(|it| it.has_unloaded_files) {
         let problem = format!("{name} would load configuration files that have changed");
