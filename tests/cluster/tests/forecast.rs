@@ -289,6 +289,30 @@ fn a_wrong_password_of_a_standby_is_found_while_all_wal_senders_are_in_use() {
 }
 
 #[test]
+fn a_standby_without_pgraft_that_has_the_last_commits_is_named_before_a_failover() {
+    let options = Options { nodes: 5, failover: true, ..Options::default() };
+    with(Cluster::form_with_table("forecast-unheard", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["pause"])?;
+        run(cluster.node(2), "SELECT pgraft_stop()")?;
+        (3..=5).try_for_each(|id| pause_sender(cluster.node(1), id).map(drop))?;
+        run(cluster.node(1), "CREATE TABLE last AS SELECT 1 AS a")?;
+        await_value(cluster.node(2), "SELECT count(*) FROM pg_class WHERE relname = 'last'", "1")?;
+        cluster.kill_node(&mut ramds[0]);
+        let (node, failover) = (cluster.node(3), ["failover", "--to", "node3"]);
+        node.await_output(&["status"], "pgraft_start()'  # on node2, because it has the last")?;
+        node.await_output(
+            &[&failover[..], &["--dry-run"]].concat(),
+            "node2 runs and has more WAL",
+        )?;
+        run(cluster.node(2), "SELECT pgraft_start()")?;
+        node.await_output(&["status"], "pgraftctl failover --to node2")?;
+        node.change(&[&failover[..], &["--yes"]].concat())?;
+        await_value(node, "SELECT count(*) FROM last", "1")
+    });
+}
+
+#[test]
 fn the_loss_of_a_failover_includes_what_only_the_witness_has_heard() {
     let pgraft = "synchronous_mode = quorum".to_owned();
     let options = Options {

@@ -32,7 +32,7 @@ use crate::report::findings::{full_disk, full_state_disk};
 use crate::report::forecast::{self, Facts, Outlook, Severity};
 use crate::report::plan::{Executor, Plan};
 use crate::report::status::Status;
-use crate::report::successor::{best, obstacle};
+use crate::report::successor::{best, is_unheard_with_more, obstacle};
 
 /// For a question to a server. pgraftctl waits 5 s for a plan.
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -141,6 +141,13 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         }
         if let Some(Member { name, has_full_disk: true, .. }) = next {
             plan.remark += &format!("; WARNING: {}", full_disk(name));
+        }
+        let has_more = |it: &&Member| next.is_some_and(|next| is_unheard_with_more(it, next));
+        for Member { name, .. } in cluster.members.iter().filter(has_more) {
+            plan.remark += &format!(
+                "; WARNING: {name} runs and has more WAL, which is lost because its pgraft does \
+                 not answer"
+            );
         }
         if let (Change::Switchover { .. }, Some(next)) = (change, next)
             && cluster.is_standby_site()

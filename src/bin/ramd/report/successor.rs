@@ -55,6 +55,12 @@ pub fn lacks_only_logins(member: &Member) -> bool {
     obstacle(member) == Some(Obstacle::NoServer) && member.is_locked_standby()
 }
 
+/// Whether a running standby has WAL that `next` lacks, but of which the leader cannot learn.
+pub fn is_unheard_with_more(standby: &Member, next: &Member) -> bool {
+    (standby.is_standby() && standby.is_up() && standby.reachable == Some(false))
+        && next.shared_wal_end().is_some_and(|end| standby.shared_wal_end() > Some(end))
+}
+
 /// The most serious obstacle.
 pub fn obstacle(member: &Member) -> Option<Obstacle> {
     Some(match member.role {

@@ -12,7 +12,8 @@ use super::confirmers::{awaited_replay, commits_alone, confirms};
 use super::findings;
 use super::member::{NO_CONSENSUS, NO_WAL};
 use super::successor::{
-    ON_REQUEST, QUORUM_LOSS, RETURN_LOSS, best, is_former_primary, lacks_only_logins,
+    ON_REQUEST, QUORUM_LOSS, RETURN_LOSS, best, is_former_primary, is_unheard_with_more,
+    lacks_only_logins,
 };
 use crate::model::cluster::{Cluster, Verdict, Writes};
 use crate::model::finding::Finding;
@@ -530,6 +531,18 @@ fn keep_last_commits(cluster: &Cluster) -> Option<String> {
     let is_ahead = Some(foremost.shared_wal_end()) > next.map(Member::shared_wal_end);
     if foremost.has_full_disk && is_ahead {
         return Some(findings::free_space(foremost) + ", because it has the last commits");
+    }
+    if is_ahead && findings::lacks_page(foremost, PageError::NotStarted) {
+        return Some(findings::command(foremost) + ", because it has the last commits");
+    }
+    if let Some(next) = next.filter(|next| is_unheard_with_more(foremost, next)) {
+        return Some(format!(
+            "{}  # {} has the last commits, but its pgraft does not answer; or accept the loss: \
+             pgraftctl failover --to {}",
+            findings::DOCTOR,
+            foremost.name,
+            next.name
+        ));
     }
     if foremost.lacks_integration && is_ahead {
         return Some(format!(

@@ -82,13 +82,18 @@ fn a_priority_is_advised_if_no_standby_may_replace_a_removed_primary() {
 }
 
 #[test]
-fn space_is_freed_on_the_standby_with_the_last_commits_before_a_failover() {
+fn a_standby_with_the_last_commits_is_brought_back_before_a_failover() {
     let mut cluster = cluster([State::Unreachable, State::Running, State::Running]);
     (cluster.pause, cluster.members[2].wal_end) = (true, Some(100));
     let full = &mut cluster.members[1];
     (full.has_full_disk, full.reachable, full.wal_end) = (true, Some(false), Some(200));
     let (.., command) = verdict(&cluster, "");
     assert!(command.starts_with("df -h") && command.contains("db2"), "{command}");
+    cluster.members[1].has_full_disk = false;
+    let (.., command) = verdict(&cluster, "");
+    assert!(command.starts_with("pgraftctl doctor  # db2 has the last commits"), "{command}");
+    cluster.members[1].wal_end = Some(100);
+    assert_eq!(verdict(&cluster, "").2, "pgraftctl failover --to db3");
 }
 
 #[test]
