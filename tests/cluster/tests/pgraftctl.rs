@@ -142,6 +142,8 @@ fn planned_switchovers_take_place_on_time_or_never(
     plan(cluster, "node1", 10)?;
     // Another plan does not prove that the silent node has none.
     cluster.node(1).change(&["switchover", "--at", "2100-01-01T00:00:00Z", "--yes"])?;
+    let removal = cluster.node(1).change(&["remove", "node3", "--dry-run"])?;
+    expect(removal.contains("a planned switchover needs this node"), || removal.clone())?;
     ramds.pop();
     let cancel = cluster.node(1).pgraftctl(&["switchover", "--cancel"])?;
     outcome(cancel, 3, &["the ramd of node3 does not answer"])?;

@@ -102,6 +102,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
              stopped server must be started before its removal"
         );
     }
+    if plan.removes.is_some_and(|id| is_needed_for_schedule(api, id)) {
+        plan.remark += "; WARNING: a planned switchover needs this node, so plan it again";
+    }
     let (file, shared) = (api.daemon.current_pgraft_conf(), api.daemon.state.get().pgraft_settings);
     let may_stop = match change {
         Change::SetSettings { settings, .. } => settings.keys().any(|name| is_of_pgraft(name)),
@@ -216,6 +219,17 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let refuses = matches!(change, Change::Switchover { .. });
     plan.text += &warnings(forecast::of(&cluster, &facts, next), refuses)?;
     Ok(plan)
+}
+
+/// Whether the ramd of this node would execute a planned switchover, or the node is its candidate.
+fn is_needed_for_schedule(api: &Api, id: u32) -> bool {
+    let (own, others) = api.views();
+    let is_named =
+        |node: &String| node.parse() == Ok(id) || own.member(id).is_some_and(|it| it.name == *node);
+    others.iter().map(|(_, view)| view).chain([&own]).any(|view| {
+        let mut planned = view.scheduled.iter().filter(|it| it.name == "switchover");
+        planned.any(|it| view.reported_by.node_id == id || it.candidate.iter().any(is_named))
+    })
 }
 
 /// A primary that is restarted during a pause was promised that it keeps its role.
