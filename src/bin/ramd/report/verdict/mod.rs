@@ -186,6 +186,14 @@ fn missing_role(cluster: &Cluster, primary: &Member, why: &str) -> String {
             "pgraftctl config set synchronous_zones=1  # or use a standby in another zone"
                 .to_owned()
         }
+        _ if let Some(delayed) = standbys().find(|it| it.roles.apply_delay_ms > Some(0)) => {
+            findings::resume_replay(delayed) + "  # or add a standby"
+        }
+        _ if let Some(Member { name, .. }) =
+            standbys().find(|it| it.roles.replicate_from.is_some()) =>
+        {
+            format!("pgraftctl node {name} --replicate-from primary")
+        }
         _ => "pgraftctl node --help".to_owned(),
     }
 }

@@ -367,6 +367,12 @@ fn the_role_is_advised_for_which_commits_wait() {
     ] {
         assert!(advice(zones, why).starts_with(command), "{}", advice(zones, why));
     }
+    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+    let advice = |cluster: &Cluster| missing_role(cluster, &cluster.members[0], NO_ROLES[0]);
+    cluster.members[1].roles.replicate_from = Some("archive".to_owned());
+    assert_eq!(advice(&cluster), "pgraftctl node db2 --replicate-from primary");
+    cluster.members[2].roles.apply_delay_ms = Some(1000);
+    assert!(advice(&cluster).starts_with("pgraftctl node db3 --apply-delay 0"));
 }
 
 #[test]
