@@ -214,6 +214,23 @@ fn all_nodes_know_when_commits_depend_on_a_link_to_another_zone() {
 }
 
 #[test]
+fn the_server_of_the_primary_is_asked_if_its_ramd_does_not_answer() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let options = Options { failover: true, pgraft, ..Options::default() };
+    with(Cluster::form("forecast-silent", options), |cluster| {
+        let (mut ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        node.change(&["stop", "node3", "--yes"])?;
+        node.change(&["node", "node2", "--synchronous", "off"])?;
+        ramds[0].kill();
+        node.await_output(&["status"], "the ramd of node1 does not answer")?;
+        node.await_output(&["status"], "NO WRITES: commits on node1 wait")?;
+        node.change(&["start", "node3"])?;
+        run(cluster.node(1), "ALTER ROLE ALL SET default_transaction_read_only = on")?;
+        node.await_output(&["status"], "Writes OK on node1, but only in sessions")
+    });
+}
+
+#[test]
 fn a_raft_port_that_is_closed_in_one_direction_is_found() {
     let options = Options { failover: true, network: true, ..Options::default() };
     with(Cluster::form_with_table("forecast-one-way", options), |cluster| {

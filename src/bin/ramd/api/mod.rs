@@ -9,7 +9,7 @@
 //! - `recovery`: the part of this node in `pgraftctl recover`
 //! - `watch`: changes of the primary, and the followers
 //! - `chart`: the lag of the last hour
-//! - `peers`: asks the other ramds
+//! - `peers`, `silent_primary`: ask the other ramds, or else the server of the primary
 //! - `auth`, `attempts`, `hosts`: the token, the limit for wrong ones, and allowed host names
 //! - `traffic`, `metrics`: `/metrics`
 //! - `node`, `patroni`: the adapter for clients of Patroni
@@ -34,6 +34,7 @@ pub mod preflight;
 mod recovery;
 mod repairs;
 mod settings;
+mod silent_primary;
 mod traffic;
 mod v1;
 mod watch;
@@ -95,6 +96,7 @@ struct Api {
     /// For pgraft's log. One request at a time uses the server.
     logs: Client,
     peers: Peers,
+    silent_primary: silent_primary::SilentPrimary,
     chart: chart::Chart,
     watchers: watch::Watchers,
     /// Since when `/primary?drain` fails.
@@ -132,7 +134,7 @@ impl Api {
     /// The state of the cluster, merged from the reports of all nodes.
     fn cluster(&self) -> Cluster {
         let (own, others) = self.views();
-        own.merge(others)
+        own.merge_with(others, |primary| self.silent_primary.ask(&self.daemon, primary))
     }
 
     /// The events of all nodes in plain words.
@@ -194,6 +196,7 @@ pub fn start(
         traffic: Mutex::default(),
         logs: Client::default(),
         peers: Peers::new(&daemon.settings),
+        silent_primary: Default::default(),
         chart: chart::Chart::default(),
         watchers: watch::Watchers::default(),
         not_primary_since: Mutex::default(),

@@ -49,6 +49,9 @@ pub struct Cluster {
     /// The same by `synchronous_standby_names`, which may ask for more than the log.
     #[serde(skip)]
     pub lacks_named_standbys: bool,
+    /// Whether the server of the primary has answered instead of its ramd.
+    #[serde(skip)]
+    pub has_asked_primary: bool,
     /// The last known end of the primary's WAL.
     pub primary_location: Option<u64>,
     pub term: Option<u64>,

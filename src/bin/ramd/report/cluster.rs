@@ -10,10 +10,11 @@ use super::confirmers::{keeps_up, lacks_named};
 use super::findings;
 use super::status::Status;
 use super::successor::best;
+use super::verdict::writer;
 use crate::model::cluster::{Cluster, SiteState, Upgrade, Verdict, Writes};
 use crate::model::finding::Finding;
 use crate::model::member::{Member, Role, State};
-use crate::model::reporter::Reporter;
+use crate::model::reporter::{Postgres, Reporter};
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
 
@@ -74,10 +75,19 @@ impl Cluster {
         }
     }
 
+    /// [`Cluster::merge_with`], without a question to the primary.
+    pub fn merge(self, others: Vec<(String, Cluster)>) -> Cluster {
+        self.merge_with(others, |_| None)
+    }
+
     /// Merges this node's view with those of other nodes, each with the URL of its API. Every node
     /// knows best about its own server. The members and the primary are those of the node that
-    /// knows most of the Raft log.
-    pub fn merge(self, others: Vec<(String, Cluster)>) -> Cluster {
+    /// knows most of the Raft log. `ask` is called for a primary that leads, if its ramd is silent.
+    pub fn merge_with(
+        self,
+        others: Vec<(String, Cluster)>,
+        ask: impl FnOnce(&Member) -> Option<Postgres>,
+    ) -> Cluster {
         let others = others.into_iter().filter(|(_, other)| other.is_same(&self));
         let (urls, mut views): (Vec<_>, Vec<_>) =
             others.map(|(url, view)| ((view.reported_by.node_id, url), view)).unzip();
@@ -128,6 +138,13 @@ impl Cluster {
         }
         merged.lacks_named_standbys =
             primary.is_some_and(|it| it.reported_by.postgres.lacks_named_standbys);
+        let silent = writer(&merged).filter(|it| primary.is_none() && it.accepts_writes.is_none());
+        if let Some((id, server)) = silent.and_then(|it| Some((it.id, ask(it)?))) {
+            let primary = merged.members.iter_mut().filter(|it| it.id == id);
+            primary.for_each(|it| it.update_commits(&server));
+            merged.lacks_named_standbys = server.lacks_named_standbys;
+            merged.has_asked_primary = true;
+        }
         let waivers = primary.map(|view| view.reported_by.postgres.waivers.clone());
         merged.waivers = waivers
             .filter(|_| merged.synchronous_mode || merged.max_loss_ms.is_some())

@@ -7,7 +7,7 @@ use pgraft::shmem::{MemberView, NodeState};
 
 use super::status::Status;
 use crate::model::member::{Member, Role, RoleValues, State};
-use crate::model::reporter::{Activity, NOT_PROBED, Reporter};
+use crate::model::reporter::{Activity, NOT_PROBED, Postgres, Reporter};
 use crate::model::state::KnownMember;
 use crate::observe::page::Page;
 use crate::observe::snapshot::Standby;
@@ -80,6 +80,13 @@ impl Member {
         }
     }
 
+    /// Takes over what its server says about its commits.
+    pub fn update_commits(&mut self, postgres: &Postgres) {
+        self.named_standbys.clone_from(&postgres.named_standbys);
+        (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);
+        self.awaited_lsn = postgres.awaited_lsn;
+    }
+
     /// Takes over what the node knows about itself.
     pub fn update(&mut self, own: &Reporter, primary_id: Option<u32>, synchronous: bool) {
         let postgres = &own.postgres;
@@ -89,9 +96,7 @@ impl Member {
             [own.disk, own.state_disk].map(|disk| disk.is_some_and(|disk| disk.is_full()));
         self.has_full_tablespace = own.has_full_tablespace;
         self.lacks_integration |= own.lacks_integration;
-        self.named_standbys.clone_from(&postgres.named_standbys);
-        (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);
-        self.awaited_lsn = postgres.awaited_lsn;
+        self.update_commits(postgres);
         self.has_recovery_target = postgres.has_recovery_target;
         self.awaits_query = postgres.awaits_query;
         self.is_cut_off = (own.pgraft.known && !own.pgraft.has_quorum) || postgres.misses_wal;

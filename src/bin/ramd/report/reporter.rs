@@ -6,6 +6,7 @@ use pgraft::shmem::FenceMode;
 use super::status::Status;
 use crate::model::reporter::{Help, Pgraft, Postgres, Reporter};
 use crate::observe::page::Page;
+use crate::observe::snapshot::ServerInfo;
 
 impl Reporter {
     pub fn new(status: &Status) -> Reporter {
@@ -88,6 +89,18 @@ impl Pgraft {
 }
 
 impl Postgres {
+    /// Fills in only what tells whether commits on a primary end.
+    pub fn of_commits(info: &ServerInfo) -> Postgres {
+        Postgres {
+            lacks_named_standbys: info.lacks_named_standbys,
+            named_standbys: info.named_standbys.clone(),
+            awaited_lsn: info.awaited_lsn,
+            awaits_replay: info.awaits_replay,
+            is_read_only: info.is_read_only,
+            ..Postgres::default()
+        }
+    }
+
     fn new(status: &Status) -> Postgres {
         let server = &status.snapshot.server;
         let info = status.current_server();
@@ -109,17 +122,13 @@ impl Postgres {
                 && !status.page.as_ref().is_ok_and(|page| page.cannot_follow()),
             pending_restart: info.map(|info| info.pending_restart),
             is_stopping: status.snapshot.server.is_stopping,
-            lacks_named_standbys: info.is_some_and(|info| info.lacks_named_standbys),
-            awaited_lsn: info.and_then(|info| info.awaited_lsn),
             misses_wal: info.is_some_and(|info| info.misses_wal),
             has_recovery_target: info.is_some_and(|info| info.has_recovery_target),
             awaits_query: info.is_some_and(|info| info.awaits_query),
             is_idle: info.is_some_and(|info| info.is_idle),
             misses_segment: info.is_some_and(|info| info.misses_segment),
-            named_standbys: info.and_then(|info| info.named_standbys.clone()),
-            awaits_replay: info.is_some_and(|info| info.awaits_replay),
-            is_read_only: info.is_some_and(|info| info.is_read_only),
             waivers: info.map(|info| info.waivers.clone()).unwrap_or_default(),
+            ..info.map(Postgres::of_commits).unwrap_or_default()
         }
     }
 }

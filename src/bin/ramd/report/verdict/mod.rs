@@ -140,7 +140,9 @@ fn why_commits_wait(
             None => "a standby",
         };
         Some((format!("commits on {name} wait for {whom}"), missing_named(cluster, primary)))
-    } else if lack_awaited_wal(cluster, primary) {
+    } else if lack_awaited_wal(cluster, primary)
+        || (cluster.has_asked_primary && cluster.lacks_named_standbys)
+    {
         Some((format!("commits on {name} wait for a standby"), findings::DOCTOR.to_owned()))
     } else {
         let standby = awaited_replay(cluster, primary)?;
@@ -201,7 +203,7 @@ fn missing_role(cluster: &Cluster, primary: &Member, why: &str) -> String {
 /// The server that accepts writes. The answer of a former primary may be a moment old. If the ramd
 /// of the primary does not answer, pgraft's own reports count: the primary leads, and a majority
 /// follows it.
-fn writer(cluster: &Cluster) -> Option<&Member> {
+pub(super) fn writer(cluster: &Cluster) -> Option<&Member> {
     let accepts = |member: &&Member| member.accepts_writes == Some(true);
     let leads = |member: &&Member| {
         member.accepts_writes.is_none()
@@ -252,6 +254,11 @@ fn why_unknown(cluster: &Cluster, primary: &Member) -> Option<String> {
         Some(format!(
             "the ramd of {name} does not answer, and the roles let no standby confirm commits"
         ))
+    } else if (primary.accepts_writes.is_none() && !cluster.has_asked_primary)
+        && cluster.is_synchronous()
+        && !cluster.members.iter().all(Member::is_up)
+    {
+        Some(format!("{name} cannot be asked, and commits may wait for a standby that is down"))
     } else {
         None
     }

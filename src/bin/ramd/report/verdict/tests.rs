@@ -409,11 +409,15 @@ fn commits_may_wait_for_more_standbys_than_the_log_names() {
     let mut cluster = cluster([State::Running, State::Streaming, State::Stopped]);
     cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
     cluster.standbys_needed = Some(1);
+    assert_eq!(verdict(&cluster, "").0, Writes::Unknown, "only the primary can tell");
+    cluster.has_asked_primary = true;
     assert_eq!(verdict(&cluster, "").0, Writes::Ok);
     cluster.lacks_named_standbys = true;
     let (_, text, command) = verdict(&cluster, "");
     assert_eq!(text, "NO WRITES: commits on db1 wait for a standby");
     assert_eq!(command, "pgraftctl start db3");
+    cluster.members[2].state = State::Streaming;
+    assert_eq!(verdict(&cluster, "").0, Writes::None, "its roles may exclude the standby");
 }
 
 #[test]
