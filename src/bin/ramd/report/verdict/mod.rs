@@ -113,6 +113,10 @@ fn why_commits_wait(
             State::Streaming if standby.reachable == Some(false) => {
                 Some((why, findings::DOCTOR.to_owned()))
             }
+            State::Unreachable => {
+                let command = findings::command(standby);
+                Some((why, command + "; if it is lost for good: docs/operations/lost.md"))
+            }
             _ if standby.has_full_disk => Some((why, findings::free_space(standby))),
             _ => Some((why, findings::command_in(cluster, standby))),
         }

@@ -416,6 +416,8 @@ fn commits_may_wait_for_more_standbys_than_the_log_names() {
     let (_, text, command) = verdict(&cluster, "");
     assert_eq!(text, "NO WRITES: commits on db1 wait for a standby");
     assert_eq!(command, "pgraftctl start db3");
+    cluster.members[2].state = State::Unreachable;
+    assert!(verdict(&cluster, "").2.ends_with("lost for good: docs/operations/lost.md"));
     cluster.members[2].state = State::Streaming;
     assert_eq!(verdict(&cluster, "").0, Writes::None, "its roles may exclude the standby");
 }
