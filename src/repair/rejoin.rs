@@ -118,6 +118,7 @@ fn is_lasting(fault: &Fault) -> bool {
     let causes = [
         "No such device or address",
         "regular file",
+        "of different type",
         "Permission denied",
         "invalid record length",
         "invalid byte sequence",
@@ -558,10 +559,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rewind_that_lacks_wal_is_repeated_only_if_an_archive_may_have_it() {
+    fn a_rewind_is_repeated_only_if_its_error_may_pass() {
         for (error, expected) in [
             ("could not open file \"pg_wal/000000010000000000000001\": No such file", true),
             ("could not restore file \"000000010000000000000001\" from archive", false),
+            ("file \"notes\" is of different type in source and target", true),
         ] {
             let message = format!(
                 "pg_rewind: error: {error}; pg_rewind: error: could not find previous WAL record"
