@@ -70,6 +70,15 @@ impl Own {
         path.file_name().is_some_and(|name| self.named.contains(name))
     }
 
+    /// Whether a link leads to a small file that counts as PostgreSQL's data, and so is not kept.
+    fn leads_to_data(&self, data: &Path, link: &Path) -> bool {
+        let (Ok(data), Ok(place)) = (data.canonicalize(), link.canonicalize()) else {
+            return false;
+        };
+        let is_kept = |path: &Path| self.paths.contains(path) || self.others.contains(path);
+        is_small_file(&place) && place.strip_prefix(data).is_ok_and(|path| !is_kept(path))
+    }
+
     /// Whether the node's configuration would read this file, although the node does not have it.
     fn would_read(&self, path: &Path) -> bool {
         let is_included = self.names(path) || path.parent().is_some_and(|dir| self.names(dir));
@@ -133,24 +142,27 @@ fn is_small_file(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.len() <= OWN_BYTES_MAX)
 }
 
-/// Copies the node's own files durably. Links to files outside the data directory remain links,
-/// because packages install and renew certificates there.
+/// Copies the node's own files durably. Links remain links, because their targets may change,
+/// as when a certificate is renewed.
 pub fn copy_own(from: &Path, to: &Path) -> Result<()> {
     let own = Own::find(from)?;
     for path in entries(to, Path::new(""))?.iter().filter(|path| own.would_read(path)) {
         fs::remove_file(to.join(path)).map_err(Error::file("remove", &to.join(path)))?;
     }
+    for path in own.paths.union(&own.others) {
+        if let Some(meta) = fs::symlink_metadata(from.join(path)).ok().filter(|it| it.is_dir()) {
+            keep_directory(meta.mode(), &to.join(path))?;
+        }
+    }
     for path in &own.paths {
         let (source, target) = (from.join(path), to.join(path));
         let folder = target.parent().unwrap_or(to);
         create_dir(folder)?;
-        if let Some(place) = link_to_keep(from, &own.paths, path) {
-            link(&place, &target)?;
+        if source.is_symlink() && !own.leads_to_data(from, &source) {
+            link(&link_target(from, path)?, &target)?;
         } else if is_small_file(&source) {
             make_room(&target);
             copy_unless_original(&source, &target)?;
-        } else if source.is_dir() {
-            keep_directory(&source, &target)?;
         }
     }
     for path in &own.others {
@@ -176,9 +188,7 @@ fn link(place: &Path, target: &Path) -> Result<()> {
 
 fn keep_other(source: &Path, target: &Path) -> Result<()> {
     let meta = fs::symlink_metadata(source).map_err(Error::file("read", source))?;
-    if meta.is_dir() {
-        keep_directory(source, target)?;
-    } else if meta.is_file() {
+    if meta.is_file() {
         make_room(target);
         if meta.len() <= OWN_BYTES_MAX || fs::hard_link(source, target).is_err() {
             copy_unless_original(source, target)?;
@@ -187,9 +197,11 @@ fn keep_other(source: &Path, target: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Creates a directory with the mode of `source`, except that its owner may always write to it.
-fn keep_directory(source: &Path, target: &Path) -> Result<()> {
-    let mode = fs::metadata(source).map_err(Error::file("read", source))?.mode();
+/// Creates a directory with this mode, except that its owner may always write to it.
+fn keep_directory(mode: u32, target: &Path) -> Result<()> {
+    if !target.is_dir() {
+        make_room(target);
+    }
     create_dir(target)?;
     // The directory may belong to another user, and then it is the original.
     let _ = fs::set_permissions(target, fs::Permissions::from_mode(mode | 0o700));
@@ -225,16 +237,13 @@ pub fn release(data: &Path, saved: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The target of a link, valid from any directory. `None` if this is not a link, or if it leads to
-/// a file inside the data directory, which is copied instead.
-fn link_to_keep(from: &Path, names: &BTreeSet<PathBuf>, name: &Path) -> Option<PathBuf> {
-    let target = fs::read_link(from.join(name)).ok()?;
-    let folder = name.parent()?;
-    if names.contains(&folder.join(&target)) {
-        return Some(target);
-    }
-    let dir = from.canonicalize().ok()?;
-    let mut place = dir.join(folder);
+/// The target for a copy of the link `name`, in a directory that takes the place of `from` or holds
+/// its files. A target that leaves `from` becomes absolute, because that directory is elsewhere.
+fn link_target(from: &Path, name: &Path) -> Result<PathBuf> {
+    let link = from.join(name);
+    let target = fs::read_link(&link).map_err(Error::file("read", &link))?;
+    let dir = from.canonicalize().map_err(Error::file("read", from))?;
+    let mut place = dir.join(name.parent().unwrap_or(name));
     let mut parts = target.components().peekable();
     while let Some(part) = parts.next_if(|p| matches!(p, Component::ParentDir | Component::CurDir))
     {
@@ -242,12 +251,7 @@ fn link_to_keep(from: &Path, names: &BTreeSet<PathBuf>, name: &Path) -> Option<P
             place.pop();
         }
     }
-    // `push` replaces the path if the rest is absolute.
-    place.push(parts.collect::<PathBuf>());
-    match place.starts_with(&dir) {
-        true => place.is_dir().then_some(target),
-        false => Some(place),
-    }
+    Ok(if place.starts_with(&dir) { target } else { place.join(parts.collect::<PathBuf>()) })
 }
 
 /// Copies a file for the current user. The rights of the group are removed from files of other
@@ -272,11 +276,11 @@ fn copy_file(source: &Path, target: &Path) -> Result<()> {
 /// link here is a file on the primary. Broken links are removed. The links are saved by
 /// [`save_own`].
 pub fn resolve_links(data: &Path) -> Result<()> {
-    for name in Own::find(data)?.paths {
-        let link = data.join(&name);
-        if !link.is_symlink() {
-            continue;
-        }
+    let paths = Own::find(data)?.paths.into_iter().map(|name| data.join(name));
+    let mut links = Vec::from_iter(paths.filter(|path| path.is_symlink()));
+    // The link to a file may lead through one to a directory.
+    links.sort_by_cached_key(|link| link.is_dir());
+    for link in links {
         if !is_small_file(&link) {
             let folder = link.canonicalize().ok().filter(|place| place.is_dir());
             fs::remove_file(&link).map_err(Error::file("remove", &link))?;
@@ -407,6 +411,52 @@ mod tests {
         assert_eq!((read("relative.crt"), read("own.crt")), ("renewed".into(), "node 1".into()));
         assert_eq!(read("inside.crt"), "inside");
         assert!(data.join("inside.crt").is_symlink());
+    }
+
+    #[test]
+    fn links_that_begin_in_the_data_directory_keep_their_text() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, saved) = (dir.path().join("data"), dir.path().join("state/saved"));
+        for folder in ["data/certs", "data/pg_wal", "data/pg_tls", "state", "etc/sub"] {
+            fs::create_dir_all(dir.path().join(folder)).unwrap();
+        }
+        for file in ["etc/sub/site.conf", "data/notes", "data/pg_tls/key"] {
+            fs::write(dir.path().join(file), file).unwrap();
+        }
+        let links = [
+            ("etc", dir.path().join("etc")),
+            ("site.conf", "etc/sub/site.conf".into()),
+            ("certs/current.pem", "next.pem".into()),
+            ("certs/notes", "../notes".into()),
+            ("absolute", data.join("notes")),
+            ("wal", "pg_wal".into()),
+        ];
+        links.iter().for_each(|(name, target)| symlink(target, data.join(name)).unwrap());
+        symlink("../data/notes", data.join("around")).unwrap();
+        symlink("pg_tls/key", data.join("server.key")).unwrap();
+        save_own(&data, &saved).and_then(|()| resolve_links(&data)).unwrap();
+        assert!(data.join("site.conf").is_file(), "pg_rewind may start the server");
+        remove_tree(&data.join("pg_tls")).unwrap();
+        copy_own(&saved, &data).unwrap();
+        for (name, target) in links {
+            assert_eq!(fs::read_link(data.join(name)).ok(), Some(target), "{name}");
+        }
+        assert_eq!(data.join("around").canonicalize().ok(), data.join("notes").canonicalize().ok());
+        assert!(data.join("server.key").is_file(), "its target counts as data, so it is copied");
+    }
+
+    #[test]
+    fn a_file_or_directory_is_kept_although_the_primary_has_the_other_kind() {
+        let dir = tempfile::tempdir().unwrap();
+        let (own, copy) = (dir.path().join("own"), dir.path().join("copy"));
+        let files = [(&own, "a"), (&own, "b/x.conf"), (&own, "c/x"), (&own, "d/e/x.conf")];
+        let theirs = [(&copy, "a/x"), (&copy, "b"), (&copy, "c"), (&copy, "d")];
+        for (dir, name) in files.into_iter().chain(theirs) {
+            create_dir(dir.join(name).parent().unwrap()).unwrap();
+            fs::write(dir.join(name), "").unwrap();
+        }
+        copy_own(&own, &copy).unwrap();
+        assert!(files.iter().all(|(_, name)| copy.join(name).is_file()));
     }
 
     #[test]
