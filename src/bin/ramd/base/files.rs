@@ -3,7 +3,7 @@
 use std::fs::{self, DirEntry, File};
 use std::io;
 use std::iter::successors;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use pgraft::storage::replace_data_file;
@@ -90,7 +90,25 @@ pub fn replace(path: &Path, text: impl AsRef<[u8]>) -> Result<()> {
 
 /// Removes a directory with its contents, if it exists.
 pub fn remove_tree(dir: &Path) -> Result<()> {
-    if_exists("remove", dir, fs::remove_dir_all(dir)).map(drop)
+    let removed = fs::remove_dir_all(dir).or_else(|error| match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            make_writable(dir);
+            fs::remove_dir_all(dir)
+        }
+        _ => Err(error),
+    });
+    if_exists("remove", dir, removed).map(drop)
+}
+
+/// Lets the owner change all directories of a tree, as far as possible. Follows no links.
+fn make_writable(top: &Path) {
+    let mut paths = vec![top.to_owned()];
+    while let Some(path) = paths.pop() {
+        if let Some(meta) = path.symlink_metadata().ok().filter(|meta| meta.is_dir()) {
+            let _ = fs::set_permissions(&path, fs::Permissions::from_mode(meta.mode() | 0o700));
+            paths.extend(entries(&path).into_iter().flatten().map(|entry| entry.path()));
+        }
+    }
 }
 
 /// Removes a file, if it exists.
