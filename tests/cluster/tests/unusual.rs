@@ -475,6 +475,29 @@ fn a_copy_that_lacks_a_linked_database_is_not_used() {
 }
 
 #[test]
+fn files_that_pg_basebackup_cannot_copy_are_named_beforehand() {
+    with(formed("read-only-folder"), |cluster| {
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        let shell = |node: &Node, script: &str| {
+            let script = format!("cd \"$0\" && {script}");
+            node.account.run("/bin/sh", &["-c", &script, &node.data().to_string_lossy()])
+        };
+        for node in [primary, cluster.node(2)] {
+            shell(node, "mkdir certs && touch certs/key && chmod 500 certs")?;
+        }
+        primary.await_output(&["doctor"], "read-only directory")?;
+        primary.await_output(&["reinit", "node2", "--dry-run"], "WARNING: pg_basebackup cannot")?;
+        shell(primary, "chmod 700 certs")?;
+        // A copy first removes the older of the replaced data directories.
+        shell(cluster.node(2), "mkdir \"$0.old-1\" \"$0.old-2\" && cp -a certs \"$0.old-1\"")?;
+        primary.change(&["reinit", "node2", "--yes"])?;
+        let old = cluster.node(2).data().with_extension("old-1");
+        expect(!old.exists(), || format!("{old:?} remains"))?;
+        primary.await_healthy_cluster()
+    });
+}
+
+#[test]
 fn a_rewind_that_fails_at_a_socket_of_the_primary_is_not_repeated() {
     let postgresql = "unix_socket_directories = '.'".to_owned();
     let options = Options { failover: true, postgresql, ..Options::default() };

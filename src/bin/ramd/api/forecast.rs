@@ -87,6 +87,10 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     {
         plan.remark += &format!("; WARNING: {}", full_state_disk(&status.snapshot.node_name));
     }
+    if plan.executor == Executor::Reconciler(Command::Reinit) && primary_cannot_be_copied(api) {
+        plan.remark += "; WARNING: pg_basebackup cannot copy a file of the primary, which \
+                        pgraftctl doctor names";
+    }
     if change.ends_pause_early() {
         check_no_restart(&api.cluster())?;
     }
@@ -219,6 +223,12 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let refuses = matches!(change, Change::Switchover { .. });
     plan.text += &warnings(forecast::of(&cluster, &facts, next), refuses)?;
     Ok(plan)
+}
+
+fn primary_cannot_be_copied(api: &Api) -> bool {
+    let cluster = api.cluster();
+    let logins: Vec<(String, Logins)> = api.ask_all(&cluster, logins::PATH, TIMEOUT);
+    logins.iter().any(|(_, it)| Some(it.node_id) == cluster.primary_id && it.cannot_be_copied)
 }
 
 /// Whether the ramd of this node would execute a planned switchover, or the node is its candidate.

@@ -14,6 +14,7 @@ use pgraft::shmem::MemberView;
 use super::Api;
 use super::after_restart::is_remote;
 use super::forecast::{log_in_as_standby, query_as_standby};
+use super::other_files::obstacle_to_copy;
 use crate::act::control::check_restart;
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
@@ -42,6 +43,7 @@ pub fn own(api: &Api) -> Logins {
 fn try_all(api: &Api) -> Logins {
     /// The latest result of [`check_restart`], which on a busy machine outlasts each request.
     static CANNOT_START: AtomicBool = AtomicBool::new(false);
+    static CANNOT_BE_COPIED: AtomicBool = AtomicBool::new(false);
     static CHECKING: Mutex<()> = Mutex::new(());
     let began = Instant::now();
     let (node_id, status) = (api.daemon.pgraft.node_id.get(), Status::now(api));
@@ -61,6 +63,7 @@ fn try_all(api: &Api) -> Logins {
     let check = move || {
         // Each check starts several processes, which would slow a check that still runs.
         if let Ok(_alone) = CHECKING.try_lock() {
+            CANNOT_BE_COPIED.store(obstacle_to_copy(&daemon.settings.data).is_some(), Relaxed);
             CANNOT_START.store(check_restart(&daemon, &Server::new(&daemon)).is_err(), Relaxed);
         }
     };
@@ -70,7 +73,6 @@ fn try_all(api: &Api) -> Logins {
     let (refused_by, custom_settings) =
         (refused.map(|(id, _)| *id).collect(), unloaded::custom_settings(&api.daemon));
     let _ = start.map(|end| end.recv_timeout(TIMEOUT.saturating_sub(began.elapsed())));
-    let cannot_start = CANNOT_START.load(Relaxed);
     let page = status.page().ok();
     let is_missed =
         |page: &Page, it: &MemberView| page.is_witness(it.id) && it.reachable == Some(false);
@@ -79,7 +81,8 @@ fn try_all(api: &Api) -> Logins {
     Logins {
         node_id,
         refused_by,
-        cannot_start,
+        cannot_start: CANNOT_START.load(Relaxed),
+        cannot_be_copied: CANNOT_BE_COPIED.load(Relaxed),
         has_unloaded_files,
         custom_settings,
         missed_witnesses,

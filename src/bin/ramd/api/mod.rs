@@ -4,7 +4,8 @@
 //!
 //! - `v1`, `envelope`: `/api/v1`
 //! - `changes`, `operations`: the execution of a change, and its progress
-//! - `doctor`, `connections`, `repairs`, `settings`: what a node finds out about itself on request
+//! - `doctor`, `connections`, `repairs`, `other_files`, `settings`: what a node finds out about
+//!   itself on request
 //! - `forecast`, `logins`: ask the servers what a new primary would mean
 //! - `recovery`: the part of this node in `pgraftctl recover`
 //! - `watch`: changes of the primary, and the followers
@@ -28,6 +29,7 @@ mod logins;
 mod metrics;
 mod node;
 mod operations;
+mod other_files;
 pub mod patroni;
 mod peers;
 pub mod preflight;

@@ -1,16 +1,15 @@
 //! The part of the doctor that finds what would make the next rewind, copy or command fail.
 
 use std::fs;
-use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::time::Duration;
 
-use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use pgraft::node::host::tables::is_version_directory;
 use pgraft::size;
 
 use super::connections::ROLE_SQL;
+use super::other_files;
 use crate::base::daemon::Daemon;
 use crate::base::files::{inner_links, is_mount_point, link_target};
 use crate::model::finding::Finding;
@@ -76,8 +75,8 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
         inner_location(data),
         relative_tablespace(data),
         linked_data(data),
-        special_file(data),
-        unreadable_file(data),
+        other_files::obstacle_to_rewind(data),
+        other_files::obstacle_to_copy(data),
     ]
     .into_iter()
     .flatten()
@@ -121,28 +120,6 @@ fn linked_data(data: &Path) -> Option<Finding> {
     Some(Finding::new(
         format!("a copy or a rewind may fail, because {path:?} is a link"),
         "Move it back. Only pg_wal, tablespaces and temporary files may be on other disks.",
-    ))
-}
-
-/// `pg_rewind` takes a socket or a pipe of its source for a file, and cannot read it.
-fn special_file(data: &Path) -> Option<Finding> {
-    let is_special = |kind: fs::FileType| kind.is_socket() || kind.is_fifo();
-    let mut entries = fs::read_dir(data).ok()?.flatten();
-    let path = entries.find(|entry| entry.file_type().is_ok_and(is_special))?.path();
-    Some(Finding::new(
-        format!("a former primary would need a copy, because pg_rewind cannot read {path:?}"),
-        "Keep sockets and pipes outside the data directory.",
-    ))
-}
-
-/// Finds a file that the server cannot read, such as `lost+found` or a file created by root.
-fn unreadable_file(data: &Path) -> Option<Finding> {
-    let mut paths = fs::read_dir(data).ok()?.flatten().map(|entry| entry.path());
-    let path =
-        paths.find(|it| !it.is_symlink() && access(it, AccessFlags::R_OK) == Err(Errno::EACCES))?;
-    Some(Finding::new(
-        format!("no server could be repaired from this one, because it cannot read {path:?}"),
-        "Give it to the server's user. If PostgreSQL does not need it, move it away instead.",
     ))
 }
 
@@ -205,13 +182,5 @@ mod tests {
             std::os::unix::fs::symlink(disk.path(), link).unwrap();
             assert_eq!(linked_data(data.path()).is_some(), is_found, "{name}");
         }
-    }
-
-    #[test]
-    fn a_socket_in_the_data_directory_is_found() {
-        let data = tempfile::tempdir().unwrap();
-        assert_eq!(special_file(data.path()), None);
-        let _socket = std::os::unix::net::UnixListener::bind(data.path().join(".s")).unwrap();
-        assert!(special_file(data.path()).unwrap().problem.ends_with("/.s\""));
     }
 }

@@ -20,6 +20,9 @@ pub struct Logins {
     /// Whether its server would not start again.
     #[serde(default)]
     pub cannot_start: bool,
+    /// Whether a file in its data directory would make `pg_basebackup` fail.
+    #[serde(default)]
+    pub cannot_be_copied: bool,
     /// The names of the settings of applications and extensions in its files.
     #[serde(default)]
     pub custom_settings: BTreeSet<String>,
