@@ -487,7 +487,11 @@ fn files_that_pg_basebackup_cannot_copy_are_named_beforehand() {
         }
         primary.await_output(&["doctor"], "read-only directory")?;
         primary.await_output(&["reinit", "node2", "--dry-run"], "WARNING: pg_basebackup cannot")?;
-        shell(primary, "chmod 700 certs")?;
+        shell(primary, "chmod 600 certs")?;
+        primary.await_output(&["doctor"], "because it cannot read")?;
+        shell(primary, "chmod 700 certs && touch base/5/1259.bak && chmod 0 base/5/1259.bak")?;
+        primary.await_output(&["doctor"], "/base/5/1259.bak")?;
+        shell(primary, "rm -f base/5/1259.bak")?;
         // A copy first removes the older of the replaced data directories.
         shell(cluster.node(2), "mkdir \"$0.old-1\" \"$0.old-2\" && cp -a certs \"$0.old-1\"")?;
         primary.change(&["reinit", "node2", "--yes"])?;

@@ -21,7 +21,7 @@ pub mod interrupted;
 pub mod join;
 pub mod new_directory;
 pub mod old_server;
-pub mod own_files;
+mod own_files;
 mod progress;
 pub mod reconciler;
 pub mod rejoin;

@@ -104,8 +104,7 @@ fn entries(data: &Path, folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Whether `path`, within the data directory, belongs to PostgreSQL, so that a repair replaces it.
-pub fn is_data(data: &Path, path: &Path) -> bool {
+fn is_data(data: &Path, path: &Path) -> bool {
     let (name, place) = (path.to_string_lossy(), data.join(path));
     // A tablespace or the WAL may be in the data directory, too.
     let has_wal = |dir: &Path| dir.canonicalize().ok() == data.join("pg_wal").canonicalize().ok();

@@ -63,8 +63,8 @@ fn try_all(api: &Api) -> Logins {
     let check = move || {
         // Each check starts several processes, which would slow a check that still runs.
         if let Ok(_alone) = CHECKING.try_lock() {
-            CANNOT_BE_COPIED.store(obstacle_to_copy(&daemon.settings.data).is_some(), Relaxed);
             CANNOT_START.store(check_restart(&daemon, &Server::new(&daemon)).is_err(), Relaxed);
+            CANNOT_BE_COPIED.store(obstacle_to_copy(&daemon.settings.data).is_some(), Relaxed);
         }
     };
     let start = threads::ask("ramd check", check);

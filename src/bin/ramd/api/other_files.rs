@@ -7,31 +7,38 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
+use pgraft::node::host::tables::is_version_directory;
 
-use crate::act::own_files::is_data;
 use crate::model::finding::Finding;
 
-/// The limit of the tar format, in which a base backup is sent.
+/// The limit of the tar format, in which a base backup is sent. A directory needs a slash.
 const PATH_BYTES_MAX: usize = 99;
 /// Further entries are not examined.
 const ENTRIES_MAX: usize = 100_000;
+/// The beginnings of names that a base backup leaves out.
+const OMITTED: [&str; 3] = ["pgsql_tmp", "postgresql.auto.conf.tmp", "current_logfiles.tmp"];
+/// The directories whose contents it leaves out.
+const EMPTIED: &str =
+    "pg_wal pg_dynshmem pg_notify pg_replslot pg_serial pg_snapshots pg_stat_tmp pg_subtrans";
 
 /// The first file that makes a copy fail.
 pub fn obstacle_to_copy(data: &Path) -> Option<Finding> {
     walk(data).into_iter().find_map(|(name, meta)| {
         let path = data.join(&name);
         let has_entries = || fs::read_dir(&path).is_ok_and(|mut it| it.next().is_some());
+        let search =
+            if meta.is_dir() && has_entries() { AccessFlags::X_OK } else { AccessFlags::empty() };
         let (why, advice) = if !meta.is_file() && !meta.is_dir() {
             return None;
-        } else if access(&path, AccessFlags::R_OK) == Err(Errno::EACCES) {
+        } else if access(&path, AccessFlags::R_OK | search) == Err(Errno::EACCES) {
             (
                 format!("it cannot read {path:?}"),
-                "Give it to the server's user, or move it away if PostgreSQL does not need it.",
+                "Let the server's user read it, or move it away if PostgreSQL does not need it.",
             )
-        } else if name.as_os_str().len() > PATH_BYTES_MAX {
+        } else if name.as_os_str().len() + usize::from(meta.is_dir()) > PATH_BYTES_MAX {
             (
                 format!("the path {name:?} in its data directory is too long for pg_basebackup"),
-                "Shorten it to 99 bytes, or move the file out of the data directory.",
+                "Shorten it to less than 99 bytes, or move it out of the data directory.",
             )
         } else if meta.is_dir() && meta.mode() & 0o200 == 0 && has_entries() {
             (
@@ -59,22 +66,38 @@ pub fn obstacle_to_rewind(data: &Path) -> Option<Finding> {
     ))
 }
 
-/// The entries of the data directory, and those below it that are not in PostgreSQL's directories.
+/// The entries that a base backup has, by their paths in the data directory, except for relations.
 fn walk(data: &Path) -> Vec<(PathBuf, Metadata)> {
     let (mut found, mut folders) = (Vec::new(), vec![PathBuf::new()]);
+    let is_tablespace = |path: &Path| path.parent() == Some("pg_tblspc".as_ref());
     while let Some(folder) = folders.pop() {
         let entries = fs::read_dir(data.join(&folder)).into_iter().flatten().flatten();
+        let entries = entries.filter(|entry| {
+            let name = entry.file_name();
+            let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
+            let is_relation = is_file && is_relation(&name.to_string_lossy());
+            let is_omitted = OMITTED.iter().any(|it| name.to_string_lossy().starts_with(it));
+            !is_relation && !is_omitted && (!is_tablespace(&folder) || is_version_directory(&name))
+        });
         for entry in entries.take(ENTRIES_MAX - found.len()) {
-            let (name, Ok(meta)) = (folder.join(entry.file_name()), entry.metadata()) else {
-                continue;
-            };
-            if meta.is_dir() && !is_data(data, &name) {
+            let name = folder.join(entry.file_name());
+            let Ok(meta) = entry.metadata() else { continue };
+            let is_emptied = EMPTIED.split(' ').any(|it| name == Path::new(it));
+            if (meta.is_dir() && !is_emptied) || is_tablespace(&name) {
                 folders.push(name.clone());
             }
             found.push((name, meta));
         }
     }
     found
+}
+
+/// Whether a name has the form `16384`, `16384.1` or `16384_fsm`. There may be millions of these.
+fn is_relation(name: &str) -> bool {
+    let is_number = |part: &str| part.parse::<u32>().is_ok();
+    let mut parts = name.split(['.', '_']);
+    parts.next().is_some_and(is_number)
+        && parts.all(|part| is_number(part) || ["fsm", "vm", "init"].contains(&part))
 }
 
 #[cfg(test)]
@@ -89,6 +112,12 @@ mod tests {
             (long(99), 0o700, None),
             (long(100), 0o700, Some("too long")),
             ("pg_replslot/".to_owned() + &long(100), 0o700, None),
+            (long(99) + "/1", 0o700, Some("too long")),
+            ("base/5/".to_owned() + &long(100), 0o700, Some("too long")),
+            ("base/pgsql_tmp/".to_owned() + &long(100), 0o700, None),
+            ("pg_tblspc/9/PG_18_1/5/".to_owned() + &long(100), 0o700, Some("too long")),
+            ("pg_tblspc/9/".to_owned() + &long(100), 0o700, None),
+            ("pg_hba.d/app.conf".to_owned(), 0o500, Some("read-only directory")),
             ("tls/certs/key".to_owned(), 0o500, Some("read-only directory")),
         ] {
             let data = tempfile::tempdir().unwrap();
