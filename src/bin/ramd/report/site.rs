@@ -40,7 +40,8 @@ impl SiteState {
             }
             (true, false) if self.link.diverged => Some((
                 "no site accepts writes, and the sites are on different timelines".to_owned(),
-                "pgraftctl site promote  # at the site whose commits are to stay",
+                "pgraftctl site promote  # at the site whose commits are to stay; if that is \
+                 refused, accept the loss: pgraftctl site promote --force",
             )),
             (true, false) => Some(("no site accepts writes".to_owned(), "pgraftctl site promote")),
             (false, true) => Some(("both sites are primary sites".to_owned(), status)),
@@ -56,6 +57,22 @@ impl SiteState {
                 "pgraftctl site demote  # if it was interrupted",
             )),
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn force_is_offered_only_if_two_standby_sites_are_on_different_timelines() {
+        for diverged in [false, true] {
+            let mut site = SiteState { role: Some(SiteRole::Standby), ..SiteState::default() };
+            (site.link.other_role, site.link.diverged) = (Some(SiteRole::Standby), diverged);
+            let (_, command) = site.problem().unwrap();
+            assert!(command.starts_with("pgraftctl site promote"), "{command}");
+            assert_eq!(command.ends_with("--force"), diverged, "{command}");
         }
     }
 }
