@@ -475,7 +475,7 @@ fn a_copy_that_lacks_a_linked_database_is_not_used() {
 }
 
 #[test]
-fn files_that_pg_basebackup_cannot_copy_are_named_beforehand() {
+fn doctor_and_reinit_report_files_that_pg_basebackup_cannot_copy() {
     with(formed("read-only-folder"), |cluster| {
         let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
         let shell = |node: &Node, script: &str| {

@@ -70,7 +70,7 @@ impl Own {
         path.file_name().is_some_and(|name| self.named.contains(name))
     }
 
-    /// Whether a link leads to a small file that counts as PostgreSQL's data, and so is not kept.
+    /// Whether a link leads to a small file that a repair replaces as PostgreSQL's data.
     fn leads_to_data(&self, data: &Path, link: &Path) -> bool {
         let (Ok(data), Ok(place)) = (data.canonicalize(), link.canonicalize()) else {
             return false;
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_or_directory_is_kept_although_the_primary_has_the_other_kind() {
+    fn own_files_and_directories_replace_entries_of_another_type() {
         let dir = tempfile::tempdir().unwrap();
         let (own, copy) = (dir.path().join("own"), dir.path().join("copy"));
         let files = [(&own, "a"), (&own, "b/x.conf"), (&own, "c/x"), (&own, "d/e/x.conf")];

@@ -9,6 +9,7 @@ use pgraft::cluster::Address;
 use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_of_pgraft;
 use pgraft::config::Config;
+use pgraft::conninfo::Conninfo;
 use pgraft::repair::site::SiteChange;
 
 use super::Api;
@@ -421,9 +422,8 @@ pub fn log_in_as_standby(
     address: &Address,
     timeout: Duration,
 ) -> Result<(), SqlError> {
-    let login = standby::base_conninfo(daemon, &daemon.settings.data);
-    let login = login.map_err(|error| SqlError::Local(error.to_string()))?;
-    query(&Target::for_replication(address, login), "IDENTIFY_SYSTEM", timeout).map(drop)
+    query(&Target::for_replication(address, standby_login(daemon)?), "IDENTIFY_SYSTEM", timeout)
+        .map(drop)
 }
 
 /// Runs a query on another server as this node does when it copies failover slots.
@@ -433,9 +433,12 @@ pub fn query_as_standby(
     sql: &str,
     timeout: Duration,
 ) -> Result<(), SqlError> {
-    let login = standby::base_conninfo(daemon, &daemon.settings.data);
-    let login = login.map_err(|error| SqlError::Local(error.to_string()))?;
-    query(&Target::for_slots(address, login), sql, timeout).map(drop)
+    query(&Target::for_slots(address, standby_login(daemon)?), sql, timeout).map(drop)
+}
+
+fn standby_login(daemon: &Daemon) -> Result<Conninfo, SqlError> {
+    standby::base_conninfo(daemon, &daemon.settings.data)
+        .map_err(|error| SqlError::Local(error.to_string()))
 }
 
 /// The databases with unlogged tables. All servers have the empty files from which these start, and

@@ -13,11 +13,11 @@ use crate::model::finding::Finding;
 
 /// The limit of the tar format, in which a base backup is sent. A directory needs a slash.
 const PATH_BYTES_MAX: usize = 99;
-/// Further entries are not examined.
+/// The number of directory entries after which the search ends.
 const ENTRIES_MAX: usize = 100_000;
 /// The beginnings of names that a base backup leaves out.
 const OMITTED: [&str; 3] = ["pgsql_tmp", "postgresql.auto.conf.tmp", "current_logfiles.tmp"];
-/// The directories whose contents it leaves out.
+/// The directories whose contents a base backup leaves out.
 const EMPTIED: &str =
     "pg_wal pg_dynshmem pg_notify pg_replslot pg_serial pg_snapshots pg_stat_tmp pg_subtrans";
 

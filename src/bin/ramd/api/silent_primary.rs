@@ -16,7 +16,7 @@ use crate::observe::sql::{Client, Target};
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an answer is used again, so that many clients cause few logins.
 const FRESH: Duration = Duration::from_millis(500);
-/// The same for a failure, which may have delayed a client.
+/// How long a failure is remembered, so that few clients wait for the timeout.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Default)]

@@ -20,7 +20,7 @@ pub fn links(data: &Path) -> Vec<PathBuf> {
 #[derive(Default)]
 pub struct Space {
     began: Option<Instant>,
-    /// The check that has not ended yet.
+    /// The result of the check that is running.
     check: Option<Receiver<bool>>,
     is_any_full: bool,
 }
