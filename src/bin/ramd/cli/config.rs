@@ -19,11 +19,13 @@ use super::show::text;
 use super::{Connection, Exit, Failure, How, pretty, print, restart};
 use crate::base::clock::unix_ms;
 use crate::model::change::{Change, NodeName};
-use crate::model::member::{Member, State};
+use crate::model::member::{Member, Role, State};
 use crate::model::settings::{KEEPS_LIMIT, NodeSettings, Progress, lines};
 
 /// How long the servers may need to write and load a change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a former primary may need to run as a standby.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 const NO_LOGIN: &str = "ramd cannot log in, so the values in force are unknown";
 
 #[derive(Subcommand, Debug)]
@@ -82,7 +84,9 @@ pub fn run(command: &Command) -> Result<Exit, Failure> {
 /// `pgraftctl restart --pending`.
 pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
     let (mut pending, mut raised, mut has_primary) = (Vec::new(), Vec::new(), false);
-    for (member, settings) in applied(&Client::new(&how.connection)?)? {
+    let client = Client::new(&how.connection)?;
+    await_roles(&client)?;
+    for (member, settings) in applied(&client)? {
         if !member.is_up() && member.state != State::Rejecting {
             notice!("{}. Repeat this command when it runs.", member.describe_state());
             continue;
@@ -106,6 +110,21 @@ pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
         return Ok(Exit::Success);
     }
     restart::all(how, Some(&pending), in_place)
+}
+
+/// Waits for servers that ramd is about to start, such as the former primary after a failover.
+/// Their settings are known only after that.
+fn await_roles(client: &Client) -> Result<(), Failure> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let cluster = client.cluster()?;
+        let is_due = |it: &Member| it.role == Role::Deposed && !it.rejoin_is_off && !cluster.pause;
+        let changes = |it: &Member| it.is_stopping || it.repair.is_some() || is_due(it);
+        if !cluster.members.iter().any(changes) || Instant::now() >= deadline {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL);
+    }
 }
 
 fn read(client: &Client) -> Result<NodeSettings, Failure> {
@@ -273,4 +292,23 @@ fn assignment(text: &str) -> Result<(String, String), String> {
     // A space at the end belongs to values such as that of `log_line_prefix`.
     let value = quoted.map_or(value.trim_start().to_owned(), |(value, _)| value);
     Ok((name.trim().to_lowercase(), value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::client::tests::{answers, client};
+
+    #[test]
+    fn pending_restarts_are_determined_after_a_former_primary_has_become_a_standby() {
+        let members = [
+            json!({ "role": "deposed", "state": "running" }),
+            json!({ "role": "replica", "state": "stopped", "repair": "being started" }),
+            json!({ "role": "replica", "state": "streaming" }),
+            json!({ "name": "the next answer" }),
+        ];
+        let client = client(vec![answers(members.map(|it| json!({ "members": [it] })).into())]);
+        await_roles(&client).unwrap();
+        assert_eq!(client.cluster().unwrap().members[0].name, "the next answer");
+    }
 }
