@@ -252,3 +252,19 @@ fn permissions_that_would_stop_the_next_start_are_found() {
         doctor_says(cluster, 0, |text| text == "No problems found.\n")
     });
 }
+
+#[test]
+fn a_standby_with_less_room_for_origins_is_found_once_there_is_an_origin() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("doctor-origins", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let primary = cluster.node(1);
+        primary.change(&["config", "set", "--node", "3", "max_active_replication_origins=2"])?;
+        primary.change(&["restart", "--pending", "--yes"])?;
+        let problem = "needs that of its primary: 10 on node1, node2; 2 on node3";
+        let (_, text) = primary.pgraftctl(&["doctor"])?;
+        expect(!text.contains(problem), || text.clone())?;
+        run(primary, "SELECT pg_replication_origin_create('o')")?;
+        doctor_says(cluster, 4, |text| has(text, (problem, "Set the same value")))
+    });
+}

@@ -145,6 +145,7 @@ pub fn examine(api: &Api) -> Examination {
         findings: findings(api),
         versions: versions(api),
         limits: limits(api),
+        origins_max: origins_max(api),
         rules: rules(api),
         pgraft: api.daemon.pgraft_in_force().values(),
         unix_ms: unix_ms(),
@@ -341,6 +342,15 @@ fn versions(api: &Api) -> BTreeMap<String, Option<String>> {
     let mut next = || row.next().flatten();
     let own = Some(env!("CARGO_PKG_VERSION").to_owned());
     [("PostgreSQL".into(), next()), ("pgraft".into(), next()), ("ramd".into(), own)].into()
+}
+
+fn origins_max(api: &Api) -> Option<(String, String)> {
+    // PostgreSQL 17 lacks the first one.
+    const SQL: &str = "SELECT name, setting FROM pg_settings \
+        WHERE name IN ('max_active_replication_origins', 'max_replication_slots') \
+        AND EXISTS (SELECT FROM pg_replication_origin) ORDER BY name";
+    let mut row = local_rows(api, SQL)?.into_iter().flatten().flatten();
+    row.next().zip(row.next())
 }
 
 /// Options may have passwords, so they are only a digest.

@@ -89,6 +89,8 @@ pub struct Examination {
     /// The versions of the programs that run, by their names.
     pub versions: BTreeMap<String, Option<String>>,
     pub limits: Option<Limits>,
+    /// The setting that limits replication origins, with its value, if the server has any.
+    pub origins_max: Option<(String, String)>,
     /// The rules in `pg_hba.conf` and `pg_ident.conf`, without comments and spacing.
     pub rules: BTreeMap<String, Option<Vec<String>>>,
     pub pgraft: SettingValues,

@@ -30,12 +30,18 @@ pub fn of(reports: &[Report]) -> Vec<Finding> {
         let advice = "Install the same packages on all nodes, and run pgraftctl restart --all.";
         Some(Finding::new(problem, advice))
     };
+    let differs = |name: &str, values: String| {
+        let problem = format!("{name} differs, and a standby needs that of its primary: {values}");
+        Finding::new(problem, "Set the same value on all nodes, and run pgraftctl restart --all.")
+    };
     let limit = |name: &str| {
         let values = values(reports, |own| Some(own.limits.as_ref()?.get(name)?.configured))?;
-        let problem = format!("{name} differs, and a standby needs that of its primary: {values}");
-        let advice = "Set the same value on all nodes, and run pgraftctl restart --all.";
-        Some(Finding::new(problem, advice))
+        Some(differs(name, values))
     };
+    let origins =
+        reports.iter().find_map(|it| it.own.origins_max.as_ref()).and_then(|(name, _)| {
+            Some(differs(name, values(reports, |own| Some(own.origins_max.clone()?.1))?))
+        });
     let key = |name: &str| {
         let problem =
             format!("{name} differs: {}", values(reports, |own| own.pgraft.get(name).cloned())?);
@@ -49,7 +55,7 @@ pub fn of(reports: &[Report]) -> Vec<Finding> {
     let found = (["PostgreSQL", "pgraft", "ramd"].map(version).into_iter())
         .chain(STANDBY_LIMITS.map(limit))
         .chain(SHARED_KEYS.map(key))
-        .chain([integration])
+        .chain([origins, integration])
         .chain(AUTH_FILES.map(|(name, _)| rule(reports, name)));
     clocks(reports).chain(found.flatten().map(|finding| finding.on("cluster"))).collect()
 }
