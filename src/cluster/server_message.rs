@@ -45,4 +45,6 @@ pub struct SlotPosition {
     /// The last timeline on which the consumer started, which shows that it had received nothing
     /// outside the history of that timeline; 0 unknown.
     pub started_on: u32,
+    /// `catalog_xmin` of a slot that was created on this server; 0 for a copy.
+    pub original_xmin: u32,
 }

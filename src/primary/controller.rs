@@ -84,6 +84,8 @@ pub enum Action {
     Probe(Address),
     /// Flush the WAL of all completed commits on this primary. The answer repeats the number.
     FlushWal(u64),
+    /// Have the worker report on this node's server now.
+    RefreshReport,
     /// Tell all nodes the new reason why there is no primary ([`Controller::no_primary`]).
     AnnounceNoPrimary,
     /// Log a message.

@@ -9,7 +9,7 @@
 //! 4. The log names the next primary. Until then, the switchover can be cancelled, and the commits
 //!    that wait continue.
 //!
-//! Before step 1, the next primary gets some seconds to synchronize failover slots that it lacks.
+//! Before step 1, the next primary gets some seconds to copy the failover slots as they are now.
 //! Then it catches up with the WAL that exists (`catch_up`).
 //! If commits wait for more standbys than the next primary, the others pause only after step 2.
 
@@ -41,6 +41,8 @@ const ANSWER_NS_MAX: u64 = 1_000_000_000;
 
 /// The time for failover slots, half of the default of `pgraft.command_timeout`.
 const SLOTS_NS_MAX: u64 = 5_000_000_000;
+/// The time that this node's worker gets to report the present positions of its failover slots.
+const REPORT_NS: u64 = 100_000_000;
 /// The time that the next primary has to catch up, in addition to `SLOTS_NS_MAX`.
 const CATCH_UP_NS: u64 = 2_000_000_000;
 
@@ -69,8 +71,10 @@ pub(super) struct Switchover {
 
 #[derive(Debug)]
 enum Step {
-    /// The next primary synchronizes failover slots. Commits go on.
-    AwaitingSlots,
+    /// This node's worker reports its failover slots, unless it has none. Commits go on.
+    ReadingSlots { until_ns: Option<u64> },
+    /// The next primary copies them, up to this `SlotReport::progress`. Commits go on.
+    AwaitingSlots { progress: u64 },
     /// The next primary catches up. Commits go on.
     Probing,
     /// The other standbys pause replication. Commits go on.
@@ -93,7 +97,7 @@ impl Switchover {
             to,
             timeline: now.own_report().timeline,
             until_ns: now.now_ns + SLOTS_NS_MAX,
-            step: Step::AwaitingSlots,
+            step: Step::ReadingSlots { until_ns: None },
             catch_up: CatchUp::default(),
             is_needed: false,
             round: 0,
@@ -113,6 +117,40 @@ impl Switchover {
     /// The speed of commits at which the next primary catches up.
     pub(super) fn brake(&self) -> Option<u64> {
         self.catch_up.brake.filter(|_| !self.holds_commits())
+    }
+
+    /// Whether the next primary still copies failover slots. Their names do not suffice: the copy
+    /// of a slot that was created again or advanced would repeat changes that a user has skipped.
+    fn awaits_slots(&mut self, now: &Observed<'_>, actions: &mut Vec<Action>) -> bool {
+        let (own, copies) = (now.own_report().slots, now.report_of(self.to).slots);
+        if let Step::ReadingSlots { until_ns } = &mut self.step {
+            if own.ready > 0 && until_ns.is_none() {
+                *until_ns = Some(now.now_ns + REPORT_NS);
+                actions.push(Action::RefreshReport);
+            }
+            if until_ns.is_some_and(|ns| now.now_ns < ns) {
+                return true;
+            }
+            self.step = Step::AwaitingSlots { progress: own.progress };
+        }
+        let Step::AwaitingSlots { progress } = self.step else { return false };
+        // A slot may have been dropped since.
+        let is_behind = copies.progress < progress.min(own.progress);
+        let can_copy = copies.can_synchronize && now.streams(self.to);
+        if can_copy && (copies.lacks(&own) || is_behind) && now.now_ns < self.until_ns {
+            return true;
+        }
+        if copies.lacks(&own) {
+            let text = format!("node {} lacks failover slots, which the switchover loses", self.to);
+            actions.push(Action::Log(Level::Warn, text));
+        } else if is_behind {
+            let text = format!("failover slots are behind on node {}", self.to);
+            actions.push(Action::Log(Level::Warn, text));
+        }
+        self.step = Step::Probing;
+        self.catch_up = CatchUp::start(now.now_ns, self.until_ns + CATCH_UP_NS);
+        self.request_flush(now, actions);
+        false
     }
 
     /// Continues to let the next primary catch up.
@@ -162,9 +200,12 @@ impl Switchover {
 
     /// Whether new commits have to wait.
     pub(super) fn holds_commits(&self) -> bool {
-        !matches!(
+        matches!(
             self.step,
-            Step::AwaitingSlots | Step::Probing | Step::PausingOthers | Step::Draining
+            Step::WaitingForCommits
+                | Step::Flushing
+                | Step::CatchingUp { .. }
+                | Step::Naming { .. }
         )
     }
 
@@ -234,24 +275,15 @@ impl Switchover {
         if let Some(impairment) = now.report_of(self.to).impairment {
             return Err(impairment.name().to_owned());
         }
-        if matches!(self.step, Step::AwaitingSlots) {
-            if now.awaits_slots(self.to) && now.now_ns < self.until_ns {
-                return Ok(());
-            }
-            if now.report_of(self.to).slots.lacks(&now.own_report().slots) {
-                let text =
-                    format!("node {} lacks failover slots, which the switchover loses", self.to);
-                actions.push(Action::Log(Level::Warn, text));
-            }
-            self.step = Step::Probing;
-            self.catch_up = CatchUp::start(now.now_ns, self.until_ns + CATCH_UP_NS);
-            self.request_flush(now, actions);
+        if self.awaits_slots(now, actions) {
+            return Ok(());
         }
         if matches!(self.step, Step::Probing) {
             self.probe(now, actions)?;
         } else if now.now_ns >= self.until_ns {
             return Err(match self.step {
-                Step::AwaitingSlots
+                Step::ReadingSlots { .. }
+                | Step::AwaitingSlots { .. }
                 | Step::PausingOthers
                 | Step::Draining
                 | Step::WaitingForCommits => "commits in progress did not end in time".to_owned(),

@@ -247,6 +247,7 @@ impl Failover {
             }
             Action::Probe(address) => cx.fx.probe(&address),
             Action::FlushWal(request) => cx.fx.to_main(ToMain::WantFlush(request)),
+            Action::RefreshReport => cx.fx.to_main(ToMain::WantReport),
             Action::AnnounceNoPrimary => {
                 cx.status_changed = true;
                 cx.broadcast(&self.report_packet(cx));

@@ -98,7 +98,8 @@ pub(super) extern "C-unwind" fn start() {
     let refused_lsn = read(&name, REFUSED_LSN);
     let was_refused = start_lsn != 0 && refused_lsn == start_lsn;
     let started_on = if was_refused { 0 } else { started_on(&name) };
-    let slot = SlotPosition { confirmed_lsn: data.confirmed_flush, started_on, name };
+    let confirmed_lsn = data.confirmed_flush;
+    let slot = SlotPosition { confirmed_lsn, started_on, name, ..SlotPosition::default() };
     let switch = timeline_history::switch_behind(&history, &slot, start_lsn);
     let written = match switch {
         Some(_) if !was_refused => write(&slot.name, REFUSED_LSN, start_lsn),

@@ -258,3 +258,28 @@ fn there_is_no_estimate_of_a_failover_after_which_commits_would_lack_standbys() 
         assert_eq!(pace.failover_ms == 0, is_delayed);
     }
 }
+
+#[test]
+fn a_switchover_waits_until_the_copies_of_slots_have_the_positions_of_its_beginning() {
+    use crate::cluster::SlotReport;
+    let set = |cluster: &mut Cluster, node: u32, progress: u64| {
+        let report = cluster.nodes.get_mut(&id(node)).unwrap().report.as_mut().unwrap();
+        report.slots = SlotReport { ready: 1, can_synchronize: true, progress, ..report.slots };
+        report.receiving = node != 1;
+    };
+    for (copied, waits) in [(199, true), (200, false)] {
+        let mut cluster = Cluster::with_primary(1);
+        cluster.after(0);
+        set(&mut cluster, 1, 100);
+        set(&mut cluster, 2, 100);
+        cluster.start_transfer(2);
+        assert_eq!(cluster.after(0), [Action::RefreshReport]);
+        set(&mut cluster, 1, 200);
+        assert_eq!(cluster.after(100), []);
+        set(&mut cluster, 1, 300);
+        set(&mut cluster, 2, copied);
+        assert_eq!(cluster.after(4000).is_empty(), waits);
+        assert!(!cluster.controller.holds_commits());
+        assert!(!waits || matches!(cluster.after(1000)[..], [.., Action::FlushWal(_)]));
+    }
+}

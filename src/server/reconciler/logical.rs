@@ -39,8 +39,17 @@ pub struct LogicalSlot {
     pub is_copy: bool,
     /// `confirmed_flush_lsn`.
     pub confirmed_lsn: u64,
+    /// `catalog_xmin`.
+    pub catalog_xmin: u32,
     /// [`crate::cluster::SlotPosition::started_on`]
     pub started_on: u32,
+}
+
+impl LogicalSlot {
+    /// Whether its consumer can use it while `server` is the primary.
+    pub(super) fn is_ready(&self, server: &Server) -> bool {
+        self.is_usable && (self.is_copy || server.is_primary())
+    }
 }
 
 pub(super) fn report(server: &Server) -> SlotReport {
@@ -50,8 +59,7 @@ pub(super) fn report(server: &Server) -> SlotReport {
         is_managed: server.settings.synchronized_standby_slots.contains("pgraft_"),
         ..SlotReport::default()
     };
-    for slot in slots.iter().filter(|slot| slot.is_usable && (slot.is_copy || server.is_primary()))
-    {
+    for slot in slots.iter().filter(|slot| slot.is_ready(server)) {
         report.ready += 1;
         report.names = report.names.wrapping_add(crc32c::crc32c(slot.name.as_bytes()));
         report.progress = report.progress.wrapping_add(slot.confirmed_lsn);

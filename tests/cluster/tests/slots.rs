@@ -475,3 +475,35 @@ fn copies_that_are_no_longer_updated_are_not_ready() {
         primary.await_output(&["doctor"], finding)
     });
 }
+
+#[test]
+fn a_switchover_does_not_undo_a_recent_change_of_a_slot() {
+    const CREATE: &str =
+        "SELECT pg_create_logical_replication_slot('s', 'pgoutput', failover => true)";
+    const ADVANCE: &str = "SELECT pg_replication_slot_advance('s', pg_current_wal_lsn())";
+    const POSITION: &str =
+        "SELECT max(confirmed_flush_lsn) FROM pg_replication_slots WHERE slot_name = 's'";
+    let again = format!("SELECT pg_drop_replication_slot('s'); {CREATE}");
+    for (name, change) in [("slots-advanced", ADVANCE), ("slots-again", &again)] {
+        with(formed(name, "", LOGICAL), |cluster| {
+            let _ramds = cluster.start_healthy("")?;
+            let primary = cluster.node(1);
+            let mut session = primary.session()?;
+            session.run(CREATE)?;
+            await_ready(cluster, 1, &[2, 3], "1", || {
+                session.run("SELECT pg_log_standby_snapshot()")?;
+                Ok(session.run(ADVANCE)?)
+            })?;
+            primary.await_healthy_cluster()?;
+            write(primary)?;
+            session.run(change)?;
+            let position = session.value(POSITION)?;
+            primary.change(&["switchover", "--candidate", "2", "--yes"])?;
+            // The copy of a new slot may not be ready yet.
+            let found = cluster.node(2).session()?.value(POSITION)?;
+            expect(found == position || (change == again && found.is_none()), || {
+                format!("{found:?} is not {position:?}")
+            })
+        });
+    }
+}
