@@ -138,8 +138,11 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     for member in cluster.members.iter().chain(&cluster.witnesses) {
         if let Some(mut problem) = problem(member, has_primary) {
             let why = why_not_repaired(member, reporters);
-            if member.repair.is_some() && !why.is_empty() {
-                problem += &format!(", after this error{why}");
+            if member.repair.is_some() {
+                // A request for a decision is answered once the repair has begun.
+                if !why.is_empty() && !why.contains(AFTER_PROMOTION) {
+                    problem += &format!(", after this error{why}");
+                }
             } else if member.role == Role::Deposed {
                 problem += &why;
             }
@@ -458,6 +461,8 @@ mod tests {
         own.activity.last_error = "no space".into();
         let expected = "node2 is being copied, after this error: no space";
         assert!(of(&cluster, &[&own]).iter().any(|it| it.problem == expected));
+        own.activity.last_error = format!("this site has {AFTER_PROMOTION}");
+        assert!(of(&cluster, &[&own]).iter().any(|it| it.problem == "node2 is being copied"));
     }
 
     #[test]
