@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{SOON, expect, ready};
+use pgraft_cluster::consumers::Running;
 use pgraft_cluster::{API_TOKEN, Cluster, Failure, Node, Options, Result, wait_for, with};
 use rcgen::date_time_ymd;
 
@@ -266,5 +267,36 @@ fn a_standby_with_less_room_for_origins_is_found_once_there_is_an_origin() {
         expect(!text.contains(problem), || text.clone())?;
         run(primary, "SELECT pg_replication_origin_create('o')")?;
         doctor_says(cluster, 4, |text| has(text, (problem, "Set the same value")))
+    });
+}
+
+#[test]
+fn the_doctor_and_the_dry_run_name_what_would_make_a_copy_fail() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form("doctor-copy", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let primary = cluster.node(1);
+        let said = primary.change(&["reinit", "3", "--dry-run"])?;
+        expect(!said.contains("WARNING: on the primary"), || said.clone())?;
+        let server = cluster.conninfo() + " replication=true";
+        let connect = |_| {
+            let mut client = primary.account.command(primary.install.program("psql"));
+            client.arg(&server).stdin(std::process::Stdio::piped());
+            Running::start(client)
+        };
+        // The two standbys have a WAL sender and a slot each.
+        let _clients = (0..7).map(connect).collect::<Result<Vec<_>>>()?;
+        let mut session = primary.session()?;
+        session.run(
+            "SELECT pg_create_physical_replication_slot('s' || n) FROM generate_series(1, 8) n",
+        )?;
+        session.run("SET allow_in_place_tablespaces = on")?;
+        session.run("CREATE TABLESPACE inside LOCATION ''")?;
+        for problem in ["all replication slots", "fewer than two WAL", "no standby can start with"]
+        {
+            primary.await_output(&["doctor"], &format!("node1: {problem}"))?;
+            primary.await_output(&["reinit", "3", "--dry-run"], &format!("primary, {problem}"))?;
+        }
+        Ok(())
     });
 }

@@ -76,10 +76,6 @@ const SQL: &str = "\
       AND (rolname = session_user \
         OR oid IN (SELECT usesysid FROM pg_stat_replication WHERE application_name ~ '^pgraft_')) \
     UNION ALL \
-    SELECT 'all replication slots are in use, so this server cannot be copied', \
-      'Drop a slot, or raise max_replication_slots.' \
-    FROM pg_replication_slots HAVING count(*) >= current_setting('max_replication_slots')::int \
-    UNION ALL \
     SELECT 'pgraft.fence is off for all sessions, so a former primary would accept writes', \
       'Remove the setting.' \
     FROM pg_settings WHERE name = 'pgraft.fence' AND setting = 'off' AND source <> 'user' \
@@ -369,7 +365,7 @@ pub fn limits(api: &Api) -> Option<Limits> {
     configuration::limits(&api.daemon.settings, &Server::new(&api.daemon)).ok()
 }
 
-fn from_row(row: Row) -> Option<Finding> {
+pub(super) fn from_row(row: Row) -> Option<Finding> {
     let mut columns = row.into_iter().flatten();
     Some(Finding::new(columns.next()?, columns.next()?))
 }

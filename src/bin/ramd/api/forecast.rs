@@ -13,6 +13,7 @@ use pgraft::conninfo::Conninfo;
 use pgraft::repair::site::SiteChange;
 
 use super::Api;
+use super::repairs::obstacles_to_copy;
 use crate::act::{site, standby};
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
@@ -88,9 +89,8 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     {
         plan.remark += &format!("; WARNING: {}", full_state_disk(&status.snapshot.node_name));
     }
-    if plan.executor == Executor::Reconciler(Command::Reinit) && primary_cannot_be_copied(api) {
-        plan.remark += "; WARNING: pg_basebackup cannot copy a file of the primary, which \
-                        pgraftctl doctor names";
+    if plan.executor == Executor::Reconciler(Command::Reinit) {
+        plan.remark += &warnings_of_copy(api);
     }
     if change.ends_pause_early() {
         check_no_restart(&api.cluster())?;
@@ -226,10 +226,20 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     Ok(plan)
 }
 
-fn primary_cannot_be_copied(api: &Api) -> bool {
-    let cluster = api.cluster();
+/// What would make a copy of the primary fail. Another method of copying may still succeed.
+fn warnings_of_copy(api: &Api) -> String {
+    let (cluster, members) = (api.cluster(), api.daemon.state.get().members);
+    let Some(primary) = members.iter().find(|it| Some(it.id) == cluster.primary_id) else {
+        return String::new();
+    };
+    let server = Address::parse(&primary.pg_address).map(|it| Target::member(&api.daemon, &it));
+    let found = server.map(|it| obstacles_to_copy(&it, TIMEOUT / 2)).unwrap_or_default();
+    let mut problems = Vec::from_iter(found.into_iter().map(|it| it.problem));
     let logins: Vec<(String, Logins)> = api.ask_all(&cluster, logins::PATH, TIMEOUT);
-    logins.iter().any(|(_, it)| Some(it.node_id) == cluster.primary_id && it.cannot_be_copied)
+    if logins.iter().any(|(_, it)| it.node_id == primary.id && it.cannot_be_copied) {
+        problems.push("pg_basebackup cannot copy a file, which pgraftctl doctor names".to_owned());
+    }
+    problems.iter().map(|problem| format!("; WARNING: on the primary, {problem}")).collect()
 }
 
 /// Whether the ramd of this node would execute a planned switchover, or the node is its candidate.

@@ -9,6 +9,7 @@ use pgraft::node::host::tables::is_version_directory;
 use pgraft::size;
 
 use super::connections::ROLE_SQL;
+use super::doctor::from_row;
 use super::other_files;
 use crate::base::daemon::Daemon;
 use crate::base::files::{inner_links, is_mount_point, link_target};
@@ -44,9 +45,32 @@ const FORBIDDEN_COMMANDS: &str = "\
         to_regproc('pgraft_set_site')::regprocedure::text]) name \
     WHERE NOT has_function_privilege(to_regprocedure(name), 'EXECUTE')";
 
-/// The tar format has 99 bytes for the target of a link. A copy adds a directory to the location.
-const LONG_LOCATION: &str = "SELECT location \
-    FROM pg_tablespace, pg_tablespace_location(oid) location WHERE octet_length(location) > 99";
+/// What makes a copy of the server fail. Each row has a problem and advice. The tar format has 99
+/// bytes for the target of a link, and a copy adds a directory to the location.
+const OBSTACLES_TO_COPY: &str = "\
+    SELECT 'all replication slots are in use, so this server cannot be copied', \
+      'Drop a slot, or raise max_replication_slots.' \
+    FROM pg_replication_slots HAVING count(*) >= current_setting('max_replication_slots')::int \
+    UNION ALL \
+    SELECT 'fewer than two WAL senders are free, so this server cannot be copied', \
+      'End other clients in its pg_stat_replication, or raise max_wal_senders.' \
+    FROM pg_stat_replication WHERE application_name <> 'ramd' \
+    HAVING count(*) + 2 > current_setting('max_wal_senders')::int \
+    UNION ALL \
+    SELECT format('pg_basebackup cannot copy this server: \"%s\" is too long', location), \
+      'Move the tablespace to a path of at most 70 bytes.' \
+    FROM pg_tablespace, pg_tablespace_location(oid) location WHERE octet_length(location) > 99 \
+    UNION ALL \
+    SELECT format('no standby can start with in-place tablespace %I', spcname), \
+      'Drop it, or run pgraftctl config set allow_in_place_tablespaces=on.' \
+    FROM pg_tablespace WHERE pg_tablespace_location(oid) ^@ 'pg_tblspc/' \
+      AND NOT current_setting('allow_in_place_tablespaces')::bool";
+
+/// Asks a server what would make a copy of it fail.
+pub fn obstacles_to_copy(server: &Target, timeout: Duration) -> Vec<Finding> {
+    let rows = query(server, OBSTACLES_TO_COPY, timeout).unwrap_or_default();
+    rows.into_iter().filter_map(from_row).collect()
+}
 
 pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
     let value = |sql| first_value(query(&Target::local(daemon).ok()?, sql, TIMEOUT).ok()?);
@@ -62,16 +86,12 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
     });
     let bytes = value("SELECT pg_tablespace_size('pg_default')").and_then(|it| it.parse().ok());
     let copy = no_copy(server.data(), bytes.unwrap_or(0)).filter(|_| server.has_data());
-    let tablespace = value(LONG_LOCATION).map(|location| {
-        let problem = format!("pg_basebackup cannot copy this server: {location:?} is too long");
-        Finding::new(problem, "Move the tablespace to a path of at most 70 bytes.")
-    });
+    let of_server = Target::local(daemon).map(|local| obstacles_to_copy(&local, TIMEOUT));
     let data = server.data();
     [
         privileges,
         commands,
         copy,
-        tablespace,
         inner_location(data),
         relative_tablespace(data),
         linked_data(data),
@@ -80,6 +100,7 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
     ]
     .into_iter()
     .flatten()
+    .chain(of_server.unwrap_or_default())
     .collect()
 }
 
