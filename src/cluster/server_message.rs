@@ -45,6 +45,7 @@ pub struct SlotPosition {
     /// The last timeline on which the consumer started, which shows that it had received nothing
     /// outside the history of that timeline; 0 unknown.
     pub started_on: u32,
-    /// `catalog_xmin` of a slot that was created on this server; 0 for a copy.
-    pub original_xmin: u32,
+    /// The number that a primary has given the slot, which its copies share; 0 if it has none yet.
+    /// It tells the slot from an earlier one of the same name.
+    pub id: u64,
 }

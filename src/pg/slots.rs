@@ -58,7 +58,7 @@ pub(super) fn logical() -> Logical {
         is_copy: is_copy(&data),
         started_on: sender::started_on(&name(&data)),
         confirmed_lsn: data.confirmed_flush,
-        catalog_xmin: data.catalog_xmin.into_inner(),
+        id: sender::slot_id(&name(&data)),
     });
     Logical {
         slots: slots.collect(),

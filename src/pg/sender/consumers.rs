@@ -31,6 +31,7 @@ static SAFE_LSN: AtomicU64 = AtomicU64::new(0);
 static READS_SLOT: AtomicBool = AtomicBool::new(false);
 
 /// Files with a number in the directory of a slot, with which PostgreSQL removes them.
+const ID: &str = "pgraft.id";
 const STARTED_ON: &str = "pgraft.timeline";
 const REFUSED_LSN: &str = "pgraft.refused";
 
@@ -50,6 +51,15 @@ fn read(slot: &str, file: &str) -> u64 {
 
 fn write(slot: &str, file: &str, number: u64) -> Result<(), StorageError> {
     replace_file(&path(slot, file), format!("{number}\n"), 0o640)
+}
+
+/// [`SlotPosition::id`]
+pub(in crate::pg) fn slot_id(slot: &str) -> u64 {
+    read(slot, ID)
+}
+
+pub(in crate::pg) fn set_slot_id(slot: &str, id: u64) -> Result<(), StorageError> {
+    write(slot, ID, id)
 }
 
 /// [`SlotPosition::started_on`]

@@ -7,7 +7,9 @@
 mod consumers;
 mod members;
 
-pub(super) use consumers::{before_changes_by_sql, note_consumer, note_deposition, started_on};
+pub(super) use consumers::{
+    before_changes_by_sql, note_consumer, note_deposition, set_slot_id, slot_id, started_on,
+};
 pub(super) use members::{MemberSenders, mark};
 
 use std::ffi::{c_char, c_int};

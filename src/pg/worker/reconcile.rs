@@ -193,10 +193,9 @@ impl Reconciliation {
                 slots::signal_sender(pid, libc::SIGTERM);
             }
             Action::Tell(to, message) => node.tell(to, message),
-            Action::NoteConsumer(slot, timeline) => {
-                // PostgreSQL may have dropped the slot. Otherwise, the next list repeats this.
-                let _ = sender::note_consumer(&slot, timeline);
-            }
+            // PostgreSQL may have dropped the slot. Otherwise, a later plan repeats these.
+            Action::NoteConsumer(slot, timeline) => _ = sender::note_consumer(&slot, timeline),
+            Action::SetSlotId(slot, id) => _ = sender::set_slot_id(&slot, id),
             Action::PromptStandbys => synchronous::prompt_standbys(),
             Action::SaveSetting(setting, value) => {
                 replace_data_file(&configuration::saved_file(setting), &value)

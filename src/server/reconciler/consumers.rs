@@ -2,13 +2,14 @@
 //! copies.
 //!
 //! - Each standby copies a slot at its own time, so the slot on a new primary may be behind its
-//!   copy on another standby. PostgreSQL then copies no slot to that standby until the consumer
-//!   returns. So the primary takes over the later position, which the consumer has confirmed.
+//!   copy on another standby. The same applies after a crash of the primary. PostgreSQL then
+//!   copies no slot to that standby until the consumer returns. So the primary takes over the later
+//!   position, which the consumer has confirmed.
 //! - The next primary must know whether a consumer has passed the last failover
 //!   (`src/pg/sender/consumers.rs`), even if the copy of its slot has not.
-//! - A slot that was dropped and created again may have an older `catalog_xmin` than the copies of
-//!   its predecessor. PostgreSQL then leaves them as they are until the new consumer has advanced,
-//!   and a promotion would bring the dropped slot back. So the standbys drop such copies.
+//! - PostgreSQL knows a slot only by its name. If one is dropped and created again, the copies of
+//!   its predecessor may stay, with an earlier or a later position. So the primary gives each slot
+//!   an id, and the standbys drop copies that have another one.
 
 use crate::cluster::{ServerMessage, SlotPosition};
 use crate::raft::NodeId;
@@ -20,8 +21,8 @@ use super::{Action, AdminCommand, Changes, Server};
 pub(super) struct Consumers {
     /// The last list of another server that no plan has used yet, and the timeline of that server.
     heard: Vec<(NodeId, u32, Vec<SlotPosition>)>,
-    /// The timelines in the last list that was sent.
-    told: Vec<u32>,
+    /// The ids and timelines in the last list that was sent.
+    told: Vec<(u64, u32)>,
 }
 
 impl Consumers {
@@ -51,66 +52,81 @@ impl Consumers {
         let heard = self.heard.drain(..).filter(|(_, other, _)| *other == timeline);
         heard.flat_map(|(.., slots)| slots).for_each(|other| adopt(other, server, to_do));
         let usable = || server.logical.slots.iter().filter(|slot| slot.is_ready(server));
-        let started: Vec<u32> = usable().map(|slot| slot.started_on).collect();
-        if started.is_empty() || (!is_due && self.told == started) {
+        for slot in usable().filter(|slot| slot.id == 0 && server.is_primary()) {
+            to_do.actions.push(Action::SetSlotId(slot.name.clone(), server.now_ns));
+            to_do.check_soon = true;
+        }
+        let news: Vec<_> = usable().map(|slot| (slot.id, slot.started_on)).collect();
+        if news.is_empty() || (!is_due && self.told == news) {
             return;
         }
-        self.told = started;
+        self.told = news;
         let slots = usable().map(|slot| SlotPosition {
             name: slot.name.clone(),
             confirmed_lsn: slot.confirmed_lsn,
             started_on: slot.started_on,
-            original_xmin: if slot.is_copy { 0 } else { slot.catalog_xmin },
+            id: slot.id,
         });
         let message = ServerMessage::FailoverSlots { timeline, slots: slots.collect() };
         to_do.actions.extend(partners.into_iter().map(|node| Action::Tell(node, message.clone())));
     }
 }
 
-/// Takes over what another server knows of a slot. A slot that was made on this timeline is another
-/// one than its namesake there.
+/// Takes over what another server knows of a slot.
 fn adopt(other: SlotPosition, server: &Server, to_do: &mut Changes) {
-    let SlotPosition { name, confirmed_lsn: lsn, started_on, original_xmin } = other;
-    let mut copies = server.logical.slots.iter().filter(|slot| slot.is_copy);
-    let Some(own) = copies.find(|slot| slot.name == name) else { return };
-    // In one slot, both values only advance. Transaction IDs wrap around.
-    let is_of_predecessor = original_xmin != 0
-        && own.confirmed_lsn < lsn
-        && own.catalog_xmin.wrapping_sub(original_xmin).cast_signed() > 0;
-    if server.is_standby() && own.is_usable && is_of_predecessor {
+    let SlotPosition { name, confirmed_lsn: lsn, started_on, id } = other;
+    let Some(own) = server.logical.slots.iter().find(|slot| slot.name == name) else { return };
+    if id == 0 || (server.is_standby() && !own.is_copy) {
+        return;
+    }
+    if server.is_primary() {
+        if own.id == id && !own.is_active && own.confirmed_lsn < lsn && lsn <= server.lsn {
+            to_do.commands.push(AdminCommand::AdvanceSlot { name, lsn });
+        }
+    } else if own.id != id && own.id != 0 && own.is_usable {
         to_do.commands.extend((!own.is_active).then_some(AdminCommand::DropSlot { name }));
-    } else if server.is_standby() && own.started_on < started_on {
-        to_do.actions.push(Action::NoteConsumer(name, started_on));
-    } else if server.is_primary() && !own.is_active && own.confirmed_lsn < lsn && lsn <= server.lsn
-    {
-        to_do.commands.push(AdminCommand::AdvanceSlot { name, lsn });
+    } else {
+        to_do.actions.extend((own.id != id).then(|| Action::SetSlotId(name.clone(), id)));
+        if own.started_on < started_on {
+            to_do.actions.push(Action::NoteConsumer(name, started_on));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::LogicalSlot;
-    use super::super::tests::standby;
+    use super::super::tests::{primary, standby};
     use super::*;
 
     #[test]
-    fn a_copy_is_dropped_only_if_it_cannot_be_of_the_same_slot() {
-        // The position and the `catalog_xmin` of the original, and that of a copy at 100.
-        for (confirmed_lsn, original_xmin, catalog_xmin, is_dropped) in [
-            (200, 755, 758, true),
-            (200, u32::MAX, 3, true),
-            (200, 758, 758, false),
-            (200, 3, u32::MAX, false),
-            (100, 755, 758, false),
-            (200, 0, 758, false),
+    fn only_slots_with_the_same_id_share_their_positions() {
+        let slot = |id, is_copy, is_usable| LogicalSlot {
+            id,
+            is_copy,
+            is_usable,
+            confirmed_lsn: 100,
+            ..LogicalSlot::default()
+        };
+        let advance = "[AdvanceSlot { name: \"\", lsn: 200 }] []";
+        for (server, own, expected) in [
+            (primary(), slot(7, true, true), advance),
+            // A crash has set the original back.
+            (primary(), slot(7, false, true), advance),
+            (primary(), slot(8, true, true), "[] []"),
+            (primary(), slot(0, false, true), "[] []"),
+            (standby(), slot(7, true, true), "[] []"),
+            (standby(), slot(8, true, true), "[DropSlot { name: \"\" }] []"),
+            (standby(), slot(0, true, true), "[] [SetSlotId(\"\", 7)]"),
+            // PostgreSQL makes it ready only for the present original.
+            (standby(), slot(8, true, false), "[] [SetSlotId(\"\", 7)]"),
+            (standby(), slot(0, false, true), "[] []"),
         ] {
-            let mut server = standby();
-            let copy = LogicalSlot { is_copy: true, is_usable: true, ..LogicalSlot::default() };
-            server.logical.slots.push(LogicalSlot { confirmed_lsn: 100, catalog_xmin, ..copy });
-            let original = SlotPosition { confirmed_lsn, original_xmin, ..SlotPosition::default() };
-            let mut to_do = Changes::default();
-            adopt(original.clone(), &server, &mut to_do);
-            assert_eq!(!to_do.commands.is_empty(), is_dropped, "{original:?} {catalog_xmin}");
+            let (mut server, mut to_do) = (server, Changes::default());
+            server.logical.slots.push(own.clone());
+            let other = SlotPosition { id: 7, confirmed_lsn: 200, ..SlotPosition::default() };
+            adopt(other, &server, &mut to_do);
+            assert_eq!(format!("{:?} {:?}", to_do.commands, to_do.actions), expected, "{own:?}");
         }
     }
 }

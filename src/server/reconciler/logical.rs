@@ -39,8 +39,8 @@ pub struct LogicalSlot {
     pub is_copy: bool,
     /// `confirmed_flush_lsn`.
     pub confirmed_lsn: u64,
-    /// `catalog_xmin`.
-    pub catalog_xmin: u32,
+    /// [`crate::cluster::SlotPosition::id`]
+    pub id: u64,
     /// [`crate::cluster::SlotPosition::started_on`]
     pub started_on: u32,
 }

@@ -99,6 +99,8 @@ pub enum Action {
     Tell(NodeId, ServerMessage),
     /// Record that the consumer of this slot has started on this timeline.
     NoteConsumer(String, u32),
+    /// Record the id of this failover slot.
+    SetSlotId(String, u64),
     /// Save a value in the data directory, durably.
     SaveSetting(SavedSetting, String),
     /// Delete a saved value.

@@ -15,6 +15,10 @@ const LOGICAL: &str = "wal_level = logical\nhot_standby_feedback = on\n";
 const READY: &str = "SELECT count(*) FROM pg_replication_slots \
                      WHERE synced AND NOT temporary AND invalidation_reason IS NULL";
 const AWAITED: &str = "SHOW synchronized_standby_slots";
+const CREATE: &str = "SELECT pg_create_logical_replication_slot('s', 'pgoutput', failover => true)";
+const ADVANCE: &str = "SELECT pg_replication_slot_advance('s', pg_current_wal_lsn())";
+const POSITION: &str =
+    "SELECT max(confirmed_flush_lsn) FROM pg_replication_slots WHERE slot_name = 's'";
 
 fn formed(name: &str, pgraft: &str, postgresql: &str) -> Result<Cluster> {
     let (pgraft, postgresql) = (pgraft.to_owned(), postgresql.to_owned());
@@ -49,6 +53,16 @@ fn await_ready(
         }
         Ok(Some(()))
     })
+}
+
+/// Advances the slot of `CREATE` on node 1 until both standbys have it.
+fn await_copies(cluster: &Cluster) -> Result<()> {
+    let mut session = cluster.node(1).session()?;
+    await_ready(cluster, 1, &[2, 3], "1", || {
+        session.run("SELECT pg_log_standby_snapshot()")?;
+        Ok(session.run(ADVANCE)?)
+    })?;
+    cluster.node(1).await_healthy_cluster()
 }
 
 fn await_all(connector: &Connector, last: u32) -> Result<()> {
@@ -478,11 +492,6 @@ fn copies_that_are_no_longer_updated_are_not_ready() {
 
 #[test]
 fn a_switchover_does_not_undo_a_recent_change_of_a_slot() {
-    const CREATE: &str =
-        "SELECT pg_create_logical_replication_slot('s', 'pgoutput', failover => true)";
-    const ADVANCE: &str = "SELECT pg_replication_slot_advance('s', pg_current_wal_lsn())";
-    const POSITION: &str =
-        "SELECT max(confirmed_flush_lsn) FROM pg_replication_slots WHERE slot_name = 's'";
     let again = format!("SELECT pg_drop_replication_slot('s'); {CREATE}");
     for (name, change) in [("slots-advanced", ADVANCE), ("slots-again", &again)] {
         with(formed(name, "", LOGICAL), |cluster| {
@@ -490,11 +499,7 @@ fn a_switchover_does_not_undo_a_recent_change_of_a_slot() {
             let primary = cluster.node(1);
             let mut session = primary.session()?;
             session.run(CREATE)?;
-            await_ready(cluster, 1, &[2, 3], "1", || {
-                session.run("SELECT pg_log_standby_snapshot()")?;
-                Ok(session.run(ADVANCE)?)
-            })?;
-            primary.await_healthy_cluster()?;
+            await_copies(cluster)?;
             write(primary)?;
             session.run(change)?;
             let position = session.value(POSITION)?;
@@ -506,4 +511,38 @@ fn a_switchover_does_not_undo_a_recent_change_of_a_slot() {
             })
         });
     }
+}
+
+#[test]
+fn the_primary_takes_over_a_later_position_only_from_a_copy_of_the_same_slot() {
+    with(formed("slots-ahead", "", LOGICAL), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let primary = cluster.node(1);
+        let mut session = primary.session()?;
+        session.run(CREATE)?;
+        session.run("SELECT pg_copy_logical_replication_slot('s', 'saved')")?;
+        await_copies(cluster)?;
+        // An advance alone does not save the slot.
+        write(primary)?;
+        session.run(ADVANCE)?;
+        let advanced = session.value(POSITION)?.unwrap();
+        await_value(cluster.node(2), POSITION, &advanced)?;
+        primary.change(&["pause"])?;
+        let crashed = session.run("COPY (SELECT) TO PROGRAM 'kill -KILL $PPID'");
+        expect(crashed.is_err(), || "the backend has survived".to_owned())?;
+        await_value(primary, POSITION, &advanced)?;
+
+        primary.change(&["stop", "2", "--yes"])?;
+        let mut session = primary.session()?;
+        session.run("SELECT pg_drop_replication_slot('s')")?;
+        session.run("SELECT pg_copy_logical_replication_slot('saved', 's')")?;
+        let server = cluster.conninfo() + " replication=database";
+        let alter = [server.as_str(), "-c", "ALTER_REPLICATION_SLOT s (FAILOVER true)"];
+        primary.account.run(primary.install.program("psql"), &alter)?;
+        let earlier = session.value(POSITION)?;
+        primary.change(&["start", "2"])?;
+        let stale = format!("{READY} AND confirmed_flush_lsn = '{advanced}'");
+        await_value(cluster.node(2), &stale, "0")?;
+        equal(session.value(POSITION)?, earlier, "the position")
+    });
 }

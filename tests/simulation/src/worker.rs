@@ -215,6 +215,7 @@ impl World {
             | Action::EndRecord
             | Action::WakeSender(_)
             | Action::NoteConsumer(..)
+            | Action::SetSlotId(..)
             | Action::WakeSlotSync
             | Action::EndSlotSync
             | Action::LogRunningTransactions
