@@ -1,6 +1,6 @@
 //! The settings in the log reach all servers, and changes by hand are reported.
 
-use pgraft_cluster::check::{SOON, await_value, equal, expect, is_error};
+use pgraft_cluster::check::{SOON, await_log, await_value, equal, expect, is_error};
 use pgraft_cluster::{Cluster, Options, Result, with};
 
 fn formed(name: &str) -> Result<Cluster> {
@@ -154,4 +154,18 @@ fn quorum_mode_in_the_log_outlasts_a_primary_whose_file_contradicts_it() {
             expect(printed.contains("\nraft_election_timeout_ms = 1500\n"), || printed.clone())
         },
     );
+}
+
+/// ramd would stop that server in the middle of the statement. A pause keeps it from doing so.
+#[test]
+fn the_ramd_of_a_former_primary_sends_a_change_to_the_leader() {
+    with(formed("shared-former"), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let (old, new) = (cluster.node(1), cluster.node(2));
+        old.change(&["config", "set", "log_statement=all"])?;
+        old.change(&["pause"])?;
+        old.change(&["switchover", "--candidate", "2", "--yes"])?;
+        old.change(&["node", "3", "--failover-priority", "2"])?;
+        await_log(new, "pgraft_alter_node(3").map(drop)
+    });
 }

@@ -119,8 +119,8 @@ pub fn answer(
                 settings::on_any_server(api, sql).unwrap_or(Ok(()))?
             }
             (Some(sql), _) => {
-                query(&Target::local(&api.daemon)?, sql, SQL_TIMEOUT)
-                    .map_err(|error| api_error(&error))?;
+                let check = |target| query(&target, sql, SQL_TIMEOUT).map_err(|it| api_error(&it));
+                on_own_or_leader(api, check)?;
             }
             (None, Executor::LocalServer(sql) | Executor::LeaderServer(sql)) => {
                 check_extension(api).and_then(|()| check_statement(api, sql))?
@@ -375,11 +375,27 @@ fn leader_server(api: &Api) -> Option<Target> {
     Some(Target::member(&api.daemon, &address))
 }
 
+/// Executes a statement that any member accepts, normally on this node's server. But a former
+/// primary is about to be stopped, which would leave the outcome unknown.
+fn on_own_or_leader<T>(
+    api: &Api,
+    execute: impl Fn(Target) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let is_former_primary = api.monitor.read_page().is_ok_and(|page| {
+        page.pg_role != Some(PgRole::Standby) && ![0, page.node_id].contains(&page.primary_id)
+    });
+    let on_leader = leader_server(api).filter(|_| is_former_primary).map(&execute);
+    let was_sent =
+        |it: &Result<T, ApiError>| !it.as_ref().is_err_and(|it| it.reason == "no_server");
+    on_leader.filter(was_sent).unwrap_or_else(|| execute(Target::local(&api.daemon)?))
+}
+
 /// Calls pgraft on this node's server. A switchover is repeated while its next primary catches up.
 fn call_local(api: &Api, plan: &Plan, sql: &str, operation: &Running) -> Outcome {
     let (deadline, mut setbacks) = (Instant::now() + CATCH_UP_TIMEOUT, 0);
     loop {
-        let error = match call_pgraft(api, plan, sql, Target::local(&api.daemon)?, operation) {
+        let call = |target| call_pgraft(api, plan, sql, target, operation);
+        let error = match on_own_or_leader(api, call) {
             Err(error) if Instant::now() < deadline => error,
             outcome => return outcome,
         };

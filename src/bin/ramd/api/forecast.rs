@@ -92,6 +92,12 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     if plan.executor == Executor::Reconciler(Command::Reinit) {
         plan.remark += &warnings_of_copy(api);
     }
+    if let (Change::Switchover { at_unix_ms: None, .. }, Some(id)) = (change, plan.candidate)
+        && let Some(next) = api.cluster().member(id).filter(|it| it.repair.is_some())
+    {
+        return Err(ApiError::new(412, "not_a_standby", next.describe_state())
+            .hint("Wait until it streams."));
+    }
     if change.ends_pause_early() {
         check_no_restart(&api.cluster())?;
     }

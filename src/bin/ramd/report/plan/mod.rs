@@ -409,6 +409,9 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
                     .hint("Move its role to another node first."));
             }
             let mut text = format!("replace the data of node {own} by a new copy of the primary");
+            if status.snapshot.orders.stopped {
+                text += ", and start its server";
+            }
             let standing = status.page.as_ref().ok().and_then(|page| page.standing(own));
             if standing.is_some_and(|it| it.is_delayed) {
                 text += "; WARNING: the copy has all commits, also those that its delay holds back";
