@@ -12,7 +12,7 @@
 //! starts: PostgreSQL would choose the newest placeholder as the target and refuse to start.
 
 use crate::bugs::{self, Bug};
-use crate::cluster::{SWITCHES_MAX, SlotPosition, Switch};
+use crate::cluster::{SWITCHES_MAX, Switch};
 use crate::lsn::Lsn;
 
 /// The longest history file that is read: a thousand lines with long reasons.
@@ -91,9 +91,13 @@ pub fn gaps(files: &[(u32, bool)], current: u32, next: u32) -> Vec<u32> {
 /// The consumer asks for the changes after `start_lsn`. Its slot is older than each switch that it
 /// has not confirmed, so a later `start_lsn` is from a timeline that was left, unless the consumer
 /// has `started_on` a later timeline since.
-pub fn switch_behind(history: &[Switch], slot: &SlotPosition, start_lsn: u64) -> Option<Switch> {
-    let is_ahead =
-        |switch: &&Switch| switch.timeline >= slot.started_on && switch.ends >= slot.confirmed_lsn;
+pub fn switch_behind(
+    history: &[Switch],
+    confirmed_lsn: u64,
+    started_on: u32,
+    start_lsn: u64,
+) -> Option<Switch> {
+    let is_ahead = |switch: &&Switch| switch.timeline >= started_on && switch.ends >= confirmed_lsn;
     history.iter().find(is_ahead).copied().filter(|switch| start_lsn > switch.ends)
 }
 
@@ -170,9 +174,8 @@ mod tests {
             (50, 3, 900, None),
             (201, 0, 900, None),
         ] {
-            let slot = SlotPosition { confirmed_lsn, started_on, ..SlotPosition::default() };
-            let found = switch_behind(&history, &slot, start_lsn).map(|switch| switch.ends);
-            assert_eq!(found, behind, "{slot:?}, {start_lsn}");
+            let found = switch_behind(&history, confirmed_lsn, started_on, start_lsn);
+            assert_eq!(found.map(|it| it.ends), behind, "{confirmed_lsn} {started_on} {start_lsn}");
         }
     }
 

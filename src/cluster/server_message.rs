@@ -42,9 +42,6 @@ pub struct SlotPosition {
     pub name: String,
     /// `confirmed_flush_lsn`.
     pub confirmed_lsn: u64,
-    /// The last timeline on which the consumer started, which shows that it had received nothing
-    /// outside the history of that timeline; 0 unknown.
-    pub started_on: u32,
     /// The number that a primary has given the slot, which its copies share; 0 if it has none yet.
     /// It tells the slot from an earlier one of the same name.
     pub id: u64,

@@ -56,7 +56,6 @@ pub(super) fn logical() -> Logical {
         is_usable: data.invalidated == RS_INVAL_NONE
             && data.persistency == pg_sys::ReplicationSlotPersistency::RS_PERSISTENT,
         is_copy: is_copy(&data),
-        started_on: sender::started_on(&name(&data)),
         confirmed_lsn: data.confirmed_flush,
         id: sender::slot_id(&name(&data)),
     });

@@ -47,13 +47,21 @@ pub(super) fn prompt_standbys() {
     if shared::get_or_raise().page().commits_in_progress() == 0 {
         return;
     }
-    let mut data = 0_u8;
-    // SAFETY: the server is a primary, and the data outlives the insertion.
+    // SAFETY: the server is a primary.
+    unsafe { pg_sys::XLogSetAsyncXactLSN(insert_noop(&[0])) };
+}
+
+/// Inserts a WAL record that has no effect, and returns its end.
+///
+/// # Safety
+///
+/// The server must not be in recovery.
+pub(super) unsafe fn insert_noop(data: &[u8]) -> u64 {
+    // SAFETY: the data outlives the insertion, which only reads it.
     unsafe {
         pg_sys::XLogBeginInsert();
-        pg_sys::XLogRegisterData((&raw mut data).cast(), 1);
-        let end = pg_sys::XLogInsert(pg_sys::RmgrIds::RM_XLOG_ID as u8, pg_sys::XLOG_NOOP as u8);
-        pg_sys::XLogSetAsyncXactLSN(end);
+        pg_sys::XLogRegisterData(data.as_ptr().cast_mut().cast(), data.len() as u32);
+        pg_sys::XLogInsert(pg_sys::RmgrIds::RM_XLOG_ID as u8, pg_sys::XLOG_NOOP as u8)
     }
 }
 

@@ -267,7 +267,7 @@ structs! {
         epoch, primary_lsn, primary_unawaited_lsn, primary_stop_lsn, own_timeline, own_lsn,
         own_stop, is_incomplete,
     };
-    SlotPosition { name: valid_name, confirmed_lsn, started_on, id };
+    SlotPosition { name: valid_name, confirmed_lsn, id };
     SlotReport { ready, names, can_synchronize, is_managed, progress, kept_lsn };
     WalStatusRequest {
         term, round, epoch, pause_replication, source since V1_1, hurries since V1_3,

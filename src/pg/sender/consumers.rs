@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use pgrx::pg_sys;
 
-use crate::cluster::{PgRole, SlotPosition, Switch};
+use super::starts;
+use crate::cluster::{PgRole, Switch};
 use crate::lsn::Lsn;
 use crate::pg::{facts, guc, latch, report, shared, slots, synchronous, timelines};
 use crate::shmem::{FenceMode, Verdict};
@@ -53,23 +54,13 @@ fn write(slot: &str, file: &str, number: u64) -> Result<(), StorageError> {
     replace_file(&path(slot, file), format!("{number}\n"), 0o640)
 }
 
-/// [`SlotPosition::id`]
+/// [`crate::cluster::SlotPosition::id`]
 pub(in crate::pg) fn slot_id(slot: &str) -> u64 {
     read(slot, ID)
 }
 
 pub(in crate::pg) fn set_slot_id(slot: &str, id: u64) -> Result<(), StorageError> {
     write(slot, ID, id)
-}
-
-/// [`SlotPosition::started_on`]
-pub(in crate::pg) fn started_on(slot: &str) -> u32 {
-    read(slot, STARTED_ON) as u32
-}
-
-/// Records that the consumer of the slot has started on the timeline.
-pub(in crate::pg) fn note_consumer(slot: &str, timeline: u32) -> Result<(), StorageError> {
-    write(slot, STARTED_ON, timeline.into())
 }
 
 /// Records that position in each failover slot of this deposed primary. After `branch_lsn`, a
@@ -101,20 +92,28 @@ pub(super) extern "C-unwind" fn start() {
     // The original slot outlasts a promotion if a recovery gives its server a new timeline.
     let is_guarded = data.failover || slots::is_copy(&data);
     let mut history = timelines::history(timeline).filter(|_| is_guarded).unwrap_or_default();
+    let last_switch = history.last().map_or(0, |switch| switch.ends);
     let deposed = deposed_on(timeline);
     let ends = read(&name, &deposed);
     history.extend((ends != 0).then_some(Switch { timeline, ends }));
     // Another client may have looked at the slot since this consumer was refused.
     let refused_lsn = read(&name, REFUSED_LSN);
     let was_refused = start_lsn != 0 && refused_lsn == start_lsn;
-    let started_on = if was_refused { 0 } else { started_on(&name) };
-    let confirmed_lsn = data.confirmed_flush;
-    let slot = SlotPosition { confirmed_lsn, started_on, name, ..SlotPosition::default() };
-    let switch = timeline_history::switch_behind(&history, &slot, start_lsn);
+    let started_on = if was_refused { 0 } else { read(&name, STARTED_ON) as u32 };
+    let behind = |started_on| {
+        timeline_history::switch_behind(&history, data.confirmed_flush, started_on, start_lsn)
+    };
+    // The consumer may have started on an earlier primary after the last copy of its slot.
+    let switch = behind(started_on).and_then(|switch| {
+        starts::last_between(&name, switch.ends, last_switch).map_or(Some(switch), behind)
+    });
     let written = match switch {
-        Some(_) if !was_refused => write(&slot.name, REFUSED_LSN, start_lsn),
+        Some(_) if !was_refused => write(&name, REFUSED_LSN, start_lsn),
         None if is_guarded && started_on != timeline => {
-            note_consumer(&slot.name, timeline).map(|()| shared::worker_area().senders.announce())
+            if last_switch != 0 && facts::role() == Some(PgRole::Primary) {
+                starts::record(&name, timeline);
+            }
+            write(&name, STARTED_ON, timeline.into())
         }
         _ => Ok(()),
     };
@@ -122,10 +121,10 @@ pub(super) extern "C-unwind" fn start() {
         pgrx::warning!("pgraft: {error}");
     }
     if let Some(switch) = switch {
-        report::raise_consumer_ahead(&slot.name, start_lsn, switch);
+        report::raise_consumer_ahead(&name, start_lsn, switch);
     } else if start_lsn != 0 || refused_lsn == 0 {
         // The file exists only on a former primary.
-        let _ = fs::remove_file(path(&slot.name, &deposed));
+        let _ = fs::remove_file(path(&name, &deposed));
     }
 }
 

@@ -3,13 +3,13 @@
 //!
 //! - `members` — the senders that serve members, and the mark by which a member recognizes its own
 //! - `consumers` — what logical decoding may send, and from where it may start
+//! - `starts` — the WAL records by which later primaries know where a consumer has started
 
 mod consumers;
 mod members;
+mod starts;
 
-pub(super) use consumers::{
-    before_changes_by_sql, note_consumer, note_deposition, set_slot_id, slot_id, started_on,
-};
+pub(super) use consumers::{before_changes_by_sql, note_deposition, set_slot_id, slot_id};
 pub(super) use members::{MemberSenders, mark};
 
 use std::ffi::{c_char, c_int};

@@ -193,8 +193,7 @@ impl Reconciliation {
                 slots::signal_sender(pid, libc::SIGTERM);
             }
             Action::Tell(to, message) => node.tell(to, message),
-            // PostgreSQL may have dropped the slot. Otherwise, a later plan repeats these.
-            Action::NoteConsumer(slot, timeline) => _ = sender::note_consumer(&slot, timeline),
+            // PostgreSQL may have dropped the slot. Otherwise, a later plan repeats this.
             Action::SetSlotId(slot, id) => _ = sender::set_slot_id(&slot, id),
             Action::PromptStandbys => synchronous::prompt_standbys(),
             Action::SaveSetting(setting, value) => {

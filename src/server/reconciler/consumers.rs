@@ -5,8 +5,6 @@
 //!   copy on another standby. The same applies after a crash of the primary. PostgreSQL then
 //!   copies no slot to that standby until the consumer returns. So the primary takes over the later
 //!   position, which the consumer has confirmed.
-//! - The next primary must know whether a consumer has passed the last failover
-//!   (`src/pg/sender/consumers.rs`), even if the copy of its slot has not.
 //! - PostgreSQL knows a slot only by its name. If one is dropped and created again, the copies of
 //!   its predecessor may stay, with an earlier or a later position. So the primary gives each slot
 //!   an id, and the standbys drop copies that have another one.
@@ -21,8 +19,8 @@ use super::{Action, AdminCommand, Changes, Server};
 pub(super) struct Consumers {
     /// The last list of another server that no plan has used yet, and the timeline of that server.
     heard: Vec<(NodeId, u32, Vec<SlotPosition>)>,
-    /// The ids and timelines in the last list that was sent.
-    told: Vec<(u64, u32)>,
+    /// The ids in the last list that was sent.
+    told: Vec<u64>,
 }
 
 impl Consumers {
@@ -56,15 +54,14 @@ impl Consumers {
             to_do.actions.push(Action::SetSlotId(slot.name.clone(), server.now_ns));
             to_do.check_soon = true;
         }
-        let news: Vec<_> = usable().map(|slot| (slot.id, slot.started_on)).collect();
-        if news.is_empty() || (!is_due && self.told == news) {
+        let ids: Vec<u64> = usable().map(|slot| slot.id).collect();
+        if ids.is_empty() || (!is_due && self.told == ids) {
             return;
         }
-        self.told = news;
+        self.told = ids;
         let slots = usable().map(|slot| SlotPosition {
             name: slot.name.clone(),
             confirmed_lsn: slot.confirmed_lsn,
-            started_on: slot.started_on,
             id: slot.id,
         });
         let message = ServerMessage::FailoverSlots { timeline, slots: slots.collect() };
@@ -74,7 +71,7 @@ impl Consumers {
 
 /// Takes over what another server knows of a slot.
 fn adopt(other: SlotPosition, server: &Server, to_do: &mut Changes) {
-    let SlotPosition { name, confirmed_lsn: lsn, started_on, id } = other;
+    let SlotPosition { name, confirmed_lsn: lsn, id } = other;
     let Some(own) = server.logical.slots.iter().find(|slot| slot.name == name) else { return };
     if id == 0 || (server.is_standby() && !own.is_copy) {
         return;
@@ -83,13 +80,10 @@ fn adopt(other: SlotPosition, server: &Server, to_do: &mut Changes) {
         if own.id == id && !own.is_active && own.confirmed_lsn < lsn && lsn <= server.lsn {
             to_do.commands.push(AdminCommand::AdvanceSlot { name, lsn });
         }
-    } else if own.id != id && own.id != 0 && own.is_usable {
-        to_do.commands.extend((!own.is_active).then_some(AdminCommand::DropSlot { name }));
-    } else {
-        to_do.actions.extend((own.id != id).then(|| Action::SetSlotId(name.clone(), id)));
-        if own.started_on < started_on {
-            to_do.actions.push(Action::NoteConsumer(name, started_on));
-        }
+    } else if own.id != id && (own.id == 0 || !own.is_usable) {
+        to_do.actions.push(Action::SetSlotId(name, id));
+    } else if own.id != id && !own.is_active {
+        to_do.commands.push(AdminCommand::DropSlot { name });
     }
 }
 

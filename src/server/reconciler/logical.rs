@@ -41,8 +41,6 @@ pub struct LogicalSlot {
     pub confirmed_lsn: u64,
     /// [`crate::cluster::SlotPosition::id`]
     pub id: u64,
-    /// [`crate::cluster::SlotPosition::started_on`]
-    pub started_on: u32,
 }
 
 impl LogicalSlot {

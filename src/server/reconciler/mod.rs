@@ -97,8 +97,6 @@ pub enum Action {
     EndSender(i32, String),
     /// Send a message to the reconciler of another member.
     Tell(NodeId, ServerMessage),
-    /// Record that the consumer of this slot has started on this timeline.
-    NoteConsumer(String, u32),
     /// Record the id of this failover slot.
     SetSlotId(String, u64),
     /// Save a value in the data directory, durably.

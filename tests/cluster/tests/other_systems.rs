@@ -266,19 +266,32 @@ fn set_back(subscriber: &Node) -> Result<()> {
     Ok(session.run("ALTER SUBSCRIPTION s ENABLE")?)
 }
 
-/// Without `pgraft.timeline`, a new primary refuses a subscriber that is ahead of its slot.
+/// Only the WAL tells that standby that the subscriber has passed the first change of the primary.
 #[test]
-fn standbys_learn_that_a_subscriber_has_started_on_the_timeline_of_a_recovery() {
-    with(formed("others-recover", ""), |cluster| {
-        let (mut ramds, (other, _)) = (cluster.start_healthy("")?, other_server("others-recover")?);
-        subscribe(cluster, &mut other.node(1).session()?, &[2])?;
-        ramds[1..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
-        let (primary, standby) = (cluster.node(1), cluster.node(2));
-        primary.await_output(&["recover"], "add --give-up")?;
-        primary.change(&["recover", "--give-up", "2,3", "--yes"])?;
-        ramds[1] = standby.start_ramd()?;
-        primary.change(&["join", "2", &standby.raft_address(), "--yes"])?;
-        await_value(standby, "SELECT pg_read_file('pg_replslot/s/pgraft.timeline')::int > 1", "t")
+fn a_subscriber_goes_on_at_a_standby_that_has_missed_its_start_on_the_last_primary() {
+    const ROWS: &str = "SELECT count(*) FROM t WHERE a > 0";
+    with(formed("others-missed", ""), |cluster| {
+        let (mut ramds, (other, _)) = (cluster.start_healthy("")?, other_server("others-missed")?);
+        let mut target = other.node(1).session()?;
+        subscribe(cluster, &mut target, &[2, 3])?;
+        target.run("ALTER SUBSCRIPTION s DISABLE")?;
+        cluster.node(1).change(&["switchover", "--candidate", "2", "--yes"])?;
+        cluster.await_streaming(2, REPAIRED)?;
+        cluster.node(2).change(&["node", "1", "--failover-priority", "0"])?;
+        cluster.node(2).change(&["stop", "3", "--yes"])?;
+        cluster.node(2).session()?.run("INSERT INTO t VALUES (1)")?;
+        target.run("ALTER SUBSCRIPTION s ENABLE")?;
+        await_value(other.node(1), ROWS, "1")?;
+        cluster.node(2).session()?.run("INSERT INTO t VALUES (2)")?;
+        await_value(other.node(1), ROWS, "2")?;
+        // The primary would adopt the position of a copy there.
+        cluster.node(1).change(&["config", "set", "--node", "1", "hot_standby_feedback=off"])?;
+        await_value(cluster.node(1), READY, "0")?;
+        cluster.kill_node(&mut ramds[1]);
+        cluster.node(3).change(&["start", "3"])?;
+        equal(cluster.primary_after_within(2, REPAIRED)?, 3, "the primary")?;
+        cluster.node(3).session()?.run("INSERT INTO t VALUES (3)")?;
+        await_value(other.node(1), "SELECT array_agg(a ORDER BY a) FROM t WHERE a > 0", "{1,2,3}")
     });
 }
 
@@ -320,10 +333,7 @@ fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
         wait_for("it is refused again", SOON, || Ok((refusals() > before).then_some(())))?;
 
         set_back(other.node(1))?;
-        await_value(other.node(1), ROWS, "2000")?;
-        // Each server that may be promoted knows that the consumer has passed this failover.
-        let file = cluster.node(5 - next.id()).data().join("pg_replslot/s/pgraft.timeline");
-        wait_for("the standby knows", SOON, || Ok(file.exists().then_some(())))
+        await_value(other.node(1), ROWS, "2000")
     });
 }
 

@@ -214,7 +214,6 @@ impl World {
             Action::CancelConflictingQueries
             | Action::EndRecord
             | Action::WakeSender(_)
-            | Action::NoteConsumer(..)
             | Action::SetSlotId(..)
             | Action::WakeSlotSync
             | Action::EndSlotSync
