@@ -21,7 +21,8 @@ const ONLY_SHOW: [&str; 5] = ["status", "logs", "doctor", "history", "site statu
 fn advice(status: &str) -> Option<&str> {
     let commands = status.lines().filter_map(|line| line.rsplit_once(" pgraftctl "));
     let mut commands = commands.filter_map(|(_, rest)| rest.split(['#', ',', ';']).next());
-    commands.find(|it| !ONLY_SHOW.iter().any(|shows| it.starts_with(shows))).map(str::trim)
+    let shows = |it: &str| ONLY_SHOW.iter().any(|name| it.starts_with(name));
+    commands.find(|it| !shows(it) && !it.contains("--dry-run")).map(str::trim)
 }
 
 /// A server that is alone cannot do what quorum mode asks for.
