@@ -376,7 +376,7 @@ fn leader_server(api: &Api) -> Option<Target> {
 }
 
 /// Executes a statement that any member accepts, normally on this node's server. But a former
-/// primary is about to be stopped, which would leave the outcome unknown.
+/// primary is about to be stopped, which would leave the outcome unknown, or has just been stopped.
 fn on_own_or_leader<T>(
     api: &Api,
     execute: impl Fn(Target) -> Result<T, ApiError>,
@@ -384,10 +384,11 @@ fn on_own_or_leader<T>(
     let is_former_primary = api.monitor.read_page().is_ok_and(|page| {
         page.pg_role != Some(PgRole::Standby) && ![0, page.node_id].contains(&page.primary_id)
     });
-    let on_leader = leader_server(api).filter(|_| is_former_primary).map(&execute);
+    let own = Target::local(&api.daemon);
+    let on_leader = leader_server(api).filter(|_| is_former_primary || own.is_err()).map(&execute);
     let was_sent =
         |it: &Result<T, ApiError>| !it.as_ref().is_err_and(|it| it.reason == "no_server");
-    on_leader.filter(was_sent).unwrap_or_else(|| execute(Target::local(&api.daemon)?))
+    on_leader.filter(was_sent).unwrap_or_else(|| execute(own?))
 }
 
 /// Calls pgraft on this node's server. A switchover is repeated while its next primary catches up.
