@@ -486,7 +486,7 @@ fn doctor_and_reinit_report_files_that_pg_basebackup_cannot_copy() {
             shell(node, "mkdir certs && touch certs/key && chmod 500 certs")?;
         }
         primary.await_output(&["doctor"], "read-only directory")?;
-        primary.await_output(&["reinit", "node2", "--dry-run"], "WARNING: pg_basebackup cannot")?;
+        primary.await_output(&["reinit", "node2", "--dry-run"], "primary, pg_basebackup cannot")?;
         shell(primary, "chmod 600 certs")?;
         primary.await_output(&["doctor"], "because it cannot read")?;
         shell(primary, "chmod 700 certs && touch base/5/1259.bak && chmod 0 base/5/1259.bak")?;

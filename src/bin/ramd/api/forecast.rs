@@ -93,7 +93,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         plan.remark += &warnings_of_copy(api);
     }
     if let (Change::Switchover { at_unix_ms: None, .. }, Some(id)) = (change, plan.candidate)
-        && let Some(next) = api.cluster().member(id).filter(|it| it.repair.is_some())
+        && let Some(next) = api.cluster().member(id).filter(|it| !it.is_up())
+        // The report of a start may be outdated.
+        && next.repair.as_ref().is_some_and(|how| !how.ends_with("started"))
     {
         return Err(ApiError::new(412, "not_a_standby", next.describe_state())
             .hint("Wait until it streams."));
