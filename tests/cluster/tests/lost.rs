@@ -3,7 +3,6 @@
 mod lost_places;
 
 use std::fs;
-use std::time::Duration;
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::chaos::ARCHIVE;
@@ -218,7 +217,7 @@ fn a_primary_that_survives_takes_a_timeline_above_those_of_the_lost_nodes() {
         let sql = "SELECT last_archived_wal ~ '^0000000F0' FROM pg_stat_archiver";
         wait_for("the archive gets the new timeline", REPAIRED, || {
             run(node, &format!("{INSERT}; SELECT pg_switch_wal()"))?;
-            std::thread::sleep(Duration::from_secs(1));
+            std::thread::sleep(std::time::Duration::from_secs(1));
             Ok(node.session()?.is_true(sql)?.then_some(()))
         })?;
         await_file("0000000F.history")?;
@@ -262,9 +261,7 @@ fn archives_after(name: &str, go_on: impl FnOnce(&mut Cluster, &mut [Ramd]) -> R
         let segment = node.session()?.value("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
         go_on(cluster, &mut ramds)?;
         let segment = cluster.folder().join("archive").join(segment.unwrap_or_default());
-        // If node 2 has archived its history, the archiver fails once, and pauses for a minute.
-        let at_most = SOON + Duration::from_secs(60);
-        wait_for("the segment is archived", at_most, || Ok(segment.exists().then_some(())))
+        wait_for("the segment is archived", SOON, || Ok(segment.exists().then_some(())))
     });
 }
 
@@ -373,12 +370,12 @@ fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
             let arguments = ["recover", "--give-up", "1,2", "--from-archive", "--yes"];
             let recovery = scope.spawn(move || node.change(&arguments));
             pgraft_cluster::check::await_log(node, "a command for the WAL archive has failed")?;
-            std::thread::sleep(Duration::from_secs(3));
+            std::thread::sleep(std::time::Duration::from_secs(3));
             // Then the whole archive is gone for a while, which looks like missing files.
             let [archive, away] = ["archive", "away"].map(|name| cluster.folder().join(name));
             fs::rename(&archive, &away).unwrap();
             fs::remove_file(broken).unwrap();
-            std::thread::sleep(Duration::from_secs(4));
+            std::thread::sleep(std::time::Duration::from_secs(4));
             fs::rename(&away, &archive).unwrap();
             recovery.join().expect("the command ends")
         })?;

@@ -11,6 +11,8 @@ use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use pgraft::backoff::Backoff;
 use pgraft::cluster::PgRole;
 use pgraft::repair::{Primary, Stage};
@@ -110,7 +112,20 @@ fn unblock(daemon: &Daemon) -> Result<()> {
     taken.extend(others.into_iter().take_while(|name| {
         is_superseded(daemon, &wal, name) || is_archived(daemon, &wal.join(name), name)
     }));
-    take_over(daemon, &wal, &taken)
+    take_over(daemon, &wal, &taken)?;
+    if !taken.is_empty() {
+        wake_archiver(daemon);
+    }
+    Ok(())
+}
+
+/// After its failures, the archiver would otherwise wait for a minute.
+fn wake_archiver(daemon: &Daemon) {
+    let sql = "(SELECT pid FROM pg_stat_activity WHERE backend_type = 'archiver')";
+    let pid = statistics(daemon, sql).and_then(|pid| pid.parse().ok());
+    if let Some(pid) = pid.filter(|pid| Server::new(daemon).processes().contains(pid)) {
+        let _ = kill(Pid::from_raw(pid), Signal::SIGUSR1); // it may have ended
+    }
 }
 
 /// Takes over the unarchived segments of a former primary that was made a standby by hand. A copy
