@@ -9,7 +9,7 @@
 //! 4. The log names the next primary. Until then, the switchover can be cancelled, and the commits
 //!    that wait continue.
 //!
-//! Before step 1, the next primary gets some seconds to copy the failover slots as they are now.
+//! Before step 1, the next primary gets a few seconds to bring its failover slots up to date.
 //! Then it catches up with the WAL that exists (`catch_up`).
 //! If commits wait for more standbys than the next primary, the others pause only after step 2.
 

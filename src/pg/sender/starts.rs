@@ -1,6 +1,6 @@
-//! Records in the WAL that the consumer of a failover slot has started on a timeline. It had then
-//! received nothing outside the history of that timeline. A later primary must know this even if
-//! its copy of the slot is older, and the WAL is all that it is certain to have.
+//! Records in the WAL that the consumer of a failover slot was accepted on a timeline, which means
+//! that no earlier failover has undone its changes. A later primary reads these records if its copy
+//! of the slot is older than such a failover.
 
 use std::ffi::c_int;
 use std::{ptr, slice};
@@ -14,7 +14,7 @@ fn prefix(slot: &str) -> String {
     format!("pgraft: start of {slot} on ")
 }
 
-/// Writes the record. The server must be a primary.
+/// Records that the consumer of `slot` has started on `timeline`. The server must be a primary.
 pub(super) fn record(slot: &str, timeline: u32) {
     let data = prefix(slot) + &timeline.to_string();
     // SAFETY: the server is not in recovery, and a primary does not become a standby.

@@ -105,14 +105,14 @@ mod tests {
         let advance = "[AdvanceSlot { name: \"\", lsn: 200 }] []";
         for (server, own, expected) in [
             (primary(), slot(7, true, true), advance),
-            // A crash has set the original back.
+            // A crash of the primary has restored an earlier position of the slot.
             (primary(), slot(7, false, true), advance),
             (primary(), slot(8, true, true), "[] []"),
             (primary(), slot(0, false, true), "[] []"),
             (standby(), slot(7, true, true), "[] []"),
             (standby(), slot(8, true, true), "[DropSlot { name: \"\" }] []"),
             (standby(), slot(0, true, true), "[] [SetSlotId(\"\", 7)]"),
-            // PostgreSQL makes it ready only for the present original.
+            // A copy that is not ready yet can only become a copy of the current slot.
             (standby(), slot(8, true, false), "[] [SetSlotId(\"\", 7)]"),
             (standby(), slot(0, false, true), "[] []"),
         ] {

@@ -44,7 +44,7 @@ pub struct LogicalSlot {
 }
 
 impl LogicalSlot {
-    /// Whether its consumer can use it while `server` is the primary.
+    /// Whether the slot is usable on a primary, or would be after the promotion of a standby.
     pub(super) fn is_ready(&self, server: &Server) -> bool {
         self.is_usable && (self.is_copy || server.is_primary())
     }

@@ -266,7 +266,7 @@ fn set_back(subscriber: &Node) -> Result<()> {
     Ok(session.run("ALTER SUBSCRIPTION s ENABLE")?)
 }
 
-/// Only the WAL tells that standby that the subscriber has passed the first change of the primary.
+/// Node 3 is down when the subscriber starts on node 2, so it learns of that only from the WAL.
 #[test]
 fn a_subscriber_goes_on_at_a_standby_that_has_missed_its_start_on_the_last_primary() {
     const ROWS: &str = "SELECT count(*) FROM t WHERE a > 0";

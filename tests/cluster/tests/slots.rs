@@ -55,7 +55,7 @@ fn await_ready(
     })
 }
 
-/// Advances the slot of `CREATE` on node 1 until both standbys have it.
+/// Advances slot `s` on node 1 until its copies on both standbys are ready.
 fn await_copies(cluster: &Cluster) -> Result<()> {
     let mut session = cluster.node(1).session()?;
     await_ready(cluster, 1, &[2, 3], "1", || {

@@ -375,8 +375,8 @@ fn leader_server(api: &Api) -> Option<Target> {
     Some(Target::member(&api.daemon, &address))
 }
 
-/// Executes a statement that any member accepts, normally on this node's server. But a former
-/// primary is about to be stopped, which would leave the outcome unknown, or has just been stopped.
+/// Executes a statement that any member accepts. Uses the leader's server if the local one is down,
+/// or is a former primary, which ramd might stop during the statement.
 fn on_own_or_leader<T>(
     api: &Api,
     execute: impl Fn(Target) -> Result<T, ApiError>,

@@ -341,7 +341,7 @@ fn versions(api: &Api) -> BTreeMap<String, Option<String>> {
 }
 
 fn origins_max(api: &Api) -> Option<(String, String)> {
-    // PostgreSQL 17 lacks the first one.
+    // In PostgreSQL 17, `max_replication_slots` also limits the origins.
     const SQL: &str = "SELECT name, setting FROM pg_settings \
         WHERE name IN ('max_active_replication_origins', 'max_replication_slots') \
         AND EXISTS (SELECT FROM pg_replication_origin) ORDER BY name";

@@ -24,7 +24,7 @@ use crate::model::settings::{KEEPS_LIMIT, NodeSettings, Progress, lines};
 
 /// How long the servers may need to write and load a change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a former primary may need to run as a standby.
+/// The maximum time to wait for a former primary to restart as a standby.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 const NO_LOGIN: &str = "ramd cannot log in, so the values in force are unknown";
 
