@@ -123,6 +123,27 @@ fn pending_restarts_raise_and_lower_max_connections() {
 }
 
 #[test]
+fn a_restart_of_pending_servers_fails_if_it_leaves_out_one_that_may_run() {
+    with(formed("shared-absent"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let (node, restart) = (cluster.node(1), ["restart", "--pending", "--in-place", "--yes"]);
+        node.change(&["stop", "node3", "--yes"])?;
+        node.change(&restart)?;
+        node.change(&["start", "node3"])?;
+        node.await_healthy_cluster()?;
+        node.change(&["config", "set", "max_connections=300"])?;
+        cluster.kill_node(&mut ramds[2]);
+        let node = cluster.node(1);
+        node.await_output(&["status"], "node3 is unreachable")?;
+        let (code, said) = node.pgraftctl(&restart)?;
+        expect(code == 3 && said.contains("left out node3"), || said.clone())?;
+        cluster.nodes()[..2]
+            .iter()
+            .try_for_each(|it| await_value(it, "SHOW max_connections", "300"))
+    });
+}
+
+#[test]
 fn quorum_mode_in_the_log_outlasts_a_primary_whose_file_contradicts_it() {
     let pgraft = "synchronous_mode = off\n".to_owned();
     with(

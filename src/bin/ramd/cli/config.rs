@@ -84,11 +84,13 @@ pub fn run(command: &Command) -> Result<Exit, Failure> {
 /// `pgraftctl restart --pending`.
 pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
     let (mut pending, mut raised, mut has_primary) = (Vec::new(), Vec::new(), false);
-    let client = Client::new(&how.connection)?;
+    let (client, mut left_out) = (Client::new(&how.connection)?, Vec::new());
     await_roles(&client)?;
     for (member, settings) in applied(&client)? {
         if !member.is_up() && member.state != State::Rejecting {
             notice!("{}. Repeat this command when it runs.", member.describe_state());
+            // Any other server may still run with its former values.
+            left_out.extend((member.state != State::Stopped).then_some(member.name));
             continue;
         }
         match settings? {
@@ -105,11 +107,16 @@ pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
     }
     // These standbys can use their configured limits once the primary has lowered its limits.
     pending.extend(raised.into_iter().filter(|_| has_primary));
-    if pending.is_empty() {
+    if !pending.is_empty() {
+        restart::all(how, Some(&pending), in_place)?;
+    } else if left_out.is_empty() {
         notice!("No restart is pending.");
+    }
+    if left_out.is_empty() {
         return Ok(Exit::Success);
     }
-    restart::all(how, Some(&pending), in_place)
+    let message = format!("left out {}, on which a restart may be pending", left_out.join(", "));
+    Err(Failure::new(Exit::NoAnswer, message))
 }
 
 /// Waits for servers that ramd is about to start, such as the former primary after a failover.
