@@ -119,6 +119,8 @@ fn a_lost_primary_leaves_an_informed_choice_and_its_rewind_is_shown() {
         expect(said.contains("node1 is being rewound") && !said.contains("\nnode1: "), || {
             said.clone()
         })?;
+        let (code, said) = node.pgraftctl(&["switchover", "--to", "node1", "--dry-run"])?;
+        expect(code == 1 && said.contains("node1 is being rewound"), || said.clone())?;
         fs::remove_file(hold).unwrap();
         node.await_healthy_cluster()
     });
