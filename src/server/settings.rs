@@ -124,7 +124,8 @@ pub fn shortages(settings: &ServerSettings, others: usize) -> Vec<(&'static str,
             "{name} is {max}: as the primary, this server must serve {others} members, so some of \
              them could not follow it"
         );
-        (name, [problem, format!("set it to at least {others}")])
+        // A copy of the primary needs two more.
+        (name, [problem, format!("set it to at least {}", others + 2)])
     };
     limits.into_iter().filter(|(_, max)| (*max as usize) < others).map(shortage).collect()
 }
