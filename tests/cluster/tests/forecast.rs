@@ -554,6 +554,30 @@ fn with_remote_apply_a_standby_whose_replay_is_paused_confirms_no_commit() {
 }
 
 #[test]
+fn status_reports_commits_that_wait_for_a_replay_which_queries_hold_up() {
+    let pgraft = "synchronous_mode = quorum".to_owned();
+    let postgresql = "max_standby_streaming_delay = -1".to_owned();
+    let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("forecast-held", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        cluster.await_mode(1, pgraft_cluster::check::SOON)?;
+        let mut readers = [cluster.node(2).session()?, cluster.node(3).session()?];
+        readers.iter_mut().try_for_each(|it| it.run("BEGIN; TABLE t").map(drop))?;
+        let mut writer = node.session()?;
+        let commit = std::thread::spawn(move || {
+            writer.run("SET synchronous_commit = remote_apply; TRUNCATE t").map(drop)
+        });
+        node.await_output(&["status"], "OK on node1, but commits with remote_apply wait")?;
+        node.change(&["config", "set", "synchronous_commit=remote_apply"])?;
+        node.await_output(&["status"], "NO WRITES: commits on node1 wait for the replay on")?;
+        node.await_output(&["doctor"], "wait for the replay on")?;
+        drop(readers);
+        commit.join().unwrap()?;
+        node.await_healthy_cluster()
+    });
+}
+
+#[test]
 fn a_standby_whose_command_line_names_standbys_gets_no_switchover() {
     let pgraft = "synchronous_mode = quorum".to_owned();
     let options = Options { failover: true, pgraft, ..Options::calm() };

@@ -158,7 +158,8 @@ impl Cluster {
         merged.findings = findings::of(&merged, &reporters);
         // Exit codes and the doctor go by the findings.
         let Verdict { writes, text, command, .. } = &merged.verdict;
-        if *writes == Writes::None && merged.findings.is_empty() && !merged.is_standby_site() {
+        let is_wrong = *writes == Writes::None || (*writes == Writes::Ok && !command.is_empty());
+        if is_wrong && merged.findings.is_empty() && !merged.is_standby_site() {
             merged.findings.push(Finding::with_command(text, command));
         }
         merged.problems = merged.findings.iter().map(|found| found.problem.clone()).collect();

@@ -166,8 +166,8 @@ pub fn lacks_named(cluster: &Cluster, primary: &Member, down: Option<u32>) -> bo
     others().filter(|it| named.includes(it.id)).filter(confirms).count() < named.count
 }
 
-/// The delayed or paused standby for whose replay the commits on `primary` wait, with
-/// `synchronous_commit = remote_apply`.
+/// The standby for whose replay commits with `synchronous_commit = remote_apply` wait on `primary`.
+/// The caller has ruled out that they wait for a standby to receive their WAL.
 pub fn awaited_replay<'a>(cluster: &'a Cluster, primary: &Member) -> Option<&'a Member> {
     let counts = |it: &&Member| match cluster.standbys_needed {
         Some(_) => it.confirms_commits == Some(true),
@@ -176,7 +176,11 @@ pub fn awaited_replay<'a>(cluster: &'a Cluster, primary: &Member) -> Option<&'a 
     let standbys = || cluster.members.iter().filter(|it| it.is_standby()).filter(counts);
     let replaying = standbys().filter(|it| keeps_up(cluster, it, false)).count() as u64;
     let waits = Some(replaying) < cluster.standbys_needed || lacks_named(cluster, primary, None);
-    standbys().find(|it| primary.awaits_replay && waits && it.is_up() && it.holds_replay())
+    let is_awaited = |it: &&Member| {
+        (primary.awaits_replay && waits && it.holds_replay())
+            || it.location.is_some() && it.location < primary.awaited_lsn
+    };
+    standbys().filter(|it| it.is_up()).filter(is_awaited).min_by_key(|it| !it.holds_replay())
 }
 
 fn is_named(member: &Member, node: &str) -> bool {

@@ -409,12 +409,21 @@ pub fn command(member: &Member) -> String {
             format!("pgraftctl reinit {name}  # or rewind it: auto_rejoin_enabled is off")
         }
         _ if member.holds_replay() && !member.held_back => resume_replay(member),
-        _ if member.awaits_query => format!(
-            "{PSQL} -c 'TABLE pg_stat_activity'  # on {name}; end the query that holds up its \
-             replay"
-        ),
+        _ if member.awaits_query => end_query(member),
         _ => format!("{LOGS} {name}"),
     }
+}
+
+/// The command for a standby whose replay is behind.
+pub fn release_replay(member: &Member) -> String {
+    if member.holds_replay() { resume_replay(member) } else { end_query(member) }
+}
+
+fn end_query(Member { name, .. }: &Member) -> String {
+    format!(
+        "{PSQL} -c 'TABLE pg_stat_activity'  # on {name}; end the query that holds up its replay, \
+         if there is one"
+    )
 }
 
 /// The command that ends the delay or the pause of a standby.

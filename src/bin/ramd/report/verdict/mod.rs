@@ -41,6 +41,12 @@ impl Verdict {
                 let command = format!("pgraftctl restart {}  # ends these sessions", member.name);
                 return Verdict { writes: Writes::Ok, node_id, text, command };
             }
+            if let Some(standby) = awaited_replay(cluster, member) {
+                let name = &standby.name;
+                text += &format!(", but commits with remote_apply wait for the replay on {name}");
+                let command = findings::release_replay(standby);
+                return Verdict { writes: Writes::Ok, node_id, text, command };
+            }
             if member.is_read_only {
                 text += ", but only in sessions that turn default_transaction_read_only off";
             } else if member.has_full_disk {
@@ -149,13 +155,13 @@ fn why_commits_wait(
     {
         Some((format!("commits on {name} wait for a standby"), findings::DOCTOR.to_owned()))
     } else {
-        let standby = awaited_replay(cluster, primary)?;
+        let standby = awaited_replay(cluster, primary).filter(|_| primary.awaits_replay)?;
         let why = format!(
             "commits on {name} wait for the replay on {}, because synchronous_commit is \
              remote_apply",
             standby.name
         );
-        Some((why, findings::resume_replay(standby)))
+        Some((why, findings::release_replay(standby)))
     }
 }
 

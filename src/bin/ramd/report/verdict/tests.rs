@@ -438,6 +438,26 @@ fn a_commit_that_waits_shows_that_a_standby_which_seems_to_stream_is_cut_off() {
 }
 
 #[test]
+fn a_commit_that_the_standbys_have_received_waits_for_their_replay() {
+    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
+    for standby in &mut cluster.members[1..] {
+        (standby.confirms_commits, standby.wal_end) = (Some(true), Some(100));
+        standby.location = Some(99);
+    }
+    cluster.standbys_needed = Some(1);
+    assert_eq!(verdict(&cluster, "").1, "Writes OK on db1");
+    cluster.members[0].awaited_lsn = Some(100);
+    let (writes, text, command) = verdict(&cluster, "");
+    assert_eq!(writes, Writes::Ok, "only some sessions may use remote_apply");
+    assert!(text.ends_with("remote_apply wait for the replay on db2"), "{text}");
+    assert!(command.contains("pg_stat_activity'  # on db2"), "{command}");
+    cluster.members[0].awaits_replay = true;
+    assert_eq!(verdict(&cluster, "").0, Writes::None);
+    cluster.members[2].held_back = true;
+    assert!(verdict(&cluster, "").2.contains("recovery_min_apply_delay"), "a known cause is first");
+}
+
+#[test]
 fn without_the_ramd_of_the_primary_a_lost_standby_makes_writes_uncertain() {
     let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
     cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
