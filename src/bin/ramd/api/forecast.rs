@@ -168,8 +168,7 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         if let (Change::Switchover { .. }, Some(next)) = (change, next)
             && cluster.is_standby_site()
         {
-            let logins: Vec<(String, Logins)> = api.ask_all(&cluster, logins::PATH, TIMEOUT);
-            if logins.iter().any(|(_, it)| it.refused_by.contains(&next.id)) {
+            if logins(api, &cluster).iter().any(|it| it.refused_by.contains(&next.id)) {
                 plan.remark += &format!("; WARNING: a standby cannot connect to {}", next.name);
             }
         }
@@ -243,8 +242,7 @@ fn warnings_of_copy(api: &Api) -> String {
     let server = Address::parse(&primary.pg_address).map(|it| Target::member(&api.daemon, &it));
     let found = server.map(|it| obstacles_to_copy(&it, TIMEOUT / 2)).unwrap_or_default();
     let mut problems = Vec::from_iter(found.into_iter().map(|it| it.problem));
-    let logins: Vec<(String, Logins)> = api.ask_all(&cluster, logins::PATH, TIMEOUT);
-    if logins.iter().any(|(_, it)| it.node_id == primary.id && it.cannot_be_copied) {
+    if logins(api, &cluster).iter().any(|it| it.node_id == primary.id && it.cannot_be_copied) {
         problems.push("pg_basebackup cannot copy a file, which pgraftctl doctor names".to_owned());
     }
     problems.iter().map(|problem| format!("; WARNING: on the primary, {problem}")).collect()
@@ -360,8 +358,8 @@ fn long_transactions(api: &Api, cluster: &Cluster) -> Option<String> {
 pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
     let outlooks = ask_servers(api, cluster, outlook);
     let unlogged = unlogged(&api.daemon);
-    let logins: Vec<(String, Logins)> = api.ask_all(cluster, logins::PATH, TIMEOUT);
-    let custom = BTreeSet::from_iter(logins.iter().flat_map(|(_, it)| it.custom_settings.clone()));
+    let logins = logins(api, cluster);
+    let custom = BTreeSet::from_iter(logins.iter().flat_map(|it| it.custom_settings.clone()));
     let custom = Vec::from_iter(custom);
     let mut settings = ask_servers(api, cluster, move |daemon, id, address| {
         let mut settings = InForce::of(target(daemon, id, address)?, &custom, TIMEOUT / 2);
@@ -373,9 +371,9 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
     })
     .collect::<BTreeMap<_, _>>();
     let answers = outlooks.map(|(id, outlook)| {
-        let refused = logins.iter().filter(|(_, it)| it.refused_by.contains(&id));
-        let refuses = refused.map(|(_, it)| it.node_id).collect();
-        let own = logins.iter().find(|(_, it)| it.node_id == id).map(|(_, it)| it.clone());
+        let refused = logins.iter().filter(|it| it.refused_by.contains(&id));
+        let refuses = refused.map(|it| it.node_id).collect();
+        let own = logins.iter().find(|it| it.node_id == id).cloned();
         let Logins { has_unloaded_files, cannot_start, missed_witnesses, .. } =
             own.unwrap_or_default();
         let settings = settings.remove(&id).unwrap_or_default();
@@ -384,6 +382,14 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
     });
     let spans_zones = api.daemon.pgraft_in_force().spans_zones;
     Facts { servers: answers.collect(), unlogged, spans_zones }
+}
+
+/// What the ramds of the members say about their logins. Other machines may have the same ids.
+fn logins(api: &Api, cluster: &Cluster) -> Vec<Logins> {
+    let is_member =
+        |url: &String| cluster.members.iter().any(|it| it.api_url.as_ref() == Some(url));
+    let answers = api.ask_all(cluster, logins::PATH, TIMEOUT).into_iter();
+    answers.filter(|(url, _)| is_member(url)).map(|(_, logins)| logins).collect()
 }
 
 /// Puts the question to each running server in a thread. The iterator waits for the answers.

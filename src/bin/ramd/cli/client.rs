@@ -268,7 +268,9 @@ fn check_recoveries(answers: &[(String, Cluster)]) -> Result<(), Failure> {
 fn best(answers: Vec<(String, Cluster)>) -> Cluster {
     // The last of several maxima counts, and the first URL is preferred.
     let known = answers.into_iter().rev().map(|(_, cluster)| cluster);
-    known.max_by_key(|cluster| (cluster.has_quorum, cluster.term)).unwrap_or_default()
+    // A former member does not ask the ramds of the nodes that were added later.
+    let ramds = |of: &Cluster| of.members.iter().filter(|it| it.api_url.is_some()).count();
+    known.max_by_key(|it| (it.has_quorum, it.term, ramds(it))).unwrap_or_default()
 }
 
 /// The node may have started the change, and another node would repeat it.
@@ -404,6 +406,13 @@ pub mod tests {
         };
         let urls = vec![node(false, 9), node(true, 6), node(true, 7)];
         assert_eq!(client(urls).cluster().unwrap().term, Some(7));
+    }
+
+    #[test]
+    fn among_equal_answers_the_one_that_knows_most_ramds_counts() {
+        let node = |url: Option<&str>| answers(vec![json!({ "members": [{ "api_url": url }] })]);
+        let cluster = client(vec![node(None), node(Some("http://db1"))]).cluster().unwrap();
+        assert!(cluster.members[0].api_url.is_some());
     }
 
     #[test]

@@ -127,6 +127,7 @@ pub struct KnownMember {
     pub name: String,
     /// `host:port` of its PostgreSQL server.
     pub pg_address: String,
+    pub raft_address: Option<String>,
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use pgraft::storage::Identity;
 use pgraft::sys::{is_stopped, now_boottime_ns};
 
 use super::arrival::Arrival;
-use super::page::{Page, PageError, PageReader};
+use super::page::{Page, PageError, PageReader, raft_address};
 use super::primary_wal::PrimaryWal;
 use super::probe::{Probe, WaitingCommit, consensus_error, probe};
 use super::server::{Postmaster, Server};
@@ -302,6 +302,7 @@ impl Observer {
                 id: member.id,
                 name: member.name.clone(),
                 pg_address: member.pg_address.clone(),
+                raft_address: raft_address(member),
             })
             .collect();
         let pgraft = self.daemon.current_pgraft_conf();

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pgraft::cluster::{Impairment, PgRole, Runner, Version};
+use pgraft::cluster::{Address, Impairment, PgRole, Runner, Version};
 use pgraft::config::Config;
 use pgraft::server::DIVERGED;
 use pgraft::shmem::{
@@ -27,6 +27,11 @@ pub struct Page {
     pub fence: Fence,
     /// The primary in the Raft log; 0 if there is none.
     pub primary_id: u32,
+}
+
+/// `host:port`, as it is in the log.
+pub fn raft_address(member: &MemberView) -> Option<String> {
+    Address::new(&member.host, member.port).ok().map(|address| address.to_string())
 }
 
 impl Deref for Page {

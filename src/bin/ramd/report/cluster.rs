@@ -88,12 +88,8 @@ impl Cluster {
         others: Vec<(String, Cluster)>,
         ask: impl FnOnce(&Member) -> Option<Postgres>,
     ) -> Cluster {
-        let others = others.into_iter().filter(|(_, other)| other.is_same(&self));
-        let (urls, mut views): (Vec<_>, Vec<_>) =
-            others.map(|(url, view)| ((view.reported_by.node_id, url), view)).unzip();
         let reported_by = self.reported_by.clone();
-        views.retain(|view| view.reported_by.node_id != reported_by.node_id);
-        views.push(self);
+        let (urls, views) = self.with_members(others);
         // The last of several maxima counts: this node.
         let best = views.iter().max_by_key(|view| view.rank()).cloned().unwrap_or_default();
         let pgraft = best.reported_by.pgraft.clone();
@@ -164,6 +160,32 @@ impl Cluster {
         }
         merged.problems = merged.findings.iter().map(|found| found.problem.clone()).collect();
         merged
+    }
+
+    /// The URLs and the views of the nodes that belong to this cluster. This node's view is last.
+    fn with_members(
+        self,
+        mut others: Vec<(String, Cluster)>,
+    ) -> (Vec<(u32, String)>, Vec<Cluster>) {
+        others.retain(|(_, other)| other.is_same(&self));
+        let all = others.iter().map(|(_, view)| view).chain([&self]);
+        let best = all.max_by_key(|view| view.rank()).cloned().unwrap_or_default();
+        others.retain(|(_, other)| !other.is_replaced_in(&best));
+        let (urls, mut views): (_, Vec<_>) =
+            others.into_iter().map(|(url, view)| ((view.reported_by.node_id, url), view)).unzip();
+        if !self.is_replaced_in(&best) {
+            views.retain(|view| view.reported_by.node_id != self.reported_by.node_id);
+            views.push(self);
+        }
+        (urls, views)
+    }
+
+    /// Whether a majority has given the id of the node with this view to another machine. A node
+    /// that was removed while it was down still takes itself for a member.
+    fn is_replaced_in(&self, best: &Cluster) -> bool {
+        let address = |of: &Cluster| of.member(self.reported_by.node_id)?.raft_address.clone();
+        (best.has_quorum && !self.has_quorum)
+            && address(self).zip(address(best)).is_some_and(|(own, now)| own != now)
     }
 
     /// The latest version that any node supports, if the cluster does not have it yet.
@@ -288,8 +310,9 @@ mod tests {
         change_snapshot(&mut status, |snapshot| {
             (snapshot.server.state, snapshot.server.info) = (ServerState::Stopped, None);
             let address = "127.0.0.1:5501".to_owned();
+            let (name, raft_address) = ("a".into(), Some("old:7000".into()));
             snapshot.known_members =
-                vec![KnownMember { id: 1, pg_address: address, name: "a".into() }];
+                vec![KnownMember { id: 1, pg_address: address, name, raft_address }];
         });
         Cluster::seen_by(&status)
     }
@@ -422,6 +445,24 @@ mod tests {
             (own.lineage.0, other.lineage.0, other.scope) = (1, lineage, scope.to_owned());
             let merged = own.merge(vec![from(other)]);
             assert_eq!((merged.members.len(), merged.primary_id), (1, None));
+        }
+    }
+
+    #[test]
+    fn a_removed_machine_is_not_taken_for_the_member_that_has_its_id_now() {
+        let mut removed = Cluster { has_quorum: false, ..Cluster::seen_by(&primary()) };
+        removed.reported_by.postgres.accepts_writes = false;
+        removed.members[0].raft_address = Some("old:7000".into());
+        for removed in [removed, stopped(primary())] {
+            let [member, other] = [primary(), standby()].map(|it| Cluster::seen_by(&it));
+            let old = ("http://old".to_owned(), removed.clone());
+            let answers = vec![old.clone(), from(member), from(other.clone())];
+            for own in [other.clone(), removed] {
+                let merged = own.merge(answers.clone());
+                assert_eq!(merged.verdict.text, "Writes OK on node1");
+                assert_eq!(merged.members[0].api_url.as_deref(), Some("http://db1"));
+            }
+            assert_eq!(other.merge(vec![old]).members[0].api_url, None);
         }
     }
 

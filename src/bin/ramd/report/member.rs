@@ -9,7 +9,7 @@ use super::status::Status;
 use crate::model::member::{Member, Role, RoleValues, State};
 use crate::model::reporter::{Activity, NOT_PROBED, Postgres, Reporter};
 use crate::model::state::KnownMember;
-use crate::observe::page::Page;
+use crate::observe::page::{Page, raft_address};
 use crate::observe::snapshot::Standby;
 
 /// The value of [`Member::reason`] for a standby that should stream, but does not.
@@ -19,7 +19,6 @@ pub const NO_CONSENSUS: &str = "does not take part";
 
 impl Member {
     pub fn new(status: &Status, page: &Page, member: &MemberView) -> Member {
-        let raft_address = Address::new(&member.host, member.port).ok();
         let (host, port) = match page.is_witness(member.id) {
             true => (Some(member.host.clone()), Some(member.port)),
             false => host_and_port(&member.pg_address),
@@ -58,7 +57,7 @@ impl Member {
             lag: lag_bytes(status, member.id),
             location: (member.wal_lsn != 0).then_some(member.wal_lsn),
             lsn: (member.wal_lsn != 0).then(|| Lsn(member.wal_lsn).to_string()),
-            raft_address: raft_address.map(|address| address.to_string()),
+            raft_address: raft_address(member),
             raft_leader: page.leader == member.id,
             voter: Some(member.voter),
             reachable: member.reachable,
@@ -76,6 +75,7 @@ impl Member {
             name: name_of(known.id, &known.name),
             host,
             port,
+            raft_address: known.raft_address.clone(),
             ..Member::default()
         }
     }
