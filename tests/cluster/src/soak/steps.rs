@@ -265,7 +265,9 @@ impl Soak<'_> {
         for id in &ids {
             sleep(Duration::from_millis(random.between(500, 15_000) / ids.len() as u64));
             self.say(*id, &format!("mount {disk}"));
-            shell(self.node(*id), &format!("mv {disk} {hidden}; mv -T {disk}.disk {disk}"))?;
+            // ramd may create the directory again between the two renames.
+            let hide = format!("mv {disk} {hidden}.$((n += 1))");
+            shell(self.node(*id), &format!("until mv -T {disk}.disk {disk}; do {hide}; done"))?;
         }
         // Two faults may need a copy, or lose a slot.
         self.round.steps += 1;
