@@ -8,6 +8,9 @@ use std::fmt;
 pub struct Uuid([u8; 16]);
 
 impl Uuid {
+    /// That of no directory and no cluster.
+    pub const NIL: Uuid = Uuid([0; 16]);
+
     /// A UUID of 16 random bytes.
     pub fn from_random(mut bytes: [u8; 16]) -> Uuid {
         bytes[6] = (bytes[6] & 0x0f) | 0x40;

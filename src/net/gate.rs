@@ -119,11 +119,13 @@ impl Rules {
         // A node that was away may know a member as removed that was added again. The member would
         // believe the refusal. Letting it connect is safe: its messages are ignored until another
         // member has reported the present members (`node::members`).
-        let knows_more = hello.cluster.is_some()
-            && hello.cluster == local.cluster
-            && hello.members_at > local.members_at
-            && !bugs::on(Bug::StaleGate);
-        if self.removed.contains(&hello.node) && !knows_more {
+        let has_log = hello.cluster.is_some() && hello.cluster == local.cluster;
+        let knows_more =
+            has_log && hello.members_at > local.members_at && !bugs::on(Bug::StaleGate);
+        let bound = self.bindings.get(&hello.node).copied().flatten();
+        let is_replaced = (has_log && hello.members_at < local.members_at)
+            && bound.is_some_and(|it| ![hello.directory, Uuid::NIL].contains(&it));
+        if is_replaced || (self.removed.contains(&hello.node) && !knows_more) {
             return Err(Refusal::Removed);
         }
         // A clone of a member's machine has the same directory UUID, so the address is compared.
@@ -134,8 +136,8 @@ impl Rules {
         if self.live.values().any(another) {
             return Err(Refusal::DuplicateNode);
         }
-        match self.bindings.get(&hello.node) {
-            Some(Some(bound)) if *bound != hello.directory && !bugs::on(Bug::WipedVotes) => {
+        match bound {
+            Some(bound) if bound != hello.directory && !bugs::on(Bug::WipedVotes) => {
                 Err(Refusal::WrongDirectory)
             }
             _ => Ok(()),
@@ -337,6 +339,23 @@ mod tests {
         assert_eq!(gate.judge(&at(5)), Err(Refusal::Removed));
         assert_eq!(gate.judge(&at(6)), Ok(()));
         assert_eq!(gate.judge(&Hello { cluster: None, ..at(6) }), Err(Refusal::Removed));
+    }
+
+    #[test]
+    fn a_former_member_whose_id_was_given_out_again_is_told_of_its_removal() {
+        let at =
+            |index, hello| Hello { cluster: Some(uuid(100)), members_at: LogIndex(index), ..hello };
+        for (bound, index, refusal) in [
+            (uuid(2), 4, Refusal::Removed),
+            // This node may have missed the replacement.
+            (uuid(2), 6, Refusal::WrongDirectory),
+            // The member is distrusted.
+            (Uuid::NIL, 4, Refusal::WrongDirectory),
+        ] {
+            let (gate, other) = (gate(), at(index, hello(2, 7)));
+            gate.update(at(5, hello(1, 1)), [(other.node, Some(bound))].into(), [].into());
+            assert_eq!(gate.judge(&other), Err(refusal));
+        }
     }
 
     #[test]

@@ -142,11 +142,10 @@ impl ConnectionPolicy {
         let known = cx.known_members().values().map(|member| (member.id, member.directory));
         let reported = self.reported.directories.iter().map(|(node, known)| (*node, *known));
         let mut directories: BTreeMap<NodeId, Option<Uuid>> = known.chain(reported).collect();
-        // No directory has the nil UUID, so a distrusted member always has a wrong one.
-        let nil = Some(Uuid::from_bytes([0; 16]));
+        // A distrusted member always has a wrong directory.
         for (node, directory) in &mut directories {
             if self.distrusted.contains(node) {
-                *directory = nil;
+                *directory = Some(Uuid::NIL);
             }
         }
         let mut removed = cx.cluster.removed.clone();

@@ -257,7 +257,7 @@ fn start_consensus(api: &Api) -> Result<(), ApiError> {
     let (data, config) = (&api.daemon.settings.data, &api.daemon.pgraft);
     if StateCopy::load(data, &config.cluster_id).is_none() {
         let mut copy = state_in(data, config);
-        (copy.state.uuid, copy.state.version) = (Some(Uuid::from_bytes([0; 16])), Version::LATEST);
+        (copy.state.uuid, copy.state.version) = (Some(Uuid::NIL), Version::LATEST);
         copy.store(data, &config.cluster_id).map_err(refused)?;
     }
     let started =

@@ -17,6 +17,7 @@ use pgraft::repair::Stage;
 use pgraft::server::auto_conf;
 use pgraft::server::reconciler::SavedSettings;
 use pgraft::server::release::{self, LEFT_FILE};
+use pgraft::shmem::NodeState;
 
 use super::change::{confirm, dry_run, execute};
 use super::client::Client;
@@ -192,6 +193,13 @@ fn is_incomplete(settings: &Settings) -> Result<bool, Failure> {
     Ok(state.progress.stage != Stage::None)
 }
 
+/// Whether this node knows that it was removed. Another one may have its id now.
+fn is_removed(settings: &Settings) -> bool {
+    let read = |config| PageReader::new(settings, &config).read().ok();
+    let page = Config::load(&settings.pgraft_config).ok().and_then(read);
+    page.is_some_and(|page| page.state == NodeState::Removed)
+}
+
 /// The host of a member, unless it is an address of this machine.
 fn runs_elsewhere(cluster: &Cluster, node: u32) -> Option<&str> {
     let host = cluster.member(node)?.host.as_deref()?;
@@ -204,7 +212,8 @@ impl Options {
         let cluster = Client::new(&self.how.connection).and_then(|client| client.cluster());
         let own = Config::load(&settings.pgraft_config).map(|own| own.node_id.get());
         cluster.ok().zip(own.ok()).is_some_and(|(cluster, own)| {
-            cluster.verdict.node_id == Some(own) && runs_elsewhere(&cluster, own).is_none()
+            cluster.verdict.node_id == Some(own)
+                && (runs_elsewhere(&cluster, own).is_none() && !is_removed(settings))
         })
     }
 
@@ -249,6 +258,9 @@ impl Options {
                 ));
             }
         };
+        if is_removed(settings) {
+            return Ok(None);
+        }
         if let Some(host) = runs_elsewhere(&cluster, own) {
             let refusal = refused(format!("node {own} runs at {host}, which is not this machine"));
             return self.force.then_some(None).ok_or(refusal.hint(
