@@ -37,6 +37,15 @@ pub struct StateCopy {
     pub state: ClusterState,
 }
 
+/// The message and the hint for a recovery that would replace the cluster of one of
+/// [`Survivor::newcomers`].
+pub fn refusal_for_newcomer(node: u32) -> (String, &'static str) {
+    let hint = "Check the status there. If that node has a majority, no recovery is needed: see \
+                docs/troubleshooting.md#replace-raft_data_dir. Otherwise, include it with --url, \
+                or stop it.";
+    (format!("node {node} answers, and has joined the cluster later"), hint)
+}
+
 /// What a node knows after a disaster. It contains no secrets.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "ramd", derive(serde::Serialize, serde::Deserialize), serde(default))]
@@ -59,6 +68,8 @@ pub struct Survivor {
     pub witnesses: BTreeSet<u32>,
     /// The other members that are connected.
     pub heard: BTreeSet<u32>,
+    /// The connected nodes that have joined after the end of its log.
+    pub newcomers: BTreeSet<u32>,
     /// Whether it reaches a majority.
     pub has_quorum: bool,
     /// Whether a recovered cluster has replaced its own.

@@ -5,7 +5,7 @@
 use super::effects::Effects;
 use super::failover::lease::Lease;
 use super::failures;
-use super::members::peers::Peers;
+use super::members::peers::{Peer, Peers};
 use crate::bugs::{self, Bug};
 use crate::cluster::recovery::RECOVERED_WITHOUT;
 use crate::cluster::{
@@ -23,6 +23,12 @@ pub const WRONG_DIRECTORY: &str = "\
     raft_data_dir is not the directory that joined (wiped, restored or of another node); remove \
     the node from the cluster and add it again";
 
+/// A part of the error of a node that does not know the present members.
+pub const JOINED_LATER: &str =
+    "has joined while this node was away, and counts only once a former member has confirmed that";
+
+/// A member that is connected has reported a new member by this time.
+const INTRODUCTION_NS_MAX: u64 = 3_000_000_000;
 /// A peer that sent nothing for this long counts as unreachable: each sends a report every second.
 const SILENT_US_MAX: i64 = 2_500_000;
 /// A peer counts as unreachable if one of the two connections is missing for longer than it takes
@@ -283,6 +289,17 @@ impl<E: Effects> Context<E> {
         self.peers.get(node).is_some_and(|peer| peer.one_way_since_ns.is_none_or(is_recent))
     }
 
+    /// The connected nodes that have joined after the end of this node's log.
+    pub(super) fn newcomers(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+        let is_known = |node: NodeId| {
+            self.raft.membership().contains(node) || self.known_members().contains_key(&node)
+        };
+        self.peers.iter().filter(move |(node, peer)| {
+            (!self.is_unformed() && peer.hello.cluster == self.cluster_uuid())
+                && (peer.applied > self.cluster.applied && !is_known(*node) && self.is_heard(*node))
+        })
+    }
+
     /// The nodes of `raft_peer_addresses` that are not connected.
     pub(super) fn missing_peers(&self) -> impl Iterator<Item = &Address> {
         let is_known =
@@ -340,10 +357,17 @@ impl<E: Effects> Context<E> {
             }
             NodeState::Joining => "waiting for pgraft_add_node() on a member".to_owned(),
             NodeState::Removed => "this node was removed from the cluster".to_owned(),
-            _ if !self.raft.has_quorum() => match self.unreached() {
-                unreached if unreached.is_empty() => "no leader is known".to_owned(),
-                unreached => format!("no quorum: not reached: {unreached}"),
-            },
+            _ if !self.raft.has_quorum() => {
+                let is_old = |peer: &Peer| self.fx.now_ns() >= peer.since_ns + INTRODUCTION_NS_MAX;
+                let newcomer = self.newcomers().find(|(_, peer)| is_old(peer));
+                match (self.unreached(), newcomer) {
+                    (unreached, _) if unreached.is_empty() => "no leader is known".to_owned(),
+                    (unreached, None) => format!("no quorum: not reached: {unreached}"),
+                    (unreached, Some((node, _))) => {
+                        format!("no quorum: not reached: {unreached}; node {node} {JOINED_LATER}")
+                    }
+                }
+            }
             _ => String::new(),
         }
     }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Known, has_diverged};
 use crate::bugs::{self, Bug};
+use crate::cluster::recovery::refusal_for_newcomer;
 use crate::cluster::{Recovery, Survivor, WalPosition};
 use crate::lsn::Lsn;
 use crate::raft::NodeId;
@@ -46,6 +47,9 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
         }
         let text = "The cluster is recovered already.\n".to_owned();
         return Ok(Plan { founder: None, survivors: ids, can_replay: None, doubt: None, text });
+    }
+    if let Some((message, hint)) = best.newcomers.first().copied().map(refusal_for_newcomer) {
+        return refuse(message, hint);
     }
     let lost = lost_members(best, &survivors)?;
     // An interrupted recovery has given up some of them already.

@@ -4,7 +4,7 @@
 
 use super::records::own_record;
 use crate::bugs::{self, Bug};
-use crate::cluster::recovery::timeline_after;
+use crate::cluster::recovery::{refusal_for_newcomer, timeline_after};
 use crate::cluster::{
     Answer, ClusterState, Done, Failure, FailureKind, PgRole, Recovery, SKIPPED_TERMS, Site,
     SiteRole, StateCopy, Survivor, Uuid, WalPosition,
@@ -42,6 +42,7 @@ pub(crate) fn survey<E: Effects>(cx: &Context<E>, primary_wal: (u64, u64)) -> Su
             .filter(|it| cx.is_heard(**it))
             .map(|it| it.get())
             .collect(),
+        newcomers: cx.newcomers().map(|(node, _)| node.get()).collect(),
         has_quorum: has_quorum(cx),
         is_superseded: cx.is_superseded(),
         primary_lsn: if primary_wal.0 == copy.state.epoch() { primary_wal.1 } else { 0 },
@@ -122,6 +123,10 @@ impl Pending {
         if has_quorum(cx) {
             let hint = "Remove lost nodes with pgraft_remove_node().";
             return refuse("a majority of the nodes answers".to_owned(), hint);
+        }
+        if let Some((node, _)) = cx.newcomers().next() {
+            let (message, hint) = refusal_for_newcomer(node.get());
+            return refuse(message, hint);
         }
         if primary.is_none() && !site.other.is_empty() && !site.follows() {
             let hint = "Use pgraftctl recover, which asks that site.";

@@ -123,6 +123,49 @@ fn a_second_server_with_the_id_of_a_member_is_refused() {
 }
 
 #[test]
+fn a_node_that_was_replaced_while_it_was_down_learns_of_its_removal() {
+    with(Cluster::form("amnesia-replaced", Options::calm()), |cluster| {
+        cluster.node_mut(3).kill();
+        let leader = leader_among(cluster, &[1, 2])?.0;
+        let mut session = cluster.node(leader).session()?;
+        session.run("SELECT pgraft_remove_node(3)")?;
+        let new = stranger(cluster, &[("raft_node_id", "3")])?;
+        session
+            .run(&format!("SELECT pgraft_add_node('{}', 3)", cluster.node(new).raft_address()))?;
+        await_voters(cluster, &[1, 2, 3], &[1, 2, new])?;
+        cluster.node_mut(3).start()?;
+        await_state(cluster.node(3), "removed")?;
+        equal(Status::of(cluster.node(new))?.get("state"), "member", "the successor")
+    });
+}
+
+#[test]
+fn a_node_that_knows_none_of_the_present_members_is_not_recovered() {
+    with(Cluster::form("amnesia-newcomers", Options::calm()), |cluster| {
+        cluster.node_mut(3).kill();
+        leader_among(cluster, &[1, 2])?;
+        let mut session = cluster.node(1).session()?;
+        for voters in [&[1, 2, 3, 4][..], &[1, 2, 3, 4, 5]] {
+            let new = stranger(cluster, &[])?;
+            let address = cluster.node(new).raft_address();
+            session.run(&format!("SELECT pgraft_add_node('{address}', {new})"))?;
+            await_voters(cluster, voters, &[1, new])?;
+        }
+        for (gone, voters) in [(1, &[2, 3, 4, 5][..]), (2, &[3, 4, 5])] {
+            let remove = format!("SELECT pgraft_remove_node({gone})");
+            wait_for(&remove, SOON, || Ok(Some(cluster.node(4).session()?.run(&remove)?)))?;
+            await_voters(cluster, voters, &[4, 5])?;
+            cluster.node_mut(gone).kill();
+        }
+        cluster.node_mut(3).start()?;
+        await_trouble(cluster.node(3), "has joined while this node was away")?;
+        let error = cluster.node(3).session()?.error("SELECT pgraft_recover('{1,2}')")?;
+        is_error(&error, "55000", &["has joined the cluster later"])?;
+        leader_among(cluster, &[4, 5]).map(drop)
+    });
+}
+
+#[test]
 fn initial_nodes_with_the_same_id_do_not_form_a_cluster() {
     let options = Options { nodes: 2, ..Options::default() };
     with(Cluster::prepare("amnesia-twins", options), |cluster| {

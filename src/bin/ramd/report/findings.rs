@@ -3,7 +3,7 @@
 
 use pgraft::cluster::recovery::RECOVERED_WITHOUT;
 use pgraft::cluster::{Impairment, SiteRole};
-use pgraft::node::WRONG_DIRECTORY;
+use pgraft::node::{JOINED_LATER, WRONG_DIRECTORY};
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::repair::AFTER_PROMOTION;
 use pgraft::server::RESTORE_MAY_LOSE;
@@ -151,9 +151,15 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             && (leader_answers || member.is_cut_off)
         {
             let (name, own) = (&member.name, reporters.iter().find(|it| it.node_id == member.id));
-            if own.is_some_and(|it| it.pgraft.last_error.contains(WRONG_DIRECTORY)) {
-                let command = format!("{LOGS} {name}  # {REPLACE_RAFT}");
+            let says = |part| own.is_some_and(|it| it.pgraft.last_error.contains(part));
+            let command = format!("{LOGS} {name}  # {REPLACE_RAFT}");
+            if says(WRONG_DIRECTORY) {
                 add(&format!("{name} must join again: its raft_data_dir is an old copy"), &command);
+            } else if says(JOINED_LATER) {
+                add(
+                    &format!("{name} must join again: it reaches no member that it knows"),
+                    &command,
+                );
             } else {
                 add(&format!("{name} runs, but has no contact with the Raft leader"), DOCTOR);
             }
@@ -267,6 +273,8 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     {
         let problem = format!("{}, which answers, is not a member of the cluster", own.name);
         add(&problem, &format!("pgraftctl join {} HOST:PORT", own.node_id));
+    } else if !cluster.has_quorum && own.pgraft.last_error.contains(JOINED_LATER) {
+        add(&format!("{}: {}", own.name, own.pgraft.last_error), "");
     } else if !cluster.has_quorum && !cluster.members.is_empty() {
         add("if the majority is lost for good, \"pgraftctl recover\" shows how to go on", "");
     } else if !cluster.has_quorum {
