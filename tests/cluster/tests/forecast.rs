@@ -283,8 +283,16 @@ fn a_rolling_restart_spares_a_standby_that_could_not_connect_again() {
         let hba = primary.data().join("pg_hba.conf");
         let rules = std::fs::read_to_string(&hba).unwrap();
         std::fs::write(&hba, format!("host replication all all reject\n{rules}")).unwrap();
-        primary.reload();
-        primary.await_output(&restart, "node2: it could not connect to node1 again")
+        primary.await_output(&restart, "WARNING: pg_hba.conf has changed")?;
+        let refusal = "node2: it could not connect to node1 again";
+        let (code, text) = primary.pgraftctl(&["restart", "--all", "--in-place", "--yes"])?;
+        expect(code == 1 && text.contains(refusal), || text.clone())?;
+        primary.await_output(&restart, refusal)?;
+        primary.change(&["pause"])?;
+        ["1", "2"].into_iter().try_for_each(|node| {
+            let warning = "WARNING: node2 could not connect to node1 again";
+            primary.await_output(&["restart", node, "--dry-run"], warning)
+        })
     });
 }
 

@@ -28,6 +28,7 @@ use crate::observe::in_force::InForce;
 use crate::observe::settings::in_log;
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
+use crate::observe::unloaded;
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::confirmers::{TOO_FEW_STANDBYS, effect_on_commits, lacks_confirmers};
 use crate::report::findings::{full_disk, full_state_disk};
@@ -135,6 +136,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     }
     let stops = matches!(plan.executor, Executor::Reconciler(Command::Stop | Command::Restart))
         && status.page().is_ok_and(|page| page.primary_id == page.node_id && !page.paused);
+    if plan.executor == Executor::Reconciler(Command::Restart) {
+        plan.remark += &warnings_of_restart(api, stops);
+    }
     if plan.replaces.is_none() && !stops {
         return Ok(plan);
     }
@@ -231,6 +235,31 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let refuses = matches!(change, Change::Switchover { .. });
     plan.text += &warnings(forecast::of(&cluster, &facts, next), refuses)?;
     Ok(plan)
+}
+
+/// What would end the replication from or to this server, which lasts only because its connections
+/// are open. `is_replaced`: it is the primary, and a standby would take over.
+fn warnings_of_restart(api: &Api, is_replaced: bool) -> String {
+    let (cluster, own) = (api.cluster(), api.daemon.pgraft.node_id.get());
+    let is_cut = |it: &&Member| {
+        (it.state == State::Streaming && it.roles.replicate_from.is_none())
+            && Some(it.id) != cluster.primary_id
+            && (it.id == own || cluster.primary_id == Some(own))
+    };
+    let standbys = Vec::from_iter(cluster.members.iter().filter(is_cut));
+    let primary = cluster.primary_id.and_then(|id| cluster.member(id));
+    let Some(primary) = primary.filter(|_| !standbys.is_empty()) else { return String::new() };
+    let mut text = String::new();
+    if primary.id == own && unloaded::has_rules(&api.daemon, TIMEOUT / 3) {
+        text += &format!("; {}", logins::UNTRIED_RULES);
+    }
+    let answers = if is_replaced { Vec::new() } else { logins(api, &cluster) };
+    for refused in answers.iter().filter(|it| it.refused_by.contains(&primary.id)) {
+        if let Some(Member { name, .. }) = standbys.iter().find(|it| it.id == refused.node_id) {
+            text += &format!("; WARNING: {name} could not connect to {} again", primary.name);
+        }
+    }
+    text
 }
 
 /// What would make a copy of the primary fail. Another method of copying may still succeed.

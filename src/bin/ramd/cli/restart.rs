@@ -69,12 +69,12 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
         notice!("{name} is delayed and stays stopped. `pgraftctl start {name}` starts it.");
     }
     let is_due = |member: &&&Member| !is_kept(member) && is_named(member);
+    let changes = primary.iter().find(is_due).map_or(Ok(Vec::new()), |it| restart.check(it))?;
     for standby in standbys.iter().filter(is_due) {
         restart.check(standby)?;
         primary.iter().try_for_each(|primary| restart.check_return(standby, primary))?;
     }
     let primary = primary.iter().find(is_due);
-    let changes = primary.map_or(Ok(Vec::new()), |primary| restart.check(primary))?;
     let restart_standbys =
         || standbys.iter().filter(is_due).try_for_each(|standby| restart.standby(standby));
     match primary {
@@ -133,8 +133,25 @@ impl Restart<'_> {
             Failure { message, ..failure }
         };
         let answer = change::dry_run(&client_of(&self.client, member)?, &restart).map_err(named)?;
-        let limits = answer.data::<DryRun>()?.limits.unwrap_or_default();
+        let DryRun { would, limits, .. } = answer.data()?;
+        if would.contains(logins::UNTRIED_RULES) {
+            self.load_rules(member)?;
+        }
+        let limits = limits.unwrap_or_default();
         Ok(limits.values().map(|limit| limit.configured.cmp(&limit.primary)).collect())
+    }
+
+    /// Lets the standbys try the new `pg_hba.conf` of the primary while they are still connected.
+    fn load_rules(&self, primary: &Member) -> Result<(), Failure> {
+        if self.how.mode.dry_run || !self.how.mode.yes || self.is_single {
+            notice!("{}: {}.", primary.name, logins::UNTRIED_RULES);
+            return Ok(());
+        }
+        notice!("{}, whose pg_hba.conf has changed:", primary.name);
+        expect(control(self.how, &self.client, primary, Command::Reload)?)?;
+        // The answers in the caches of the ramds are from before the reload.
+        sleep(logins::INTERVAL);
+        Ok(())
     }
 
     /// Says what the switchover at the end would lose, and fails if it is known to fail.

@@ -10,6 +10,11 @@ pub const PATH: &str = "/api/v1/logins";
 /// number of logins that its clients can cause.
 pub const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The warning for a restart of the primary. After a reload, the standbys can try their logins
+/// while their connections still last.
+pub const UNTRIED_RULES: &str = "WARNING: pg_hba.conf has changed, and may refuse the standbys \
+                                 after the restart, so first reload the server";
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Logins {
     pub node_id: u32,

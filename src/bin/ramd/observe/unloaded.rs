@@ -43,6 +43,18 @@ pub fn files(daemon: &Daemon, timeout: Duration) -> Vec<PathBuf> {
     changed(daemon, timeout).into_iter().flatten().filter(|file| first.contains(file)).collect()
 }
 
+/// Whether `pg_hba.conf`, or a file that it includes, has changed.
+pub fn has_rules(daemon: &Daemon, timeout: Duration) -> bool {
+    let Ok(Ok(rows)) = Target::local(daemon).map(|own| query(&own, SQL, timeout)) else {
+        return false;
+    };
+    let Some([Some(loaded_ms), _, Some(rules), _]) = rows.first().map(Vec::as_slice) else {
+        return false;
+    };
+    let is_new = |file: &PathBuf| loaded_ms.parse().is_ok_and(|ms| is_changed(file, ms));
+    with_included(rules.into(), in_rules).iter().any(is_new)
+}
+
 fn changed(daemon: &Daemon, timeout: Duration) -> Option<Vec<PathBuf>> {
     let rows = query(&Target::local(daemon).ok()?, SQL, timeout).ok()?;
     let mut values = rows.into_iter().flatten().flatten();
