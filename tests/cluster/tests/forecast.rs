@@ -562,7 +562,7 @@ fn with_remote_apply_a_standby_whose_replay_is_paused_confirms_no_commit() {
 }
 
 #[test]
-fn status_reports_commits_that_wait_for_a_replay_which_queries_hold_up() {
+fn status_tells_whether_commits_end_with_each_value_of_synchronous_commit() {
     let pgraft = "synchronous_mode = quorum".to_owned();
     let postgresql = "max_standby_streaming_delay = -1".to_owned();
     let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
@@ -579,9 +579,18 @@ fn status_reports_commits_that_wait_for_a_replay_which_queries_hold_up() {
         node.change(&["config", "set", "synchronous_commit=remote_apply"])?;
         node.await_output(&["status"], "NO WRITES: commits on node1 wait for the replay on")?;
         node.await_output(&["doctor"], "wait for the replay on")?;
-        drop(readers);
+        let [first, second] = readers;
+        drop(first);
         commit.join().unwrap()?;
-        node.await_healthy_cluster()
+        node.await_output(&["doctor"], "a query keeps node3 from confirming commits")?;
+        node.await_output(&["stop", "2", "--dry-run"], "commits wait until it is back")?;
+        drop(second);
+        node.await_healthy_cluster()?;
+        node.change(&["config", "set", "synchronous_commit=local"])?;
+        node.change(&["stop", "2", "--yes"])?;
+        node.change(&["stop", "3", "--yes"])?;
+        node.await_output(&["status"], "Writes OK on node1, but only because synchronous_commit")?;
+        run(node, "INSERT INTO t VALUES (1)")
     });
 }
 

@@ -31,7 +31,7 @@ pub fn run(connection: &Connection) -> Result<Exit, Failure> {
     }
     found.extend(cluster.waivers.iter().map(|waiver| {
         let problem = format!("synchronous_commit lets a failover lose the commits of {waiver}");
-        let advice = "Unless that is intended, reset it with ALTER DATABASE or ALTER ROLE.";
+        let advice = "Unless that is intended, reset it for the database, the role or the server.";
         Finding::new(text(&problem), advice).on("cluster")
     }));
     let nodes = cluster.members.iter().chain(&cluster.witnesses);

@@ -125,7 +125,7 @@ pub struct Member {
     /// Whether it is a standby with a setting such as `recovery_target_time`.
     #[serde(skip)]
     pub has_recovery_target: bool,
-    /// Whether it does not connect to its source, because a query holds up its replay.
+    /// Whether a query holds up its replay for long, or keeps it from connecting to its source.
     #[serde(skip)]
     pub awaits_query: bool,
     /// The end of the WAL of a commit on its server that has waited for standbys for seconds.

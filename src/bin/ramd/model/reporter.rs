@@ -125,7 +125,7 @@ pub struct Postgres {
     pub is_idle: bool,
     /// Whether it is a standby with a setting such as `recovery_target_time`.
     pub has_recovery_target: bool,
-    /// Whether it does not connect to its source, because a query holds up its replay.
+    /// Whether a query holds up its replay for long, or keeps it from connecting to its source.
     pub awaits_query: bool,
     /// Whether this standby has long lacked a segment that an archive could have.
     pub misses_segment: bool,

@@ -19,6 +19,9 @@ pub const OWN_NAMES: &str = "\
       AND NOT (setting ~ '^ANY [0-9]+ [(]pgraft_[0-9]+(, pgraft_[0-9]+)*[)]$' \
         AND coalesce(sourcefile ~ 'postgresql.auto.conf$', true))";
 
+/// The entry of [`ServerInfo::waivers`] for the default of all sessions.
+pub const ALL_ROLES: &str = "all roles";
+
 pub const NO_MONITOR: &str = "the role of ramd lacks the privileges of pg_monitor";
 
 /// One row about the server, then one for each of its standbys. A standby that has replayed all
@@ -65,10 +68,12 @@ const SQL: &str = "\
       AND 'RecoveryApplyDelay' IN (SELECT wait_event FROM pg_stat_get_activity(NULL)), \
     r AND EXISTS (SELECT FROM unnest(ARRAY['', '_lsn', '_name', '_time', '_xid']) kind \
       WHERE current_setting('recovery_target' || kind) <> ''), \
-    r AND NOT streams AND EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
+    r AND EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
       WHERE backend_type = 'startup' \
         AND wait_event ~ '^(relation|Buffer(Pin|Cleanup)|RecoveryConflict)'), \
     NOT r AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'pgraft'), \
+    EXISTS (SELECT FROM pg_settings WHERE name = 'synchronous_commit' \
+      AND setting ~ 'off|local' AND source IN ('configuration file', 'command line')), \
     pg_has_role('pg_read_all_stats', 'USAGE') \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
@@ -117,6 +122,11 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
     let standbys: Vec<Standby> = standbys.iter().filter_map(standby).collect();
     let connected = standbys.iter().filter(|it| it.state == "streaming");
     let connected = Vec::from_iter(connected.map(|it| it.name.as_str()));
+    let mut waivers: Vec<String> =
+        text(12).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default();
+    if text(23) == Some("t") && !waivers.iter().any(|it| it == ALL_ROLES) {
+        waivers.insert(0, ALL_ROLES.to_owned());
+    }
     Some(ServerInfo {
         in_recovery: text(0)? == "t",
         timeline: text(1)?.parse().ok()?,
@@ -132,7 +142,7 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
         pending_restart: text(10)? == "t",
         lacks_pgraft: text(11)? == "t",
         consensus_error: None,
-        waivers: text(12).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default(),
+        waivers,
         lacks_named_standbys: text(13) == Some("t"),
         named_standbys: text(14).map(|names| NamedStandbys::parse(names, &connected)),
         awaits_replay: text(15) == Some("t"),

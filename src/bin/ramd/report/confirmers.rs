@@ -35,12 +35,13 @@ pub fn confirms(member: &Member, primary: &Member, spans_zones: bool) -> bool {
 /// also with that of a new primary, to which it connects only when it has replayed all that it has.
 pub fn keeps_up(cluster: &Cluster, member: &Member, of_next: bool) -> bool {
     let primary = cluster.members.iter().find(|it| it.is_primary() && it.is_up());
-    let must_replay = of_next || primary.is_some_and(|it| it.awaits_replay);
+    let awaits_replay = primary.is_some_and(|it| it.awaits_replay);
     // Only its own ramd knows whether it streams.
     let is_idle = member.accepts_writes.is_some() && member.state != State::Streaming;
     let is_cut_off = (primary.is_some() && member.reason == NO_WAL)
         || (of_next && member.has_full_disk)
-        || (member.holds_replay() && (must_replay || is_idle))
+        || (member.holds_replay() && (of_next || awaits_replay || is_idle))
+        || (member.awaits_query && awaits_replay)
         || [receives_nothing(member.id), not_vouched(member.id)]
             .iter()
             .any(|end| cluster.problems.iter().any(|it| it.ends_with(end)));

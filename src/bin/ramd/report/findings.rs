@@ -12,6 +12,7 @@ use pgraft::shmem::NodeState;
 
 use super::confirmers::confirms;
 use super::forecast::misses_wal;
+use super::member::NO_WAL;
 use super::successor::{is_irreplaceable, obstacle};
 use crate::base::error::{NO_DATA, NO_WAL_DISK};
 use crate::model::cluster::{Cluster, Writes};
@@ -133,6 +134,7 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
         .find(|m| m.is_promoted && m.is_primary())
         .map_or(0, |primary| primary.failover_slots);
     let has_primary = cluster.members.iter().any(|m| m.is_primary() && m.is_up());
+    let awaits_replay = cluster.members.iter().any(|it| it.is_primary() && it.awaits_replay);
     // Without the leader's ramd, `reachable` shows only the connections of a follower.
     let leader_answers = reporters.iter().any(|own| Some(own.node_id) == cluster.leader_id);
     for member in cluster.members.iter().chain(&cluster.witnesses) {
@@ -167,6 +169,10 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
             let name = &member.name;
             let command = format!("pgraftctl restart {name}  # if this lasts");
             add(&format!("{name} is connected, but receives no WAL from its source"), &command);
+        } else if member.awaits_query && member.confirms_commits == Some(true) && awaits_replay {
+            let name = &member.name;
+            let problem = format!("a query keeps {name} from confirming commits with remote_apply");
+            add(&problem, &end_query(member));
         } else if member.voter == Some(false) && has_primary {
             let name = &member.name;
             let problem =
@@ -418,6 +424,7 @@ pub fn command(member: &Member) -> String {
         }
         _ if member.holds_replay() && !member.held_back => resume_replay(member),
         _ if member.awaits_query => end_query(member),
+        _ if member.reason == NO_WAL => format!("{LOGS} {name}  # and {DOCTOR}"),
         _ => format!("{LOGS} {name}"),
     }
 }

@@ -124,7 +124,7 @@ impl Postgres {
             is_stopping: status.snapshot.server.is_stopping,
             misses_wal: info.is_some_and(|info| info.misses_wal),
             has_recovery_target: info.is_some_and(|info| info.has_recovery_target),
-            awaits_query: info.is_some_and(|info| info.awaits_query),
+            awaits_query: info.is_some_and(|it| it.awaits_query && (it.is_idle || !it.streaming)),
             is_idle: info.is_some_and(|info| info.is_idle),
             misses_segment: info.is_some_and(|info| info.misses_segment),
             waivers: info.map(|info| info.waivers.clone()).unwrap_or_default(),

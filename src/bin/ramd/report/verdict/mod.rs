@@ -20,6 +20,9 @@ use crate::model::finding::Finding;
 use crate::model::member::{Member, State};
 use crate::model::reporter::{Help, Pgraft};
 use crate::observe::page::PageError;
+use crate::observe::probe::ALL_ROLES;
+
+const WAIVED: &str = ", but only because synchronous_commit is off or local; otherwise, ";
 
 impl Verdict {
     /// `pgraft` is the status of the node that knows most of the cluster.
@@ -27,8 +30,11 @@ impl Verdict {
         if let Some(member) = writer(cluster).filter(|_| !cluster.is_standby_site()) {
             let node_id = Some(member.id);
             if let Some((why, command)) = why_commits_wait(cluster, pgraft, member) {
-                let text = format!("NO WRITES: {why}");
-                return Verdict { writes: Writes::None, node_id, text, command };
+                let (writes, text) = match is_waived(cluster, pgraft, member) {
+                    true => (Writes::Ok, format!("Writes OK on {}{WAIVED}{why}", member.name)),
+                    false => (Writes::None, format!("NO WRITES: {why}")),
+                };
+                return Verdict { writes, node_id, text, command };
             }
             if let Some(why) = why_unknown(cluster, member) {
                 let text = format!("WRITES UNKNOWN: {why}");
@@ -93,6 +99,12 @@ pub fn next_step(cluster: &Cluster) -> Option<String> {
 
 fn has_failed_disk(pgraft: &Pgraft) -> bool {
     pgraft.server_problems.iter().any(|it| it.ends_with(Impairment::DiskFailed.name()))
+}
+
+/// Whether commits end on `primary` by default, even if no standby confirms them.
+fn is_waived(cluster: &Cluster, pgraft: &Pgraft, primary: &Member) -> bool {
+    let is_stalled = primary.reason.ends_with(Impairment::WalStalled.name());
+    cluster.waivers.iter().any(|it| it == ALL_ROLES) && !is_stalled && !has_failed_disk(pgraft)
 }
 
 /// Why no commit ends on a `primary` whose fence is open, and the command that helps.

@@ -217,7 +217,7 @@ fn a_standby_that_cannot_connect_is_named_before_a_lost_one() {
     (cluster.members[0].accepts_writes, cluster.members[0].awaited_lsn) = (Some(true), Some(1));
     cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
     cluster.members[2].reason = NO_WAL.to_owned();
-    assert_eq!(verdict(&cluster, "").2, "pgraftctl logs db3");
+    assert_eq!(verdict(&cluster, "").2, "pgraftctl logs db3  # and pgraftctl doctor");
     cluster.members[2].confirms_commits = Some(false);
     cluster.members[2].roles.synchronous = Some(false);
     assert!(verdict(&cluster, "").1.contains("the roles of db3"));
@@ -416,6 +416,9 @@ fn commits_may_wait_for_more_standbys_than_the_log_names() {
     let (_, text, command) = verdict(&cluster, "");
     assert_eq!(text, "NO WRITES: commits on db1 wait for a standby");
     assert_eq!(command, "pgraftctl start db3");
+    let waived = |whom: &str| Cluster { waivers: vec![whom.to_owned()], ..cluster.clone() };
+    assert_eq!(verdict(&waived("role app"), "").0, Writes::None);
+    assert_eq!(verdict(&waived(ALL_ROLES), "").0, Writes::Ok);
     cluster.members[2].state = State::Unreachable;
     assert!(verdict(&cluster, "").2.ends_with("lost for good: docs/operations/lost.md"));
     cluster.members[2].state = State::Streaming;
