@@ -200,10 +200,14 @@ fn is_removed(settings: &Settings) -> bool {
     page.is_some_and(|page| page.state == NodeState::Removed)
 }
 
-/// The host of a member, unless it is an address of this machine.
-fn runs_elsewhere(cluster: &Cluster, node: u32) -> Option<&str> {
-    let host = cluster.member(node)?.host.as_deref()?;
-    UdpSocket::bind((host, 0)).is_err().then_some(host)
+/// Where the member with the id of this node runs, if that is not this machine, or not the address
+/// that this node has had.
+fn runs_elsewhere<'a>(cluster: &'a Cluster, settings: &Settings, node: u32) -> Option<&'a str> {
+    let member = cluster.member(node)?;
+    let state: State = read_json(&settings.state.join("state.json")).unwrap_or_default();
+    let own = state.members.into_iter().find(|it| it.id == node).and_then(|it| it.raft_address);
+    let other = member.raft_address.as_deref().filter(|now| own.is_some_and(|own| own != *now));
+    member.host.as_deref().filter(|host| UdpSocket::bind((*host, 0)).is_err()).or(other)
 }
 
 impl Options {
@@ -213,7 +217,7 @@ impl Options {
         let own = Config::load(&settings.pgraft_config).map(|own| own.node_id.get());
         cluster.ok().zip(own.ok()).is_some_and(|(cluster, own)| {
             cluster.verdict.node_id == Some(own)
-                && (runs_elsewhere(&cluster, own).is_none() && !is_removed(settings))
+                && (runs_elsewhere(&cluster, settings, own).is_none() && !is_removed(settings))
         })
     }
 
@@ -261,11 +265,11 @@ impl Options {
         if is_removed(settings) {
             return Ok(None);
         }
-        if let Some(host) = runs_elsewhere(&cluster, own) {
+        if let Some(host) = runs_elsewhere(&cluster, settings, own) {
             let refusal = refused(format!("node {own} runs at {host}, which is not this machine"));
             return self.force.then_some(None).ok_or(refusal.hint(
-                "On a clone, add --force, which does not change the cluster. Behind address \
-                 translation, first run `pgraftctl remove`.",
+                "On a clone or a replaced machine, add --force, which does not change the cluster. \
+                 Behind address translation, first run `pgraftctl remove`.",
             ));
         }
         if cluster.member(own).is_none() || cluster.members.len() + cluster.witnesses.len() == 1 {
