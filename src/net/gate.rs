@@ -69,6 +69,17 @@ impl Gate {
         lock(&self.rules).judge(hello)
     }
 
+    /// Whether the node with this introduction knows of later members, or of a later recovery.
+    pub fn is_behind(&self, hello: &Hello) -> bool {
+        let local = &lock(&self.rules).local;
+        hello.cluster.zip(local.cluster).is_some_and(|(theirs, ours)| match theirs == ours {
+            true => hello.members_at > local.members_at,
+            false => {
+                theirs.lineage() == ours.lineage() && theirs.recovered_ms() > ours.recovered_ms()
+            }
+        })
+    }
+
     /// Whether `node` is a member.
     pub(super) fn is_member(&self, node: NodeId) -> bool {
         lock(&self.rules).bindings.contains_key(&node)

@@ -39,6 +39,8 @@ pub(super) enum Failed {
         node: Option<NodeId>,
         /// The reason in words, for the log.
         why: String,
+        /// The introduction of an authenticated peer that this node has refused.
+        hello: Option<Box<Hello>>,
     },
     /// The peer sent invalid data.
     Bad(String),
@@ -58,7 +60,7 @@ impl From<ReadError> for Failed {
 
 impl From<Unproven> for Failed {
     fn from(Unproven { refusal, why, node }: Unproven) -> Failed {
-        Failed::Refused { refusal, by_us: true, node, why }
+        Failed::Refused { refusal, by_us: true, node, why, hello: None }
     }
 }
 
@@ -172,7 +174,7 @@ impl Handshake<'_, '_> {
         // As in `refuse`.
         let _ = self.session.write_unencrypted(&answer, self.deadline);
         let why = "it runs a version before pgraft 1.0: stop it and install this version there";
-        Err(Failed::Refused { refusal, by_us: true, node: None, why: why.to_owned() })
+        Err(Failed::Refused { refusal, by_us: true, node: None, why: why.to_owned(), hello: None })
     }
 
     /// Performs the TLS handshake. Returns the peer's address and certificates.
@@ -211,13 +213,19 @@ impl Handshake<'_, '_> {
         // The peer is refused even if the answer does not arrive.
         let _ = self.write_answer(&HelloAnswer::Refused(refusal));
         let why = why_refused(refusal, hello, &self.gate.hello(None));
-        Failed::Refused { refusal, by_us: true, node: Some(hello.node), why }
+        Failed::Refused {
+            refusal,
+            by_us: true,
+            node: Some(hello.node),
+            why,
+            hello: Some(Box::new(hello.clone())),
+        }
     }
 
     /// The peer has refused.
     fn refused(&self, refusal: Refusal, node: Option<NodeId>) -> Failed {
         let why = why_refused_there(refusal, &self.gate.hello(None));
-        Failed::Refused { refusal, by_us: false, node, why }
+        Failed::Refused { refusal, by_us: false, node, why, hello: None }
     }
 
     /// Refuses an unsupported version. Any other error means invalid data.
@@ -229,6 +237,6 @@ impl Handshake<'_, '_> {
         // As in `refuse`.
         let _ = self.write_answer(&HelloAnswer::Refused(refusal));
         let why = why_other_version(versions, self.gate.hello(None).versions);
-        Failed::Refused { refusal, by_us: true, node: None, why }
+        Failed::Refused { refusal, by_us: true, node: None, why, hello: None }
     }
 }

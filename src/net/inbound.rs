@@ -55,14 +55,19 @@ pub(super) fn run(net: &Arc<Inner>, accepted: &Accepted<Inbound>, from: SocketAd
     let node = hello.node;
     log::debug!("node {node} connected from {from}");
     let counters = net.counters.peer_or_new(node);
-    let reached = || Address::new(&from.ip().to_string(), hello.raft_port).ok();
-    let address = hello.raft_address.clone().or_else(reached);
+    let address = address_of(&hello, from);
     net.emit(NetEvent::Connected { hello: hello.clone(), address, conn, outbound: false, proven });
     net.heard_of(node);
     let end = receive(net, (conn, from), &hello, &mut session, &counters);
     report_end(net, from, &hello, &counters, end);
     drop(pass);
     net.emit(NetEvent::Closed { node, conn, outbound: false });
+}
+
+/// The address at which a node can be dialled.
+fn address_of(hello: &Hello, from: SocketAddr) -> Option<Address> {
+    let reached = || Address::new(&from.ip().to_string(), hello.raft_port).ok();
+    hello.raft_address.clone().or_else(reached)
 }
 
 /// Logs that a packet was ignored.
@@ -148,8 +153,11 @@ fn report(net: &Inner, from: SocketAddr, failed: Failed) {
     let may_log = |kind| net.log_limiter.may_log(source, kind);
     match failed {
         Failed::Refused { refusal: Refusal::Oneself, .. } => {}
-        Failed::Refused { refusal, by_us, node, why } => {
+        Failed::Refused { refusal, by_us, node, why, hello } => {
             count(&net.counters.handshakes_refused);
+            if let Some(hello) = hello.filter(|it| net.gate.is_behind(it)) {
+                net.emit(NetEvent::Outdated { address: address_of(&hello, from), hello: *hello });
+            }
             let Some(more) = may_log(Kind::Refused(refusal as u8)) else { return };
             if by_us {
                 log::warn!("refused a connection from {from}: {why}{more}");

@@ -106,6 +106,13 @@ pub enum NetEvent {
         /// Whether this node refused.
         by_us: bool,
     },
+    /// This node has refused an authenticated one that knows more ([`Gate::is_behind`]).
+    Outdated {
+        /// The introduction of that node.
+        hello: Hello,
+        /// The address at which it can be dialled.
+        address: Option<Address>,
+    },
     /// A packet was received.
     Packet {
         /// The sender, as authenticated in the handshake.

@@ -598,7 +598,7 @@ impl Dialler {
         let source = Source::Dialled(address.clone());
         let may_log = |kind| net.log_limiter.may_log(source, kind);
         match failed {
-            Failed::Refused { refusal, by_us, node, why } => {
+            Failed::Refused { refusal, by_us, node, why, .. } => {
                 self.backoff.refused();
                 if refusal != Refusal::Oneself {
                     count(&net.counters.handshakes_refused);

@@ -5,7 +5,8 @@
 use super::effects::Effects;
 use super::failover::lease::Lease;
 use super::failures;
-use super::members::peers::{Peer, Peers};
+use super::members::connection_policy::Caller;
+use super::members::peers::Peers;
 use crate::bugs::{self, Bug};
 use crate::cluster::recovery::RECOVERED_WITHOUT;
 use crate::cluster::{
@@ -73,6 +74,8 @@ pub struct Context<E: Effects> {
     /// Until this time, a removed node dials peers nevertheless, because a node of another cluster
     /// has dialled it. Only the answer to its own call can tell it of a recovery.
     pub(super) calls_back_until_ns: u64,
+    /// The last node that this one has refused although it knows more.
+    pub(super) caller: Option<Caller>,
     /// The log or the snapshot on disk records that this directory takes part in the cluster.
     pub(super) confirmed: bool,
     /// The time up to which `raft` knows that time has passed.
@@ -289,15 +292,24 @@ impl<E: Effects> Context<E> {
         self.peers.get(node).is_some_and(|peer| peer.one_way_since_ns.is_none_or(is_recent))
     }
 
-    /// The connected nodes that have joined after the end of this node's log.
-    pub(super) fn newcomers(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+    /// The nodes that call this one and have joined after the end of its log, each with a log index
+    /// that it has applied. They count only after `patience_ns`.
+    pub(super) fn newcomers(&self, patience_ns: u64) -> impl Iterator<Item = (NodeId, LogIndex)> {
+        let now_ns = self.fx.now_ns();
         let is_known = |node: NodeId| {
             self.raft.membership().contains(node) || self.known_members().contains_key(&node)
         };
-        self.peers.iter().filter(move |(node, peer)| {
-            (!self.is_unformed() && peer.hello.cluster == self.cluster_uuid())
-                && (peer.applied > self.cluster.applied && !is_known(*node) && self.is_heard(*node))
-        })
+        let connected = self.peers.iter().filter(move |(node, peer)| {
+            (peer.hello.cluster == self.cluster_uuid() && now_ns >= peer.since_ns + patience_ns)
+                && (!is_known(*node) && self.is_heard(*node))
+        });
+        let refused = self
+            .caller
+            .iter()
+            .filter(move |it| (it.since_ns + patience_ns..it.until_ns).contains(&now_ns));
+        (connected.map(|(node, peer)| (node, peer.applied)))
+            .chain(refused.map(|it| (it.node, it.applied)))
+            .filter(|(_, applied)| !self.is_unformed() && *applied > self.cluster.applied)
     }
 
     /// The nodes of `raft_peer_addresses` that are not connected.
@@ -358,9 +370,7 @@ impl<E: Effects> Context<E> {
             NodeState::Joining => "waiting for pgraft_add_node() on a member".to_owned(),
             NodeState::Removed => "this node was removed from the cluster".to_owned(),
             _ if !self.raft.has_quorum() => {
-                let is_old = |peer: &Peer| self.fx.now_ns() >= peer.since_ns + INTRODUCTION_NS_MAX;
-                let newcomer = self.newcomers().find(|(_, peer)| is_old(peer));
-                match (self.unreached(), newcomer) {
+                match (self.unreached(), self.newcomers(INTRODUCTION_NS_MAX).next()) {
                     (unreached, _) if unreached.is_empty() => "no leader is known".to_owned(),
                     (unreached, None) => format!("no quorum: not reached: {unreached}"),
                     (unreached, Some((node, _))) => {

@@ -48,7 +48,9 @@ pub fn plan(answers: &[Survivor], give_up: &[String], wanted: Option<&str>) -> K
         let text = "The cluster is recovered already.\n".to_owned();
         return Ok(Plan { founder: None, survivors: ids, can_replay: None, doubt: None, text });
     }
-    if let Some((message, hint)) = best.newcomers.first().copied().map(refusal_for_newcomer) {
+    let all = answers.iter().flat_map(|it| &it.newcomers);
+    let mut later = best.newcomers.iter().chain(all.filter(|(_, at)| **at > best.last_entry.1));
+    if let Some((message, hint)) = later.next().map(|(node, _)| refusal_for_newcomer(*node)) {
         return refuse(message, hint);
     }
     let lost = lost_members(best, &survivors)?;
@@ -135,7 +137,7 @@ fn doubt(founder: &Survivor, survivors: &[&Survivor]) -> Option<String> {
 
 /// Of two logs, the one with the later last entry has all committed entries of the other (Raft
 /// §5.4).
-fn rank(survivor: &Survivor) -> (u64, bool, (u64, u64)) {
+pub fn rank(survivor: &Survivor) -> (u64, bool, (u64, u64)) {
     (survivor.recovered_ms, survivor.has_log, survivor.last_entry)
 }
 

@@ -27,7 +27,7 @@ fn at(timeline: u32, lsn: u64, history: &[(u32, u64)]) -> WalPosition {
 fn the_latest_log_founds_the_cluster_and_the_most_wal_is_promoted() {
     type Change = fn(&mut Survivor);
     // What is different about node 4; the founder and the primary, or the refusal.
-    let cases: [(Change, Result<_, &str>); 17] = [
+    let cases: [(Change, Result<_, &str>); 18] = [
         (|it| it.priority = 2, Ok((4, 4))),
         (|it| it.position.lsn += 1, Ok((4, 4))),
         (|it| (it.position.lsn, it.last_entry) = (400, (3, 51)), Ok((4, 5))),
@@ -44,9 +44,13 @@ fn the_latest_log_founds_the_cluster_and_the_most_wal_is_promoted() {
         (|it| (it.recovered_ms, it.voters, it.has_log) = (7, [4, 5].into(), true), Ok((4, 4))),
         (|it| it.has_quorum = true, Err("a majority of the nodes answers")),
         (|it| it.heard = [2].into(), Err("db2 answers, but its ramd was not asked")),
-        (|it| (it.last_entry.1, it.newcomers) = (51, [6].into()), Err("node 6 answers, and has")),
+        (
+            |it| (it.last_entry.1, it.newcomers) = (51, [(6, 51)].into()),
+            Err("node 6 answers, and has"),
+        ),
         // By the later log of node 5, it has left again.
-        (|it| (it.last_entry.1, it.newcomers) = (49, [6].into()), Ok((5, 5))),
+        (|it| (it.last_entry.1, it.newcomers) = (49, [(6, 50)].into()), Ok((5, 5))),
+        (|it| (it.last_entry.1, it.newcomers) = (49, [(2, 60)].into()), Err("node 2 answers, and")),
         (|it| it.position.timeline = 0, Err("it is not known yet how much WAL the server of db4")),
         (|it| it.is_replaying = true, Err("it is not known yet")),
         (

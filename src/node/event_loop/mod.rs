@@ -234,6 +234,7 @@ impl<E: Effects> EventLoop<E> {
             raft,
             removed: cluster.removed.contains(&identity.node),
             calls_back_until_ns: 0,
+            caller: None,
             identity,
             cluster,
             applied_term,

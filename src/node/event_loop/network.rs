@@ -28,6 +28,9 @@ impl<E: Effects> EventLoop<E> {
                     self.connections.call_back(&mut self.cx);
                 }
             }
+            NetEvent::Outdated { hello, address } => {
+                self.connections.on_outdated(&mut self.cx, &hello, address);
+            }
             NetEvent::Packet { from, packet, .. } => self.on_packet(from, packet),
         }
     }

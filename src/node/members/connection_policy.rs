@@ -19,8 +19,22 @@ use crate::wire::{Directories, Hello, Packet, Versions};
 
 /// After this time without a majority, a member also dials its `raft_peer_addresses`.
 const SEEK_AFTER_NS: u64 = 3_000_000_000;
-/// How long a removed node dials its former peers after a node of another cluster has dialled it.
+/// How long a node reacts to the call of a node that it has refused.
 const CALL_BACK_NS: u64 = 10_000_000_000;
+
+/// A node that was refused because this one has missed its replacement, or a recovery.
+#[derive(Debug)]
+pub struct Caller {
+    pub node: NodeId,
+    /// A log index that it has applied.
+    pub applied: LogIndex,
+    /// Its address, if it belongs to a recovered cluster.
+    recovered_at: Option<Address>,
+    /// Since when such nodes call.
+    pub since_ns: u64,
+    /// It counts until this time, unless it calls again.
+    pub until_ns: u64,
+}
 
 /// The facts beside the applied members that decide about connections.
 #[derive(Debug, Default)]
@@ -75,7 +89,40 @@ impl ConnectionPolicy {
         if is_new && !bugs::on(Bug::StaleGate) {
             self.reported = members;
             self.apply(cx);
+            self.disconnect_replaced(cx);
         }
+    }
+
+    /// The connection of a removed node would keep out the member that has its id now.
+    fn disconnect_replaced<E: Effects>(&self, cx: &mut Context<E>) {
+        let is_replaced = |Hello { node, directory, cluster, members_at, .. }: &Hello| {
+            let bound = self.reported.directories.get(node).copied().flatten();
+            bound.is_some_and(|it| it != *directory)
+                && (cluster.is_some() && *members_at < self.reported.at)
+        };
+        let replaced = cx.peers.iter().filter(|(_, peer)| is_replaced(&peer.hello));
+        for node in Vec::from_iter(replaced.map(|(node, _)| node)) {
+            reconnect(cx, node);
+        }
+    }
+
+    /// This node has refused one that knows more.
+    pub(crate) fn on_outdated<E: Effects>(
+        &self,
+        cx: &mut Context<E>,
+        hello: &Hello,
+        address: Option<Address>,
+    ) {
+        let now_ns = cx.fx.now_ns();
+        let former = cx.caller.take().filter(|it| now_ns < it.until_ns);
+        cx.caller = Some(Caller {
+            node: hello.node,
+            applied: hello.members_at,
+            recovered_at: address.filter(|_| hello.cluster != cx.cluster_uuid()),
+            since_ns: former.map_or(now_ns, |it| it.since_ns),
+            until_ns: now_ns + CALL_BACK_NS,
+        });
+        self.dial(cx);
     }
 
     /// The applied members changed. They replace older reports.
@@ -129,11 +176,7 @@ impl ConnectionPolicy {
         let outdated = cx.peers.iter().filter(|(_, peer)| is_outdated(&peer.hello));
         let outdated: Vec<NodeId> = outdated.map(|(node, _)| node).collect();
         for node in outdated {
-            cx.fx.disconnect(node);
-            if let Some(address) = cx.peers.route(node).cloned() {
-                cx.fx.hang_up(&address);
-                cx.fx.dial(&address);
-            }
+            reconnect(cx, node);
         }
     }
 
@@ -182,6 +225,9 @@ impl ConnectionPolicy {
         if (!is_member || seeks) && !is_silent {
             wanted.extend(cx.config.peer_addresses.iter().cloned());
         }
+        // A survivor may not know the founder of a recovered cluster, and has to call it to join.
+        let caller = cx.caller.as_ref().filter(|it| seeks && cx.fx.now_ns() < it.until_ns);
+        wanted.extend(caller.and_then(|it| it.recovered_at.clone()));
         // After a start, only a leader can say that the last change of an address is committed.
         if seeks && !cx.removed && cx.cluster.applied < cx.recorded.applied {
             let recorded = cx.recorded.members.values();
@@ -219,6 +265,15 @@ impl ConnectionPolicy {
         for address in dial {
             cx.fx.dial(&address);
         }
+    }
+}
+
+/// Closes both connections with `node`, so that the gate judges it again.
+fn reconnect<E: Effects>(cx: &mut Context<E>, node: NodeId) {
+    cx.fx.disconnect(node);
+    if let Some(address) = cx.peers.route(node).cloned() {
+        cx.fx.hang_up(&address);
+        cx.fx.dial(&address);
     }
 }
 

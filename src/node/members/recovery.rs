@@ -42,7 +42,7 @@ pub(crate) fn survey<E: Effects>(cx: &Context<E>, primary_wal: (u64, u64)) -> Su
             .filter(|it| cx.is_heard(**it))
             .map(|it| it.get())
             .collect(),
-        newcomers: cx.newcomers().map(|(node, _)| node.get()).collect(),
+        newcomers: cx.newcomers(0).map(|(node, applied)| (node.get(), applied.0)).collect(),
         has_quorum: has_quorum(cx),
         is_superseded: cx.is_superseded(),
         primary_lsn: if primary_wal.0 == copy.state.epoch() { primary_wal.1 } else { 0 },
@@ -124,7 +124,7 @@ impl Pending {
             let hint = "Remove lost nodes with pgraft_remove_node().";
             return refuse("a majority of the nodes answers".to_owned(), hint);
         }
-        if let Some((node, _)) = cx.newcomers().next() {
+        if let Some((node, _)) = cx.newcomers(0).next() {
             let (message, hint) = refusal_for_newcomer(node.get());
             return refuse(message, hint);
         }

@@ -139,6 +139,51 @@ fn a_node_that_was_replaced_while_it_was_down_learns_of_its_removal() {
     });
 }
 
+/// Of five nodes, 4 and 5 are down, and 5 is replaced. Returns the place of its successor.
+fn replace_unnoticed(cluster: &mut Cluster) -> Result<u32> {
+    cluster.kill_together(&[4, 5]);
+    let mut session = cluster.node(leader_among(cluster, &[1, 2, 3])?.0).session()?;
+    session.run("SELECT pgraft_remove_node(5)")?;
+    let new = stranger(cluster, &[("raft_node_id", "5")])?;
+    session.run(&format!("SELECT pgraft_add_node('{}', 5)", cluster.node(new).raft_address()))?;
+    await_voters(cluster, &[1, 2, 3, 4, 5], &[1, 2, 3, new]).map(|()| new)
+}
+
+#[test]
+fn a_survivor_that_has_missed_a_replacement_joins_the_recovery_of_the_new_node() {
+    with(Cluster::form("amnesia-missed", Options { nodes: 5, ..Options::calm() }), |cluster| {
+        let new = replace_unnoticed(cluster)?;
+        cluster.kill_together(&[1, 2, 3]);
+        cluster.node_mut(4).start()?;
+        await_trouble(cluster.node(4), "node 5 has joined while this node was away")?;
+        let error = cluster.node(4).session()?.error("SELECT pgraft_recover('{1,2,3,5}')")?;
+        is_error(&error, "55000", &["node 5 answers, and has joined the cluster later"])?;
+        cluster.node(new).session()?.run("SELECT pgraft_recover('{1,2,3,4}')")?;
+        let add = format!("SELECT pgraft_add_node('{}', 4)", cluster.node(4).raft_address());
+        wait_for(&add, SOON, || Ok(Some(cluster.node(new).session()?.run(&add)?)))?;
+        await_voters(cluster, &[4, 5], &[4, new])
+    });
+}
+
+#[test]
+fn the_connection_of_a_replaced_node_does_not_keep_its_successor_out() {
+    with(Cluster::form("amnesia-blocked", Options { nodes: 5, ..Options::calm() }), |cluster| {
+        let new = replace_unnoticed(cluster)?;
+        // Of the nodes that return, only the successor can then be elected.
+        cluster.node_mut(1).kill();
+        let put = "SELECT pgraft_kv_put('a', 'b')";
+        wait_for(put, SOON, || Ok(Some(cluster.node(new).session()?.run(put)?)))?;
+        cluster.kill_together(&[2, 3, new]);
+        [4, 5].into_iter().try_for_each(|id| cluster.node_mut(id).start())?;
+        await_status(cluster.node(4), "it reaches the former node 5", |status| {
+            let error = status.get("last_error");
+            error.contains("not reached") && !error.contains("node 5")
+        })?;
+        [1, new].into_iter().try_for_each(|id| cluster.node_mut(id).start())?;
+        await_value(cluster.node(4), "SELECT pgraft_kv_get('a')", "b")
+    });
+}
+
 #[test]
 fn a_node_that_knows_none_of_the_present_members_is_not_recovered() {
     with(Cluster::form("amnesia-newcomers", Options::calm()), |cluster| {

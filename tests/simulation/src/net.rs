@@ -527,6 +527,10 @@ impl World {
             HelloAnswer::Accepted(_) => None,
         };
         let node = hello.node;
+        if refusal.is_some_and(|it| it != Refusal::Oneself) && gate.is_behind(&hello) {
+            let (hello, address) = (hello.clone(), hello.raft_address.clone());
+            self.tell(to, Event::Net(NetEvent::Outdated { hello, address }));
+        }
         self.conns.get_mut(&conn).expect("looked up above").hello = Some(hello);
         self.transmit(conn, Way::Back, answer_frame(&answer), 0);
         if let Some(refusal) = refusal {

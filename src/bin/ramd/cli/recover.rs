@@ -114,8 +114,12 @@ impl Options {
             let (node, name) = (patient.only(&url), text(&cluster.reported_by.name));
             let named = |it: Failure| Failure { message: format!("{name}: {}", it.message), ..it };
             let survivor: Survivor = node.read(SURVEY).map_err(named)?;
-            nodes.insert(survivor.node, node);
-            answers.insert(survivor.node, survivor);
+            // A removed machine may have the id of a member.
+            let is_later = |other: &Survivor| recovery::rank(other) > recovery::rank(&survivor);
+            if !answers.get(&survivor.node).is_some_and(is_later) {
+                nodes.insert(survivor.node, node);
+                answers.insert(survivor.node, survivor);
+            }
         }
         // Ask primaries again: a fenced one still writes WAL, and a standby may have received it.
         for (node, survivor) in answers.iter_mut().filter(|(_, it)| !it.is_standby) {
