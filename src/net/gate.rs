@@ -370,6 +370,22 @@ mod tests {
     }
 
     #[test]
+    fn a_node_is_behind_later_members_and_later_recoveries_of_its_own_cluster() {
+        let (gate, own) = (gate(), uuid(100));
+        let recovered = |lineage| Uuid::of_recovery(1 << 47, lineage, [1; 16]);
+        for (cluster, index, is_behind) in [
+            (Some(own), 0, false),
+            (Some(own), 1, true),
+            (None, 1, false),
+            (Some(recovered(own.lineage())), 0, true),
+            (Some(recovered(7)), 1, false),
+        ] {
+            let hello = Hello { cluster, members_at: LogIndex(index), ..hello(2, 2) };
+            assert_eq!(gate.is_behind(&hello), is_behind, "{hello:?}");
+        }
+    }
+
+    #[test]
     fn a_connected_node_id_with_another_directory_or_address_is_a_duplicate() {
         let gate = gate();
         let conn = gate.next_conn();
