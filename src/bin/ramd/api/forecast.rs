@@ -171,10 +171,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
         }
         if let (Change::Switchover { .. }, Some(next)) = (change, next)
             && cluster.is_standby_site()
+            && logins(api, &cluster).iter().any(|it| it.refused_by.contains(&next.id))
         {
-            if logins(api, &cluster).iter().any(|it| it.refused_by.contains(&next.id)) {
-                plan.remark += &format!("; WARNING: a standby cannot connect to {}", next.name);
-            }
+            plan.remark += &format!("; WARNING: a standby cannot connect to {}", next.name);
         }
         return Ok(plan);
     }
