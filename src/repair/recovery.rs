@@ -298,6 +298,7 @@ fn describe(
     if founder.is_superseded {
         let why = "the cluster was recovered before without these nodes";
         lines.push(format!("WARNING: {why}, and that one may have later commits."));
+        lines.push("WARNING: its nodes will not learn of this, and can accept writes.".to_owned());
     }
     if !founder.other_site.is_empty() && !founder.follows_site {
         let site = &founder.other_site;

@@ -74,6 +74,15 @@ fn the_latest_log_founds_the_cluster_and_the_most_wal_is_promoted() {
 }
 
 #[test]
+fn a_recovery_of_nodes_that_were_given_up_warns_of_two_primaries() {
+    for is_superseded in [false, true] {
+        let answers = [4, 5].map(|node| Survivor { is_superseded, ..survivor(node) });
+        let text = plan(&answers, &["1", "2", "3"].map(str::to_owned), None).unwrap().text;
+        assert_eq!(text.contains("and can accept writes"), is_superseded, "{text}");
+    }
+}
+
+#[test]
 fn a_user_names_exactly_the_lost_members() {
     let refusal = |names: &[&str]| {
         let names = Vec::from_iter(names.iter().map(|name| (*name).to_owned()));
