@@ -68,8 +68,8 @@ pub struct Survivor {
     pub witnesses: BTreeSet<u32>,
     /// The other members that are connected.
     pub heard: BTreeSet<u32>,
-    /// The nodes that call it and have joined after the end of its log, each with a log index that
-    /// it has applied.
+    /// The nodes that connect to it and have joined after the end of its log, each with a log index
+    /// that it has applied.
     pub newcomers: BTreeMap<u32, u64>,
     /// Whether it reaches a majority.
     pub has_quorum: bool,

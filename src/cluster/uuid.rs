@@ -8,7 +8,7 @@ use std::fmt;
 pub struct Uuid([u8; 16]);
 
 impl Uuid {
-    /// That of no directory and no cluster.
+    /// A UUID that no directory and no cluster has.
     pub const NIL: Uuid = Uuid([0; 16]);
 
     /// A UUID of 16 random bytes.

@@ -69,7 +69,7 @@ impl Gate {
         lock(&self.rules).judge(hello)
     }
 
-    /// Whether the node with this introduction knows of later members, or of a later recovery.
+    /// Whether this introduction reports later members or a later recovery.
     pub fn is_behind(&self, hello: &Hello) -> bool {
         let local = &lock(&self.rules).local;
         hello.cluster.zip(local.cluster).is_some_and(|(theirs, ours)| match theirs == ours {

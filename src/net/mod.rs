@@ -106,7 +106,8 @@ pub enum NetEvent {
         /// Whether this node refused.
         by_us: bool,
     },
-    /// This node has refused an authenticated one that knows more ([`Gate::is_behind`]).
+    /// This node has refused an authenticated one that reports later members or a later recovery
+    /// ([`Gate::is_behind`]).
     Outdated {
         /// The introduction of that node.
         hello: Hello,

@@ -5,7 +5,7 @@
 use super::effects::Effects;
 use super::failover::lease::Lease;
 use super::failures;
-use super::members::connection_policy::Caller;
+use super::members::connection_policy::RefusedNode;
 use super::members::peers::Peers;
 use crate::bugs::{self, Bug};
 use crate::cluster::recovery::RECOVERED_WITHOUT;
@@ -26,9 +26,9 @@ pub const WRONG_DIRECTORY: &str = "\
 
 /// A part of the error of a node that does not know the present members.
 pub const JOINED_LATER: &str =
-    "has joined while this node was away, and counts only once a former member has confirmed that";
+    "has joined while this node was away, and is ignored until a known member confirms that";
 
-/// A member that is connected has reported a new member by this time.
+/// A connected member reports a new member within this time.
 const INTRODUCTION_NS_MAX: u64 = 3_000_000_000;
 /// A peer that sent nothing for this long counts as unreachable: each sends a report every second.
 const SILENT_US_MAX: i64 = 2_500_000;
@@ -74,8 +74,8 @@ pub struct Context<E: Effects> {
     /// Until this time, a removed node dials peers nevertheless, because a node of another cluster
     /// has dialled it. Only the answer to its own call can tell it of a recovery.
     pub(super) calls_back_until_ns: u64,
-    /// The last node that this one has refused although it knows more.
-    pub(super) caller: Option<Caller>,
+    /// The last node that was refused although it reported later members or a later recovery.
+    pub(super) refused: Option<RefusedNode>,
     /// The log or the snapshot on disk records that this directory takes part in the cluster.
     pub(super) confirmed: bool,
     /// The time up to which `raft` knows that time has passed.
@@ -292,8 +292,8 @@ impl<E: Effects> Context<E> {
         self.peers.get(node).is_some_and(|peer| peer.one_way_since_ns.is_none_or(is_recent))
     }
 
-    /// The nodes that call this one and have joined after the end of its log, each with a log index
-    /// that it has applied. They count only after `patience_ns`.
+    /// The nodes that have joined after the end of this node's log, and have been connecting to it
+    /// for at least `patience_ns`. Each comes with a log index that it has applied.
     pub(super) fn newcomers(&self, patience_ns: u64) -> impl Iterator<Item = (NodeId, LogIndex)> {
         let now_ns = self.fx.now_ns();
         let is_known = |node: NodeId| {
@@ -304,7 +304,7 @@ impl<E: Effects> Context<E> {
                 && (!is_known(*node) && self.is_heard(*node))
         });
         let refused = self
-            .caller
+            .refused
             .iter()
             .filter(move |it| (it.since_ns + patience_ns..it.until_ns).contains(&now_ns));
         (connected.map(|(node, peer)| (node, peer.applied)))

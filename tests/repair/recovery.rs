@@ -48,7 +48,7 @@ fn the_latest_log_founds_the_cluster_and_the_most_wal_is_promoted() {
             |it| (it.last_entry.1, it.newcomers) = (51, [(6, 51)].into()),
             Err("node 6 answers, and has"),
         ),
-        // By the later log of node 5, it has left again.
+        // Node 5 has a later log, in which node 6 was removed again.
         (|it| (it.last_entry.1, it.newcomers) = (49, [(6, 50)].into()), Ok((5, 5))),
         (|it| (it.last_entry.1, it.newcomers) = (49, [(2, 60)].into()), Err("node 2 answers, and")),
         (|it| it.position.timeline = 0, Err("it is not known yet how much WAL the server of db4")),

@@ -234,7 +234,7 @@ impl<E: Effects> EventLoop<E> {
             raft,
             removed: cluster.removed.contains(&identity.node),
             calls_back_until_ns: 0,
-            caller: None,
+            refused: None,
             identity,
             cluster,
             applied_term,

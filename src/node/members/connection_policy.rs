@@ -19,20 +19,20 @@ use crate::wire::{Directories, Hello, Packet, Versions};
 
 /// After this time without a majority, a member also dials its `raft_peer_addresses`.
 const SEEK_AFTER_NS: u64 = 3_000_000_000;
-/// How long a node reacts to the call of a node that it has refused.
+/// How long a node remembers that it has refused a connection.
 const CALL_BACK_NS: u64 = 10_000_000_000;
 
 /// A node that was refused because this one has missed its replacement, or a recovery.
 #[derive(Debug)]
-pub struct Caller {
+pub struct RefusedNode {
     pub node: NodeId,
     /// A log index that it has applied.
     pub applied: LogIndex,
     /// Its address, if it belongs to a recovered cluster.
     recovered_at: Option<Address>,
-    /// Since when such nodes call.
+    /// The time of the first in a series of such refusals.
     pub since_ns: u64,
-    /// It counts until this time, unless it calls again.
+    /// The node is forgotten at this time, unless it connects again.
     pub until_ns: u64,
 }
 
@@ -93,7 +93,8 @@ impl ConnectionPolicy {
         }
     }
 
-    /// The connection of a removed node would keep out the member that has its id now.
+    /// Closes the connections of removed nodes whose ids belong to new members. Otherwise, those
+    /// members could not connect.
     fn disconnect_replaced<E: Effects>(&self, cx: &mut Context<E>) {
         let is_replaced = |Hello { node, directory, cluster, members_at, .. }: &Hello| {
             let bound = self.reported.directories.get(node).copied().flatten();
@@ -106,7 +107,7 @@ impl ConnectionPolicy {
         }
     }
 
-    /// This node has refused one that knows more.
+    /// This node has refused one that reports later members or a later recovery.
     pub(crate) fn on_outdated<E: Effects>(
         &self,
         cx: &mut Context<E>,
@@ -114,8 +115,8 @@ impl ConnectionPolicy {
         address: Option<Address>,
     ) {
         let now_ns = cx.fx.now_ns();
-        let former = cx.caller.take().filter(|it| now_ns < it.until_ns);
-        cx.caller = Some(Caller {
+        let former = cx.refused.take().filter(|it| now_ns < it.until_ns);
+        cx.refused = Some(RefusedNode {
             node: hello.node,
             applied: hello.members_at,
             recovered_at: address.filter(|_| hello.cluster != cx.cluster_uuid()),
@@ -225,9 +226,9 @@ impl ConnectionPolicy {
         if (!is_member || seeks) && !is_silent {
             wanted.extend(cx.config.peer_addresses.iter().cloned());
         }
-        // A survivor may not know the founder of a recovered cluster, and has to call it to join.
-        let caller = cx.caller.as_ref().filter(|it| seeks && cx.fx.now_ns() < it.until_ns);
-        wanted.extend(caller.and_then(|it| it.recovered_at.clone()));
+        // To join a recovered cluster, a survivor must dial its founder, which it may not know.
+        let refused = cx.refused.as_ref().filter(|it| seeks && cx.fx.now_ns() < it.until_ns);
+        wanted.extend(refused.and_then(|it| it.recovered_at.clone()));
         // After a start, only a leader can say that the last change of an address is committed.
         if seeks && !cx.removed && cx.cluster.applied < cx.recorded.applied {
             let recorded = cx.recorded.members.values();

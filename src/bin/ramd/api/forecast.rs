@@ -236,8 +236,8 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     Ok(plan)
 }
 
-/// What would end the replication from or to this server, which lasts only because its connections
-/// are open. `is_replaced`: it is the primary, and a standby would take over.
+/// Warns if replication from or to this server could not begin again after a restart.
+/// `is_replaced`: it is the primary, and a standby would take over.
 fn warnings_of_restart(api: &Api, is_replaced: bool) -> String {
     let (cluster, own) = (api.cluster(), api.daemon.pgraft.node_id.get());
     let is_cut = |it: &&Member| {

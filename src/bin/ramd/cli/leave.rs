@@ -200,8 +200,8 @@ fn is_removed(settings: &Settings) -> bool {
     page.is_some_and(|page| page.state == NodeState::Removed)
 }
 
-/// Where the member with the id of this node runs, if that is not this machine, or not the address
-/// that this node has had.
+/// The address of the member with this node's id, if that member is on another machine or has
+/// another Raft address.
 fn runs_elsewhere<'a>(cluster: &'a Cluster, settings: &Settings, node: u32) -> Option<&'a str> {
     let member = cluster.member(node)?;
     let state: State = read_json(&settings.state.join("state.json")).unwrap_or_default();
