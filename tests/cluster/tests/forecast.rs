@@ -28,7 +28,7 @@ fn a_switchover_avoids_a_server_on_which_no_client_could_commit() {
     let options = Options { failover: true, pgraft, ..Options::default() };
     with(Cluster::form("forecast-senders", options), |cluster| {
         let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
-        cluster.await_mode(1, pgraft_cluster::check::SOON)?;
+        cluster.await_mode(1, SOON)?;
         node.change(&["node", "node2", "--failover-priority", "5"])?;
         let senders = cluster.node(2).session()?.value("SHOW max_wal_senders")?.unwrap_or_default();
         let count = senders.parse().unwrap_or(0);
@@ -464,13 +464,34 @@ fn commands_know_which_members_an_own_synchronous_standby_names_needs() {
 }
 
 #[test]
+fn doctor_reports_standby_names_that_the_end_of_quorum_mode_has_hidden() {
+    const HIDDEN: &str = "commits do not wait for \"*\"";
+    let postgresql = "synchronous_standby_names = '*'".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::calm() };
+    with(Cluster::form("forecast-hidden", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        node.change(&["config", "set", "synchronous_mode=quorum", "--yes"])?;
+        cluster.await_mode(1, SOON)?;
+        node.change(&["config", "set", "synchronous_mode=off", "--yes"])?;
+        node.await_output(&["doctor"], HIDDEN)?;
+        for node in cluster.nodes() {
+            run(node, "ALTER SYSTEM RESET synchronous_standby_names")?;
+            node.reload();
+        }
+        await_value(node, "SHOW synchronous_standby_names", "*")?;
+        let (_, text) = node.pgraftctl(&["doctor"])?;
+        expect(!text.contains(HIDDEN), || text)
+    });
+}
+
+#[test]
 fn changes_and_a_failover_warn_if_commits_will_wait() {
     const WARNING: &str = "commits will wait, because too few standbys can confirm them";
     let pgraft = "synchronous_mode = quorum".to_owned();
     let options = Options { failover: true, pgraft, ..Options::default() };
     with(Cluster::form("forecast-waits", options), |cluster| {
         let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
-        cluster.await_mode(1, pgraft_cluster::check::SOON)?;
+        cluster.await_mode(1, SOON)?;
         node.await_output(&["config", "set", "synchronous_zones=2", "--dry-run"], WARNING)?;
         node.change(&["stop", "3", "--yes"])?;
         let set = ["config", "set", "work_mem=8MB", "--dry-run"];
@@ -548,7 +569,7 @@ fn with_remote_apply_a_standby_whose_replay_is_paused_confirms_no_commit() {
     let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
     with(Cluster::form("forecast-apply", options), |cluster| {
         let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
-        cluster.await_mode(1, pgraft_cluster::check::SOON)?;
+        cluster.await_mode(1, SOON)?;
         run(cluster.node(3), "SELECT pg_wal_replay_pause()")?;
         node.await_output(&["stop", "2", "--dry-run"], "commits wait until it is back")?;
         node.await_output(&["remove", "2", "--dry-run"], "commits will wait")?;
@@ -568,7 +589,7 @@ fn status_tells_whether_commits_end_with_each_value_of_synchronous_commit() {
     let options = Options { failover: true, pgraft, postgresql, ..Options::default() };
     with(Cluster::form_with_table("forecast-held", options), |cluster| {
         let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
-        cluster.await_mode(1, pgraft_cluster::check::SOON)?;
+        cluster.await_mode(1, SOON)?;
         let mut readers = [cluster.node(2).session()?, cluster.node(3).session()?];
         readers.iter_mut().try_for_each(|it| it.run("BEGIN; TABLE t").map(drop))?;
         let mut writer = node.session()?;

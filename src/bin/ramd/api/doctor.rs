@@ -13,6 +13,7 @@ use pgraft::cluster::Switch;
 use pgraft::cluster::site::NO_WAL;
 use pgraft::repair::policy::ServerState;
 use pgraft::server::ledger::TAKEN_BACK;
+use pgraft::server::reconciler::SYNCHRONOUS_STANDBY_NAMES;
 use pgraft::server::{DIVERGED, auto_conf};
 use pgraft::size;
 use pgraft::tls::{self, Identity};
@@ -235,6 +236,7 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(connections::to_other_site(api, &status));
     found.extend(settings_for_slots(api, &status));
     found.extend(successors(api, &status));
+    found.extend(hidden_standby_names(api, &server));
     found.extend(site_promotion(api, &status));
     found.extend(archive_for_site(api, &status, &server));
     found.extend(repairs::findings(daemon, &server));
@@ -297,6 +299,23 @@ fn immutable_settings(data: &Path) -> Option<Finding> {
     let problem = format!("a failover must change {file:?}: {error}");
     let advice = "Run chattr -i on it. To forbid ALTER SYSTEM, set allow_alter_system = off.";
     (error.raw_os_error() == Some(Errno::EPERM as i32)).then(|| Finding::new(problem, advice))
+}
+
+/// At the end of quorum mode or of `max_loss`, pgraft leaves an empty value. A reset would be worse:
+/// commits would suddenly wait if the names in `postgresql.conf` are those of former standbys.
+fn hidden_standby_names(api: &Api, server: &Server) -> Option<Finding> {
+    const NAME: &str = SYNCHRONOUS_STANDBY_NAMES;
+    let (cluster, settings) = (api.cluster(), &api.daemon.settings);
+    if cluster.synchronous_mode || cluster.max_loss_ms.is_some() {
+        return None;
+    }
+    let own = configuration::unaltered_value(settings, server, NAME).ok()?;
+    (!own.is_empty() && configuration::value(settings, server, NAME).ok()?.is_empty()).then(|| {
+        Finding::new(
+            format!("{NAME} is empty in postgresql.auto.conf, so commits do not wait for {own:?}"),
+            "Run ALTER SYSTEM RESET for it and reload, or remove it from postgresql.conf.",
+        )
+    })
 }
 
 /// An interrupted promotion or a test restore may have left one in the archive.
