@@ -75,6 +75,8 @@ pub struct Survivor {
     pub has_quorum: bool,
     /// Whether a recovered cluster has replaced its own.
     pub is_superseded: bool,
+    /// Whether it knows that it was removed. Its log may lack that entry.
+    pub is_removed: bool,
     /// The last primary; 0 if there was none.
     pub primary: u32,
     /// The farthest WAL position that this primary reported; 0 unknown.

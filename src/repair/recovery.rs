@@ -272,6 +272,12 @@ fn describe(
     if !lost.is_empty() {
         let names = members.list(lost);
         lines.push(format!("Given up: {names}. Make sure that no client can reach them."));
+        if all.iter().all(|it| it.is_removed) {
+            lines.push(format!(
+                "WARNING: they have removed {name}, so they will not learn of this recovery. If \
+                 they return, they accept writes."
+            ));
+        }
         if founder.has_old_members {
             lines.push(
                 "WARNING: if they return with pgraft 1.2, they accept writes although they reach \

@@ -53,6 +53,7 @@ structs! {
         position, is_standby, is_replaying, is_delayed, priority, is_read_only, own_standbys,
         archived, other_site_follows, other_servers, had_other_site, generation, other_generation,
         is_behind_archive, is_archive_silent, is_archive_empty, has_old_members, newcomers,
+        is_removed,
     };
     Read { query, consistent };
     Done { value, found, notice, warning };

@@ -74,6 +74,16 @@ fn the_latest_log_founds_the_cluster_and_the_most_wal_is_promoted() {
 }
 
 #[test]
+fn a_recovery_of_removed_nodes_warns_of_two_primaries() {
+    for (removed, warns) in [(&[][..], false), (&[4], false), (&[4, 5], true)] {
+        let answers =
+            [4, 5].map(|node| Survivor { is_removed: removed.contains(&node), ..survivor(node) });
+        let text = plan(&answers, &["1", "2", "3"].map(str::to_owned), None).unwrap().text;
+        assert_eq!(text.contains("they accept writes"), warns, "{text}");
+    }
+}
+
+#[test]
 fn a_recovery_of_nodes_that_were_given_up_warns_of_two_primaries() {
     for is_superseded in [false, true] {
         let answers = [4, 5].map(|node| Survivor { is_superseded, ..survivor(node) });

@@ -45,6 +45,7 @@ pub(crate) fn survey<E: Effects>(cx: &Context<E>, primary_wal: (u64, u64)) -> Su
         newcomers: cx.newcomers(0).map(|(node, applied)| (node.get(), applied.0)).collect(),
         has_quorum: has_quorum(cx),
         is_superseded: cx.is_superseded(),
+        is_removed: cx.removed,
         primary_lsn: if primary_wal.0 == copy.state.epoch() { primary_wal.1 } else { 0 },
         position: WalPosition { timeline, lsn: report.wal_lsn, history: Vec::new() },
         is_standby: report.pg_role == Some(PgRole::Standby),
