@@ -133,6 +133,7 @@ impl Soak<'_> {
             }
             Action::RestoreSnapshot => self.restore_snapshot(random)?,
             Action::RestoreBackup => self.restore_backup(random)?,
+            Action::LoseRaftDirectory => self.lose_raft_directory(random)?,
             Action::TestRestore => self.test_restore()?,
             Action::MountLate => self.mount_late(id, random)?,
             Action::Shutdown => {
@@ -436,6 +437,27 @@ impl Soak<'_> {
             self.heal()?;
         }
         Ok(())
+    }
+
+    /// "Replace raft_data_dir" in troubleshooting.md. Another standby may miss the removal. The next
+    /// steps of the round happen before the node joins again.
+    fn lose_raft_directory(&mut self, random: &mut Random) -> Result<()> {
+        let (primary, number) = (self.primary(), random.index(12));
+        let [id, absent] = [number, number + 1].map(|it| self.resolve(Who::Standby(it)));
+        let voters = self.site(primary).len() + usize::from(self.story.layout.witness.is_some());
+        if id == primary || voters < 3 {
+            return Ok(());
+        }
+        self.kill_machines(&[id, absent][..if voters >= 5 { 2 } else { 1 }]);
+        self.type_in_shell(id, "rm -rf ../raft/*")?;
+        self.insist(primary, &format!("remove node{id}"))?;
+        self.round.undo.push((primary, id, "join ID ADDRESS"));
+        self.say(id, "# the machine boots");
+        self.ramds.insert(id, self.node(id).start_ramd()?.quiet());
+        wait_for("the server starts", 2 * SOON, || Ok(Some(self.node(id).session()?)))?;
+        self.type_sql(id, "SELECT pgraft_stop()")?;
+        self.type_in_shell(id, "rm -rf ../raft/*")?;
+        self.type_sql(id, "SELECT pgraft_init(), pgraft_start()")
     }
 
     fn edit_pgraft_conf(&self, id: u32, changes: &[(&str, &str)]) -> Result<()> {

@@ -75,6 +75,8 @@ pub enum Action {
     ChangePassword,
     /// A node gets another `raft_port`, or its `raft_data_dir` is moved.
     MoveNode,
+    /// A standby loses its `raft_data_dir`, and is removed and added again.
+    LoseRaftDirectory,
     /// A shell command damages the data directory of a standby.
     Damage(&'static str),
     /// The witness is killed, or the link between the sites is cut.
@@ -225,6 +227,7 @@ fn actions(random: &mut Random, layout: &Layout, has_archive: bool) -> Vec<Actio
         7 => Some(Action::InterruptPromotion),
         8 => Some(Action::KillWithLock),
         9 if has_archive => Some(Action::RestoreBackup),
+        9 => Some(Action::LoseRaftDirectory),
         10 if has_archive => Some(Action::TestRestore),
         10 => Some(Action::MoveNode),
         11 => Some(random.pick(&[Action::MountLate, Action::MountLate, Action::ChangePassword])),
