@@ -24,6 +24,8 @@ pub const WRONG_DIRECTORY: &str = "\
     raft_data_dir is not the directory that joined (wiped, restored or of another node); remove \
     the node from the cluster and add it again";
 
+/// A part of the error of a node whose connection another one has refused.
+pub const REFUSED: &str = "refused this node";
 /// A part of the error of a node that does not know the present members.
 pub const JOINED_LATER: &str =
     "has joined while this node was away, and is ignored until a known member confirms that";
@@ -352,7 +354,7 @@ impl<E: Effects> Context<E> {
             );
         }
         if let Some((address, refusal)) = self.peers.refusals().next() {
-            return format!("{address} refused this node: {}", refusal_text(refusal));
+            return format!("{address} {REFUSED}: {}", refusal_text(refusal));
         }
         match self.state() {
             NodeState::Forming if self.has_had_cluster() => {

@@ -59,7 +59,7 @@ use host::spawn::Threads;
 use host::ticker::{self, TickPending};
 
 pub use crate::primary::{Replacement, Wait};
-pub use context::{JOINED_LATER, WRONG_DIRECTORY};
+pub use context::{JOINED_LATER, REFUSED, WRONG_DIRECTORY};
 pub use event::{Event, ToMain};
 pub use event_loop::{EventLoop, Start, StartError};
 pub use failover::known_wal::LACKS_CONFIRMED_WAL;

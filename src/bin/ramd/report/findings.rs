@@ -3,7 +3,7 @@
 
 use pgraft::cluster::recovery::RECOVERED_WITHOUT;
 use pgraft::cluster::{Impairment, SiteRole};
-use pgraft::node::{JOINED_LATER, WRONG_DIRECTORY};
+use pgraft::node::{JOINED_LATER, REFUSED, WRONG_DIRECTORY};
 use pgraft::primary::goal::NO_STANDBY;
 use pgraft::repair::AFTER_PROMOTION;
 use pgraft::server::RESTORE_MAY_LOSE;
@@ -282,6 +282,9 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     } else if !cluster.has_quorum && own.pgraft.last_error.contains(JOINED_LATER) {
         add(&format!("{}: {}", own.name, own.pgraft.last_error), "");
     } else if !cluster.has_quorum && !cluster.members.is_empty() {
+        if own.pgraft.last_error.contains(REFUSED) {
+            add(&format!("{}: {}", own.name, own.pgraft.last_error), "");
+        }
         add("if the majority is lost for good, \"pgraftctl recover\" shows how to go on", "");
     } else if !cluster.has_quorum {
         add(

@@ -378,12 +378,15 @@ fn why_none(cluster: &Cluster, pgraft: &Pgraft) -> (bool, String, String) {
     if !cluster.has_quorum {
         // The nodes that do not answer may be a majority that works.
         let silent = cluster.members.iter().filter(|member| member.accepts_writes.is_none());
-        let witnesses = cluster.witnesses.len();
-        let (is_known, why) =
-            match silent.count() + witnesses > (cluster.members.len() + witnesses) / 2 {
-                true => (false, "no majority of the nodes can be reached from here"),
-                false => (true, "no majority of the nodes can reach each other"),
-            };
+        let (silent, witnesses) = (silent.count(), cluster.witnesses.len());
+        // Without the log, ramd knows only the servers that it remembers, and no witnesses.
+        let may_lack_members = pgraft.state.is_some_and(|state| state != NodeState::Member);
+        let may_be_majority = silent + witnesses > (cluster.members.len() + witnesses) / 2
+            || (may_lack_members && silent > 0);
+        let (is_known, why) = match may_be_majority {
+            true => (false, "no majority of the nodes can be reached from here"),
+            false => (true, "no majority of the nodes can reach each other"),
+        };
         return (is_known, format!("{why}{down}"), regain_majority(cluster, start()));
     }
     let Some(primary) = cluster.primary_id.and_then(|id| cluster.member(id)) else {

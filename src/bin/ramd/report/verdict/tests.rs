@@ -97,6 +97,23 @@ fn a_standby_with_the_last_commits_is_brought_back_before_a_failover() {
 }
 
 #[test]
+fn a_node_without_the_log_cannot_rule_out_a_majority_of_a_silent_server_and_a_witness() {
+    let mut cluster = cluster([State::Unknown, State::Running, State::Running]);
+    cluster.members.pop();
+    (cluster.has_quorum, cluster.primary_id) = (false, None);
+    cluster.members[1].accepts_writes = Some(false);
+    let writes = |cluster: &Cluster, state| {
+        Verdict::of(cluster, &Pgraft { state: Some(state), ..Pgraft::default() }).writes
+    };
+    assert_eq!(writes(&cluster, NodeState::Member), Writes::None);
+    for state in [NodeState::Forming, NodeState::Joining, NodeState::Error] {
+        assert_eq!(writes(&cluster, state), Writes::Unknown, "{state:?}");
+    }
+    cluster.members[0].accepts_writes = Some(false);
+    assert_eq!(writes(&cluster, NodeState::Error), Writes::None);
+}
+
+#[test]
 fn full_disks_are_reported() {
     let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
     (cluster.members[0].has_full_disk, cluster.members[2].has_full_state_disk) = (true, true);
