@@ -123,6 +123,26 @@ fn pending_restarts_raise_and_lower_max_connections() {
 }
 
 #[test]
+fn a_limit_that_was_unset_is_pending_on_servers_that_have_inherited_it() {
+    const LOCKS: &str = "max_locks_per_transaction";
+    with(formed("shared-inherited"), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
+        let default = node.session()?.value(&format!("SHOW {LOCKS}"))?.unwrap_or_default();
+        node.change(&["config", "set", &format!("{LOCKS}=200")])?;
+        node.change(&["restart", "--pending", "--in-place", "--yes"])?;
+        node.await_healthy_cluster()?;
+        node.change(&["config", "unset", LOCKS])?;
+        // It starts with the value of the primary, which is in none of its files.
+        node.change(&["restart", "2", "--yes"])?;
+        node.await_healthy_cluster()?;
+        node.change(&["switchover", "--to", "2", "--yes"])?;
+        node.await_healthy_cluster()?;
+        node.change(&["restart", "--pending", "--yes"])?;
+        all_have(cluster, LOCKS, [default.as_str(); 3])
+    });
+}
+
+#[test]
 fn a_restart_of_pending_servers_fails_if_it_leaves_out_one_that_may_run() {
     with(formed("shared-absent"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;

@@ -13,7 +13,7 @@ use crate::act::settings::ledger;
 use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
 use crate::model::answer::ApiError;
-use crate::model::settings::{KEEPS_LIMIT, Limit, NodeSettings, Setting};
+use crate::model::settings::{KEEPS_LIMIT, Limits, NodeSettings, Setting};
 use crate::observe::settings::{ask, in_log};
 use crate::observe::sql::{Target, first_value, query};
 use crate::report::plan::settings_statement;
@@ -56,20 +56,9 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
         }
         (Err(error), None) => return Err(error),
     };
-    if of_server.pending_restart.iter().any(|name| STANDBY_LIMITS.contains(&name.as_str())) {
-        // A standby starts with the value of its primary if its own is lower.
-        let limits = super::doctor::limits(api).unwrap_or_default();
+    if of_server.overridden.iter().any(|name| STANDBY_LIMITS.contains(&name.as_str())) {
         let is_standby = api.daemon.settings.data.join("standby.signal").exists();
-        let stays = |name: &String| {
-            let now = of_server.postgresql.get(name).and_then(|now| now.parse().ok());
-            let is_raised =
-                |limit: &Limit| limit.configured < limit.primary && now == Some(limit.primary);
-            of_server.overridden.contains(name) && limits.get(name).is_some_and(is_raised)
-        };
-        let (kept, pending): (Vec<String>, _) =
-            of_server.pending_restart.iter().cloned().partition(|name| is_standby && stays(name));
-        let note = |name| format!("{name} {KEEPS_LIMIT}");
-        (of_server.notes, of_server.pending_restart) = (kept.iter().map(note).collect(), pending);
+        judge_limits(&mut of_server, &super::doctor::limits(api).unwrap_or_default(), is_standby);
     }
     // ramd itself passes the limits.
     let is_hidden = |name: &&String| {
@@ -91,6 +80,20 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
         ramd: api.daemon.settings.values(),
         ..of_server
     })
+}
+
+/// A standby starts with the limits of its primary on its command line if its own are lower.
+/// PostgreSQL reports a pending restart for those only if a file has them.
+fn judge_limits(server: &mut NodeSettings, limits: &Limits, is_standby: bool) {
+    for (name, limit) in limits.iter().filter(|(name, _)| server.overridden.contains(name)) {
+        let now = server.postgresql.get(name).and_then(|now| now.parse().ok());
+        server.pending_restart.retain(|other| other != name);
+        if is_standby && limit.configured < limit.primary && now == Some(limit.primary) {
+            server.notes.push(format!("{name} {KEEPS_LIMIT}"));
+        } else if now != Some(limit.configured) {
+            server.pending_restart.push(name.clone());
+        }
+    }
 }
 
 /// Executes a statement on the first server of the cluster that lets ramd do so, the local one if
