@@ -203,7 +203,9 @@ impl Cluster {
             waits_for.extend(self.witnesses.iter().map(|witness| witness.name.clone()));
         }
         let is_raised = self.cluster_version == Some(latest.to_string());
-        (!is_raised && !waits_for.is_empty())
+        // A node without the log does not know the version of the cluster.
+        let is_known = self.has_quorum || self.cluster_version.is_some();
+        (is_known && !is_raised && !waits_for.is_empty())
             .then(|| Upgrade { version: latest.to_string(), waits_for })
     }
 
@@ -427,6 +429,15 @@ mod tests {
             view.cluster_version = Some(version.into());
             assert_eq!(view.upgrade(std::slice::from_ref(&view)).map(|it| it.waits_for), waits_for);
         }
+    }
+
+    #[test]
+    fn a_node_without_the_log_announces_no_upgrade() {
+        let mut view = Cluster { cluster_version: None, ..Cluster::seen_by(&primary()) };
+        view.reported_by.pgraft.supported_version = Some("1.3".into());
+        assert!(view.upgrade(std::slice::from_ref(&view)).is_some());
+        view.has_quorum = false;
+        assert!(view.upgrade(std::slice::from_ref(&view)).is_none());
     }
 
     #[test]

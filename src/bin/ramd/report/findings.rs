@@ -493,6 +493,17 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_is_reported_while_the_node_has_no_majority() {
+        let mut cluster = Cluster::seen_by(&primary());
+        cluster.reported_by.pgraft.last_error = format!("db2:7000 {REFUSED}: why");
+        for has_quorum in [false, true] {
+            cluster.has_quorum = has_quorum;
+            let is_reported = of(&cluster, &[]).iter().any(|it| it.problem.ends_with(": why"));
+            assert_eq!(is_reported, !has_quorum);
+        }
+    }
+
+    #[test]
     fn a_former_primary_needs_its_ramd() {
         let mut member = Member { role: Role::Deposed, state: State::Running, ..Member::default() };
         assert!(command_in(&Cluster::default(), &member).contains("restart ramd"));
