@@ -49,8 +49,12 @@ pub(super) fn lead(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
                 (own.timeline, own.wal_lsn) < (end.timeline, end.ends)
                     && (other.timeline == end.timeline && other.wal_lsn >= end.ends)
             }
-            // The last primary may have returned after the end of the demotion.
-            None => other.timeline == own.timeline && other.record_lsn > own.wal_lsn,
+            // The last primary may have returned after the end of the demotion. On a timeline of
+            // the other site the WAL grows, so a standby is ahead whenever its report is later.
+            None => {
+                now.cluster.timelines.contains_key(&own.timeline)
+                    && (other.timeline == own.timeline && other.record_lsn > own.wal_lsn)
+            }
         }
     };
     let last = now.voters.iter().copied().find(|node| has_last_wal(*node) && now.is_alive(*node));

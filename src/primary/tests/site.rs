@@ -18,6 +18,18 @@ fn a_server_with_more_wal_leads_a_site_whose_end_is_unknown() {
 }
 
 #[test]
+fn a_later_report_of_wal_of_the_other_site_does_not_move_the_lead() {
+    let mut cluster = Cluster::with_primary(1);
+    cluster.set_role(1, Some(PgRole::Standby));
+    cluster.state.site = Site { role: SiteRole::Standby, end: None, ..Site::default() };
+    for (node, lsn) in [(1, 100), (2, 100), (3, 200)] {
+        let report = cluster.nodes.get_mut(&id(node)).unwrap().report.as_mut().unwrap();
+        (report.timeline, report.wal_lsn, report.record_lsn) = (11, lsn, lsn);
+    }
+    assert_eq!(crate::primary::site::lead(&cluster.observed(), 0), None);
+}
+
+#[test]
 fn a_delayed_leader_gives_way_to_an_equally_advanced_standby_with_priority_zero() {
     for (is_delayed, lsn, moves) in [(true, 100, true), (true, 200, false), (false, 100, false)] {
         let mut cluster = Cluster::with_primary(1);
