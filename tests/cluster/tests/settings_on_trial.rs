@@ -76,6 +76,36 @@ fn a_server_that_fails_after_its_restart_runs_with_the_last_values_that_have_wor
 }
 
 #[test]
+fn a_limit_below_the_prepared_transactions_is_refused_or_taken_back_and_can_be_tried_again() {
+    const NAME: &str = "max_prepared_transactions";
+    with(formed("trial-prepared"), |cluster| {
+        let (_ramds, first) = (cluster.start_healthy("")?, cluster.node(1));
+        let restart = ["restart", "--pending", "--in-place", "--yes"];
+        first.change(&["config", "set", &format!("{NAME}=2")])?;
+        first.change(&restart)?;
+        first.await_healthy_cluster()?;
+        let settled = || Ok((!read(first, "pgraft.settings")?.contains("proven\t")).then_some(()));
+        wait_for("the value is proven", 2 * SOON, settled)?;
+        first.session()?.run("BEGIN; CREATE TABLE prepared (); PREPARE TRANSACTION 'open'")?;
+        first.change(&["config", "unset", NAME])?;
+        fails(first, &["restart", "--pending", "--dry-run"], "prepared transactions")?;
+
+        first.change(&["pause", "--yes"])?;
+        first.change(&["stop", "node1", "--yes"])?;
+        let _ = first.change(&["start", "node1"]);
+        first.await_output(&["status"], &format!("the change of {NAME} was taken back"))?;
+        await_value(first, &format!("SHOW {NAME}"), "2")?;
+        wait_for("the commit", SOON, || Ok(first.session()?.run("COMMIT PREPARED 'open'").ok()))?;
+        first.change(&["resume", "--yes"])?;
+        fails(first, &restart, "was taken back")?;
+
+        first.change(&["config", "unset", NAME])?;
+        first.change(&restart)?;
+        all_have(cluster, NAME, "0")
+    });
+}
+
+#[test]
 fn a_start_that_fails_by_accident_takes_no_value_back() {
     with(formed("trial-accident"), |cluster| {
         let node = cluster.node(2);

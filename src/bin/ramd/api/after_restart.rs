@@ -10,6 +10,7 @@ use pgraft::node::host::directory::fits;
 use pgraft::storage::Identity;
 
 use super::{Api, settings};
+use crate::act::settings::ledger;
 use crate::base::daemon::Daemon;
 use crate::model::finding::Finding;
 use crate::observe::configuration;
@@ -23,7 +24,8 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
     let (daemon, snapshot) = (&api.daemon, api.monitor.latest());
     let page = snapshot.page.as_ref().ok()?;
     let new = Config::load(&daemon.settings.pgraft_config).ok()?;
-    of_node(&daemon.current_pgraft_conf().data_dir, &new).or_else(|| {
+    let own = of_node(&daemon.current_pgraft_conf().data_dir, &new);
+    own.or_else(|| of_prepared_transactions(daemon, page)).or_else(|| {
         let own = page.member(page.node_id).filter(|_| page.members.len() > 1)?;
         of_deleted_files(page, &new.data_dir)
             .or_else(|| of_standby(daemon, page))
@@ -54,6 +56,20 @@ fn of_deleted_files(page: &Page, named: &Path) -> Option<Finding> {
     (page.is_member() && matches!(Identity::load(named), Ok(None))).then(|| {
         let problem = format!("raft_data_dir {named:?} has lost its files");
         Finding::new(problem, "See docs/troubleshooting.md#replace-raft_data_dir.")
+    })
+}
+
+/// A value on trial would be taken back after failed starts. ramd raises any other one.
+fn of_prepared_transactions(daemon: &Daemon, page: &Page) -> Option<Finding> {
+    const NAME: &str = "max_prepared_transactions";
+    if page.pg_role != Some(PgRole::Primary) || !ledger(daemon).proven.contains_key(NAME) {
+        return None;
+    }
+    let open = local_value(daemon, "SELECT count(*) FROM pg_prepared_xacts").ok()?;
+    let (open, limit): (u32, u32) = (open.parse().ok()?, setting(daemon, NAME)?.parse().ok()?);
+    (open > limit).then(|| {
+        let problem = format!("{NAME} is now {limit}, but the prepared transactions need {open}");
+        Finding::new(problem, "Run COMMIT PREPARED or ROLLBACK PREPARED for them, or raise it.")
     })
 }
 

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use pgraft::cluster::{SettingChanges, SettingValues};
 use pgraft::postgresql_conf;
+use pgraft::server::ledger::TAKEN_BACK;
 use serde_json::json;
 
 use super::client::Client;
@@ -84,7 +85,7 @@ pub fn run(command: &Command) -> Result<Exit, Failure> {
 /// `pgraftctl restart --pending`.
 pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
     let (mut pending, mut raised, mut has_primary) = (Vec::new(), Vec::new(), false);
-    let (client, mut left_out) = (Client::new(&how.connection)?, Vec::new());
+    let (client, mut left_out, mut failed) = (Client::new(&how.connection)?, Vec::new(), None);
     await_roles(&client)?;
     for (member, settings) in applied(&client)? {
         if !member.is_up() && member.state != State::Rejecting {
@@ -93,24 +94,28 @@ pub fn restart_pending(how: &How, in_place: bool) -> Result<Exit, Failure> {
             left_out.extend((member.state != State::Stopped).then_some(member.name));
             continue;
         }
-        match settings? {
-            own if own.lacks_server => {
-                return Err(Failure::new(Exit::NoAnswer, format!("{}: {NO_LOGIN}", member.name)));
-            }
-            own if !own.pending_restart.is_empty() => {
-                pending.push(member.id);
-                has_primary |= member.is_primary();
-            }
-            own if own.notes.iter().any(|it| it.ends_with(KEEPS_LIMIT)) => raised.push(member.id),
-            _ => {}
+        let own = settings?;
+        if own.lacks_server {
+            return Err(Failure::new(Exit::NoAnswer, format!("{}: {NO_LOGIN}", member.name)));
+        } else if !own.pending_restart.is_empty() {
+            pending.push(member.id);
+            has_primary |= member.is_primary();
+        } else if own.notes.iter().any(|it| it.ends_with(KEEPS_LIMIT)) {
+            raised.push(member.id);
         }
+        let taken_back = own.notes.iter().find(|it| it.contains(TAKEN_BACK));
+        failed = failed.or(taken_back.map(|note| format!("{}: {note}", member.name)));
     }
     // These standbys can use their configured limits once the primary has lowered its limits.
     pending.extend(raised.into_iter().filter(|_| has_primary));
     if !pending.is_empty() {
         restart::all(how, Some(&pending), in_place)?;
-    } else if left_out.is_empty() {
+    } else if left_out.is_empty() && failed.is_none() {
         notice!("No restart is pending.");
+    }
+    if let Some(message) = failed {
+        let hint = "To try it again, repeat `pgraftctl config set` or `unset`, then this command.";
+        return Err(Failure::new(Exit::Refused, message).hint(hint));
     }
     if left_out.is_empty() {
         return Ok(Exit::Success);
