@@ -51,8 +51,10 @@ pub(super) fn lead(now: &Observed<'_>, since_ns: u64) -> Option<Action> {
             }
             // The last primary may have returned after the end of the demotion. On a timeline of
             // the other site the WAL grows, so a standby is ahead whenever its report is later.
+            // After a recovery, the log may not know that a timeline is of this site.
             None => {
-                now.cluster.timelines.contains_key(&own.timeline)
+                let is_at_rest = !is_named && !own.receiving;
+                (is_at_rest || now.cluster.timelines.contains_key(&own.timeline))
                     && (other.timeline == own.timeline && other.record_lsn > own.wal_lsn)
             }
         }

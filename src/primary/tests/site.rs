@@ -18,15 +18,20 @@ fn a_server_with_more_wal_leads_a_site_whose_end_is_unknown() {
 }
 
 #[test]
-fn a_later_report_of_wal_of_the_other_site_does_not_move_the_lead() {
-    let mut cluster = Cluster::with_primary(1);
-    cluster.set_role(1, Some(PgRole::Standby));
-    cluster.state.site = Site { role: SiteRole::Standby, end: None, ..Site::default() };
-    for (node, lsn) in [(1, 100), (2, 100), (3, 200)] {
-        let report = cluster.nodes.get_mut(&id(node)).unwrap().report.as_mut().unwrap();
-        (report.timeline, report.wal_lsn, report.record_lsn) = (11, lsn, lsn);
+fn more_wal_on_a_foreign_timeline_moves_the_lead_only_before_the_leader_receives_any() {
+    for (named, receiving, moves) in [(1, false, false), (2, true, false), (2, false, true)] {
+        let mut cluster = Cluster::with_primary(named);
+        cluster.set_role(named, Some(PgRole::Standby));
+        cluster.state.site = Site { role: SiteRole::Standby, end: None, ..Site::default() };
+        for (node, lsn) in [(1, 100), (2, 100), (3, 200)] {
+            let report = cluster.nodes.get_mut(&id(node)).unwrap().report.as_mut().unwrap();
+            (report.timeline, report.wal_lsn, report.record_lsn) = (11, lsn, lsn);
+            report.receiving = receiving;
+        }
+        let action = crate::primary::site::lead(&cluster.observed(), 0);
+        let has_moved = action == Some(Action::TransferLeadership(id(3)));
+        assert_eq!(has_moved, moves, "{named}, {receiving}: {action:?}");
     }
-    assert_eq!(crate::primary::site::lead(&cluster.observed(), 0), None);
 }
 
 #[test]
