@@ -301,7 +301,7 @@ fn immutable_settings(data: &Path) -> Option<Finding> {
     (error.raw_os_error() == Some(Errno::EPERM as i32)).then(|| Finding::new(problem, advice))
 }
 
-/// At the end of quorum mode or of `max_loss`, pgraft leaves an empty value. A reset would be worse:
+/// At the end of quorum mode or of `max_loss`, pgraft leaves an empty value. A reset is worse:
 /// commits would suddenly wait if the names in `postgresql.conf` are those of former standbys.
 fn hidden_standby_names(api: &Api, server: &Server) -> Option<Finding> {
     const NAME: &str = SYNCHRONOUS_STANDBY_NAMES;

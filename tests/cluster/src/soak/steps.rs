@@ -439,8 +439,8 @@ impl Soak<'_> {
         Ok(())
     }
 
-    /// "Replace raft_data_dir" in troubleshooting.md. Another standby may miss the removal. The next
-    /// steps of the round happen before the node joins again.
+    /// "Replace raft_data_dir" in troubleshooting.md. Another standby may miss the removal. The
+    /// next steps of the round happen before the node joins again.
     fn lose_raft_directory(&mut self, random: &mut Random) -> Result<()> {
         let (primary, number) = (self.primary(), random.index(12));
         let [id, absent] = [number, number + 1].map(|it| self.resolve(Who::Standby(it)));
