@@ -539,6 +539,9 @@ impl Reconciler {
                 if !needs_primary {
                     unblock_replay(server, to_do);
                     self.replication.limit_connecting(server, to_do);
+                } else if server.receiver.streaming_pid.is_none() {
+                    // Only the replay starts a WAL receiver, and the whole site depends on it.
+                    to_do.actions.push(Action::CancelConflictingQueries);
                 }
                 to_do.check_soon |= !needs_primary || self.replication.is_waiting(server.now_ns);
                 Some(Retention::KeepWal)

@@ -123,6 +123,18 @@ fn a_standby_that_is_being_replaced_pauses_replication_only_if_it_is_synchronous
 }
 
 #[test]
+fn a_site_leader_cancels_conflicting_queries_only_while_it_does_not_stream() {
+    let servers = vec![Address::new("east1", 5432).unwrap()];
+    let state = desired(DesiredRole::SiteLeader { servers, needs_primary: true });
+    for streaming_pid in [None, Some(50)] {
+        let mut server = standby();
+        server.receiver.streaming_pid = streaming_pid;
+        let actions = reconciler(state.clone()).plan(&server).actions;
+        assert_eq!(actions.contains(&Action::CancelConflictingQueries), streaming_pid.is_none());
+    }
+}
+
+#[test]
 fn a_new_primary_changes_the_connection_and_disables_the_archive() {
     let mut server = standby();
     server.settings.restore_command = "cp a b".to_owned();
