@@ -106,6 +106,29 @@ fn a_limit_below_the_prepared_transactions_is_refused_or_taken_back_and_can_be_t
 }
 
 #[test]
+fn a_restart_is_refused_if_the_settings_do_not_allow_the_slots() {
+    let options =
+        Options { failover: true, postgresql: "wal_level = logical".into(), ..Options::default() };
+    with(Cluster::form_with_table("trial-slots", options), |cluster| {
+        let (_ramds, first) = (cluster.start_healthy("")?, cluster.node(1));
+        let restart = ["restart", "1", "--in-place", "--dry-run"];
+        first.session()?.run("SELECT pg_create_logical_replication_slot('own', 'pgoutput')")?;
+        let mut cases = vec![("max_replication_slots = 2", "need 3")];
+        if first.session()?.value("SHOW effective_wal_level").is_err() {
+            cases.push(("wal_level = replica", "has logical slots"));
+        }
+        for (setting, why) in cases {
+            first.alter(setting)?;
+            fails(first, &restart, why)?;
+            first.alter("max_replication_slots = 3")?;
+            first.alter("wal_level = logical")?;
+            first.change(&restart)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_start_that_fails_by_accident_takes_no_value_back() {
     with(formed("trial-accident"), |cluster| {
         let node = cluster.node(2);

@@ -25,7 +25,8 @@ pub fn obstacle(api: &Api) -> Option<Finding> {
     let page = snapshot.page.as_ref().ok()?;
     let new = Config::load(&daemon.settings.pgraft_config).ok()?;
     let own = of_node(&daemon.current_pgraft_conf().data_dir, &new);
-    own.or_else(|| of_prepared_transactions(daemon, page)).or_else(|| {
+    let own = own.or_else(|| of_prepared_transactions(daemon, page)).or_else(|| of_slots(daemon));
+    own.or_else(|| {
         let own = page.member(page.node_id).filter(|_| page.members.len() > 1)?;
         of_deleted_files(page, &new.data_dir)
             .or_else(|| of_standby(daemon, page))
@@ -71,6 +72,26 @@ fn of_prepared_transactions(daemon: &Daemon, page: &Page) -> Option<Finding> {
         let problem = format!("{NAME} is now {limit}, but the prepared transactions need {open}");
         Finding::new(problem, "Run COMMIT PREPARED or ROLLBACK PREPARED for them, or raise it.")
     })
+}
+
+/// PostgreSQL does not start with slots that its settings do not allow.
+fn of_slots(daemon: &Daemon) -> Option<Finding> {
+    // Since PostgreSQL 19, `wal_level = replica` allows logical slots.
+    const SQL: &str = "\
+        SELECT count(*) || ' ' || count(*) FILTER (WHERE slot_type = 'logical' \
+          AND current_setting('server_version_num')::int < 190000) \
+        FROM pg_replication_slots WHERE NOT temporary";
+    let counts = local_value(daemon, SQL).ok()?;
+    let (all, logical) = counts.split_once(' ')?;
+    let limit: u32 = setting(daemon, "max_replication_slots")?.parse().ok()?;
+    let problem = if all.parse::<u32>().ok()? > limit {
+        format!("max_replication_slots is now {limit}, but the slots of this server need {all}")
+    } else if logical != "0" && setting(daemon, "wal_level")? != "logical" {
+        "wal_level is no longer logical, but this server has logical slots".to_owned()
+    } else {
+        return None;
+    };
+    Some(Finding::new(problem, "Raise it again, or drop the slots that nobody needs."))
 }
 
 fn of_standby(daemon: &Daemon, page: &Page) -> Option<Finding> {
