@@ -1,4 +1,4 @@
-//! Changes of the configuration that would cut this node off from its cluster at its next start.
+//! Changes of the configuration that would fail the next start or cut this node off at it.
 
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
@@ -18,8 +18,7 @@ use crate::observe::page::Page;
 use crate::observe::recovery::local_value;
 use crate::observe::server::Server;
 
-/// Returns the first change that would cut this node off. An unreadable `pgraft.conf` is
-/// reported by `check_pgraft_files`.
+/// Returns the first such change. An unreadable `pgraft.conf` is reported by `check_pgraft_files`.
 pub fn obstacle(api: &Api) -> Option<Finding> {
     let (daemon, snapshot) = (&api.daemon, api.monitor.latest());
     let page = snapshot.page.as_ref().ok()?;
