@@ -18,7 +18,7 @@ use crate::pg::{command, configuration, facts, guc, report, shared, slots};
 use crate::raft::NodeId;
 use crate::server::ledger::digest;
 use crate::server::privileges::is_allowed;
-use crate::server::reconciler::{SavedSetting, slot_owner};
+use crate::server::reconciler::SavedSetting;
 use crate::server::settings::{disables_pgraft, is_reserved};
 
 use super::changes::checked_node;
@@ -130,14 +130,15 @@ fn check(name: &str, value: Option<&str>) {
     };
 }
 
-/// The number of slots that these permanent ones and those of the other members need, if the server
-/// has fewer.
+/// The number of slots that these permanent ones and all others need, if the server has fewer.
 fn lacking_slots(list: &str) -> Option<usize> {
-    let permanent = BTreeSet::from_iter(slot_names(list)).len();
-    let of_members = slots::physical().iter().filter_map(|slot| slot_owner(&slot.name)).count();
+    let former = configuration::saved(SavedSetting::Slots).unwrap_or_default();
+    let physical = slots::physical().into_iter().map(|slot| slot.name);
+    let others = physical.filter(|name| slot_names(&former).all(|it| it != name));
+    let all = others.chain(slots::logical_names()).chain(slot_names(list).map(str::to_owned));
     // SAFETY: set when the postmaster started.
     let limit = usize::try_from(unsafe { pg_sys::max_replication_slots }).unwrap_or(0);
-    Some(permanent + of_members).filter(|needed| *needed > limit)
+    Some(BTreeSet::from_iter(all).len()).filter(|needed| *needed > limit)
 }
 
 /// Raises an error if the change needs a grant that the user lacks.

@@ -355,14 +355,21 @@ fn a_logical_slot_cannot_be_a_permanent_one() {
 }
 
 #[test]
-fn permanent_slots_must_fit_beside_those_of_the_members() {
+fn permanent_slots_must_fit_beside_the_others() {
     with(formed("slots-too-many", "", "max_replication_slots = 4"), |cluster| {
         await_value(cluster.node(1), "SELECT count(*) FROM pg_replication_slots", "2")?;
         let mut session = cluster.node(1).session()?;
         let text =
             format!("{:?}", session.run("SELECT pgraft_set_config('permanent_slots', 'a,b,c')"));
         expect(text.contains("max_replication_slots to at least 5"), || text)?;
-        Ok(session.run("SELECT pgraft_set_config('permanent_slots', 'a,b')")?)
+        session.run("SELECT pg_create_physical_replication_slot('mine')")?;
+        let text =
+            format!("{:?}", session.run("SELECT pgraft_set_config('permanent_slots', 'a,b')"));
+        expect(text.contains("max_replication_slots to at least 5"), || text)?;
+        session.run("SELECT pgraft_set_config('permanent_slots', 'a,mine')")?;
+        await_value(cluster.node(1), "SELECT count(*) FROM pg_replication_slots", "4")?;
+        // These take the places of the former ones.
+        Ok(session.run("SELECT pgraft_set_config('permanent_slots', 'b,c')")?)
     });
 }
 
