@@ -165,6 +165,14 @@ impl<E: Effects> Context<E> {
             && self.cluster.members.get(&self.identity.node).is_some_and(own)
     }
 
+    /// Whether the applied log has removed an earlier node with this id, or a later entry adds this
+    /// node again. A node that joins reads that removal before the entry that adds it.
+    pub(super) fn is_removal_outdated(&self) -> bool {
+        let node = self.identity.node;
+        self.cluster.removed.contains(&node)
+            && (!self.confirmed || self.raft.membership().contains(node))
+    }
+
     /// Whether this node leads and has applied an entry of its own term. Before that, the leader
     /// does not know all entries that former leaders committed (Raft §8).
     pub(super) fn leads_knowingly(&self) -> bool {

@@ -182,8 +182,10 @@ impl Failover {
             actions.into_iter().for_each(|action| self.execute(cx, action));
             now = self.observe(cx);
         }
-        let desired =
-            if cx.removed { self.own_server.leave(&now) } else { self.own_server.update(&now) };
+        let desired = match cx.removed && !cx.is_removal_outdated() {
+            true => self.own_server.leave(&now),
+            false => self.own_server.update(&now),
+        };
         let mut pace = self.controller.pace(&now);
         if pace.failover_ms > 0 && self.goal_finder.blocks_failover(&now) {
             pace.failover_ms = 0;

@@ -126,6 +126,11 @@ impl World {
         self.outbox(node, |out| out.counted.get(&(counter as usize)).copied().unwrap_or(0))
     }
 
+    /// Whether the node has told its server, since it started, to drop what the cluster needed.
+    pub fn has_left(&self, node: u32) -> bool {
+        self.up(node).expect("the node runs").main.has_left
+    }
+
     /// How many commits the node has measured.
     pub fn timed_commits(&self, node: u32) -> u64 {
         self.outbox(node, |out| out.timed_commits)

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use pgraft::cluster::{PgRole, ServerReport, WalPosition};
 use pgraft::node::{Event, ToMain};
+use pgraft::server::DesiredRole;
 use pgraft::server::reconciler::{
     Action, AdminCommand, AdminWorker, Failures, LEASE_LEFT_NS, Reconciler, Recovery, Server,
     SynchronousReplication, WalReceiver,
@@ -33,6 +34,8 @@ pub struct Main {
     admin_worker: Option<u64>,
     /// The result of a check of the settings.
     pub(crate) checked: Option<Failures>,
+    /// The thread was told that the node is removed.
+    pub(crate) has_left: bool,
     reported: ServerReport,
     blocker: String,
 }
@@ -59,6 +62,8 @@ impl World {
             false => self.random.scaled(10, 5000) * 1000,
         };
         if let Some(up) = self.up_mut(host) {
+            up.main.has_left |=
+                matches!(&message, ToMain::DesiredState(it) if it.role == DesiredRole::Removed);
             up.main.inbox.push_back(message);
         }
         self.wake_main(host, pause);

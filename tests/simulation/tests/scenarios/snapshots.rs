@@ -10,6 +10,7 @@ use pgraft::shmem::{Counter, NodeState, View};
 use pgraft::wire::{self, Packet};
 use pgraft_simulation::{Mix, World, id};
 
+use crate::failover::servers;
 use crate::forming::assert_refused;
 use crate::{add, force_remove, roles, three_with, transfer_to};
 
@@ -467,6 +468,37 @@ fn a_snapshot_ends_the_distrust_of_a_node_that_was_added_again() {
     assert_eq!(world.counted(old, Counter::SnapshotsInstalled), 1);
     assert_up_to_date(&world, old);
     assert_eq!(world.view(old).last_error, "");
+}
+
+/// The server of a removed node drops its permanent slots, whose WAL no new slot brings back.
+#[test]
+fn a_node_does_not_take_the_removal_of_its_predecessor_for_its_own() {
+    for seed in 0..10 {
+        let mix = Mix { snapshot_entries: 10, keep_entries: 0, segment_bytes: 256, ..servers() };
+        let mut world = three_with(seed, mix);
+        world.run_ms(3000);
+        let (leader, node, _) = roles(&world);
+        assert!(world.ask(leader, force_remove(node), 3000).unwrap().value);
+        world.run_ms(3000);
+        assert!(world.has_left(node), "seed {seed}");
+        world.kill(node);
+        world.wipe(node);
+        put_until_snapshot(&mut world);
+        assert!(world.ask(leader, add(node), 3000).unwrap().value);
+        world.boot(node, &[leader]);
+        let added = world.last_on_disk(leader);
+        let has_entry = (0..5000).any(|_| {
+            world.run_ms(1);
+            world.last_on_disk(node) >= added
+        });
+        assert!(has_entry && !world.has_left(node), "seed {seed}");
+        // The node has the entry that adds it, but may not have stored that it is committed.
+        world.kill(node);
+        world.boot(node, &[leader]);
+        world.run_ms(5000);
+        assert_up_to_date(&world, node);
+        assert!(!world.has_left(node), "seed {seed}, after the restart");
+    }
 }
 
 #[test]
