@@ -377,7 +377,8 @@ fn a_timeline_that_only_the_archive_has_is_replayed_on_request() {
             fs::remove_file(broken).unwrap();
             std::thread::sleep(std::time::Duration::from_secs(4));
             fs::rename(&away, &archive).unwrap();
-            recovery.join().expect("the command ends")
+            let text = recovery.join().expect("the command ends")?;
+            expect(text.contains("waiting for the WAL after 0/"), || text)
         })?;
         run(node, INSERT)?;
         await_value(node, ROWS, "2")

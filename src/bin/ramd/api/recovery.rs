@@ -38,6 +38,8 @@ use crate::report::status::Status;
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 /// For the replay of a restarted server, and for the end of all leases.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// A replay that makes no progress for this time is reported.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn refused(message: impl ToString) -> ApiError {
@@ -142,13 +144,18 @@ fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(),
     // The server restarts again if the WAL needs a higher `max_connections` or the like.
     api.daemon.follows_archive.store(true, Relaxed);
     let replayed = send_command(api, Command::Demote, requester, operation)
-        .and_then(|_| await_end_of_archive(api, timeline, begins));
+        .and_then(|_| await_end_of_archive(api, timeline, begins, operation));
     api.daemon.follows_archive.store(false, Relaxed);
     replayed
 }
 
 /// `begins` is the first LSN of `timeline`.
-fn await_end_of_archive(api: &Api, timeline: u32, begins: u64) -> Result<(), ApiError> {
+fn await_end_of_archive(
+    api: &Api,
+    timeline: u32,
+    begins: u64,
+    operation: &Running,
+) -> Result<(), ApiError> {
     let (server, mut last) = (Server::new(&api.daemon), ((0, None), Instant::now()));
     loop {
         let now = ask_pgraft(api).or_else(|| without_pgraft(api).ok()).unwrap_or_default();
@@ -166,9 +173,15 @@ fn await_end_of_archive(api: &Api, timeline: u32, begins: u64) -> Result<(), Api
             return Ok(());
         } else if progress != last.0 {
             last = (progress, Instant::now());
+            operation.set_progress(String::new());
         } else if last.1.elapsed() >= TIMEOUT {
-            let message = format!("the server does not reach the end of timeline {timeline}");
-            return Err(refused(message).hint("See `pgraftctl logs`."));
+            let message = format!("the replay of timeline {timeline} stops at {}", Lsn(progress.0));
+            return Err(refused(message).hint(
+                "Check restore_command and the archive; see `pgraftctl logs`. To give up the \
+                 later commits, leave out --from-archive.",
+            ));
+        } else if last.1.elapsed() >= STALLED_AFTER {
+            operation.set_progress(format!("waiting for the WAL after {}", Lsn(progress.0)));
         }
         sleep(POLL_INTERVAL);
     }
