@@ -355,6 +355,21 @@ fn a_logical_slot_cannot_be_a_permanent_one() {
 }
 
 #[test]
+fn doctor_reports_a_logical_slot_that_has_lost_its_wal() {
+    let postgresql = format!("{LOGICAL}max_slot_wal_keep_size = 32MB\nwal_keep_size = 0\n");
+    with(formed("slots-invalid", "", &postgresql), |cluster| {
+        let (_ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        primary.session()?.run(CREATE)?;
+        for _ in 0..5 {
+            write(primary)?;
+            primary.session()?.run("SELECT pg_switch_wal()")?;
+        }
+        primary.session()?.run("CHECKPOINT")?;
+        primary.await_output(&["doctor"], "logical slot s is invalid (wal_removed)")
+    });
+}
+
+#[test]
 fn permanent_slots_must_fit_beside_the_others() {
     with(formed("slots-too-many", "", "max_replication_slots = 4"), |cluster| {
         await_value(cluster.node(1), "SELECT count(*) FROM pg_replication_slots", "2")?;

@@ -122,6 +122,11 @@ const SQL: &str = "\
     WHERE name !~ '^(pgraft_|$)' AND NOT EXISTS (SELECT FROM pg_replication_slots \
       WHERE slot_name = name AND (active OR pg_is_in_recovery())) \
     UNION ALL \
+    SELECT format('logical slot %I is invalid (%s)', slot_name, invalidation_reason), \
+      format('Run SELECT pg_drop_replication_slot(%L), and set its consumer up again.', slot_name) \
+    FROM pg_replication_slots \
+    WHERE slot_type = 'logical' AND invalidation_reason IS NOT NULL AND NOT pg_is_in_recovery() \
+    UNION ALL \
     SELECT format('a failover would lose logical slot %I', slot_name), \
       'Start its consumer. The copy is ready once that has advanced.' \
     FROM pg_replication_slots WHERE pg_is_in_recovery() AND synced AND temporary \
