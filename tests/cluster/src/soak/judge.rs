@@ -56,6 +56,8 @@ impl Soak<'_> {
     /// Compares the first line of `status` with what the clients can do.
     pub(super) fn check_verdict(&self, at: u32) -> Result<()> {
         let (began, site) = (Instant::now(), self.site(at));
+        let must_join = self.round.undo.iter().any(|it| it.1 == at && it.2.starts_with("join"));
+        let is_given_up = must_join && self.round.loss == Loss::Any;
         // No client writes at the site of a drill.
         while self.round.drill.is_none_or(|id| !site.contains(&id)) {
             let since_ns = now_ns();
@@ -65,6 +67,8 @@ impl Soak<'_> {
                 |id: &u32| self.ledger().last_of(*id).is_some_and(|it| it.sent_ns > since_ns);
             let writer = site.iter().copied().find(writes);
             let is_right = match status.lines().next().unwrap_or_default() {
+                // A node that is cut off cannot know that the others have been recovered.
+                line if line.starts_with("NO WRITES: no majority") && is_given_up => true,
                 line if line.starts_with("NO WRITES") => writer.is_none(),
                 line if line.starts_with("Writes OK") => {
                     writer.is_some_and(|id| line.starts_with(&format!("Writes OK on node{id}")))
