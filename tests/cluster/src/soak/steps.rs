@@ -468,8 +468,12 @@ impl Soak<'_> {
     }
 
     fn type_sql(&self, id: u32, sql: &str) -> Result<()> {
-        self.say(id, &format!("psql -c \"{sql}\""));
-        Ok(self.node(id).session()?.run(sql)?)
+        // A switchover may take longer than the timeouts of the applications.
+        const PATIENT: &str = "SET statement_timeout = 0; SET transaction_timeout = 0";
+        self.say(id, &format!("psql -c \"{PATIENT}\" -c \"{sql}\""));
+        let mut session = self.node(id).session()?;
+        session.run(PATIENT)?;
+        Ok(session.run(sql)?)
     }
 
     /// "A drill" in second-site.md. The next steps of the round happen during the drill.
