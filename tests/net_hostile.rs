@@ -582,7 +582,7 @@ fn the_listener_recovers_when_descriptors_are_available_again() {
     }
     hoard.pop();
     // The client needs the last descriptor.
-    let raw = Raw::connect(&scene.node.address);
+    let _first = Raw::connect(&scene.node.address);
     let errors = || scene.node.counters.accept_errors.load(Ordering::Relaxed);
     eventually("an error", || errors() > 0);
     thread::sleep(Duration::from_millis(300));
@@ -592,7 +592,8 @@ fn the_listener_recovers_when_descriptors_are_available_again() {
     limit_descriptors("1024");
     assert!(tries < 10, "{tries} tries in 300 ms");
     assert_eq!(log_lines("could not accept a connection").len(), 1);
-    let mut raw = raw.dial();
+    // A waiting `accept` had a descriptor for the first client, whose handshake may have timed out.
+    let mut raw = Raw::connect(&scene.node.address).dial();
     raw.write(&hello_frame(&hello(3)));
     assert!(matches!(raw.read_answer(), HelloAnswer::Accepted(_)));
     scene.end();
