@@ -176,7 +176,12 @@ pub fn awaited_replay<'a>(cluster: &'a Cluster, primary: &Member) -> Option<&'a 
     };
     let standbys = || cluster.members.iter().filter(|it| it.is_standby()).filter(counts);
     let replaying = standbys().filter(|it| keeps_up(cluster, it, false)).count() as u64;
-    let waits = Some(replaying) < cluster.standbys_needed || lacks_named(cluster, primary, None);
+    // A cascading standby may have fallen back to the primary. Only a commit that waits can tell.
+    let may_be_direct = |it: &Member| {
+        it.roles.replicate_from.is_some() && it.state == State::Streaming && !it.holds_replay()
+    };
+    let waits = Some(replaying) < cluster.standbys_needed
+        || (lacks_named(cluster, primary, None) && !standbys().any(may_be_direct));
     let is_awaited = |it: &&Member| {
         (primary.awaits_replay && waits && it.holds_replay())
             || it.location.is_some() && it.location < primary.awaited_lsn

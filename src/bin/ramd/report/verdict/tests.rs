@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::model::member::Role;
+use crate::model::named_standbys::NamedStandbys;
 
 /// Three nodes; node 1 is the primary and leads.
 fn cluster(states: [State; 3]) -> Cluster {
@@ -475,6 +476,19 @@ fn a_commit_that_the_standbys_have_received_waits_for_their_replay() {
     assert_eq!(verdict(&cluster, "").0, Writes::None);
     cluster.members[2].held_back = true;
     assert!(verdict(&cluster, "").2.contains("recovery_min_apply_delay"), "a known cause is first");
+}
+
+#[test]
+fn a_cascading_standby_may_confirm_commits_instead_of_its_delayed_source() {
+    let mut cluster = cluster([State::Running, State::Streaming, State::Running]);
+    let [primary, cascading, delayed] = &mut cluster.members[..] else { unreachable!() };
+    primary.named_standbys = Some(NamedStandbys::parse("ANY 1 (*)", &[]));
+    (primary.awaits_replay, delayed.held_back) = (true, true);
+    cascading.roles.replicate_from = Some("db3".into());
+    (cascading.wal_end, delayed.wal_end, delayed.location) = (Some(100), Some(100), Some(9));
+    assert_eq!(verdict(&cluster, "").1, "Writes OK on db1");
+    cluster.members[0].awaited_lsn = Some(100);
+    assert!(verdict(&cluster, "").1.contains("wait for the replay on db3"));
 }
 
 #[test]
