@@ -94,6 +94,8 @@ pub struct Member {
     pub lacks_zone: bool,
     /// Whether pgraft finds that its server would be a poor primary.
     pub is_impaired: bool,
+    /// Why it finds that. Unlike `reason`, this is also known if the server cannot be asked.
+    pub impairment: Option<String>,
     /// Whether its `postgresql_integration_enabled` is off.
     pub lacks_integration: bool,
     /// Whether its ramd does not repair it automatically.
@@ -191,9 +193,13 @@ impl Member {
         }
     }
 
+    pub fn has(&self, impairment: Impairment) -> bool {
+        self.impairment.as_deref() == Some(impairment.name())
+    }
+
     /// Whether its replay is delayed or paused on purpose.
     pub fn holds_replay(&self) -> bool {
-        self.held_back || self.reason.ends_with(Impairment::ReplayPaused.name())
+        self.held_back || self.has(Impairment::ReplayPaused)
     }
 
     pub fn is_standby(&self) -> bool {

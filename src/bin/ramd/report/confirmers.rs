@@ -261,7 +261,13 @@ mod tests {
                 true,
             ),
             ("pgraft_3", 2, None, |it| it.members[2].held_back = true, true),
-            ("pgraft_3", 2, None, |it| it.members[2].reason = "its replay is paused".into(), true),
+            (
+                "pgraft_3",
+                2,
+                None,
+                |it| it.members[2].impairment = Some("its replay is paused".into()),
+                true,
+            ),
             ("*", 1, Some(2), |it| it.members[2].reason = NO_WAL.into(), true),
             (
                 "*",

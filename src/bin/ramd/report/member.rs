@@ -34,6 +34,7 @@ impl Member {
                 && standing.is_some_and(|it| it.roles.zone.is_empty())
                 && page.standings.iter().any(|it| !it.roles.zone.is_empty()),
             is_impaired: standing.is_some_and(|standing| standing.impairment.is_some()),
+            impairment: standing.and_then(|it| Some(it.impairment?.name().to_owned())),
             lacks_integration: standing
                 .is_some_and(|it| it.impairment == Some(Impairment::NoIntegration)),
             confirms_commits: standing.map(|standing| standing.is_synchronous),
@@ -123,6 +124,7 @@ impl Member {
         if own.outdated.is_some() {
             return;
         }
+        self.impairment.clone_from(&own.pgraft.impairment);
         let has_ended = has_failed && postgres.state == ServerState::Stopped;
         self.reason.clone_from(if has_ended { last_error } else { &postgres.reason });
         self.state = match postgres.state {
@@ -151,7 +153,7 @@ impl Member {
         let pgraft = &own.pgraft;
         self.is_impaired |= pgraft.impairment.is_some();
         // Such a standby does not connect again after it has lost its connection.
-        let is_paused = pgraft.impairment.as_deref() == Some(Impairment::ReplayPaused.name());
+        let is_paused = self.has(Impairment::ReplayPaused);
         let restores = self.roles.replicate_from.as_deref() == Some("archive");
         // A delayed standby connects when it has replayed the WAL that it has.
         let should_stream =

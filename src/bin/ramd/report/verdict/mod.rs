@@ -30,7 +30,7 @@ impl Verdict {
         if let Some(member) = writer(cluster).filter(|_| !cluster.is_standby_site()) {
             let node_id = Some(member.id);
             if let Some((why, command)) = why_commits_wait(cluster, pgraft, member) {
-                let (writes, text) = match is_waived(cluster, pgraft, member) {
+                let (writes, text) = match is_waived(cluster, member) {
                     true => (Writes::Ok, format!("Writes OK on {}{WAIVED}{why}", member.name)),
                     false => (Writes::None, format!("NO WRITES: {why}")),
                 };
@@ -61,8 +61,8 @@ impl Verdict {
                 text += ", but a tablespace is full, so those that need more space there fail";
             }
             // Such a primary stays if too few standbys work, but cannot be used to repair them.
-            let next =
-                best(cluster, Occasion::Switchover, None).filter(|_| has_failed_disk(pgraft));
+            let next = best(cluster, Occasion::Switchover, None)
+                .filter(|_| member.has(Impairment::DiskFailed));
             let command = next.map(|it| format!("pgraftctl switchover --to {}", it.name));
             return Verdict {
                 writes: Writes::Ok,
@@ -97,14 +97,10 @@ pub fn next_step(cluster: &Cluster) -> Option<String> {
     }
 }
 
-fn has_failed_disk(pgraft: &Pgraft) -> bool {
-    pgraft.server_problems.iter().any(|it| it.ends_with(Impairment::DiskFailed.name()))
-}
-
 /// Whether commits end on `primary` by default, even if no standby confirms them.
-fn is_waived(cluster: &Cluster, pgraft: &Pgraft, primary: &Member) -> bool {
-    let is_stalled = primary.reason.ends_with(Impairment::WalStalled.name());
-    cluster.waivers.iter().any(|it| it == ALL_ROLES) && !is_stalled && !has_failed_disk(pgraft)
+fn is_waived(cluster: &Cluster, primary: &Member) -> bool {
+    let cannot_write = primary.has(Impairment::WalStalled) || primary.has(Impairment::DiskFailed);
+    cluster.waivers.iter().any(|it| it == ALL_ROLES) && !cannot_write
 }
 
 /// Why no commit ends on a `primary` whose fence is open, and the command that helps.
@@ -150,9 +146,9 @@ fn why_commits_wait(
             None => missing_role(cluster, primary, why),
         };
         Some((format!("on {name}, {why}"), command))
-    } else if primary.state == State::Rejecting && has_failed_disk(pgraft) {
+    } else if primary.state == State::Rejecting && primary.has(Impairment::DiskFailed) {
         Some((format!("the disk of {name} has failed"), findings::command(primary)))
-    } else if primary.reason.ends_with(Impairment::WalStalled.name()) {
+    } else if primary.has(Impairment::WalStalled) {
         let command = format!("{} {name}  # and check the disk of its pg_wal", findings::LOGS);
         Some((format!("{name} cannot write WAL"), command))
     } else if cluster.lacks_named_standbys && cluster.standbys_needed.unwrap_or(0) == 0 {

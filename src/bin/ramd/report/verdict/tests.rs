@@ -1,8 +1,11 @@
 //! The first line of `status` and its advice, for sample clusters.
 
+use pgraft::repair::policy::ServerState;
+
 use super::*;
 use crate::model::member::Role;
 use crate::model::named_standbys::NamedStandbys;
+use crate::model::reporter::Reporter;
 
 /// Three nodes; node 1 is the primary and leads.
 fn cluster(states: [State; 3]) -> Cluster {
@@ -343,18 +346,25 @@ fn a_way_out_is_advised_after_the_removal_of_the_primary() {
 
 #[test]
 fn a_switchover_is_advised_if_the_disk_of_the_primary_has_failed() {
-    let server_problems = vec![Impairment::DiskFailed.name().to_owned()];
-    let cluster = cluster([State::Running, State::Stopped, State::Streaming]);
-    let verdict = Verdict::of(&cluster, &Pgraft { server_problems, ..Pgraft::default() });
-    assert_eq!(verdict.command, "pgraftctl switchover --to db3");
+    let mut cluster = cluster([State::Running, State::Stopped, State::Streaming]);
+    cluster.members[0].impairment = Some(Impairment::DiskFailed.name().to_owned());
+    assert_eq!(verdict(&cluster, "").2, "pgraftctl switchover --to db3");
 }
 
 #[test]
 fn a_primary_that_cannot_write_wal_accepts_no_writes() {
-    let mut cluster = cluster([State::Running, State::Stopped, State::Stopped]);
+    let cluster = cluster([State::Running, State::Stopped, State::Stopped]);
     assert_eq!(Verdict::of(&cluster, &Pgraft::default()).writes, Writes::Ok);
-    cluster.members[0].reason = format!("is impaired: {}", Impairment::WalStalled.name());
-    assert_eq!(Verdict::of(&cluster, &Pgraft::default()).writes, Writes::None);
+    let mut own = Reporter::default();
+    (own.pgraft.known, own.pgraft.state) = (true, Some(NodeState::Member));
+    own.pgraft.impairment = Some(Impairment::WalStalled.name().to_owned());
+    // The commits that wait may take all connections.
+    for state in [ServerState::Running, ServerState::Rejecting, ServerState::Hung] {
+        let mut cluster = cluster.clone();
+        (own.postgres.state, own.postgres.accepts_writes) = (state, true);
+        cluster.members[0].update(&own, Some(1), false);
+        assert_eq!(verdict(&cluster, "").1, "NO WRITES: db1 cannot write WAL", "{state:?}");
+    }
 }
 
 #[test]
