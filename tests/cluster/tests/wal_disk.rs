@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use pgraft_cluster::chaos::{Chaos, Fault, Mode, Outcome, Round, Target};
-use pgraft_cluster::{Failure, Result};
+use pgraft_cluster::check::SOON;
+use pgraft_cluster::{Cluster, Failure, Options, Result, WalFault, with};
 
 /// Longer than the lease and an election.
 const LONG: Duration = Duration::from_secs(3);
@@ -47,4 +48,23 @@ fn full_and_hanging_disks_of_a_primary_lose_no_commit() {
     if let Err(failure) = all() {
         panic!("{failure}");
     }
+}
+
+#[test]
+fn status_reports_a_primary_that_cannot_write_wal_without_its_ramd() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::prepare("wal-disk-status", options), |cluster| {
+        cluster.prepare_disk_faults()?;
+        cluster.start_all()?;
+        cluster.init_and_start()?;
+        cluster.settled_primary(SOON)?;
+        let (mut ramds, primary) = (cluster.start_healthy("")?, cluster.node(1));
+        primary.change(&["pause", "--yes"])?;
+        ramds[0].kill();
+        let mut session = primary.session()?;
+        primary.set_wal_fault(Some(WalFault::Hangs))?;
+        let _commit = std::thread::spawn(move || session.run("CREATE TABLE t ()").is_ok());
+        let told = cluster.node(2).await_output(&["status"], "NO WRITES: node1 cannot write WAL");
+        primary.set_wal_fault(None).and(told)
+    });
 }
