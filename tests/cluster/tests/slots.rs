@@ -447,13 +447,16 @@ fn permanent_slots_keep_wal_on_all_servers_and_end_with_their_member() {
         new.change(&["remove", "node1", "--yes"])?;
         cluster.running().try_for_each(|node| await_value(node, NAMES, ""))?;
 
-        // The list would fit without this slot.
-        new.session()?.run("SELECT pg_create_physical_replication_slot('other')")?;
+        // The list would fit without this slot, of which the primary knows nothing.
+        let standby = cluster.running().find(|node| node.id() != new.id()).expect("a standby");
+        standby.session()?.run("SELECT pg_create_physical_replication_slot('other')")?;
         let of_members = "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ 'pgraft'";
         cluster.running().try_for_each(|node| await_value(node, of_members, "1"))?;
         new.change(&["config", "set", "permanent_slots=a,b,c,d,e,f,g,h,i"])?;
         let problem = "max_replication_slots is too low for replication slot i";
-        new.await_output(&["status"], problem).map(drop)
+        new.await_output(&["doctor"], problem)?;
+        new.change(&["switchover", "--yes"])?;
+        standby.await_output(&["status"], problem)
     });
 }
 
