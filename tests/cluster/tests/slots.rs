@@ -447,7 +447,7 @@ fn permanent_slots_keep_wal_on_all_servers_and_end_with_their_member() {
         new.change(&["remove", "node1", "--yes"])?;
         cluster.running().try_for_each(|node| await_value(node, NAMES, ""))?;
 
-        // The list would fit without this slot, of which the primary knows nothing.
+        // Only the primary checks that the list fits. On a standby, this slot leaves no room.
         let standby = cluster.running().find(|node| node.id() != new.id()).expect("a standby");
         standby.session()?.run("SELECT pg_create_physical_replication_slot('other')")?;
         let of_members = "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ 'pgraft'";

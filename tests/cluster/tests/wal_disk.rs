@@ -51,7 +51,7 @@ fn full_and_hanging_disks_of_a_primary_lose_no_commit() {
 }
 
 #[test]
-fn status_reports_a_primary_that_cannot_write_wal_without_its_ramd() {
+fn status_reports_hanging_wal_while_the_ramd_of_the_primary_is_down() {
     let options = Options { failover: true, ..Options::default() };
     with(Cluster::prepare("wal-disk-status", options), |cluster| {
         cluster.prepare_disk_faults()?;

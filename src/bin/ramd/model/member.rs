@@ -94,7 +94,7 @@ pub struct Member {
     pub lacks_zone: bool,
     /// Whether pgraft finds that its server would be a poor primary.
     pub is_impaired: bool,
-    /// Why it finds that. Unlike `reason`, this is also known if the server cannot be asked.
+    /// Why the server would be a poor primary. pgraft reports this even if ramd cannot log in.
     pub impairment: Option<String>,
     /// Whether its `postgresql_integration_enabled` is off.
     pub lacks_integration: bool,

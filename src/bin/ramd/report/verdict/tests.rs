@@ -358,7 +358,7 @@ fn a_primary_that_cannot_write_wal_accepts_no_writes() {
     let mut own = Reporter::default();
     (own.pgraft.known, own.pgraft.state) = (true, Some(NodeState::Member));
     own.pgraft.impairment = Some(Impairment::WalStalled.name().to_owned());
-    // The commits that wait may take all connections.
+    // Waiting sessions can use up all connections, so that the server rejects ramd.
     for state in [ServerState::Running, ServerState::Rejecting, ServerState::Hung] {
         let mut cluster = cluster.clone();
         (own.postgres.state, own.postgres.accepts_writes) = (state, true);
