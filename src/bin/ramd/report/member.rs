@@ -124,7 +124,9 @@ impl Member {
         if own.outdated.is_some() {
             return;
         }
-        self.impairment.clone_from(&own.pgraft.impairment);
+        if own.pgraft.known {
+            self.impairment.clone_from(&own.pgraft.impairment);
+        }
         let has_ended = has_failed && postgres.state == ServerState::Stopped;
         self.reason.clone_from(if has_ended { last_error } else { &postgres.reason });
         self.state = match postgres.state {

@@ -364,6 +364,8 @@ fn a_primary_that_cannot_write_wal_accepts_no_writes() {
         (own.postgres.state, own.postgres.accepts_writes) = (state, true);
         cluster.members[0].update(&own, Some(1), false);
         assert_eq!(verdict(&cluster, "").1, "NO WRITES: db1 cannot write WAL", "{state:?}");
+        cluster.members[0].update(&Reporter::default(), Some(1), false);
+        assert!(cluster.members[0].has(Impairment::WalStalled), "its ramd cannot read the page");
     }
 }
 
