@@ -21,8 +21,10 @@ impl Version {
     /// Adds the version to [`super::Command::Genesis`], [`super::ServerMessage`] and
     /// [`super::Trial`].
     pub const V1_3: Version = Version::of(1, 3);
+    /// Adds `synchronous_mode = auto`, which becomes the default.
+    pub const V1_4: Version = Version::of(1, 4);
     /// The latest version that this build supports.
-    pub const LATEST: Version = Version::V1_3;
+    pub const LATEST: Version = Version::V1_4;
 
     /// The version with this name. Older builds name later versions by the same rule.
     const fn of(major: u8, minor: u8) -> Version {

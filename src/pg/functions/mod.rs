@@ -28,4 +28,9 @@ extension_sql_file!(
     name = "update_1_2_0",
     requires = ["update_1_1_0"]
 );
-extension_sql_file!("../../../sql/pgraft--1.2.0--1.3.0.sql", name = "update_1_3_0", finalize);
+extension_sql_file!(
+    "../../../sql/pgraft--1.2.0--1.3.0.sql",
+    name = "update_1_3_0",
+    requires = ["update_1_2_0"]
+);
+extension_sql_file!("../../../sql/pgraft--1.3.0--1.4.0.sql", name = "update_1_4_0", finalize);

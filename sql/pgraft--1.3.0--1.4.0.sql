@@ -1,0 +1,1 @@
+/* The SQL functions are those of 1.3.0. */
