@@ -127,6 +127,8 @@ bugs! {
     ZonesIgnored = "a standby in the primary's zone confirms commits",
     /// `synchronous_mode_strict` prefers an outage to a risk.
     StrictIgnored = "commits do without the standbys that they demand",
+    /// Without a rule, the leader replaces the primary by any standby.
+    AutoBeginsLate = "with auto, the log has no rule until a standby has caught up",
     /// `max_loss` counts from the time at which the confirmed WAL was written.
     LossFromConfirmation = "max_loss counts from a late confirmation",
     /// Another server may have later commits than a primary without the lease.

@@ -85,6 +85,15 @@ groups:
           summary: "{{ $labels.job }} cannot lose another node"
           description: Just enough voters are in contact with the leader for a majority.
 
+      - alert: PgraftCommitsOnOneServer
+        expr: pgraft_commits_on_one_server == 1 and pgraft_is_leader == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the commits of {{ $labels.job }} are on one server only"
+          description: No standby confirms them, so none takes over automatically if the primary is lost.
+
       - alert: PgraftLeaderChangesOften
         expr: increase(pgraft_leader_changes_total[15m]) > 5
         labels:

@@ -7,7 +7,7 @@ use super::{ClusterState, Command, Members};
 use crate::bugs::{self, Bug};
 use crate::raft::NodeId;
 
-/// What `synchronous_mode = quorum` or `max_loss` demands in the configuration of a node.
+/// What `synchronous_mode` or `max_loss` demands in the configuration of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Demand {
     /// `synchronous_node_count`; 0 for the default.
@@ -18,11 +18,13 @@ pub struct Demand {
     pub spans_zones: bool,
     /// `max_loss`; 0 with `synchronous_mode = quorum`.
     pub loss_ms: u32,
+    /// Whether `synchronous_mode = auto` applies. Any other demand takes precedence.
+    pub is_auto: bool,
 }
 
 impl Default for Demand {
     fn default() -> Demand {
-        Demand { count: 0, is_strict: true, spans_zones: false, loss_ms: 0 }
+        Demand { count: 0, is_strict: true, spans_zones: false, loss_ms: 0, is_auto: false }
     }
 }
 

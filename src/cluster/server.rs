@@ -97,7 +97,7 @@ pub struct ServerReport {
     pub unawaited_lsn: u64,
     /// In the last report before a shutdown, how far a successor must have the WAL; otherwise 0.
     pub stop_lsn: u64,
-    /// On a primary that is about to leave, the number of that announcement; otherwise 0.
+    /// On a server that is about to leave, the number of that announcement; otherwise 0.
     pub leaving: u32,
     /// If followers watch this node, the announcement for which all of them have paused their
     /// clients; 0: none.
@@ -105,6 +105,8 @@ pub struct ServerReport {
     /// On a standby, the WAL that it has not replayed. On a primary with `max_loss`, the WAL that
     /// its standbys have not confirmed.
     pub backlog: Backlog,
+    /// Whether the administrator has set `synchronous_standby_names` on this server.
+    pub has_own_standbys: bool,
 }
 
 impl ServerReport {

@@ -133,8 +133,12 @@ pub fn is_of_pgraft(name: &str) -> bool {
     SHARED_KEYS.contains(&name) || name == PERMANENT_SLOTS
 }
 
-/// Fails if a cluster of this version has nodes that do not know the setting.
-pub fn check_version(name: &str, version: Version) -> Result<(), String> {
+/// Fails if a cluster of this version has nodes that do not know the setting, or its value.
+pub fn check_version(name: &str, value: Option<&str>, version: Version) -> Result<(), String> {
+    let is_auto = value.is_some_and(|value| value.eq_ignore_ascii_case("auto"));
+    if name == "synchronous_mode" && is_auto && version < Version::V1_4 {
+        return Err(format!("{name} = auto needs all nodes to run pgraft 1.4"));
+    }
     let is_new =
         is_auth_file(name) || ["drain_timeout_ms", "max_loss", "max_replay_lag"].contains(&name);
     match is_new && version < Version::V1_3 {

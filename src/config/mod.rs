@@ -143,6 +143,30 @@ const METRICS_BIND_ADDRESS: &str = "metrics_bind_address";
 /// Keys whose values no message shows.
 const SECRETS: [&str; 1] = [security::TOKEN];
 
+/// `synchronous_mode`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SynchronousMode {
+    /// Commits wait for standbys while these keep up.
+    Auto,
+    /// Commits wait for no standby, unless `max_loss` is set.
+    Off,
+    /// Commits wait for standbys, by default also for lost ones.
+    Quorum,
+}
+
+impl SynchronousMode {
+    const ALL: [SynchronousMode; 3] = [Self::Auto, Self::Off, Self::Quorum];
+
+    /// The value as the configuration has it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Off => "off",
+            Self::Quorum => "quorum",
+        }
+    }
+}
+
 /// A checked configuration.
 ///
 /// Invariant: `election_timeout_ms >= 3 * heartbeat_interval_ms`.
@@ -186,8 +210,8 @@ pub struct Config {
     pub integration_enabled: bool,
     /// `auto_failover_enabled`: whether this node, as leader, promotes a standby automatically.
     pub auto_failover: bool,
-    /// `synchronous_mode`, `quorum` or `off`: whether commits wait for standbys.
-    pub synchronous: bool,
+    /// `synchronous_mode`.
+    pub synchronous_mode: SynchronousMode,
     /// `synchronous_node_count`; 0 for the default.
     pub synchronous_count: u32,
     /// `synchronous_mode_strict`; `None` for `auto`.
@@ -251,7 +275,7 @@ impl Config {
     pub fn lag_warning(&self) -> Option<String> {
         let lag = self
             .failover_max_lag
-            .filter(|bytes| (1..8192).contains(bytes) && !self.needs_standbys());
+            .filter(|bytes| (1..8192).contains(bytes) && !self.needs_standbys() && !self.is_auto());
         lag.map(|bytes| {
             format!("{FAILOVER_MAX_LAG} is {bytes} bytes, so a failover under load is unlikely")
         })
@@ -284,23 +308,39 @@ impl Config {
     /// that either of them goes on alone. A single server does not wait for its witness.
     pub fn is_strict(&self, servers: usize, has_witness: bool) -> bool {
         match (servers, has_witness) {
+            _ if self.is_auto() => false,
             (0 | 1, true) => false,
             (2, true) => self.synchronous_strict.unwrap_or(false),
             _ => self.synchronous_strict.unwrap_or(true),
         }
     }
 
-    /// Whether the log is to promise on which standbys commits are.
+    /// Whether `synchronous_mode` is `quorum`.
+    pub fn is_quorum(&self) -> bool {
+        self.synchronous_mode == SynchronousMode::Quorum
+    }
+
+    /// Whether `synchronous_mode` is `auto`, and `max_loss` does not replace it.
+    pub fn is_auto(&self) -> bool {
+        self.synchronous_mode == SynchronousMode::Auto && self.max_loss_ms == 0
+    }
+
+    /// Whether an administrator demands that the log promises on which standbys commits are.
     pub fn needs_standbys(&self) -> bool {
-        self.synchronous || self.max_loss_ms > 0
+        self.is_quorum() || self.max_loss_ms > 0
     }
 
     /// What that demands in a cluster of these members.
     pub fn demand(&self, members: &Members) -> Demand {
         let is_strict = self
             .is_strict(members.voting_servers().count(), members.values().any(Member::is_witness));
-        let loss_ms = if self.synchronous { 0 } else { self.max_loss_ms };
-        Demand { count: self.synchronous_count, is_strict, spans_zones: self.spans_zones, loss_ms }
+        Demand {
+            count: self.synchronous_count,
+            is_strict,
+            spans_zones: self.spans_zones,
+            loss_ms: if self.is_quorum() { 0 } else { self.max_loss_ms },
+            is_auto: self.is_auto(),
+        }
     }
 
     /// The address on which to serve metrics; `None` if `metrics_enabled` is off.
@@ -377,7 +417,7 @@ impl Keys {
             kv_store_bytes_max: STORE_BYTES_DEFAULT,
             integration_enabled: self.truth(INTEGRATION_ENABLED)?.unwrap_or(true),
             auto_failover: true,
-            synchronous: false,
+            synchronous_mode: SynchronousMode::Auto,
             synchronous_count: 0,
             synchronous_strict: None,
             spans_zones: false,

@@ -61,14 +61,12 @@ impl Keys {
         if let Some(size) = self.size(FAILOVER_MAX_LAG)? {
             to.failover_max_lag = size.try_into().ok();
         }
-        const MODES: &str = "off or quorum";
-        to.synchronous =
-            match self.word(SYNCHRONOUS_MODE, MODES)?.map(str::to_ascii_lowercase).as_deref() {
-                None => to.synchronous,
-                Some("off") => false,
-                Some("quorum") => true,
-                Some(_) => return Err(self.bad(SYNCHRONOUS_MODE, MODES)),
-            };
+        const MODES: &str = "auto, quorum or off";
+        if let Some(word) = self.word(SYNCHRONOUS_MODE, MODES)? {
+            let mode =
+                SynchronousMode::ALL.into_iter().find(|it| word.eq_ignore_ascii_case(it.name()));
+            to.synchronous_mode = mode.ok_or_else(|| self.bad(SYNCHRONOUS_MODE, MODES))?;
+        }
         to.synchronous_strict = match self.word(SYNCHRONOUS_STRICT, "true, false or auto")? {
             Some(word) if word.eq_ignore_ascii_case("auto") => None,
             _ => self.truth(SYNCHRONOUS_STRICT)?.or(to.synchronous_strict),

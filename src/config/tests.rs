@@ -226,7 +226,7 @@ fn all_optional_keys_are_read() {
     assert_eq!(config.stall_timeout_ms, 2000);
     assert_eq!(
         config.demand(&Members::default()),
-        Demand { count: 2, is_strict: false, spans_zones: true, loss_ms: 0 }
+        Demand { count: 2, is_strict: false, spans_zones: true, loss_ms: 0, is_auto: false }
     );
     assert_eq!(
         (config.failover_max_lag, config.crash_recovery_timeout_ms),

@@ -47,7 +47,7 @@ impl Config {
             (LOG_LEVEL, &self.log_level.as_str().to_lowercase()),
             (PEER_ADDRESSES, &peers.join(",")),
             (ADVERTISE_ADDRESS, &or(self.advertise_address.as_ref(), "")),
-            (SYNCHRONOUS_MODE, &or(self.synchronous.then_some("quorum"), "off")),
+            (SYNCHRONOUS_MODE, &self.synchronous_mode.name()),
             (SYNCHRONOUS_STRICT, &or(self.synchronous_strict, "auto")),
             (SYNCHRONOUS_ZONES, &(1 + u8::from(self.spans_zones))),
             (FAILOVER_MAX_LAG, &or(self.failover_max_lag, "-1")),

@@ -203,6 +203,12 @@ fn durability_metrics(view: &View) -> Vec<Metric> {
     let Some(needed) = view.standbys_needed else { return Vec::new() };
     let help = "Synchronous standbys that have each acknowledged commit";
     let mut list = vec![Metric::gauge("pgraft_synchronous_standbys_needed", needed as f64, help)];
+    let servers = view.members.iter().filter(|member| !view.is_witness(member.id)).count();
+    list.push(Metric::flag(
+        "pgraft_commits_on_one_server",
+        needed == 0 && servers > 1,
+        "Whether commits wait for no standby, although the cluster has one",
+    ));
     for standing in &view.standings {
         let flag = |name, is_so, help| {
             Metric::flag(name, is_so, help).with("member", &standing.id.to_string())

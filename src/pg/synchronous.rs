@@ -100,6 +100,13 @@ pub(super) fn positions(reached: Reached) -> impl Iterator<Item = u64> {
     slots::senders().filter(counts).map(position).filter(|position| *position != 0)
 }
 
+/// The process id of each WAL sender that streams, and what its client has flushed.
+pub(super) fn streaming() -> impl Iterator<Item = (i32, u64)> {
+    let streams =
+        |sender: &pg_sys::WalSnd| sender.state == pg_sys::WalSndState::WALSNDSTATE_STREAMING;
+    slots::senders().filter(streams).map(|sender| (sender.pid, sender.flush))
+}
+
 /// What the client of the WAL sender with this process id has flushed; 0 if there is no such
 /// sender.
 pub(super) fn flushed_by(pid: i32) -> u64 {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use log::Level;
 
+use super::auto;
 use super::drain::{Admission, Clients};
 use super::observed::Observed;
 use super::outage::{Cause, Crashes, ManualFailover, Next, Outage, ServerProbe};
@@ -448,7 +449,8 @@ impl Controller {
         self.no_primary = match primaries.as_slice() {
             [] => Some(NoPrimary::NoneRuns),
             [node] if *node == now.node => {
-                actions.push(name(now, *node, now.own_report().timeline));
+                let first = auto::beginning(now).map(Action::Propose);
+                actions.push(first.unwrap_or_else(|| name(now, *node, now.own_report().timeline)));
                 None
             }
             [node] => {
@@ -528,7 +530,7 @@ impl Controller {
             return actions.push(name(now, now.node, report.timeline));
         }
         let step = now.cluster.next_step(now.node, now.goal.as_ref(), now.goal_is_confirmed);
-        if let Step::Log(command) = step {
+        if let Step::Log(command) = auto::beginning(now).map_or(step, Step::Log) {
             actions.push(Action::Propose(command));
         } else if let Some(fork) = unknown_fork(now, named) {
             let timeline = named.timeline;

@@ -7,8 +7,12 @@
 //!    would wait for the end of a transaction that the server holds.
 //! 3. When the next primary accepts writes, the former one ends its sessions.
 //!
+//! With `synchronous_mode = auto`, a standby announces its shutdown, too, and waits until the rule
+//! does without it.
+//!
 //! Each step ends after a limited time. Safety depends on none of this, but only on the fence.
 
+use super::auto;
 use super::observed::Observed;
 use crate::cluster::PgRole;
 use crate::numbered::numbered;
@@ -50,6 +54,17 @@ struct Drain {
     asked_ns: u64,
 }
 
+impl Drain {
+    fn announce(now: &Observed<'_>) -> Drain {
+        let id = (now.now_ns / 1000) as u32 | 1;
+        Drain { id, step: Step::Announced, until_ns: end_of_step(now), asked_ns: 0 }
+    }
+}
+
+fn end_of_step(now: &Observed<'_>) -> u64 {
+    now.now_ns + u64::from(now.settings.drain_ms) * 1_000_000
+}
+
 /// The state of this server's clients.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
@@ -62,27 +77,37 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Begins or continues to drain this primary, and returns whether that is done. The caller
-    /// repeats this until then, and makes the primary leave at once.
+    /// Begins or continues to drain this server, and returns whether that is done. The caller
+    /// repeats this until then, and makes the server leave at once.
     pub(super) fn drain(&mut self, now: &Observed<'_>) -> bool {
-        let is_done = self.drain_for_switchover(now);
+        let is_done = match now.own_report().pg_role {
+            Some(PgRole::Standby) => self.leave_rule(now),
+            _ => self.drain_for_switchover(now),
+        };
         self.drain.iter_mut().for_each(|drain| drain.asked_ns = now.now_ns);
         is_done
     }
 
-    /// The same until the switchover ends.
+    /// Announces the end of this standby, and returns whether no commit would wait for it.
+    fn leave_rule(&mut self, now: &Observed<'_>) -> bool {
+        let has_primary = now.leader_is_heard && now.leader == now.primary().map(|it| it.node);
+        if !(now.settings.is_auto() && has_primary) || now.leads {
+            return true;
+        }
+        let drain = self.drain.get_or_insert_with(|| Drain::announce(now));
+        !auto::is_counted(now, now.node) || now.now_ns >= drain.until_ns
+    }
+
+    /// Like [`Clients::drain`] for a primary, until the switchover ends.
     pub(super) fn drain_for_switchover(&mut self, now: &Observed<'_>) -> bool {
         if now.settings.drain_ms == 0 || !serves(now) {
             return true;
         }
-        let until_ns = now.now_ns + u64::from(now.settings.drain_ms) * 1_000_000;
-        let id = (now.now_ns / 1000) as u32 | 1;
-        let drain =
-            self.drain.get_or_insert(Drain { id, step: Step::Announced, until_ns, asked_ns: 0 });
+        let drain = self.drain.get_or_insert_with(|| Drain::announce(now));
         let is_over = now.now_ns >= drain.until_ns;
         match drain.step {
             Step::Announced if is_over || have_followers_paused(now, drain.id) => {
-                (drain.step, drain.until_ns) = (Step::Holding, until_ns);
+                (drain.step, drain.until_ns) = (Step::Holding, end_of_step(now));
             }
             Step::Holding if is_over || now.is_drained => drain.step = Step::Done,
             _ => {}

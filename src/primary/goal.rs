@@ -1,8 +1,9 @@
 //! The standbys for which commits should wait, by the settings, the roles, and the standbys that
 //! keep up. `cluster::durability` has the steps that lead there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::auto;
 use super::observed::Observed;
 use super::progress::Standbys;
 use crate::bugs::{self, Bug};
@@ -34,14 +35,15 @@ pub struct Goal {
 }
 
 impl Goal {
-    /// The rule; `None` for asynchronous replication.
-    pub fn update(&mut self, now: &Observed<'_>) -> Option<Rule> {
+    /// The rule; `None` for asynchronous replication. `in_time` is
+    /// [`crate::server::reconciler::Blocker::confirmers`].
+    pub fn update(&mut self, now: &Observed<'_>, in_time: &BTreeMap<NodeId, bool>) -> Option<Rule> {
         let loss_ms = match now.is_leading_primary() {
             _ if now.cluster.version < Version::V1_3 => 0,
             true => now.settings.demand.loss_ms,
             false => now.cluster.loss_ms(),
         };
-        self.without_loss(now).map(|rule| rule.with_loss(loss_ms))
+        self.without_loss(now, in_time).map(|rule| rule.with_loss(loss_ms))
     }
 
     /// Whether commits wait because standbys hang.
@@ -78,7 +80,7 @@ impl Goal {
     pub fn holds_back(&mut self, now: &Observed<'_>, learner: NodeId, is_strict: bool) -> bool {
         let (members, demand) = (&now.cluster.members, now.settings.demand);
         let is_server = members.data_nodes().any(|node| node == learner);
-        if !(now.settings.synchronous && is_server) {
+        if !(now.settings.synchronous && is_server) || demand.is_auto {
             return false;
         }
         // Even a server that confirms no commits now may be needed after a failover.
@@ -96,7 +98,11 @@ impl Goal {
         !waits && (demand.is_strict || is_strict) && lacks(servers + 1, counts.into())
     }
 
-    fn without_loss(&mut self, now: &Observed<'_>) -> Option<Rule> {
+    fn without_loss(
+        &mut self,
+        now: &Observed<'_>,
+        in_time: &BTreeMap<NodeId, bool>,
+    ) -> Option<Rule> {
         let (members, leads) = (&now.cluster.members, now.is_leading_primary());
         let is_wanted = if leads { now.settings.synchronous } else { now.cluster.synchronous };
         let is_watched = |member: &Member| (leads && is_wanted) || (now.leads && !member.voter);
@@ -116,6 +122,9 @@ impl Goal {
         let confirmers = members.confirmers(now.node);
         let live: BTreeSet<NodeId> =
             confirmers.filter(|n| !leads || self.standbys.keeps_up(now, *n)).collect();
+        if demand.is_auto {
+            return Some(auto::rule(now, in_time));
+        }
         let usable = &eligible & &live;
         let is_enough = |standbys: &BTreeSet<NodeId>| standbys.len() as u32 >= needed;
         if !is_enough(&usable) && (!demand.is_strict || bugs::on(Bug::StrictIgnored)) {
@@ -136,7 +145,7 @@ impl Goal {
 }
 
 /// The standbys that may confirm a commit on this node's server.
-fn eligible(now: &Observed<'_>) -> BTreeSet<NodeId> {
+pub(super) fn eligible(now: &Observed<'_>) -> BTreeSet<NodeId> {
     now.cluster.members.confirmers(now.node).filter(|it| suits_zones(now, *it)).collect()
 }
 
@@ -165,7 +174,11 @@ pub fn demanded(demand: Demand, servers: usize) -> u32 {
 
 /// What fulfills both demands. The file of one node must not weaken the promise of the cluster.
 pub fn stronger(one: Demand, other: Demand, servers: usize) -> Demand {
+    if one.is_auto != other.is_auto {
+        return if one.is_auto { other } else { one };
+    }
     Demand {
+        is_auto: one.is_auto,
         count: std::cmp::max_by_key(one, other, |demand| demanded(*demand, servers)).count,
         is_strict: one.is_strict || other.is_strict,
         spans_zones: one.spans_zones || other.spans_zones,
@@ -181,6 +194,8 @@ pub fn shortfall(now: &Observed<'_>) -> Option<&'static str> {
         "commits wait for a majority, because any other rule needs all nodes to run pgraft 1.1"
     } else if now.cluster.version < Version::V1_3 && demand.loss_ms > 0 {
         "each commit waits for standbys, because max_loss needs all nodes to run pgraft 1.3"
+    } else if demand.is_auto && now.cluster.members.data_nodes().count() == 1 {
+        return None;
     } else if goal.needed == 0 {
         NO_STANDBY
     } else if goal.standbys.is_empty() {

@@ -30,8 +30,8 @@
 //!
 //! A cluster that follows another `site` has no primary, and none of this applies.
 //!
-//! While it serves, the primary keeps the rule for synchronous commits at its `goal`, and has
-//! logical `decoding` wait for the standbys that make `progress`.
+//! While it serves, the primary keeps the rule for synchronous commits at its `goal`, which by
+//! default is that of `auto`. Logical `decoding` waits for the standbys that make `progress`.
 //!
 //! # What belongs here
 //!
@@ -41,6 +41,7 @@
 #![forbid(unsafe_code)]
 
 mod absent;
+mod auto;
 mod candidates;
 mod catch_up;
 mod controller;

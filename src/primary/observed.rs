@@ -81,7 +81,7 @@ pub struct Settings {
     pub enabled: bool,
     /// `auto_failover_enabled`.
     pub auto_failover: bool,
-    /// Whether `synchronous_mode` is `quorum`, or `max_loss` is set.
+    /// Whether the log is to promise on which standbys commits are.
     pub synchronous: bool,
     /// What that mode demands.
     pub demand: Demand,
@@ -97,6 +97,13 @@ pub struct Settings {
     pub drain_ms: u32,
     /// `max_replay_lag`; 0: off.
     pub max_replay_lag_ms: u32,
+}
+
+impl Settings {
+    /// Whether `synchronous_mode = auto` applies.
+    pub fn is_auto(&self) -> bool {
+        self.synchronous && self.demand.is_auto
+    }
 }
 
 /// What this node knows about a node.

@@ -69,9 +69,11 @@ pub(super) fn merit(now: &Observed<'_>, node: NodeId) -> (u32, u32) {
 }
 
 /// The standbys for which the first commit on `next` would wait. PostgreSQL connects a standby to
-/// a new primary only when it has replayed all that it has.
+/// a new primary only when it has replayed all that it has. With `auto`, no commit waits for that.
 pub(super) fn confirmers(now: &Observed<'_>, next: NodeId) -> Vec<NodeId> {
-    let Some(goal) = &now.goal else { return Vec::new() };
+    let Some(goal) = now.goal.as_ref().filter(|_| !now.settings.is_auto()) else {
+        return Vec::new();
+    };
     let members = &now.cluster.members;
     let counts = |node: &NodeId| {
         !now.settings.demand.spans_zones || members.roles(*node).zone != members.roles(next).zone

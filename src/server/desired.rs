@@ -46,6 +46,8 @@ pub struct DesiredState {
     pub is_paused: bool,
     /// The standbys that commits wait for; `None` if the setting must not change now.
     pub synchronous_standbys: Option<SynchronousStandbys>,
+    /// With `synchronous_mode = auto`, the longest time that a commit may wait for a standby.
+    pub auto_timeout_ms: Option<u32>,
 }
 
 impl DesiredState {

@@ -114,8 +114,10 @@ impl OwnServer {
             && now.own_report().pg_role != Some(PgRole::Standby)
             && now.primary().is_some_and(|primary| primary.node != now.node);
         let successor_is_promoted = may_be_deposed.then(|| now.cluster.is_promotion_complete());
+        let auto_timeout_ms = now.settings.demand.is_auto.then_some(now.settings.stall_timeout_ms);
         let desired = &mut self.desired;
         let is_unchanged = synchronous_standbys.is_none()
+            && desired.auto_timeout_ms == auto_timeout_ms
             // A server that had resigned pauses without a change of its role.
             && !ended.is_some_and(|pause| pause.stops_receiver)
             && (desired.epoch, &desired.role) == (epoch, &role)
@@ -151,6 +153,7 @@ impl OwnServer {
         desired.removed = now.cluster.removed.iter().copied().filter(|_| knows_log).collect();
         desired.leads_site =
             now.cluster.site.follows() && now.primary().is_some_and(|named| named.node == now.node);
+        desired.auto_timeout_ms = auto_timeout_ms;
         if synchronous_standbys.is_some() {
             desired.synchronous_standbys = synchronous_standbys;
         }

@@ -170,7 +170,7 @@ pub enum Packet {
         no_primary: String,
         /// The last log entry that the sender has applied.
         applied: LogIndex,
-        /// Whether the sender's configuration has `synchronous_mode = quorum` or `max_loss`.
+        /// Whether the sender's configuration lets commits wait for standbys.
         synchronous: Option<bool>,
         /// What that mode demands there.
         demand: Demand,
@@ -261,6 +261,7 @@ structs! {
         resigns_in since V1_1, is_delayed since V1_1, slots since V1_2,
         other_generation since V1_2, unawaited_lsn since V1_3, stop_lsn since V1_3,
         leaving since V1_3, followers since V1_3, backlog since V1_3,
+        has_own_standbys since V1_4,
     };
     Backlog { ms, speed };
     WalPositions {
@@ -273,7 +274,7 @@ structs! {
         term, round, epoch, pause_replication, source since V1_1, hurries since V1_3,
     };
     Problems { no_primary, of_node, of_server };
-    Demand { count, is_strict, spans_zones, loss_ms since V1_3 };
+    Demand { count, is_strict, spans_zones, loss_ms since V1_3, is_auto since V1_4 };
     WalStatus {
         pg_role, position, system_identifier, receiving, replication_paused, unreplayed_bytes,
         blocker: valid_name, primary_lsn, ready_slots since V1_2, backlog since V1_3,

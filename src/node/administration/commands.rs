@@ -11,7 +11,7 @@ use crate::cluster::{
 };
 use crate::node::context::Context;
 use crate::node::effects::Effects;
-use crate::node::failover::Failover;
+use crate::node::failover::{Failover, mode};
 use crate::node::failures;
 use crate::primary::{Operation, Outcome, Started};
 use crate::raft::{EntryId, LogIndex, MembershipChange, NodeId, ProposeError, RoleKind, Term};
@@ -190,7 +190,9 @@ impl<E: Effects> Operator<'_, E> {
             return refused(failure);
         }
         let shared_key = changes.keys().find(|name| SHARED_KEYS.contains(&name.as_str()));
-        let known = changes.keys().try_for_each(|name| check_version(name, cluster.version));
+        let known = changes
+            .iter()
+            .try_for_each(|(name, value)| check_version(name, value.as_deref(), cluster.version));
         let checked = match (cluster.settings.changed(node, changes), node.and(shared_key)) {
             (_, Some(key)) => Err(format!("\"{key}\" must be the same on all nodes")),
             _ if known.is_err() => known,
@@ -249,7 +251,7 @@ impl<E: Effects> Operator<'_, E> {
         let first = match node {
             // Until its standbys have confirmed them, only the new primary is known to have the
             // commits of the other site.
-            Some(_) => (cx.config.needs_standbys() && !cx.cluster.synchronous)
+            Some(_) => (mode::own(cx).is_some() && !cx.cluster.synchronous)
                 .then(|| Command::SetRule { rule: Rule::default() }),
             None => (!site.follows() && timeline > cx.cluster.last_timeline())
                 .then_some(Command::ReserveTimelines { last: timeline }),

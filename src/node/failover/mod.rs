@@ -5,6 +5,7 @@ pub(super) mod abdication;
 mod integration;
 pub(super) mod known_wal;
 pub(super) mod lease;
+pub(super) mod mode;
 pub(super) mod server_messages;
 
 use std::collections::BTreeMap;
@@ -13,10 +14,9 @@ use super::context::Context;
 use super::effects::Effects;
 use super::event::ToMain;
 use super::host::ticker::ticks;
-use super::members::peers::Peer;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Address, Command, Demand, Impairment, NoPrimary, PgRole, Ping, Primary, Remedy, Rule, Runner,
+    Address, Command, Impairment, NoPrimary, PgRole, Ping, Primary, Remedy, Rule, Runner,
     ServerReport, SlotReport, Version, WalPosition, WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::primary::goal::{self, Goal};
@@ -171,7 +171,7 @@ impl Failover {
             self.set_report(cx, ServerReport { impairment, resigns_in, ..cx.report });
             now = self.observe(cx);
         }
-        let goal = self.goal_finder.update(&now);
+        let goal = self.goal_finder.update(&now, &self.own_server.blocker.confirmers);
         if goal != self.goal {
             (self.goal, cx.status_changed) = (goal, true);
             now = self.observe(cx);
@@ -276,8 +276,8 @@ impl Failover {
             settings: Settings {
                 enabled: config.integration_enabled,
                 auto_failover: config.auto_failover,
-                synchronous: wants_quorum(cx),
-                demand: demand(cx),
+                synchronous: mode::is_wanted(cx),
+                demand: mode::demand(cx),
                 failover_max_lag: config.failover_max_lag,
                 failover_grace_ms: config.failover_grace_ms,
                 crash_recovery_timeout_ms: config.crash_recovery_timeout_ms,
@@ -638,7 +638,7 @@ impl Failover {
             no_primary: self.controller.no_primary(),
             reason: self.controller.reason().filter(is_known).cloned(),
             applied: cx.cluster.applied,
-            synchronous: Some(cx.config.needs_standbys()),
+            synchronous: Some(mode::own(cx).is_some()),
             demand: cx.config.demand(&cx.cluster.members),
             primary_wal: self.controller.primary_wal(),
             integration: Some(cx.config.integration_enabled),
@@ -659,21 +659,7 @@ impl Failover {
             ) => String::new(),
             Some(impairment) => format!("this server is impaired: {}", impairment.name()),
         };
-        let is_early = cx.is_leading_primary()
-            && cx.config.needs_standbys()
-            && (!cx.cluster.synchronous || (cx.config.synchronous && cx.cluster.loss_ms() > 0));
-        let mode = match member_with_quorum(cx).filter(|_| !cx.config.needs_standbys()) {
-            _ if is_early && !cx.config.synchronous => "max_loss is not in force yet".to_owned(),
-            _ if is_early => "synchronous_mode = quorum is not in force yet".to_owned(),
-            Some(node) if cx.is_leading_primary() && cx.cluster.loss_ms() > 0 => {
-                format!("max_loss is off on this node, but stays in force because of node {node}")
-            }
-            Some(node) if cx.is_leading_primary() => format!(
-                "synchronous_mode is off on this node, but not on node {node}: commits wait for a \
-                 majority until it is off on all nodes"
-            ),
-            _ => String::new(),
-        };
+        let mode = mode::problem(cx);
         let now = self.observe(cx);
         let stuck = self.goal_finder.is_stuck(&now).then_some(goal::STUCK);
         let shortfall = stuck.or_else(|| goal::shortfall(&now)).unwrap_or_default();
@@ -751,34 +737,6 @@ impl Failover {
             cx.fx.publish_fence(&fence, primary);
         }
     }
-}
-
-/// Whether commits are to wait for standbys. The configuration of one node begins that, but does
-/// not end it: the next primary may have another one.
-fn wants_quorum<E: Effects>(cx: &Context<E>) -> bool {
-    cx.config.needs_standbys() || member_with_quorum(cx).is_some()
-}
-
-/// The strongest demand among this node and the connected members with `synchronous_mode = quorum`.
-fn demand<E: Effects>(cx: &Context<E>) -> Demand {
-    let members = &cx.cluster.members;
-    let peers = members.keys().filter_map(|node| cx.peers.get(*node));
-    let others = peers.filter(|peer| peer.synchronous == Some(true)).map(|peer| peer.demand);
-    let all = others.chain(cx.config.needs_standbys().then(|| cx.config.demand(members)));
-    all.reduce(|one, other| goal::stronger(one, other, members.voting_servers().count()))
-        .unwrap_or_default()
-}
-
-/// A connected member whose configuration keeps the present `synchronous_mode = quorum` in force.
-fn member_with_quorum<E: Effects>(cx: &Context<E>) -> Option<NodeId> {
-    // Members before pgraft 1.1 do not say how they are configured.
-    let keeps = |peer: &Peer| {
-        peer.hello.versions.newest >= Version::V1_1
-            && peer.synchronous != Some(false)
-            && !bugs::on(Bug::OneNodeEndsQuorum)
-    };
-    let members = cx.cluster.members.keys().filter(|_| cx.cluster.synchronous);
-    members.copied().find(|node| cx.peers.get(*node).is_some_and(keeps))
 }
 
 fn leader_is_silent<E: Effects>(cx: &Context<E>) -> bool {

@@ -32,7 +32,7 @@ pub struct Peer {
     pub applied: LogIndex,
     /// If it leads: the reason why there is no primary.
     pub no_primary: Option<NoPrimary>,
-    /// Whether `synchronous_mode` is `quorum` in its configuration; `None` if it has not said so.
+    /// Whether its configuration lets commits wait for standbys; `None` if it has not said so.
     pub synchronous: Option<bool>,
     /// What that mode demands there.
     pub demand: Demand,

@@ -66,7 +66,7 @@ fn check(name: &str, value: Option<&str>) {
     }
     // A leader of an earlier version would store any value.
     let version = shared::get_or_raise().page().consensus().and_then(|it| it.cluster_version);
-    if let Some(Err(why)) = value.and(version).map(|version| check_version(name, version)) {
+    if let Some(Err(why)) = value.and(version).map(|version| check_version(name, value, version)) {
         report::raise_invalid(why, "", "");
     }
     if name == PERMANENT_SLOTS && !slot_names(value.unwrap_or_default()).all(is_slot_name) {

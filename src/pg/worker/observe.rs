@@ -58,6 +58,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
             is_active: synchronous::is_active(),
             may_change: synchronous::may_change(),
             flushed: synchronous::positions(Reached::Flushed).collect(),
+            streaming: synchronous::streaming().collect(),
             unawaited_lsn: shared::worker_area().unawaited_lsn.load(Ordering::Relaxed),
             is_waived: synchronous::is_waived(),
             allows_loss: shared::worker_area().allows_loss(),

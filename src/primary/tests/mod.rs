@@ -159,7 +159,7 @@ impl Cluster {
             goal: None,
             goal_is_confirmed: false,
         };
-        Observed { goal: goal::Goal::default().update(&now), ..now }
+        Observed { goal: goal::Goal::default().update(&now, &BTreeMap::new()), ..now }
     }
 
     fn step_with(&mut self, event: Event, change: impl FnOnce(&mut Observed<'_>)) -> Vec<Action> {

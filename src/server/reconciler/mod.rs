@@ -12,6 +12,7 @@
 //! - `shutdown`: the limit for a smart shutdown
 //! - `synchronous`: the standbys for which commits wait
 //! - `backlog`: how far the replay or these standbys are behind
+//! - `confirmers`: which standbys confirm commits in time
 //! - `senders`: which WAL senders serve members
 //! - `slots`, `logical`: physical replication slots, and logical failover slots; with `consumers`
 //! - `shared`: the settings of the cluster
@@ -20,6 +21,7 @@
 mod archive;
 mod backlog;
 mod command;
+mod confirmers;
 mod consumers;
 mod logical;
 mod replication;
@@ -44,7 +46,7 @@ pub use shared::{Failures, NO_CHECK, SharedFiles, WRONG_PASSWORD};
 pub use slots::{Slot, slot_owner};
 pub use synchronous::{LEASE_LEFT_NS, SYNCHRONOUS_STANDBY_NAMES, synchronous_standby_names};
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::backoff::Backoff;
@@ -57,7 +59,7 @@ use crate::raft::{LogIndex, NodeId};
 use super::{DesiredRole, DesiredState, Supply};
 use replication::{Replication, Upstream};
 use slots::Retention;
-use synchronous::{Confirmation, LastChange};
+use synchronous::{Confirmation, LastChange, has_own_standbys};
 
 /// The pause between two observations during a promotion, and while a leader waits for this server.
 const CHECK_NOW: Duration = Duration::from_millis(3);
@@ -194,6 +196,9 @@ pub struct Blocker {
     pub requested_timeline: u32,
     /// Sentences about what is wrong, but does not keep the server from its role.
     pub warnings: Vec<String>,
+    /// On a primary with `synchronous_mode = auto`, whether each member confirms WAL in time. A
+    /// member is missing while it may still be on its way to this new primary.
+    pub confirmers: BTreeMap<NodeId, bool>,
 }
 
 /// What to do now.
@@ -259,6 +264,7 @@ pub struct Reconciler {
     /// that version replays WAL that the new timeline does not have.
     must_switch_wal: bool,
     confirmation: Confirmation,
+    confirmers: confirmers::Confirmers,
     replay: backlog::Replay,
     unconfirmed: backlog::Unconfirmed,
     backlog: Backlog,
@@ -358,6 +364,7 @@ impl Reconciler {
             names_in_force: self.confirmation.in_force(),
             names_confirmed: self.confirmation.confirmed(),
             backlog: self.backlog,
+            has_own_standbys: has_own_standbys(&server.settings),
             slots: self.synchronization.current(report.slots, server),
             ..report
         }
@@ -600,7 +607,14 @@ impl Reconciler {
         let are_names_new = self.names_change.is_recent(server);
         let is_deposed =
             !is_standby && !matches!(role, DesiredRole::Primary { .. } | DesiredRole::Unchanged);
-        if let Some(wanted) = desired.synchronous_standbys.as_ref().filter(|_| !is_deposed) {
+        match desired.auto_timeout_ms.filter(|_| !is_standby && !is_deposed) {
+            Some(ms) => self.confirmers.observe(self.senders.vouched(&desired), ms, server, to_do),
+            None => self.confirmers = Default::default(),
+        }
+        // With `auto`, the administrator's names stay, and the log is about to give up its rule.
+        let yields = desired.auto_timeout_ms.is_some() && has_own_standbys(&server.settings);
+        let wanted = desired.synchronous_standbys.as_ref().filter(|it| !yields || it.needed == 0);
+        if let Some(wanted) = wanted.filter(|_| !is_deposed) {
             synchronous::set_names(wanted, server, to_do);
             if !is_standby {
                 // Commands that were started earlier may still set the former names.
@@ -750,6 +764,7 @@ impl Reconciler {
             has_diverged: to_do.has_diverged,
             requested_timeline: server.recovery.requested_timeline,
             warnings: to_do.warnings.clone(),
+            confirmers: self.confirmers.verdicts(),
         };
         if blocker != self.reported_blocker {
             self.reported_blocker = blocker.clone();

@@ -82,6 +82,14 @@ impl Senders {
         }
     }
 
+    /// Each other member, with the sender for which it has vouched, by the last plan.
+    pub(super) fn vouched(
+        &self,
+        desired: &DesiredState,
+    ) -> impl Iterator<Item = (NodeId, Option<i32>)> {
+        desired.slots.iter().copied().zip(self.published.iter().map(|member| member.pid))
+    }
+
     /// When the next question is due.
     pub(super) fn due_ns(&self) -> Option<u64> {
         let open = self.watched.values().filter(|watched| watched.claim != Some(Claim::Own));

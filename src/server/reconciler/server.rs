@@ -1,5 +1,7 @@
 //! The state of this node's PostgreSQL server, as the reconciler sees it.
 
+use std::collections::BTreeMap;
+
 use crate::cluster::{
     DAMAGED_WAL, Impairment, PgRole, ServerReport, SlotReport, Switch, WalPosition, WalStatus,
     WalStatusRequest,
@@ -144,6 +146,8 @@ pub struct SynchronousReplication {
     pub may_change: bool,
     /// The flush position of each synchronous standby that has vouched for its WAL sender.
     pub flushed: Vec<u64>,
+    /// The flush position of the client of each WAL sender that streams, by its process id.
+    pub streaming: BTreeMap<i32, u64>,
     /// [`ServerReport::unawaited_lsn`]
     pub unawaited_lsn: u64,
     /// `synchronous_commit` is `off` or `local` for the whole server.

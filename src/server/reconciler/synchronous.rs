@@ -53,16 +53,22 @@ pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &m
     }
 }
 
-/// Whether `synchronous_standby_names` is the administrator's own, and stays. pgraft's values are
-/// in `postgresql.auto.conf`, and have the form `ANY 1 (pgraft_2, pgraft_3)`.
+/// Whether `synchronous_standby_names` is the administrator's own, and stays.
 fn are_of_operator(wanted: &SynchronousStandbys, settings: &Settings) -> bool {
+    wanted.needed == 0 && has_own_standbys(settings)
+}
+
+/// Whether the administrator has set `synchronous_standby_names`. pgraft's values are in
+/// `postgresql.auto.conf`, and have the form `ANY 1 (pgraft_2, pgraft_3)`.
+pub(super) fn has_own_standbys(settings: &Settings) -> bool {
     let names = &settings.synchronous_standby_names;
     let list = || names.strip_prefix("ANY ")?.strip_suffix(')')?.split_once(" (");
     let is_member =
         |name: &str| name.strip_prefix("pgraft_").is_some_and(|id| id.parse::<u32>().is_ok());
     let are_own = settings.synchronous_standby_names_source != Source::ConfigurationFile
         && list().is_some_and(|(_, list)| list.split(", ").all(is_member));
-    wanted.needed == 0 && !names.is_empty() && !are_own
+    settings.synchronous_standby_names_source == Source::CommandLine
+        || !(names.is_empty() || are_own)
 }
 
 /// The last change of the setting. Until a WAL sender has applied it, a standby that the log does

@@ -68,12 +68,25 @@ impl Cluster {
         Ok(primary)
     }
 
-    /// Waits until `synchronous_mode` is in force.
+    /// Waits until `synchronous_mode` is in force. With the default, the rule then has each standby
+    /// that streams and may confirm commits.
     pub fn await_mode(&self, primary: u32, at_most: Duration) -> Result<()> {
-        let sql = "SELECT coalesce(last_error, '') NOT LIKE '%quorum is not in force yet%'
-                   FROM pgraft_status()";
+        const HAS_BEGUN: &str = "SELECT coalesce(last_error, '') NOT LIKE \
+            '%quorum is not in force yet%' FROM pgraft_status()";
+        const HAS_ALL: &str = "SELECT NOT EXISTS (\
+            SELECT FROM pgraft_get_roles() JOIN pg_stat_replication \
+                ON application_name = 'pgraft_' || node_id AND state = 'streaming' \
+            WHERE synchronous AND coalesce(apply_delay = '0', true) \
+                AND coalesce(replicate_from = 'primary', true) AND NOT confirms_commits) \
+            OR EXISTS (SELECT FROM pgraft_get_config() WHERE name ~ '^synchronous_(mode|zones)') \
+            OR NOT EXISTS (SELECT FROM pgraft_get_metrics() \
+                WHERE metric = 'pgraft_commits_on_one_server')";
+        let file = std::fs::read_to_string(self.node(primary).conf_file()).unwrap_or_default();
+        let is_default = !file.lines().any(|line| line.starts_with("synchronous_"));
         wait_for("synchronous_mode is in force", at_most, || {
-            Ok(self.node(primary).session()?.is_true(sql)?.then_some(()))
+            let mut session = self.node(primary).session()?;
+            let has_begun = session.is_true(HAS_BEGUN)?;
+            Ok((has_begun && (!is_default || session.is_true(HAS_ALL)?)).then_some(()))
         })
     }
 

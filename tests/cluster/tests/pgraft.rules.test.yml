@@ -86,7 +86,18 @@ tests:
         values: "0+10x80"
       - series: 'pgraft_fsync_duration_seconds_bucket{job="pgraft", instance="b", le="+Inf"}'
         values: "0+10x80"
+      - series: 'pgraft_commits_on_one_server{job="pgraft", instance="a"}'
+        values: "1x80"
+      - series: 'pgraft_commits_on_one_server{job="pgraft", instance="b"}'
+        values: "1x80"
     alert_rule_test:
+      - eval_time: 2m
+        alertname: PgraftCommitsOnOneServer
+        exp_alerts:
+          - exp_labels: {job: pgraft, instance: a, severity: critical}
+            exp_annotations:
+              summary: the commits of pgraft are on one server only
+              description: No standby confirms them, so none takes over automatically if the primary is lost.
       - eval_time: 4m
         alertname: PgraftNoSpare
         exp_alerts: []

@@ -60,7 +60,9 @@ pub struct Host {
     pub auto_failover: bool,
     /// `synchronous_mode = quorum`.
     pub synchronous: bool,
-    /// When that changed last, in the world's time.
+    /// Otherwise the mode is `auto`, not `off`.
+    pub is_auto: bool,
+    /// When the mode changed last, in the world's time.
     pub synchronous_since_ns: u64,
     /// `failover_grace_ms`.
     pub grace_ms: u32,
@@ -154,7 +156,11 @@ impl Host {
             self.node,
             self.integration,
             self.auto_failover,
-            if self.synchronous { "quorum" } else { "off" },
+            match (self.synchronous, self.is_auto) {
+                (true, _) => "quorum",
+                (false, true) => "auto",
+                (false, false) => "off",
+            },
             self.grace_ms,
             self.max_lag,
             7400 + self.node,

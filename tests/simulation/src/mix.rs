@@ -218,6 +218,8 @@ pub struct Mix {
     pub auto_failover: bool,
     /// The initial setting of `synchronous_mode = quorum`.
     pub synchronous: bool,
+    /// Otherwise the mode is `auto`, not `off`.
+    pub is_auto: bool,
     /// `failover_grace_ms`.
     pub grace_ms: u32,
     /// `failover_max_lag`, in records of WAL.
@@ -290,6 +292,7 @@ impl Mix {
             integration: false,
             auto_failover: true,
             synchronous: false,
+            is_auto: true,
             grace_ms: 5000,
             max_lag: -1,
             settings: "",
@@ -347,6 +350,7 @@ impl Mix {
             integration: random.below(6) != 0,
             auto_failover: random.below(15) != 0,
             synchronous: random.coin(),
+            is_auto: false,
             grace_ms: random.pick(&[0, 0, 500, 5000]),
             max_lag: random.clone().pick(&[-1, 0, 10, 100]),
             settings: "",
@@ -369,6 +373,10 @@ impl Mix {
             .filter(|_| nodes > 2);
         theme.shape(&mut mix, random);
         mix.upgrades &= mix.witness.is_none();
+        // Half of the seeds have the default, which replaces quorum mode in half of these.
+        let share = random.clone().below(4);
+        mix.is_auto = share < 2;
+        mix.synchronous &= share != 0;
         mix
     }
 }

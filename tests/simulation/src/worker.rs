@@ -305,6 +305,9 @@ impl World {
                 allows_loss: pg.loss_until_ns.is_some(),
                 may_change: self.may_change_names(host),
                 flushed: pg.confirmed().values().map(|lsn| *lsn as u64).collect(),
+                streaming: (pg.senders.iter())
+                    .map(|(stream, sender)| (*stream as i32, sender.confirmed as u64))
+                    .collect(),
                 ..SynchronousReplication::default()
             },
             settings: pg.settings.clone(),

@@ -295,6 +295,7 @@ impl World {
             integration: self.mix.integration,
             auto_failover: self.mix.auto_failover,
             synchronous: self.mix.synchronous,
+            is_auto: self.mix.is_auto,
             synchronous_since_ns: 0,
             grace_ms: self.mix.grace_ms,
             max_lag: self.mix.max_lag,

@@ -254,7 +254,7 @@ fn config(api: &Api, _: &Request) -> Response {
             "raft_node_id": api.daemon.pgraft.node_id.get(),
             "raft_cluster_id": api.daemon.pgraft.cluster_id,
             "node_name": api.daemon.pgraft.node_name,
-            "synchronous_mode": if pgraft.synchronous { "quorum" } else { "off" },
+            "synchronous_mode": pgraft.synchronous_mode.name(),
         },
     });
     envelope::answer(200, "the current settings", data)

@@ -117,20 +117,20 @@ mod tests {
         };
         write(1, "");
         let conf = PgraftConf::new(Config::load(&path).unwrap(), None);
-        assert!(!conf.latest().synchronous);
+        assert!(!conf.latest().is_quorum());
         write(1, "synchronous_mode = quorum\npostgresql_shmem_key = 77");
         let latest = conf.latest();
-        assert!(latest.synchronous && latest.shmem_key != 77, "{latest:?}");
+        assert!(latest.is_quorum() && latest.shmem_key != 77, "{latest:?}");
         assert!(conf.follow_move(false) && conf.latest().shmem_key == 77);
         assert!(!conf.follow_move(false));
         write(1, "nonsense = 1");
-        assert!(conf.latest().synchronous, "an invalid file is ignored");
+        assert!(conf.latest().is_quorum(), "an invalid file is ignored");
         write(2, "");
-        assert!(conf.latest().synchronous, "the file of another node is ignored");
+        assert!(conf.latest().is_quorum(), "the file of another node is ignored");
         fs::remove_file(&path).unwrap();
-        assert!(conf.latest().synchronous, "a missing file is ignored");
+        assert!(conf.latest().is_quorum(), "a missing file is ignored");
         write(1, "replication_conninfo = 'user=r'");
         let latest = conf.latest();
-        assert_eq!((latest.synchronous, latest.replication_conninfo.as_str()), (false, "user=r"));
+        assert_eq!((latest.is_quorum(), latest.replication_conninfo.as_str()), (false, "user=r"));
     }
 }

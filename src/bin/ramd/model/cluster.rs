@@ -31,7 +31,10 @@ pub struct Cluster {
     pub site: Option<SiteState>,
     /// Whether automatic failover is paused.
     pub pause: bool,
+    /// Whether `synchronous_mode` is `quorum`, or `auto` and in force.
     pub synchronous_mode: bool,
+    /// Whether it is `auto`.
+    pub is_auto: bool,
     /// On how many synchronous standbys the log promises each commit, if it promises anything.
     pub standbys_needed: Option<u64>,
     /// The time of the last commits for which that does not hold, by `max_loss`.

@@ -243,7 +243,13 @@ impl Observer {
             node_id: pgraft.node_id.get(),
             node_name: any_page.map_or(&in_force.node_name, |page| &page.node_name).clone(),
             cluster_id: pgraft.cluster_id.clone(),
-            synchronous: in_force.synchronous,
+            // `auto` needs cluster version 1.4, and gives way to the administrator's own standbys.
+            synchronous: match any_page.filter(|page| page.is_member()) {
+                _ if !in_force.is_auto() => in_force.is_quorum(),
+                Some(page) => page.standbys_needed.is_some(),
+                None => previous.synchronous,
+            },
+            is_auto: in_force.is_auto(),
             needs_zones: in_force.needs_standbys() && in_force.spans_zones && is_strict,
             is_strict,
             failover_is_off: !in_force.auto_failover,

@@ -40,8 +40,9 @@ pub struct Snapshot {
     pub no_load_balance: bool,
     /// Whether each commit needs a standby in another zone.
     pub needs_zones: bool,
-    /// `synchronous_mode`.
+    /// Whether `synchronous_mode` is `quorum`, or `auto` and in force.
     pub synchronous: bool,
+    pub is_auto: bool,
     /// Whether commits go on waiting if the synchronous standbys are lost.
     pub is_strict: bool,
     pub failover_is_off: bool,
@@ -82,6 +83,7 @@ impl Default for Snapshot {
             no_load_balance: false,
             needs_zones: false,
             synchronous: false,
+            is_auto: false,
             is_strict: true,
             failover_is_off: false,
             lacked_standbys_ns: None,

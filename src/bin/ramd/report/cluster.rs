@@ -55,6 +55,7 @@ impl Cluster {
             witnesses,
             pause: page.map_or(snapshot.orders.paused, |page| page.paused),
             synchronous_mode: snapshot.synchronous,
+            is_auto: snapshot.is_auto,
             standbys_needed: page.and_then(|page| page.standbys_needed),
             max_loss_ms: page.map(|page| page.max_loss_ms).filter(|ms| *ms > 0),
             failover_estimate_ms: page.map(|page| page.pace.failover_ms).filter(|ms| *ms > 0),

@@ -114,11 +114,12 @@ fn trouble(cluster: &Cluster, config: &Config) -> Option<&'static str> {
     if lacks_confirmers(cluster, config, primary) {
         return Some(TOO_FEW_STANDBYS);
     }
-    if config.needs_standbys() && commits_alone(cluster, primary) {
+    let is_promised = config.needs_standbys() || (config.is_auto() && cluster.synchronous_mode);
+    if is_promised && commits_alone(cluster, primary) {
         return Some(NO_STANDBY);
     }
     let has_other_zone = voters(cluster).any(|it| confirms(it, primary, true));
-    (config.needs_standbys() && config.spans_zones && !has_other_zone).then_some(ONE_ZONE)
+    (is_promised && config.spans_zones && !has_other_zone).then_some(ONE_ZONE)
 }
 
 /// Whether the cluster has other servers, but their roles let none confirm commits on `primary`.

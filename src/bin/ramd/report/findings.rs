@@ -36,6 +36,9 @@ pub const NO_INTEGRATION: &str =
     "postgresql_integration_enabled is off, so pgraft does not control which server accepts writes";
 pub const TURN_ON: &str =
     "pgraftctl restart --all --in-place  # after you have turned it on in each pgraft.conf";
+/// The problem of a cluster whose commits wait for no standby, although it has one.
+const ON_ONE_SERVER: &str = "commits are on one server only: no standby is known to have all commits, \
+                             so none takes over";
 /// The steps by which a node without its log joins again.
 const REPLACE_RAFT: &str = "docs/troubleshooting.md#replace-raft_data_dir";
 /// The command that begins a later timeline.
@@ -124,8 +127,9 @@ pub fn of(cluster: &Cluster, reporters: &[&Reporter]) -> Vec<Finding> {
     let named = cluster.witnesses.iter().filter(|witness| witness.confirms_commits == Some(true));
     if cluster.standbys_needed.is_some_and(|needed| needed <= named.count() as u64) {
         match cluster.members.len() {
+            1 if cluster.is_auto => {}
             1 => add("commits wait for no standby, because the cluster has only one server", ""),
-            _ => add("no standby is known to have all commits, so none takes over", ""),
+            _ => add(ON_ONE_SERVER, ""),
         }
     }
     let slots = cluster
