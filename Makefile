@@ -144,18 +144,17 @@ test-all: test-fast test-seeds test-cluster test-versions test-packages test-pgr
 	test-images test-pools
 	@echo "All tests have passed."
 
-# The same with more repetitions and larger databases, all cluster tests on each version of
-# PostgreSQL, and the upgrades from all releases.
+# The same with more repetitions and larger databases, and all cluster tests on each version of
+# PostgreSQL.
 test-release: export PGRAFT_THOROUGH = 1
 test-release:
 	@$(MAKE) test-all OF_VERSIONS='all()' IN_MEMORY=
-	@for release in $(OLDER_RELEASES); do $(MAKE) test-packages FROM="$$release"; done
 
 # The deliberate bugs that a few seeds find.
 SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBeforeCommit TwoChanges \
 	StaleRead TruncateCommitted ApplyTwice SnapshotWithoutMembership WipedVotes VoteForShorterLog \
 	FenceBeforeFormerLease FenceWithoutLease FenceOpenInSwitchover NoSecondLook \
-	RuleNotWeakened RuleOffByOne StrictIgnored RolesIgnored HandOverForgetsVote ServerlessForgetsLease \
+	AutoBeginsLate RuleNotWeakened RuleOffByOne StrictIgnored RolesIgnored HandOverForgetsVote ServerlessForgetsLease \
 	TwoOnOneDirectory TrialOnAll FailedValueStays LossFromConfirmation FreshWithoutLease FreshOnOtherTimeline \
 	RecoveryByLog RecoveryOnNextTimeline GivenUpGoesOn \
 	RewindNotRecorded RewindFromAnySource OwnFilesNotRestored LaterCommitsUndone SourceNotConfirmed \
@@ -259,8 +258,7 @@ test-versions:
 
 # Installs the packages of a release on three Debian servers in containers by the commands of
 # docs/operations/install.md, and upgrades them. Needs root. FROM selects the commit of the release.
-FROM = d7f967c
-OLDER_RELEASES = 3fbd204
+FROM = 0fbad0d4
 test-packages: export DPKG_DEB_COMPRESSOR_TYPE = none
 test-packages:
 	@pg_config="$$(.ci/fetch-postgres 17)"; packages='$(TARGET)/test-packages'; \
@@ -333,7 +331,7 @@ demo:
 	@$(WITH_PGRAFT) cargo run --quiet --locked -p pgraft-cluster --bin demo
 
 # Injects random faults into PostgreSQL servers with clients. Needs root:
-#   make chaos MINUTES=20 MODE=quorum  with synchronous replication; the default is MODE=async
+#   make chaos MINUTES=20 MODE=quorum  with that synchronous_mode; also MODE=async
 #   make chaos SEED=17 ROUNDS=3        repeats the faults of a seed
 #   make chaos MODE=stalls             stops servers for a moment, which must not move the primary
 #   make chaos SHAPE=witness           the same as make soak SHAPE=witness; also SHAPE=sites

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use pgraft::cluster::{Answer, ClusterState, Request, Version, WalPositions};
+use pgraft::config::Config;
 use pgraft::raft::{NodeId, Payload};
 use pgraft::storage::{FileDisk, Identity, Storage};
 use pgraft::wire::{self, Packet, ProofAnswer, Proofs, Wire};
@@ -127,6 +128,28 @@ fn directories_of_pgraft_1_2_open_with_all_members_keys_and_settings() {
 }
 
 #[test]
+fn directories_of_pgraft_1_3_open_with_all_members_keys_and_settings() {
+    for node in 1..=3 {
+        let dir = samples().join(format!("0fbad0d4/node{node}"));
+        let (identity, state) = open(&dir.join("raft"));
+        assert_eq!((identity.node.get(), identity.cluster), (node, state.uuid));
+        assert_eq!((state.version, state.epoch()), (Version::V1_3, 3));
+        assert!(WalPositions::load(&dir.join("raft")).unwrap().own_lsn > 0);
+        let values = state.store.items().map(|(key, item)| (key, item.value.as_str()));
+        assert_eq!(Value::from_iter(values), json("0fbad0d4/expected-kv.json"), "node {node}");
+        assert_members(&state, "0fbad0d4/expected-members.json");
+        let expected = fs::read_to_string(samples().join("0fbad0d4/expected-config.txt")).unwrap();
+        let expected = expected.lines().filter(|line| !line.starts_with('#'));
+        let settings = state.settings.all().map(|(name, value, _)| format!("{name} = '{value}'"));
+        assert_eq!(Vec::from_iter(settings), Vec::from_iter(expected));
+        // The cluster has chosen `max_loss` and no mode, so the new default does not apply.
+        let file = Config::load(&dir.join("pgraft.conf")).unwrap();
+        let demand = file.with_shared(&state.settings.pgraft()).demand(&state.members);
+        assert_eq!((demand.is_auto, demand.loss_ms, state.loss_ms()), (false, 1000, 1000));
+    }
+}
+
+#[test]
 fn a_directory_that_was_founded_by_pgraft_1_3_opens_with_its_version() {
     let (identity, state) = open(&samples().join("1.3/raft"));
     assert_eq!(identity.cluster, state.uuid);
@@ -152,10 +175,10 @@ fn the_files_of_a_recovery_by_pgraft_1_3_open() {
 
 #[test]
 fn released_sql_scripts_are_unchanged() {
-    for name in ["1.0.0", "1.0.0--1.1.0", "1.1.0--1.2.0"] {
+    for name in ["1.0.0", "1.0.0--1.1.0", "1.1.0--1.2.0", "1.2.0--1.3.0"] {
         let read =
             |folder| fs::read(samples().join(format!("{folder}/pgraft--{name}.sql"))).unwrap();
-        assert!(read("d7f967c") == read("../../sql"), "{name}");
+        assert!(read("0fbad0d4") == read("../../sql"), "{name}");
     }
 }
 

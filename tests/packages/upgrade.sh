@@ -89,6 +89,8 @@ wait "$writer"
 [ "$(interruptions)" -le 3 ]
 [ "$(wc -l <"$WORK/acknowledged")" -gt 100 ]
 wait_until "the cluster version is raised" has_new_version
+wait_until "commits wait for a standby" sql 1 \
+    "SELECT 1 / count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
 for n in 1 2 3; do
     wait_until "db$n has all rows and keys" has_all_written "$n"
     wait_until "db$n has the same state" has_state_of_db1 "$n"

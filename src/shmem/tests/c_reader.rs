@@ -73,7 +73,8 @@ fn earlier_c_programs_compile_and_read_the_page() {
     let now = values(&run(&[&key_text]));
     let layout = values(&run(&["layout"]));
     let releases = ["tests/released/3fbd204", "tests/released/d7f967c"];
-    for (released, include) in releases.into_iter().flat_map(|of| [(of, "include"), (of, of)]) {
+    let pairs = releases.into_iter().flat_map(|of| [(of, "include"), (of, of)]);
+    for (released, include) in pairs.chain([(releases[1], "tests/released/0fbad0d4")]) {
         let name = format!("{released} with the header in {include}");
         let program = compile("pgraft_released", &format!("{released}/read_page.c"), include);
         let run = |arg: &str| values(&Command::new(&program).arg(arg).output().unwrap());

@@ -92,6 +92,10 @@ fn routes(samples: &Samples, node: &Node) -> Result<()> {
             _ => has_fields(&released, &now, &path)?,
         }
     }
+    Ok(())
+}
+
+fn metrics_of_extension(samples: &Samples, node: &Node) -> Result<()> {
     let port = node.place.metrics_port.unwrap_or_default();
     let now = http::get(&format!("{}:{port}", node.place.host), "/metrics")?;
     metrics(&samples.read("pgraft-metrics.txt")?, &now.body)
@@ -136,7 +140,6 @@ fn commands(samples: &Samples, node: &Node) -> Result<()> {
         let command: Vec<&str> = command.split('-').filter(|word| *word != "help").collect();
         has_options(&released, node, "pgraftctl", &command)?;
     }
-    has_options(&samples.read("ramd-help.txt")?, node, "ramd", &[])?;
     for command in [&["members"][..], &["switchover", "-c", "2", "--dry-run"]] {
         let (status, output) = node.pgraftctl(command)?;
         expect(status == 0, || output)?;
@@ -179,11 +182,17 @@ fn programs_for_released_versions_find_everything_that_they_use() {
         let primary = cluster.node(3);
         primary.change(&["reload", "node3"])?;
         let (v1_0, v1_2) = (Samples::of("3fbd204"), Samples::of("d7f967c"));
-        for (samples, asked) in [(&v1_0, node), (&v1_2, primary)] {
+        let v1_3 = Samples::of("0fbad0d4");
+        for (samples, asked) in [(&v1_0, node), (&v1_2, primary), (&v1_3, primary)] {
             // Some values appear when the node has measured them.
             wait_for("the routes have all fields", SOON, || routes(samples, asked).map(Some))?;
             commands(samples, node)?;
             functions(samples, primary)?;
+        }
+        // There are no such samples of 1.3.
+        for (samples, asked) in [(&v1_0, node), (&v1_2, primary)] {
+            wait_for("all metrics", SOON, || metrics_of_extension(samples, asked).map(Some))?;
+            has_options(&samples.read("ramd-help.txt")?, node, "ramd", &[])?;
         }
         has_options(&v1_2.read("witness-help.txt")?, node, "pgraft-witness", &[])
     });

@@ -174,6 +174,7 @@ mod tests {
         let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
         let nodes = |release| [1, 2, 3].map(|node| format!("{release}/node{node}"));
         let dirs = ["3fbd204", "d7f967c"].into_iter().flat_map(nodes);
+        let dirs = dirs.chain(nodes("0fbad0d4").map(|node| node + "/ramd"));
         for dir in dirs.chain(["ab96afc/ramd-state", "1.3"].map(str::to_owned)) {
             let history = History::open(&samples.join(&dir)).unwrap();
             let text = fs::read_to_string(&history.path).unwrap();

@@ -100,6 +100,11 @@ mod tests {
         assert_eq!((released.paused, released.members.len()), (true, 3));
         let released = StateFile::open(&samples.join("d7f967c/node1")).unwrap().get();
         assert_eq!((released.settings_changed_at, released.members.len()), (226, 3));
+        let released = StateFile::open(&samples.join("0fbad0d4/node1/ramd")).unwrap().get();
+        assert_eq!(
+            (released.settings_changed_at, &*released.pgraft_settings["max_loss"]),
+            (210, "1s")
+        );
 
         let dir = tempfile::tempdir().unwrap();
         let former = dir.path().join("memory.json");
