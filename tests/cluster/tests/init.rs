@@ -434,6 +434,21 @@ fn a_server_joins_while_commits_wait_for_a_lost_standby() -> Result<()> {
 }
 
 #[test]
+fn a_synchronous_server_is_adopted_and_its_commits_go_on_waiting() -> Result<()> {
+    let machines = Machines::start(2)?;
+    let [db1, db2] = [1, 2].map(|id| machines.db(id));
+    for db in [db1, db2] {
+        db.as_owner(START_SERVER)?;
+        db.as_owner("echo \"synchronous_standby_names = 'spare'\" >>$PGDATA/postgresql.conf")?;
+        db.as_owner("pg_ctl reload")?;
+    }
+    db2.as_root(&format!("timeout 150 pgraftctl init --yes --join {}", db1.init()?))?;
+    db1.as_owner("timeout 50 psql -c 'CREATE TABLE t ()'")?;
+    equal(&*db1.sql("postgres", "SHOW synchronous_standby_names")?, "ANY 1 (pgraft_2)", "names")?;
+    db1.as_root("pgraftctl config show | grep 'synchronous_mode.*quorum'").map(drop)
+}
+
+#[test]
 fn removed_machines_leave_or_join_again_in_quorum_mode() -> Result<()> {
     let machines = Machines::start(3)?;
     let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));

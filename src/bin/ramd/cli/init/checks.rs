@@ -67,10 +67,11 @@ pub fn server(
     }
     // A standby that was a member before still has pgraft's own value.
     let names = &facts.synchronous_standby_names;
-    if !(names.is_empty() || method == Method::Adopt && names_members(names)) {
+    let is_replaced = method == Method::Create || cluster.is_quorum;
+    if !(names.is_empty() || is_replaced || method == Method::Adopt && names_members(names)) {
         return Err(refused(
             "synchronous_standby_names is set, but the names of the standbys will change",
-            "Remove the setting. synchronous_mode in pgraft.conf replaces it.",
+            "Remove the setting. pgraft chooses the synchronous standbys.",
         ));
     }
     // Its timeline may have the number of the primary's, and `restore_command` replaces the history

@@ -32,6 +32,8 @@ pub struct Cluster {
     /// Whether a copy of the data directory contains `postgresql.conf`.
     pub has_config_in_data: bool,
     pub synchronized_standby_slots: String,
+    /// Whether the log has `synchronous_mode = quorum`, which overrides the names of standbys.
+    pub is_quorum: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -53,6 +55,8 @@ const SQL: &str = "\
       starts_with(current_setting('config_file'), current_setting('data_directory') || '/') \
         AS has_config_in_data, \
       current_setting('synchronized_standby_slots') AS synchronized_standby_slots, \
+      EXISTS (SELECT FROM pgraft_get_config() \
+        WHERE (name, lower(value)) = ('synchronous_mode', 'quorum')) AS is_quorum, \
       (SELECT json_object_agg(name, setting::int) FROM pg_settings WHERE name IN \
         ('max_connections', 'max_worker_processes', 'max_wal_senders', \
         'max_prepared_transactions', 'max_locks_per_transaction')) AS limits, \

@@ -155,6 +155,14 @@ impl Plan {
             }
             None => String::new(),
         };
+        let awaited = super::start::awaited_standbys(&self.facts.synchronous_standby_names);
+        let mode = match awaited.filter(|_| self.method == Method::Create) {
+            Some(count) => format!(
+                "Its commits go on waiting for standbys. Once one has joined, synchronous_mode = \
+                 quorum and synchronous_node_count = {count} replace synchronous_standby_names.\n"
+            ),
+            None => String::new(),
+        };
         let directories = files::missing_directories(node).into_iter();
         let directories = directories.map(|path| format!("Create directory {}\n", path.display()));
         let changes = self.changes()?.into_iter().chain([files::pgraft_conf(node)?]);
@@ -179,7 +187,7 @@ impl Plan {
         };
         Ok(format!(
             "The PostgreSQL {} server in {data} becomes node {} of the cluster \"{}\".\n\
-             {data_is}\n{slot}\n{changes}\n{start}{options}",
+             {data_is}\n{slot}{mode}\n{changes}\n{start}{options}",
             self.facts.version, node.id, node.cluster.name,
         ))
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use pgraft::cluster::Address;
 use pgraft::config::Config;
+use pgraft::server::release::names_members;
 
 use super::cluster::Cluster;
 use super::join_string::JoinString;
@@ -23,6 +24,7 @@ use crate::cli::change::ProgressLine;
 use crate::cli::client::Client;
 use crate::cli::{Connection, Exit, Failure, print};
 use crate::model::event::Kind;
+use crate::model::named_standbys::NamedStandbys;
 use crate::observe::sql::{first_value, literal};
 
 /// Creates the role of ramd and the standbys, and the extension.
@@ -165,15 +167,32 @@ fn create_or_adopt(
         }
     } else if query(data, REMOVED_ID).ok().flatten().is_none() {
         let password = literal(Some(&read_password(settings, config)?));
-        query(data, &ROLE.replace("'{password}'", &password))?;
+        // The standbys of a synchronous server may be down until they join.
+        let role = ROLE.replace("'{password}'", &password);
+        query(data, &format!("SET synchronous_commit = local; {role}"))?;
     }
     // If the first node has lost its Raft state, it must not form a second cluster.
     let is_founder = config.peer_addresses.is_empty();
-    let init = match is_founder && data.join("pgraft.member").exists() {
-        true => "",
-        false => "SELECT pgraft_init();",
-    };
-    query(data, &format!("{init} SELECT pgraft_start()")).map(drop)
+    let was_member = data.join("pgraft.member").exists();
+    let init = if is_founder && was_member { "" } else { "SELECT pgraft_init();" };
+    query(data, &format!("{init} SELECT pgraft_start()"))?;
+    if is_founder && !was_member { keep_synchronous(progress, data) } else { Ok(()) }
+}
+
+/// Lets the commits of a synchronous server go on waiting for as many standbys. These get new names
+/// when they join.
+fn keep_synchronous(progress: &mut Progress, data: &Path) -> Result<(), Failure> {
+    let names = query(data, "SHOW synchronous_standby_names")?.unwrap_or_default();
+    let Some(count) = awaited_standbys(&names) else { return Ok(()) };
+    progress.wait(data, IS_MEMBER)?;
+    let (names, values) = ("synchronous_mode,synchronous_node_count", format!("quorum,{count}"));
+    query(data, &format!("SELECT pgraft_set_config('{{{names}}}'::text[], '{{{values}}}')"))
+        .map(drop)
+}
+
+/// For how many standbys commits wait by a `synchronous_standby_names` that pgraft has not set.
+pub fn awaited_standbys(names: &str) -> Option<usize> {
+    (!names.is_empty() && !names_members(names)).then(|| NamedStandbys::parse(names, &[]).count)
 }
 
 /// The replication slot that an adopted standby has used until now.
