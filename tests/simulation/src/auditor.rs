@@ -69,6 +69,8 @@ pub struct Auditor {
     paused_ns: Option<u64>,
     /// The log has the end of the WAL, so the other site may be promoted.
     site_has_ended: bool,
+    /// All nodes have had `synchronous_mode = auto` since they formed the cluster.
+    pub is_auto: bool,
     /// Only manual failovers are allowed.
     pub by_hand: bool,
     /// Servers end only by a shutdown, and nobody accepts a loss.
@@ -107,6 +109,14 @@ impl Auditor {
         let named = state.primary.map(|primary| primary.timeline);
         self.check(named == Some(timeline), "commits are on the timeline of the log", || {
             format!("n{host} writes on timeline {timeline}, the log has {named:?}")
+        });
+    }
+
+    /// Checks, while a fence is open, that a cluster which has always had `synchronous_mode = auto`
+    /// keeps the leader from choosing a standby that may lack commits.
+    pub fn has_rule(&mut self, host: u32, state: &ClusterState) {
+        self.check(state.synchronous || !self.is_auto, "with auto, the log has a rule", || {
+            format!("commits pass on n{host} without one")
         });
     }
 

@@ -262,6 +262,7 @@ impl World {
                 .is_none()
                 .then(|| self.hosts[&1].config().demand(&Default::default()));
             self.auditor.nothing_fails = self.mix.theme == crate::themes::Theme::Stops;
+            self.auditor.is_auto = self.hosts[&1].config().is_auto() && !self.mix.upgrades;
             self.auditor.by_hand = !self.mix.auto_failover;
             self.schedule(1_500_000_000, What::Write);
         }

@@ -306,6 +306,15 @@ impl World {
         self.pg(node).flushed as u64
     }
 
+    /// Commits on a server, and returns the milliseconds until that is acknowledged.
+    #[track_caller]
+    pub fn commit_ms(&mut self, node: u32) -> u64 {
+        let (began_ns, before) = (self.now_ns, self.stats.commits);
+        self.begin_commit(node);
+        self.wait_for("the commit is acknowledged", 60_000, |world| world.stats.commits > before);
+        (self.now_ns - began_ns) / 1_000_000
+    }
+
     /// Lets a standby receive nothing until this is undone.
     pub fn stall(&mut self, node: u32, stalled: bool) {
         self.pg_mut(node).stalled = stalled;

@@ -718,6 +718,7 @@ impl World {
         }
         if fence.mode == FenceMode::Open {
             self.auditor.timeline_is_known(host, pg.timeline(), state);
+            self.auditor.has_rule(host, state);
         }
         if opens {
             self.trace.line(self.now_ns, || format!("n{host} opens in epoch {}", state.epoch()));

@@ -16,6 +16,10 @@ pub fn synchronous() -> Mix {
     Mix { synchronous: true, ..servers() }
 }
 
+pub fn asynchronous() -> Mix {
+    Mix { is_auto: false, ..servers() }
+}
+
 /// Only an administrator may replace a lost primary.
 fn manual() -> Mix {
     Mix { auto_failover: false, ..servers() }
@@ -136,7 +140,7 @@ fn with_lost_wal(seed: u64, mix: Mix, nodes: &[u32]) -> World {
 
 #[test]
 fn a_standby_that_lacks_more_than_failover_max_lag_is_not_promoted() {
-    let mut world = with_lost_wal(12, Mix { max_lag: 99, ..servers() }, &[1, 2, 3]);
+    let mut world = with_lost_wal(12, Mix { max_lag: 99, ..asynchronous() }, &[1, 2, 3]);
     world.run_ms(5000);
     // The next leader knows the last position of the primary, too.
     let leader = world.leader().unwrap();
@@ -152,7 +156,7 @@ fn a_standby_that_lacks_more_than_failover_max_lag_is_not_promoted() {
     wait_for_primary(&mut world, 1);
     assert_eq!(epoch(&world), 1);
     for max_lag in [100, -1] {
-        let mut world = with_lost_wal(12, Mix { max_lag, ..servers() }, &[1, 2, 3]);
+        let mut world = with_lost_wal(12, Mix { max_lag, ..asynchronous() }, &[1, 2, 3]);
         assert_ne!(wait_for_any_primary(&mut world), 1);
     }
 }
@@ -160,7 +164,7 @@ fn a_standby_that_lacks_more_than_failover_max_lag_is_not_promoted() {
 #[test]
 fn a_primary_that_returns_keeps_its_role_even_if_a_standby_catches_up_first() {
     for seed in 0..10 {
-        let mut world = with_lost_wal(seed, Mix { max_lag: 99, ..servers() }, &[1, 2, 3]);
+        let mut world = with_lost_wal(seed, Mix { max_lag: 99, ..asynchronous() }, &[1, 2, 3]);
         world.run_ms(5000 + 10 * seed);
         world.stall(2, false);
         world.stall(3, false);
@@ -172,8 +176,13 @@ fn a_primary_that_returns_keeps_its_role_even_if_a_standby_catches_up_first() {
 
 #[test]
 fn a_snapshot_with_a_new_primary_ends_the_comparison_with_the_former_one() {
-    let mix =
-        Mix { max_lag: 99, snapshot_entries: 10, keep_entries: 0, segment_bytes: 256, ..servers() };
+    let mix = Mix {
+        max_lag: 99,
+        snapshot_entries: 10,
+        keep_entries: 0,
+        segment_bytes: 256,
+        ..asynchronous()
+    };
     let mut world = with_lost_wal(22, mix, &[1, 2, 3, 4, 5]);
     world.isolate(5);
     world.run_ms(3000);
@@ -194,7 +203,7 @@ fn a_snapshot_with_a_new_primary_ends_the_comparison_with_the_former_one() {
 #[test]
 fn a_manual_failover_works_while_automatic_failover_is_not_allowed() {
     for (mix, paused) in
-        [(manual(), false), (servers(), true), (Mix { max_lag: 0, ..servers() }, false)]
+        [(manual(), false), (servers(), true), (Mix { max_lag: 0, ..asynchronous() }, false)]
     {
         for request in [transfer_to(2).into(), transfer_to(3).into(), NodeRequest::ForceElection] {
             let mut world = three(14, mix.clone());

@@ -1,6 +1,7 @@
 //! Scenarios: each test controls a small simulated cluster without random faults. The simulator's
 //! checks are active.
 
+mod auto;
 mod failover;
 mod forming;
 mod impostors;

@@ -5,7 +5,8 @@ use pgraft::cluster::{AdminRequest, Source, Version};
 use pgraft_simulation::{Mix, World, id};
 
 use crate::failover::{
-    last_error, servers, synchronous, three, wait_for_any_primary, wait_for_primary, with_primary,
+    asynchronous, last_error, servers, synchronous, three, wait_for_any_primary, wait_for_primary,
+    with_primary,
 };
 use crate::{add, remove, transfer_to};
 
@@ -14,13 +15,13 @@ fn change(node: u32, change: RoleChange) -> AdminRequest {
 }
 
 #[track_caller]
-fn set(world: &mut World, node: u32, to: RoleChange) {
+pub fn set(world: &mut World, node: u32, to: RoleChange) {
     world.ask(node, change(node, to), 3000).unwrap();
     world.run_ms(3000);
 }
 
 #[track_caller]
-fn wait_for_rule(world: &mut World, needed: u32, standbys: &[u32]) {
+pub fn wait_for_rule(world: &mut World, needed: u32, standbys: &[u32]) {
     world.wait_for("the rule is in the log", 20_000, |world| {
         let rule = world.leader().and_then(|leader| world.cluster(leader).rule.as_ref());
         rule.is_some_and(|rule| {
@@ -164,7 +165,7 @@ fn the_standby_of_a_manual_failover_fetches_the_wal_that_another_one_has() {
 
 #[test]
 fn a_delayed_server_is_promoted_only_on_request_and_as_the_last_one() {
-    let mut world = three(2, Mix { auto_failover: false, ..servers() });
+    let mut world = three(2, Mix { auto_failover: false, ..asynchronous() });
     set(&mut world, 3, Delay(60_000));
     world.kill(1);
     world.run_ms(3000);

@@ -4,7 +4,7 @@ use pgraft::cluster::{AdminRequest, Runner, Version};
 use pgraft_simulation::{Mix, World};
 
 use crate::failover::{
-    last_error, servers, synchronous, three, wait_for_any_primary, wait_for_primary,
+    asynchronous, last_error, servers, synchronous, three, wait_for_any_primary, wait_for_primary,
 };
 use crate::{force_remove, transfer_to};
 
@@ -18,8 +18,9 @@ fn pair(seed: u64, mix: Mix) -> World {
 
 #[test]
 fn two_servers_and_a_witness_survive_the_loss_of_any_one() {
-    for (lost, mix) in (1..=3).flat_map(|lost| [(lost, servers()), (lost, synchronous())]) {
-        let waits_for = mix.synchronous.then_some(u64::from(lost == 2));
+    let mixes = || [servers(), synchronous(), asynchronous()];
+    for (lost, mix) in (1..=3).flat_map(|lost| mixes().map(|mix| (lost, mix))) {
+        let waits_for = (mix.synchronous || mix.is_auto).then_some(u64::from(lost == 2));
         let mut world = pair(lost.into(), mix);
         world.power_cut(lost);
         world.run_ms(8000);
@@ -52,7 +53,7 @@ fn a_witness_is_never_the_last_member() {
 
 #[test]
 fn a_witness_remembers_how_much_wal_a_standby_has_missed() {
-    let mut world = pair(2, Mix { max_lag: 10, ..servers() });
+    let mut world = pair(2, Mix { max_lag: 10, ..asynchronous() });
     world.kill(3);
     world.write_wal(1, 50);
     world.run_ms(3000);
@@ -86,7 +87,8 @@ fn the_fence_stays_open_while_the_deciding_vote_changes_hands() {
 #[test]
 fn neither_a_stand_in_nor_a_witness_delays_a_failover() {
     for seed in 0..10 {
-        let mix = || Mix { stand_ins: true, ..servers() };
+        // The simulated pause of replication alone may take longer than a missing answer.
+        let mix = || Mix { stand_ins: true, ..asynchronous() };
         for mut world in [three(seed, mix()), pair(seed, mix())] {
             let killed_ns = world.now_ns;
             world.kill(1);
