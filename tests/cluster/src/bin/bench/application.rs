@@ -90,14 +90,15 @@ fn measure_case(
     let way_name = ["all hosts", "HAProxy", "PgBouncer"][way as usize];
     let event_name =
         ["switchover", "whole node killed", "network of the primary cut"][event as usize];
+    let lost: usize = runs.iter().map(|it| it.lost).sum();
     let measured = format!(
-        "{:.2} s (at most {:.2}); {} failed (at most {})",
+        "{:.2} s (at most {:.2}); {} failed (at most {}); {lost} commits lost",
         pause.median(),
         pause.most(),
         failed.median(),
         failed.most(),
     );
-    let is_met = pause.median() <= seconds && runs.iter().all(is_harmless);
+    let is_met = pause.median() <= seconds && lost == 0 && runs.iter().all(is_harmless);
     Ok((Row::aimed(format!("{way_name}: {event_name}"), measured, aim, is_met), pause.median()))
 }
 

@@ -41,7 +41,7 @@ type Measure = fn() -> Result<Vec<Row>>;
 
 /// The measurements, in the order of the table. The idle cluster is the first one, because it needs
 /// a quiet machine, and the writes of the others reach the disk with a delay.
-const FIGURES: [(&str, Measure); 19] = [
+const FIGURES: [(&str, Measure); 20] = [
     ("idle", idle::measure),
     ("core", core::measure),
     ("proposal", proposal::measure),
@@ -56,6 +56,7 @@ const FIGURES: [(&str, Measure); 19] = [
     ("patroni", outages::measure),
     ("load", load::measure),
     ("cold", cold::measure),
+    ("default", promises::default_mode),
     ("loss", promises::loss),
     ("fresh", promises::fresh),
     ("fence", fence::measure),

@@ -1,4 +1,4 @@
-//! What `max_loss` and `pgraft.read` cost. Runs with and without each alternate on one cluster.
+//! What the default mode, `max_loss` and `pgraft.read` cost. Runs with and without each alternate on one cluster.
 
 use std::ops::Range;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::{Duration, UNIX_EPOCH};
 
 use pgraft_cluster::check::{SOON, await_value, await_version, metric};
-use pgraft_cluster::{Cluster, Options, Process, Result, wait_for};
+use pgraft_cluster::{Cluster, Node, Options, Process, Result, wait_for};
 
 use crate::pgbench::{Pgbench, Running};
 use crate::report::Row;
@@ -89,12 +89,35 @@ fn row(figure: String, pairs: &Pairs, aim: &'static str) -> Row {
     Row { figure, measured: pairs.describe(), aim, met }
 }
 
+fn set(primary: &Node, name: &str, value: &str) -> Result<()> {
+    Ok(primary.session()?.run(&format!("SELECT pgraft_set_config('{name}', '{value}')"))?)
+}
+
+pub fn default_mode() -> Result<Vec<Row>> {
+    const STANDBYS: &str = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'";
+    form(None)?.run(|cluster| {
+        let primary = cluster.node(1);
+        let measure = |clients| {
+            let runs = alternate(PAIRS / 4, |is_on| {
+                set(primary, "synchronous_mode", if is_on { "auto" } else { "off" })?;
+                await_value(primary, STANDBYS, if is_on { "2" } else { "0" })?;
+                Pgbench::on(cluster, primary)?.tpcb(clients, SECONDS)
+            })?;
+            let mut pairs = Pairs::default();
+            runs.into_iter().for_each(|[on, off]| pairs.push(on, off));
+            let figure = format!("TPC-B, {clients} at once: synchronous_mode = auto against off");
+            Ok(Row::plain(figure, pairs.describe()))
+        };
+        [1, 16].into_iter().map(measure).collect()
+    })
+}
+
 pub fn loss() -> Result<Vec<Row>> {
     form(None)?.run(|cluster| {
         let primary = cluster.node(1);
+        set(primary, "synchronous_mode", "off")?;
         let runs = alternate(PAIRS, |is_on| {
-            let value = if is_on { "1s" } else { "off" };
-            primary.session()?.run(&format!("SELECT pgraft_set_config('max_loss', '{value}')"))?;
+            set(primary, "max_loss", if is_on { "1s" } else { "off" })?;
             wait_for("the setting is in force", SOON, || {
                 Ok(((metric(primary, "pgraft_max_loss_seconds")? > 0.0) == is_on).then_some(()))
             })?;
