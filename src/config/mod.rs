@@ -275,7 +275,7 @@ impl Config {
     pub fn lag_warning(&self) -> Option<String> {
         let lag = self
             .failover_max_lag
-            .filter(|bytes| (1..8192).contains(bytes) && !self.needs_standbys() && !self.is_auto());
+            .filter(|bytes| (1..8192).contains(bytes) && !self.needs_standbys());
         lag.map(|bytes| {
             format!("{FAILOVER_MAX_LAG} is {bytes} bytes, so a failover under load is unlikely")
         })

@@ -118,6 +118,9 @@ pub fn await_did(node: &Node, what: &str, part: &str) -> Result<()> {
     })
 }
 
+/// The line of pgraft.conf for tests in which a failover gives up commits, or might do so.
+pub const ASYNCHRONOUS: &str = "synchronous_mode = off\n";
+
 /// The other nodes of a cluster with nodes 1 to 3.
 pub fn others(id: u32) -> [u32; 2] {
     match id {

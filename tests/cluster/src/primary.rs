@@ -7,6 +7,8 @@ use crate::{Cluster, Failure, Node, Result, wait_for};
 
 /// The maximum time of a failover: 5 s with default settings. An idle machine needs one second.
 const FAILOVER_AT_MOST_TIMEOUTS: u32 = 5;
+/// An idle machine adds a standby to the rule in 0.2 s.
+const RULE_USUALLY: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Whether this server is the named primary and accepts writes.
@@ -130,7 +132,8 @@ impl Cluster {
         .map_err(|failure| Failure::new(format!("{failure}\n{}", self.table())))
     }
 
-    /// Waits until every other node streams from that primary and has its current WAL.
+    /// Waits until every other node streams from that primary and has its current WAL. By default, a
+    /// standby takes over only when the rule has it, so this gives the rule some time, too.
     pub fn await_streaming(&self, primary: u32, at_most: Duration) -> Result<()> {
         let mut session = self.node(primary).session()?;
         let lsn = session.value("SELECT pg_current_wal_flush_lsn()")?.unwrap_or_default();
@@ -142,7 +145,12 @@ impl Cluster {
         wait_for(&format!("all stream from node {primary}"), at_most, || {
             Ok(session.is_true(&sql)?.then_some(()))
         })
-        .map_err(|failure| Failure::new(format!("{failure}\n{}", self.table())))
+        .map_err(|failure| Failure::new(format!("{failure}\n{}", self.table())))?;
+        if self.node(primary).is_open_primary() {
+            // A standby that is impaired, or on which pgraft does not run, streams without counting.
+            let _ = self.await_mode(primary, RULE_USUALLY);
+        }
+        Ok(())
     }
 }
 

@@ -3,7 +3,9 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_value, await_version, equal, expect};
+use pgraft_cluster::check::{
+    ASYNCHRONOUS, REPAIRED, SOON, await_log, await_value, await_version, equal, expect,
+};
 use pgraft_cluster::check::{await_streams, await_trouble, metric, pause_sender};
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Node, Options, Result, Session, repetitions, wait_for, with};
@@ -211,7 +213,8 @@ fn a_primary_that_crashes_without_its_wal_is_replaced_at_once() {
 
 #[test]
 fn a_delayed_standby_is_promoted_on_request_also_after_its_restart() {
-    let options = Options { nodes: 2, failover: true, ..Options::default() };
+    let options =
+        Options { nodes: 2, failover: true, pgraft: ASYNCHRONOUS.into(), ..Options::default() };
     with(Cluster::form_with_table("delayed-restart", options), |cluster| {
         let (_ramds, old, delayed) = (cluster.start_healthy("")?, cluster.node(1), cluster.node(2));
         old.change(&["node", "2", "--apply-delay", "1h", "--yes"])?;

@@ -61,7 +61,7 @@ fn rounds(first: usize) -> Vec<(Round, bool)> {
 
 fn play(name: &str, mode: Mode, rounds: Vec<(Round, bool)>) {
     let all = || -> Result<()> {
-        let archive = mode == Mode::Quorum;
+        let archive = mode != Mode::Async;
         let mut chaos = Chaos::begin(name, 3, mode, archive, SEED)?;
         for (round, moves) in rounds {
             let outcome = chaos
@@ -84,11 +84,16 @@ fn asynchronous_replication_loses_only_commits_in_the_loss_window() {
 }
 
 #[test]
+fn the_default_mode_loses_no_commit() {
+    play("chaos-auto", Mode::Auto, rounds(0));
+}
+
+#[test]
 fn quorum_replication_loses_no_commit() {
     play("chaos-quorum", Mode::Quorum, rounds(0));
 }
 
 #[test]
 fn a_power_cut_and_a_reset_of_all_settings_lose_no_commit() {
-    play("chaos-of-all", Mode::Quorum, single(&OF_ALL));
+    play("chaos-of-all", Mode::Auto, single(&OF_ALL));
 }

@@ -3,7 +3,9 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use pgraft_cluster::check::{SOON, await_process, await_trouble, await_value, equal, expect};
+use pgraft_cluster::check::{
+    ASYNCHRONOUS, SOON, await_process, await_trouble, await_value, equal, expect,
+};
 use pgraft_cluster::{Cluster, Options, Result, with};
 use rustix::process::Signal;
 
@@ -18,7 +20,7 @@ fn formed(name: &str, witness: bool, pgraft: &str) -> Result<Cluster> {
 
 #[test]
 fn servers_that_are_stopped_and_started_in_the_same_order_lose_no_commit() {
-    with(formed("claims-stops", false, ""), |cluster| {
+    with(formed("claims-stops", false, ASYNCHRONOUS), |cluster| {
         let _ramds = cluster.start_healthy("")?;
         let first = cluster.node(1);
         for name in ["node3", "node2", "node1"] {
@@ -38,7 +40,7 @@ fn servers_that_are_stopped_and_started_in_the_same_order_lose_no_commit() {
 
 #[test]
 fn a_stopped_standby_that_has_more_wal_is_promoted_when_it_starts() {
-    with(formed("claims-standby", false, ""), |cluster| {
+    with(formed("claims-standby", false, ASYNCHRONOUS), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
         cluster.node(2).change(&["stop", "node2", "--yes"])?;
         cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;

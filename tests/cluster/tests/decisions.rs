@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgraft_cluster::background_workers::{free_one, use_all};
-use pgraft_cluster::check::{REPAIRED, SOON, await_status, equal, expect, others};
+use pgraft_cluster::check::{ASYNCHRONOUS, REPAIRED, SOON, await_status, equal, expect, others};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Status, Stop};
 use pgraft_cluster::{holds_for, wait_for, with};
 
@@ -50,7 +50,7 @@ fn rows(node: &Node) -> Result<Option<String>> {
 
 #[test]
 fn the_leader_reports_why_no_standby_can_be_promoted() {
-    with(prepare("decide-why", false, ""), |cluster| {
+    with(prepare("decide-why", false, ASYNCHRONOUS), |cluster| {
         let old = settled(cluster)?;
         let standbys = others(old);
         for id in standbys {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_process, await_streams, await_trouble, equal, expect,
+    ASYNCHRONOUS, REPAIRED, SOON, await_process, await_streams, await_trouble, equal, expect,
 };
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Stop, holds_for, wait_for, with};
@@ -348,7 +348,7 @@ fn a_smart_shutdown_ends_if_a_failover_needs_the_standby() {
 
 #[test]
 fn a_smart_shutdown_ends_if_an_asynchronous_failover_has_no_other_standby() {
-    with(formed("failover-smart-async", ""), |cluster| {
+    with(formed("failover-smart-async", ASYNCHRONOUS), |cluster| {
         cluster.node(1).session()?.run("SELECT pgraft_alter_node(3, failover_priority => 0)")?;
         let _idle = cluster.node(2).session()?;
         cluster.node(2).postmaster().expect("a postmaster").signal(rustix::process::Signal::TERM);
@@ -361,27 +361,30 @@ fn a_smart_shutdown_ends_if_an_asynchronous_failover_has_no_other_standby() {
 /// The WAL senders end after the shutdown checkpoint, which hangs in this test.
 #[test]
 fn a_shutdown_that_hangs_is_awaited_only_until_a_standby_has_all_commits() {
-    with(formed("failover-slow-stop", "failover_grace_ms = 1000\n"), |cluster| {
-        let named = cluster.last_named()?;
-        let receivers = [2, 3].map(|id| await_process(cluster.node(id), "walreceiver"));
-        let receivers = receivers.into_iter().collect::<Result<Vec<_>>>()?;
-        receivers.iter().for_each(|receiver| receiver.pause());
-        let mut session = cluster.node(1).session()?;
-        session.run("INSERT INTO t VALUES (7)")?;
-        await_process(cluster.node(1), "checkpointer")?.pause();
-        await_process(cluster.node(1), "walwriter")?.pause();
-        session.run("SET synchronous_commit = off; INSERT INTO t VALUES (7)")?;
-        cluster.node(1).begin_stop(Stop::Fast);
-        await_trouble(cluster.node(2), "the primary, node 1, is being shut down")?;
-        holds_for("the leader waits", Duration::from_secs(3), || {
-            Ok(cluster.last_named()? == named)
-        })?;
-        receivers[0].resume();
-        equal(cluster.primary_after_within(1, Duration::from_secs(10))?, 2, "the primary")?;
-        expect(cluster.node(1).is_stopping(), || "the shutdown has ended".to_owned())?;
-        let rows = cluster.node(2).session()?.value("SELECT count(*) FROM t WHERE a = 7")?;
-        equal(rows.as_deref(), Some("2"), "acknowledged rows")
-    });
+    with(
+        formed("failover-slow-stop", &format!("{ASYNCHRONOUS}failover_grace_ms = 1000\n")),
+        |cluster| {
+            let named = cluster.last_named()?;
+            let receivers = [2, 3].map(|id| await_process(cluster.node(id), "walreceiver"));
+            let receivers = receivers.into_iter().collect::<Result<Vec<_>>>()?;
+            receivers.iter().for_each(|receiver| receiver.pause());
+            let mut session = cluster.node(1).session()?;
+            session.run("INSERT INTO t VALUES (7)")?;
+            await_process(cluster.node(1), "checkpointer")?.pause();
+            await_process(cluster.node(1), "walwriter")?.pause();
+            session.run("SET synchronous_commit = off; INSERT INTO t VALUES (7)")?;
+            cluster.node(1).begin_stop(Stop::Fast);
+            await_trouble(cluster.node(2), "the primary, node 1, is being shut down")?;
+            holds_for("the leader waits", Duration::from_secs(3), || {
+                Ok(cluster.last_named()? == named)
+            })?;
+            receivers[0].resume();
+            equal(cluster.primary_after_within(1, Duration::from_secs(10))?, 2, "the primary")?;
+            expect(cluster.node(1).is_stopping(), || "the shutdown has ended".to_owned())?;
+            let rows = cluster.node(2).session()?.value("SELECT count(*) FROM t WHERE a = 7")?;
+            equal(rows.as_deref(), Some("2"), "acknowledged rows")
+        },
+    );
 }
 
 #[test]

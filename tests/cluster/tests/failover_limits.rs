@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{SOON, await_process, equal, expect, is_error};
+use pgraft_cluster::check::{ASYNCHRONOUS, SOON, await_process, equal, expect, is_error};
 use pgraft_cluster::{
     Cluster, Failure, Node, Options, Process, Result, Status, holds_for, wait_for, with,
 };
@@ -44,7 +44,7 @@ fn lose_primary_with_wal(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn a_standby_with_too_much_lag_is_promoted_only_manually() {
-    with(Cluster::form_with_table("failover-lag", options("")), |cluster| {
+    with(Cluster::form_with_table("failover-lag", options(ASYNCHRONOUS)), |cluster| {
         let named = cluster.last_named()?;
         lose_primary_with_wal(cluster)?;
         let (leader, _) = await_reason(cluster, &[2, 3], "more than failover_max_lag")?;

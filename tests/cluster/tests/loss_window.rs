@@ -1,7 +1,7 @@
 //! The amount of WAL that asynchronous replication may lose is reported in bytes: by a metric while
 //! the primary runs, and after its loss in the log of the leader that names the next primary.
 
-use pgraft_cluster::check::{REPAIRED, SOON, await_process, expect, metric};
+use pgraft_cluster::check::{ASYNCHRONOUS, REPAIRED, SOON, await_process, expect, metric};
 use pgraft_cluster::{Cluster, Node, Options, Process, Result, wait_for, with};
 
 /// More WAL than idle servers write within a second.
@@ -21,7 +21,7 @@ fn missing(log: &str, lost: u32) -> Option<u64> {
 
 #[test]
 fn the_loss_window_is_reported_before_and_after_a_crash() {
-    let options = Options { failover: true, ..Options::default() };
+    let options = Options { failover: true, pgraft: ASYNCHRONOUS.into(), ..Options::default() };
     with(Cluster::form("loss-window", options), |cluster| {
         let old = cluster.settled_primary(SOON)?;
         let standbys: Vec<u32> = (1..=3).filter(|id| *id != old).collect();

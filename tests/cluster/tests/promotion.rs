@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{SOON, await_log, await_process, equal, expect};
+use pgraft_cluster::check::{ASYNCHRONOUS, SOON, await_log, await_process, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, Stop, wait_for, with};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
@@ -37,7 +37,7 @@ fn await_streaming(cluster: &Cluster, primary: u32, standbys: &[u32]) -> Result<
         let wanted = format!("streaming {port} pgraft_{id}");
         await_value(cluster.node(*id), UPSTREAM, &wanted)?;
     }
-    Ok(())
+    cluster.await_mode(primary, SOON)
 }
 
 /// Commits a row on one of these nodes. Returns the node and the time that it took.
@@ -183,7 +183,8 @@ fn a_power_cut_at_the_end_of_a_synchronous_promotion_needs_no_third_server() {
 
 /// Node 2 becomes the primary, and is lost when node 3 has one page of its first segment.
 fn interrupt_first_segment(name: &str, then: impl Fn(&mut Cluster) -> Result<()>) {
-    with(Cluster::form(name, Options { failover: true, ..Options::default() }), |cluster| {
+    let options = Options { failover: true, pgraft: ASYNCHRONOUS.into(), ..Options::default() };
+    with(Cluster::form(name, options), |cluster| {
         await_streaming(cluster, 1, &[2, 3])?;
         cluster.node(2).reject_replication()?;
         await_value(cluster.node(1), "SELECT NOT fenced FROM pgraft_status()", "t")?;

@@ -198,7 +198,7 @@ fn only_standbys_that_replay_wal_release_a_commit() {
 }
 
 #[test]
-fn asynchronous_mode_does_not_change_synchronous_standby_names() {
+fn the_default_mode_does_not_change_synchronous_standby_names() {
     const OWN: &str = "FIRST 1 (pgraft_1, pgraft_2, pgraft_3)";
     with(
         Cluster::form("synchronous-own", Options { failover: true, ..Options::calm() }),

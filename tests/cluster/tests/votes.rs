@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use pgraft_cluster::check::{REPAIRED, SOON, await_did, await_streams, await_value, equal, expect};
+use pgraft_cluster::check::{
+    ASYNCHRONOUS, REPAIRED, SOON, await_did, await_streams, await_value, equal, expect,
+};
 use pgraft_cluster::clock::now_ns;
 use pgraft_cluster::writer::{Kind, Pace, Writers};
 use pgraft_cluster::{Cluster, Failure, Options, Ramd, Result, holds_for, http, repetitions, with};
@@ -49,14 +51,15 @@ fn survives_each_loss(name: &str, witness: bool, pgraft: &str) {
             cluster.node(primary).await_healthy_cluster()?;
         }
         let verdict = writers.stop()?.compare(cluster.node(primary))?;
-        expect(verdict.is_one_history() && (pgraft != QUORUM || verdict.lost.is_empty()), || {
-            format!("{verdict:?}")
-        })
+        expect(
+            verdict.is_one_history() && (pgraft == ASYNCHRONOUS || verdict.lost.is_empty()),
+            || format!("{verdict:?}"),
+        )
     });
 }
 
 #[test]
-fn two_asynchronous_servers_and_a_witness_survive_each_loss() {
+fn two_servers_and_a_witness_survive_each_loss() {
     survives_each_loss("pair", true, "");
 }
 
@@ -67,7 +70,7 @@ fn two_synchronous_servers_and_a_witness_survive_each_loss() {
 
 #[test]
 fn three_asynchronous_servers_survive_each_loss() {
-    survives_each_loss("three", false, "");
+    survives_each_loss("three", false, ASYNCHRONOUS);
 }
 
 #[test]

@@ -149,7 +149,6 @@ fn started(node: &Node) -> Result<String> {
 
 #[test]
 fn a_rolling_restart_needs_one_switchover() {
-    // In asynchronous mode. Restarts must not lose commits.
     let options = Options { pgraft: String::new(), ..quorum() };
     with(Cluster::form("upgrade", options), |cluster| {
         let (old, writers) = writing(cluster)?;

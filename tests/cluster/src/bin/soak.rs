@@ -39,7 +39,10 @@ fn wishes() -> Result<Wishes> {
             .collect::<Result<_>>()?,
         release: variable("RELEASE_PG_CONFIG").map(PathBuf::from),
         shape: choice("SHAPE", &shapes)?,
-        mode: choice("MODE", &[("async", Mode::Async), ("quorum", Mode::Quorum)])?,
+        mode: choice(
+            "MODE",
+            &[("auto", Mode::Auto), ("async", Mode::Async), ("quorum", Mode::Quorum)],
+        )?,
     })
 }
 

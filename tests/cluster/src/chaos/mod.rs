@@ -49,6 +49,8 @@ pub const RESTORE_THAT_STAYS_HUNG: &str =
 /// The replication mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
+    /// The default: no commit is lost, and commits go on without standbys.
+    Auto,
     /// Asynchronous: a crash may lose recent commits.
     Async,
     /// `synchronous_mode = quorum`: no commit is lost.
@@ -56,7 +58,11 @@ pub enum Mode {
 }
 
 pub(crate) fn options(nodes: u32, mode: Mode, archive: bool) -> Options {
-    let pgraft = if mode == Mode::Quorum { "synchronous_mode = quorum\n" } else { "" }.to_owned();
+    let pgraft = match mode {
+        Mode::Auto => String::new(),
+        Mode::Async => "synchronous_mode = off\n".to_owned(),
+        Mode::Quorum => "synchronous_mode = quorum\n".to_owned(),
+    };
     let postgresql =
         format!("max_prepared_transactions = 50\n{}", if archive { ARCHIVE } else { "" });
     Options { nodes, failover: true, network: true, postgresql, pgraft, ..Options::default() }
@@ -190,9 +196,12 @@ impl Chaos {
 
     /// Whether no standby is promoted until the old primary runs again: with asynchronous
     /// replication, if all exceed `failover_max_lag`, and otherwise, if the only one with the last
-    /// commits has lost them.
+    /// commits has lost them. By default, the primary may also have given its standbys up.
     fn needs_old_primary(&self, round: &Round) -> bool {
         let may_need = match self.mode {
+            Mode::Auto => {
+                round.replaces_data() || round.delays_replication() || round.strikes.len() > 1
+            }
             Mode::Async => round.delays_replication(),
             Mode::Quorum => round.replaces_data(),
         };

@@ -32,10 +32,10 @@ pub(super) fn reset_all(node: &Node) {
 
 /// Makes node `id` the primary, with another `synchronous_mode` than the other nodes have.
 pub(super) fn move_to_other_mode(cluster: &Cluster, id: u32, primary: u32) -> Result<()> {
-    const QUORUM: &str = "synchronous_mode = quorum\n";
+    const OFF: &str = "synchronous_mode = off\n";
     let node = cluster.node(id);
-    let is_quorum = node.pgraft_conf_with(&[])?.contains(QUORUM);
-    change(node, "synchronous_mode", if is_quorum { "off" } else { "quorum" })?;
+    let is_off = node.pgraft_conf_with(&[])?.contains(OFF);
+    change(node, "synchronous_mode", if is_off { "quorum" } else { "off" })?;
     node.reload();
     begin(cluster.node(primary), &[&format!("SELECT pgraft_transfer_leadership({id})")]);
     // The condition of the round may prevent it.

@@ -106,6 +106,7 @@ pub static COMMANDS: &[Command] = &[
     line("config set max_worker_processes=0", Any, "config unset max_worker_processes"),
     line("config set synchronous_mode=quorum", Any, ""),
     line("config set synchronous_mode=off", Any, ""),
+    line("config set synchronous_mode=auto", Any, ""),
     line("config set synchronous_mode_strict=false", Any, ""),
     line("config set raft_election_timeout_ms=2000", Any, ""),
     line("config set drain_timeout_ms=0", Any, ""),

@@ -92,7 +92,12 @@ impl Layout {
             major: install.map_or(18, |(major, _)| *major),
             install: install.map(|(_, pg_config)| pg_config.clone()),
             release: wishes.release.clone(),
-            mode: wishes.mode.unwrap_or(random.pick(&[Mode::Async, Mode::Quorum])),
+            mode: wishes.mode.unwrap_or(random.pick(&[
+                Mode::Auto,
+                Mode::Auto,
+                Mode::Async,
+                Mode::Quorum,
+            ])),
             roles: random.pick(roles),
         }
     }

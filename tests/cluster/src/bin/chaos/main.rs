@@ -39,11 +39,12 @@ fn run() -> Result<()> {
     };
     let until = Instant::now() + Duration::from_secs_f64(minutes * 60.0);
     let mode = match variable("MODE").as_deref() {
-        None | Some("async") => Mode::Async,
+        None | Some("auto") => Mode::Auto,
+        Some("async") => Mode::Async,
         Some("quorum") => Mode::Quorum,
         Some("stalls") => return stalls::run(nodes, until, seed),
         Some(other) => {
-            let message = format!("MODE is async, quorum or stalls, not \"{other}\"");
+            let message = format!("MODE is auto, async, quorum or stalls, not \"{other}\"");
             return Err(Failure::new(message));
         }
     };
