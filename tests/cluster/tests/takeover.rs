@@ -5,8 +5,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_log, await_process, await_trouble, await_value, equal, expect,
-    pause_sender,
+    ASYNCHRONOUS, REPAIRED, SOON, await_log, await_process, await_trouble, await_value, equal,
+    expect, pause_sender,
 };
 use pgraft_cluster::{Cluster, Failure, Options, Result, Stop, wait_for, with};
 use rustix::process::Signal;
@@ -71,7 +71,7 @@ fn a_standby_that_ends_in_its_promotion_gives_way_to_the_next() {
 
 #[test]
 fn a_standby_with_a_full_disk_is_not_chosen() {
-    with(formed("takeover-full", "", ""), |cluster| {
+    with(formed("takeover-full", ASYNCHRONOUS, ""), |cluster| {
         cluster.node_mut(3).stop(Stop::Fast)?;
         let disk = cluster.small_disk_at(3, &cluster.node(3).data().join("pg_wal"), 100)?;
         cluster.node_mut(3).start()?;

@@ -223,8 +223,10 @@ impl World {
                         self.host_mut(node).synchronous_since_ns = now_ns;
                     }
                     self.host_mut(node).synchronous = synchronous;
-                    let config = Event::Reconfigure(Box::new(self.hosts[&node].config()));
-                    self.tell(node, config);
+                    let config = self.hosts[&node].config();
+                    // Unlike `off`, `auto` weakens the rule without ending it.
+                    self.auditor.demand.take_if(|_| config.is_auto());
+                    self.tell(node, Event::Reconfigure(Box::new(config)));
                 }
                 return;
             }
