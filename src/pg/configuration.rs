@@ -2,6 +2,7 @@
 
 use std::ffi::{CString, c_int};
 use std::fs;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use pgrx::{PgMemoryContexts, pg_sys};
@@ -9,10 +10,11 @@ use pgrx::{PgMemoryContexts, pg_sys};
 use super::{facts, guc};
 use crate::cluster::settings::AUTH_FILES;
 use crate::cluster::{SettingChanges, SettingValues};
-use crate::server::ledger;
 use crate::server::reconciler::SavedSetting;
 use crate::server::settings::STANDBY_LIMITS;
+use crate::server::{auto_conf, ledger};
 use crate::setting_files::SettingFiles;
+use crate::storage::replace_data_file;
 
 unsafe extern "C-unwind" {
     /// guc_internal.h, the same in 17 to 19.
@@ -114,11 +116,38 @@ pub(super) fn setting_files() -> SettingFiles {
 
 /// Changes them, and reloads the configuration. This needs neither a login nor another process.
 pub(super) fn write(changes: &SettingChanges) -> Result<(), String> {
+    let files = setting_files();
+    let written = with_lock(|| files.write(changes))?;
+    facts::request_reload();
+    // SAFETY: the main thread, outside of any transaction.
+    unsafe { pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP) };
+    written.map_err(|error| error.to_string())
+}
+
+/// Removes these settings from `postgresql.auto.conf`, and appends those with a value in this
+/// order. A reload sees all changes or none.
+pub(super) fn append(settings: &[(&str, Option<&str>)]) -> Result<(), String> {
+    let path = guc::data_directory().join(auto_conf::FILE);
+    with_lock(|| {
+        let old = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|error| format!("could not read file {path:?}: {error}"))?,
+        };
+        let new = settings.iter().fold(old.clone(), |text, (name, value)| {
+            auto_conf::changed(&text, &[((*name).to_owned(), value.map(str::to_owned))].into())
+        });
+        match new == old {
+            true => Ok(()),
+            false => replace_data_file(&path, new).map_err(|error| error.to_string()),
+        }
+    })?
+}
+
+/// Runs `write`, which must raise no error, with the lock of ALTER SYSTEM.
+fn with_lock<T>(write: impl FnOnce() -> T) -> Result<T, String> {
     /// `AutoFileLock` in storage/lwlocklist.h, the same in 17 to 19.
     const AUTO_FILE_LOCK: usize = 35;
-    let files = setting_files();
-    // SAFETY: the main thread of a process with a PGPROC takes the lock of ALTER SYSTEM, raises no
-    // error while it has it, and reloads outside of any transaction.
+    // SAFETY: the main thread of a process with a PGPROC.
     unsafe {
         let lock = &raw mut (*pg_sys::MainLWLockArray.add(AUTO_FILE_LOCK)).lock;
         let has_lock = (0..100).any(|_| {
@@ -130,11 +159,9 @@ pub(super) fn write(changes: &SettingChanges) -> Result<(), String> {
         if !has_lock {
             return Err("cannot change settings while ALTER SYSTEM does".to_owned());
         }
-        let written = files.write(changes);
+        let written = write();
         pg_sys::LWLockRelease(lock);
-        facts::request_reload();
-        pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP);
-        written.map_err(|error| error.to_string())
+        Ok(written)
     }
 }
 

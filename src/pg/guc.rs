@@ -25,6 +25,7 @@ static COMMAND_TIMEOUT: GucSetting<i32> = GucSetting::<i32>::new(COMMAND_TIMEOUT
 static FENCE: GucSetting<bool> = GucSetting::<bool>::new(true);
 static FENCE_WAIT: GucSetting<i32> = GucSetting::<i32>::new(FENCE_WAIT_MS);
 static HOLD_SUBSCRIPTIONS: GucSetting<bool> = GucSetting::<bool>::new(false);
+static STANDBY_NAMES: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 
 /// Defines the settings. Must run once, while PostgreSQL preloads libraries.
 pub(super) fn define() {
@@ -72,6 +73,20 @@ pub(super) fn define() {
         GucContext::Sighup,
         GucFlags::default(),
     );
+    // SAFETY: the hook has a guard. It reads `pgraft.config_file`, which is defined by now.
+    unsafe {
+        GucRegistry::define_string_guc_with_hooks(
+            c"pgraft.synchronous_standby_names",
+            c"Sets the default of synchronous_standby_names on a member of a cluster.",
+            c"pgraft maintains this setting.",
+            &STANDBY_NAMES,
+            GucContext::Sighup,
+            GucFlags::NO_SHOW_ALL,
+            None,
+            Some(super::fence::names::assign),
+            None,
+        );
+    }
     // PostgreSQL refuses unknown settings with this prefix from now on.
     // SAFETY: the name is a constant, and this is the main thread.
     unsafe { pg_sys::MarkGUCPrefixReserved(c"pgraft".as_ptr()) };

@@ -1,7 +1,9 @@
 //! What makes the server of a former member, or a restored copy of one, a plain server. The
 //! settings of the cluster stay, because applications rely on them.
 
-use super::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, SavedSettings, Slot};
+use super::reconciler::{
+    AdminCommand, STORED_NAMES, SYNCHRONOUS_STANDBY_NAMES, SavedSettings, Slot,
+};
 use crate::cluster::settings::slot_names;
 use crate::cluster::{SettingChanges, SettingValues};
 
@@ -30,6 +32,7 @@ pub fn settings(
         SYNCHRONOUS_STANDBY_NAMES | "synchronized_standby_slots" | "primary_slot_name" => {
             names_members(value)
         }
+        STORED_NAMES => true,
         "recovery_min_apply_delay" => saved.apply_delay.is_some(),
         "sync_replication_slots" => is_leaving,
         _ => false,

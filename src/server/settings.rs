@@ -15,7 +15,7 @@ pub const STANDBY_LIMITS: [&str; 5] = [
 
 /// Whether pgraft or ramd set this themselves, or it must be the node's own.
 pub fn is_reserved(name: &str) -> bool {
-    const NAMES: [&str; 7] = [
+    const NAMES: [&str; 8] = [
         "primary_conninfo",
         "sync_replication_slots",
         "synchronized_standby_slots",
@@ -23,6 +23,7 @@ pub fn is_reserved(name: &str) -> bool {
         "recovery_min_apply_delay",
         "synchronous_standby_names",
         "pgraft.config_file",
+        "pgraft.synchronous_standby_names",
     ];
     NAMES.contains(&name) || name.starts_with("recovery_target")
 }

@@ -12,7 +12,7 @@ use pgrx::pg_sys::panic::CaughtError;
 use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{Lane, login};
-use crate::pg::{facts, guc, shared, slots, synchronous};
+use crate::pg::{facts, fence, guc, shared, slots};
 use crate::server::auto_conf;
 use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, decode};
 use crate::storage::replace_data_file;
@@ -126,8 +126,8 @@ fn carry_out(command: &AdminCommand) -> Result<(), String> {
 }
 
 fn set(name: &str, value: &str) -> Result<(), String> {
-    if name == SYNCHRONOUS_STANDBY_NAMES && !synchronous::may_change() {
-        return Err(format!("cannot change {name}: the lease of this node is about to end"));
+    if name == SYNCHRONOUS_STANDBY_NAMES {
+        return fence::names::set(value);
     }
     let value = value.replace('\\', "\\\\").replace('\'', "''");
     alter_system(&format!("SET \"{name}\" TO E'{value}'"))

@@ -75,10 +75,18 @@ pub(in crate::pg) fn mode_at_start() -> FenceMode {
 /// Whether the directory in pgraft.conf belongs to a member; the marker may be lost. An identity
 /// file that cannot be read may belong to one.
 pub(in crate::pg) fn is_member_by_directory() -> bool {
-    let Ok(config) = Config::load(&guc::config_file()) else { return false };
-    config.integration_enabled
-        && match Identity::load(&config.data_dir) {
-            Ok(identity) => identity.is_some_and(|identity| identity.cluster.is_some()),
-            Err(_) => true,
-        }
+    Config::load(&guc::config_file()).is_ok_and(|it| it.integration_enabled && has_joined(&it))
+}
+
+/// Whether the server is that of a member, with or without the integration.
+pub(super) fn belongs_to_cluster() -> bool {
+    let has_identity = || Config::load(&guc::config_file()).is_ok_and(|it| has_joined(&it));
+    Marker::of_server().exists() || (!has_left() && has_identity())
+}
+
+fn has_joined(config: &Config) -> bool {
+    match Identity::load(&config.data_dir) {
+        Ok(identity) => identity.is_some_and(|identity| identity.cluster.is_some()),
+        Err(_) => true,
+    }
 }

@@ -27,6 +27,7 @@
 //! - `session` — read-only sessions on a former primary
 //! - `stranded` — clients of a primary that is cut off
 //! - `standbys` — the wait for standbys
+//! - `names` — the setting that names them, which only the running server of a member has
 //! - `login`, `reserve` — the logins of ramd during that wait
 //! - `subscription` — the same wait before a subscription reports to its publisher
 //! - `foreign` — the check before commits on other servers
@@ -42,6 +43,7 @@ mod label;
 mod login;
 mod lost_lease;
 mod marker;
+pub(super) mod names;
 mod recovery;
 mod refusal;
 mod reserve;

@@ -5,7 +5,7 @@ use std::ffi::c_char;
 
 use pgrx::pg_sys;
 
-use super::{admission, commit, foreign};
+use super::{admission, commit, foreign, names};
 use crate::pg::{admin, read};
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
@@ -47,6 +47,8 @@ enum Kind {
     MayBeForeign,
     /// `ALTER SYSTEM RESET ALL`, which also removes the settings of pgraft.
     ResetsSettings,
+    /// `ALTER SYSTEM` for `synchronous_standby_names`.
+    AltersNames,
 }
 
 /// The hook. It has no guard, so an ERROR in a function that it calls jumps over it. Nothing in
@@ -72,7 +74,7 @@ unsafe extern "C-unwind" fn process_utility(
         }
         read::before_utility((*(*pstmt).utilityStmt).type_);
         match kind {
-            Kind::Ordinary | Kind::MayBeForeign | Kind::ResetsSettings => {}
+            Kind::Ordinary | Kind::MayBeForeign | Kind::ResetsSettings | Kind::AltersNames => {}
             Kind::EndsPrepared => before_end_of_prepared(),
             Kind::Irreversible => before_irreversible_change(),
         }
@@ -84,6 +86,7 @@ unsafe extern "C-unwind" fn process_utility(
         match kind {
             Kind::MayBeForeign => foreign::check_first(),
             Kind::ResetsSettings => admin::keep_delay(),
+            Kind::AltersNames => names::after_alter_system(),
             _ => {}
         }
     }
@@ -109,8 +112,10 @@ unsafe fn kind(statement: *mut pg_sys::Node) -> Kind {
             | T_AlterSubscriptionStmt
             | T_DropSubscriptionStmt => Kind::Irreversible,
             T_AlterSystemStmt => {
-                match (*(*statement.cast::<pg_sys::AlterSystemStmt>()).setstmt).kind {
+                let change = &*(*statement.cast::<pg_sys::AlterSystemStmt>()).setstmt;
+                match change.kind {
                     pg_sys::VariableSetKind::VAR_RESET_ALL => Kind::ResetsSettings,
+                    _ if names::are_altered_by(change) => Kind::AltersNames,
                     _ => Kind::Ordinary,
                 }
             }

@@ -44,7 +44,9 @@ pub use server::{
 };
 pub use shared::{Failures, NO_CHECK, SharedFiles, WRONG_PASSWORD};
 pub use slots::{Slot, slot_owner};
-pub use synchronous::{LEASE_LEFT_NS, SYNCHRONOUS_STANDBY_NAMES, synchronous_standby_names};
+pub use synchronous::{
+    LEASE_LEFT_NS, STORED_NAMES, SYNCHRONOUS_STANDBY_NAMES, synchronous_standby_names,
+};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

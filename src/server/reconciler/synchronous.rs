@@ -10,6 +10,8 @@ use super::{Action, AdminCommand, Changes, Server, Settings, Source};
 
 /// The setting.
 pub const SYNCHRONOUS_STANDBY_NAMES: &str = "synchronous_standby_names";
+/// The name of pgraft's value in `postgresql.auto.conf` (`src/pg/fence/names.rs`).
+pub const STORED_NAMES: &str = "pgraft.synchronous_standby_names";
 
 /// How long the lease must still last when a primary changes the setting. With the shortest
 /// election timeout, a lease lasts 25 ms when it is renewed.
@@ -42,7 +44,10 @@ pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &m
     }
     let (present, names) =
         (&server.settings.synchronous_standby_names, synchronous_standby_names(wanted));
-    if *present == names || are_of_operator(wanted, &server.settings) {
+    // pgraft 1.3 has stored its value under the name that also applies without pgraft.
+    let must_move = wanted.needed > 0
+        && server.settings.synchronous_standby_names_source == Source::AlterSystem;
+    if (*present == names && !must_move) || are_of_operator(wanted, &server.settings) {
         return;
     }
     if server.synchronous.may_change {
@@ -98,6 +103,8 @@ pub(super) struct Confirmation {
     /// The end of the commits that the former setting may have released.
     lsn: Option<u64>,
     is_confirmed: bool,
+    /// The number of standbys that counted at the last check.
+    standbys: usize,
 }
 
 impl Confirmation {
@@ -129,6 +136,12 @@ impl Confirmation {
         }
         to_do.actions.push(Action::RequireStandbys(wanted.needed));
         let since_ns = *self.in_force_since_ns.get_or_insert(server.now_ns);
+        // PostgreSQL ignores the answers of a standby until that has caught up. If no WAL is left
+        // to send by then, the next answer comes after `wal_receiver_status_interval`.
+        let standbys = server.synchronous.flushed.len();
+        if std::mem::replace(&mut self.standbys, standbys) < standbys && self.lsn.is_some() {
+            to_do.actions.push(Action::PromptStandbys);
+        }
         if self.is_confirmed {
             return;
         }
@@ -156,5 +169,45 @@ impl Confirmation {
 
     fn version_if(&self, holds: bool) -> u64 {
         self.wanted.as_ref().filter(|_| holds).map_or(0, |wanted| wanted.version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{node, primary};
+    use super::*;
+
+    /// A primary whose commits wait for node 3.
+    fn waiting() -> (SynchronousStandbys, Server) {
+        let standbys = [node(3)].into();
+        let wanted = SynchronousStandbys { loss_ms: 0, needed: 1, standbys, version: 1 };
+        let mut server = primary();
+        server.settings.synchronous_standby_names = synchronous_standby_names(&wanted);
+        server.synchronous.is_active = true;
+        (wanted, server)
+    }
+
+    #[test]
+    fn a_standby_that_returns_with_all_wal_is_prompted_once() {
+        let ((wanted, mut server), mut confirmation) = (waiting(), Confirmation::default());
+        // The number of standbys that stream, and whether they are prompted.
+        let steps = [(1, false), (1, true), (1, false), (0, false), (1, true), (1, false)];
+        for (step, (standbys, is_prompted)) in steps.into_iter().enumerate() {
+            server.now_ns += RELOAD_NS;
+            server.synchronous.flushed = vec![server.lsn; standbys];
+            let mut to_do = Changes::default();
+            confirmation.check(&wanted, false, &server, &mut to_do);
+            assert_eq!(to_do.actions.contains(&Action::PromptStandbys), is_prompted, "{step}");
+        }
+    }
+
+    #[test]
+    fn the_names_that_pgraft_1_3_has_stored_are_set_again() {
+        for (source, is_set) in [(Source::AlterSystem, true), (Source::Other, false)] {
+            let ((wanted, mut server), mut to_do) = (waiting(), Changes::default());
+            server.settings.synchronous_standby_names_source = source;
+            set_names(&wanted, &server, &mut to_do);
+            assert_eq!(!to_do.commands.is_empty(), is_set, "{source:?}");
+        }
     }
 }

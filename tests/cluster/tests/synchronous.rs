@@ -1,16 +1,18 @@
 //! Commits with `synchronous_mode = quorum`.
 
+use std::fs;
+use std::io::Write;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use pgraft_cluster::background_workers::{free_one, use_all};
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_log, await_process, await_trouble, equal, expect,
+    REPAIRED, SOON, await_log, await_process, await_trouble, await_value, equal, expect,
 };
 use pgraft_cluster::{Account, Cluster, Failure, Node, Options, Process, Result, SqlError};
-use pgraft_cluster::{holds_for, wait_for, with};
+use pgraft_cluster::{Stop, holds_for, wait_for, with};
 
 /// The first statements of a session, and the statement that commits.
 const COMMITS: [(&str, &str); 4] = [
@@ -254,7 +256,7 @@ fn synchronous_mode_is_in_force_only_with_synchronous_standby_names() {
 
         free_one(primary)?;
         let promised = await_log(primary, PROMISE)?;
-        let named = await_log(primary, "\"synchronous_standby_names\" changed to \"ANY 1")?;
+        let named = await_log(primary, "synchronous_standby_names\" changed to \"ANY 1")?;
         expect(named < promised, || "promised before the names were set".to_owned())?;
 
         // The next primary may be configured differently.
@@ -264,7 +266,67 @@ fn synchronous_mode_is_in_force_only_with_synchronous_standby_names() {
         await_trouble(primary, "commits wait for a majority until it is off on all nodes")?;
         set_mode(cluster, "off")?;
         let ended = await_log(primary, "pgraft: commits no longer wait for a majority")?;
-        let removed = await_log(primary, "\"synchronous_standby_names\" changed to \"\"")?;
+        let removed = await_log(primary, "synchronous_standby_names\" removed from")?;
         expect(ended < removed, || "names removed under the promise".to_owned())
+    });
+}
+
+#[test]
+fn backups_and_single_user_mode_wait_for_no_standby() {
+    const NAMES: &str = "SHOW synchronous_standby_names";
+    let mut options = quorum();
+    // Many templates have this line.
+    options.postgresql += "synchronous_standby_names = ''\n";
+    with(Cluster::prepare("synchronous-alone", options), |cluster| {
+        let id = start(cluster)?;
+        let names = cluster.node(id).session()?.value(NAMES)?.unwrap_or_default();
+        expect(names.starts_with("ANY 1"), || names.clone())?;
+
+        println!("-- the value of pgraft 1.3 is moved");
+        let (primary, mut session) = (cluster.node(id), cluster.node(id).session()?);
+        session.run(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"))?;
+        primary.reload();
+        wait_for("the value has another name", SOON, || {
+            let text = fs::read_to_string(primary.data().join("postgresql.auto.conf"));
+            Ok(text.is_ok_and(|it| !it.contains("\nsynchronous_standby_names")).then_some(()))
+        })?;
+        session.run("INSERT INTO t VALUES (1)")?;
+        session.run("SET debug_parallel_query = on")?;
+        let in_worker = session.value("SELECT current_setting('synchronous_standby_names')")?;
+        equal(in_worker.as_ref(), Some(&names), "the names in a parallel worker")?;
+
+        println!("-- backups of the primary and of a standby, without and with the library");
+        for (source, preload) in [(id, false), (1 + id % 3, true)] {
+            let copy = cluster.add_place()?;
+            cluster.node(copy).base_backup(cluster.node(source))?;
+            let copy = cluster.node_mut(copy);
+            for file in ["standby.signal", "pgraft.member", "pgraft.standby"] {
+                let _ = fs::remove_file(copy.data().join(file));
+            }
+            copy.configure(preload, "max_prepared_transactions = 10")?;
+            copy.start()?;
+            await_value(copy, NAMES, "")?;
+            wait_for("the copy commits", SOON, || {
+                Ok(Some(copy.session()?.run("CREATE TABLE alone ()")?))
+            })?;
+            copy.stop(Stop::Immediate)?;
+        }
+
+        println!("-- single-user mode, and the next start of the member");
+        cluster.kill_together(&[1 + id % 3, 1 + (id + 1) % 3]);
+        let primary = cluster.node_mut(id);
+        primary.stop(Stop::Fast)?;
+        let mut single = primary.command(&primary.postgres_program("postgres").to_string_lossy());
+        single.arg("--single").arg("-D").arg(primary.data()).arg("postgres").stdin(Stdio::piped());
+        let mut single = single.spawn().map_err(Failure::while_doing("start postgres"))?;
+        let written = single.stdin.take().map(|mut it| it.write_all(b"CREATE TABLE single ()\n"));
+        written.transpose().map_err(Failure::while_doing("write the statement"))?;
+        let ended =
+            wait_for("the statement returns", SOON, || Ok(single.try_wait().ok().flatten()));
+        let _ = single.kill();
+        ended?;
+        primary.start()?;
+        equal(primary.session()?.value(NAMES)?, Some(names), "the names after a start")?;
+        await_value(primary, "SELECT count(*) FROM single", "0")
     });
 }
