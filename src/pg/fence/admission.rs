@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicPtr, AtomicU8};
 use pgrx::pg_sys::{self, panic::ErrorReport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use super::{login, refusal};
+use super::{login, refusal, stranded};
 use crate::pg::{guc, latch, read, sender, shared, wait_events};
 use crate::primary::Admission;
 use crate::shmem::Shared;
@@ -89,6 +89,11 @@ pub(in crate::pg) fn exempt_session() {
     own_state().inspect(|state| state.store(EXEMPT, SeqCst));
 }
 
+/// Whether this process serves a client that has logged in, and is neither held nor exempt.
+pub(super) fn is_ordinary() -> bool {
+    own_state().is_some_and(|state| state.load(Relaxed) == ORDINARY)
+}
+
 /// The hook. It has no guard, for the same reason as `process_utility`.
 unsafe extern "C-unwind" fn start_executor(query: *mut pg_sys::QueryDesc, flags: c_int) {
     before_statement();
@@ -101,7 +106,11 @@ unsafe extern "C-unwind" fn start_executor(query: *mut pg_sys::QueryDesc, flags:
 #[inline]
 pub(super) fn before_statement() {
     // SAFETY: reads a variable of this process. It is false for the ROLLBACK after an error.
-    if IS_ADMITTED.load(Relaxed) || !unsafe { IsTransactionState() } {
+    if !unsafe { IsTransactionState() } {
+        return;
+    }
+    stranded::before_statement(!IS_ADMITTED.load(Relaxed));
+    if IS_ADMITTED.load(Relaxed) {
         return;
     }
     IS_ADMITTED.store(true, Relaxed);

@@ -1,39 +1,59 @@
 //! Sends clients away from a *stranded* server: one that is no standby, and has been unable to
 //! commit for some seconds. It may be cut off from the other nodes, and so never learn that another
 //! server is the primary (docs/decisions/commit-fence.md).
+//!
+//! New sessions show that they are read-only, and stay, so that the server can be repaired. Earlier
+//! sessions still take it for the primary. They end if another server may have replaced it.
 
 use std::ffi::c_char;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use pgrx::pg_sys;
+use pgrx::pg_sys::{self, panic::ErrorReport};
+use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use super::subscription;
+use super::{admission, subscription};
 use crate::cluster::PgRole;
 use crate::cluster::site::SITE_SLOT;
 use crate::pg::{facts, guc, shared, slots};
-use crate::shmem::FenceMode;
+use crate::shmem::{FenceMode, NodeState, Verdict};
 
 /// Longer than an election.
 const STRANDED_AFTER_NS: u64 = 2_000_000_000;
+/// Longer than several elections.
+const END_SESSIONS_AFTER_NS: u64 = 5_000_000_000;
 /// Consumers of WAL are ended late, because some do not connect again by themselves.
 const END_CONSUMERS_AFTER_NS: u64 = 10_000_000_000;
 const CHECK_EVERY_NS: u64 = 1_000_000_000;
 
-/// The worker's part: it records since when commits do not pass, and ends the consumers of WAL.
+const MAY_BE_REPLACED: &str = "another server may have become the primary";
+
+/// When this session began.
+static BEGAN_NS: AtomicU64 = AtomicU64::new(0);
+
+/// The worker's part: it records since when commits do not pass, and ends idle sessions and the
+/// consumers of WAL.
 #[derive(Default)]
 pub(in crate::pg) struct Stranding {
     /// When to end the consumers next; `None` while the server can commit, or is a standby.
     end_at_ns: Option<u64>,
+    /// When to end the idle sessions. That happens once, so that an administrator's session stays.
+    end_idle_at_ns: Option<u64>,
 }
 
 impl Stranding {
     pub(in crate::pg) fn run(&mut self) {
         let now_ns = shared::lease_time_ns();
         if !is_fenced(now_ns) {
-            self.end_at_ns = None;
+            *self = Stranding::default();
             return shared::worker_area().fenced_since_ns.store(0, Relaxed);
         }
         note_fenced(now_ns);
+        if self.end_at_ns.is_none() {
+            self.end_idle_at_ns = Some(now_ns + END_SESSIONS_AFTER_NS);
+        }
+        if self.end_idle_at_ns.take_if(|at_ns| *at_ns <= now_ns).is_some() && may_be_replaced() {
+            end_idle_sessions();
+        }
         if self.end_at_ns.take_if(|at_ns| *at_ns <= now_ns).is_some() {
             // This server may be the last one, so a physical consumer first gets all its WAL.
             slots::end_consumers(facts::flushed().0);
@@ -62,15 +82,71 @@ fn note_fenced(now_ns: u64) -> u64 {
     since_ns.compare_exchange(0, now_ns, Relaxed, Relaxed).err().unwrap_or(now_ns)
 }
 
-fn is_stranded() -> bool {
+/// Since when this primary has let no commit pass, if that is at least `ns` ago.
+fn fenced_for(ns: u64) -> Option<u64> {
     let now_ns = shared::lease_time_ns();
-    let Some(shared) = shared::get().filter(|_| is_fenced(now_ns)) else { return false };
-    let since_ns = match shared.page().fence() {
+    let since_ns = match shared::get().filter(|_| is_fenced(now_ns))?.page().fence() {
         // The worker may hang.
         fence if fence.mode == FenceMode::Open => fence.until_ns,
         _ => note_fenced(now_ns),
     };
-    since_ns != 0 && now_ns.saturating_sub(since_ns) >= STRANDED_AFTER_NS
+    (since_ns != 0 && now_ns.saturating_sub(since_ns) >= ns).then_some(since_ns)
+}
+
+fn is_stranded() -> bool {
+    fenced_for(STRANDED_AFTER_NS).is_some()
+}
+
+/// Whether the cluster may have another primary without this node's knowledge. After
+/// `pgraft_stop()`, the administrator is in charge of the server.
+fn may_be_replaced() -> bool {
+    let page = shared::get_or_raise().page();
+    page.consensus().filter(|_| page.worker_pid().is_some()).is_none_or(|node| {
+        let is_informed = node.has_quorum && page.is_fresh(crate::sys::now_boottime_ns());
+        // One of two voters is no majority.
+        !is_informed && node.state != NodeState::Stopped && node.voters != 2
+    })
+}
+
+/// Clients that wait for notifications send no statement.
+fn end_idle_sessions() {
+    let pids = Vec::from_iter(admission::idle_sessions());
+    if !pids.is_empty() {
+        log::warn!("ending {} idle sessions, because {MAY_BE_REPLACED}", pids.len());
+    }
+    for pid in pids {
+        // SAFETY: a signal to a process of this server.
+        unsafe { libc::kill(pid, libc::SIGTERM) };
+    }
+}
+
+/// Ends this session if it could read outdated values. The first statement of a transaction reads
+/// the clock, because the worker may hang.
+#[inline]
+pub(super) fn before_statement(is_first: bool) {
+    let Some(shared) = shared::get() else { return };
+    let waits =
+        || matches!(shared.page().may_commit(shared::lease_time_ns()), Verdict::Wait { .. });
+    if shared::worker_area().fenced_since_ns.load(Relaxed) != 0 || (is_first && waits()) {
+        end_session();
+    }
+}
+
+#[pgrx::pg_guard]
+extern "C-unwind" fn end_session() {
+    let began_before = |since_ns| BEGAN_NS.load(Relaxed) < since_ns + STRANDED_AFTER_NS;
+    // SAFETY: a variable of this process. An exiting process drops its temporary tables.
+    if admission::is_ordinary()
+        && !unsafe { pg_sys::proc_exit_inprogress }
+        && fenced_for(END_SESSIONS_AFTER_NS).is_some_and(began_before)
+        && may_be_replaced()
+    {
+        let message = format!("terminating connection because {MAY_BE_REPLACED}");
+        ErrorReport::new(PgSqlErrorCode::ERRCODE_ADMIN_SHUTDOWN, message, "pgraft")
+            .set_detail("This node has lost its lease, and is not in contact with a majority.")
+            .set_hint("Connect again, with target_session_attrs=read-write and all servers.")
+            .report(PgLogLevel::FATAL);
+    }
 }
 
 /// Ends this worker of a subscription if the server is stranded, so that the next primary can use
@@ -84,6 +160,7 @@ pub(super) extern "C-unwind" fn end_worker() {
 
 /// Makes a session that begins on a stranded server show that it is read-only, until that ends.
 pub(super) fn begin_session() {
+    BEGAN_NS.store(shared::lease_time_ns(), Relaxed);
     if !is_stranded() {
         return;
     }

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use pgraft_cluster::check::{REPAIRED, SOON, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_fenced, await_log, equal, expect, is_error};
 use pgraft_cluster::{Cluster, Failure, Options, Result, wait_for, with};
 
 const PAGE: &str = include_str!("../../../docs/clients.md");
@@ -195,5 +195,25 @@ fn clients_skip_a_former_primary_that_has_no_raft_directory_or_no_worker() {
             cluster.node_mut(old).kill();
         }
         Ok(())
+    });
+}
+
+#[test]
+fn sessions_on_a_primary_that_is_cut_off_end_unless_they_began_there() {
+    const READ: &str = "SELECT count(*) FROM t";
+    let options = Options { failover: true, network: true, ..Options::default() };
+    with(Cluster::form_with_table("clients-replaced", options), |cluster| {
+        let (mut idle, mut open) = (cluster.node(1).application()?, cluster.node(1).application()?);
+        open.run("BEGIN")?;
+        cluster.isolate(1)?;
+        let old = cluster.node(1);
+        await_fenced(old)?;
+        // A moment without the lease ends no session.
+        idle.run(READ).and(open.run(READ))?;
+        await_log(old, "idle sessions, because another server may have become the primary")?;
+        let mut repair = old.application()?;
+        is_error(&open.error(READ)?, "57P01", &["another server may have become the primary"])?;
+        expect(idle.run(READ).is_err(), || "the idle session goes on".to_owned())?;
+        Ok(repair.run(READ)?)
     });
 }
