@@ -224,6 +224,11 @@ impl WorkerArea {
         self.standbys_needed.store(count, Ordering::Relaxed);
     }
 
+    /// Whether that number is not 0.
+    pub(super) fn needs_standbys(&self) -> bool {
+        self.standbys_needed.load(Ordering::Relaxed) != 0
+    }
+
     /// See [`crate::server::reconciler::Action::AllowLoss`].
     pub(super) fn allow_loss(&self, until_ns: Option<u64>) {
         self.loss_until_ns.store(until_ns.map_or(0, |ns| ns.max(1)), Ordering::Release);

@@ -6,6 +6,8 @@
 //! server may commit, and enough standbys have all WAL that it has flushed. So does the
 //! command that drops the slot from which a table has caught up.
 //!
+//! If commits need no standby, the report still waits for one, but only as long as one works.
+//!
 //! In a drill, two sites have the same subscription, and each change goes to only one of them. So
 //! `pgraft.hold_subscriptions` keeps the tested site's workers from connecting to the publisher.
 
@@ -16,19 +18,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use pgrx::pg_sys;
 
 use crate::pg::synchronous::Reached;
-use crate::pg::{facts, guc, latch, shared};
-use crate::shmem::Verdict;
+use crate::pg::{facts, guc, latch, shared, slots};
+use crate::server::reconciler::slot_owner;
+use crate::shmem::{FenceMode, Standing, Verdict};
 
 use super::{refusal, stranded};
 
 /// The pause between two checks doubles within these limits.
 const PAUSE_NS_MIN: u64 = 1_000_000;
 const PAUSE_NS_MAX: u64 = 16_000_000;
+/// How long a report waits for standbys that commits do not need, if none receives any WAL. That is
+/// longer than they need to follow a new primary, and well below `wal_sender_timeout`.
+const STALL_NS: u64 = 5_000_000_000;
 
 /// PostgreSQL's own functions for connections to publishers; null until they are wrapped.
 static mut WRAPPED: *const pg_sys::WalReceiverFunctionsType = ptr::null();
 /// The publisher's position that this process has last reported as flushed.
 static REPORTED_LSN: AtomicU64 = AtomicU64::new(0);
+/// The position at which the standbys stood still when this process last gave up waiting for them.
+static STALLED_LSN: AtomicU64 = AtomicU64::new(u64::MAX);
 
 // replication/logicalworker.h
 unsafe extern "C-unwind" {
@@ -141,10 +149,13 @@ extern "C-unwind" fn before_report(lsn: u64) {
 /// Waits until this server may commit, and enough standbys have all WAL that it has flushed.
 fn await_standbys() {
     let (shared, end) = (shared::get_or_raise(), facts::flushed().0);
-    let mut pause_ns = PAUSE_NS_MIN;
+    let (mut pause_ns, mut any) = (PAUSE_NS_MIN, AnyStandby::default());
     loop {
         // The fence is checked last: a switchover that begins after that takes this WAL along.
-        let has_standbys = shared::worker_area().has_standbys(end, Reached::Flushed);
+        let has_standbys = match shared::worker_area().needs_standbys() {
+            true => shared::worker_area().has_standbys(end, Reached::Flushed),
+            false => any.is_done(end),
+        };
         match shared.page().may_commit(shared::lease_time_ns()) {
             Verdict::Refuse if guc::fence() => refusal::raise_not_primary(shared),
             Verdict::Wait { .. } if guc::fence() => {}
@@ -155,4 +166,49 @@ fn await_standbys() {
         latch::wait(pause_ns, pg_sys::WaitEventIPC::WAIT_EVENT_SYNC_REP);
         pause_ns = PAUSE_NS_MAX.min(2 * pause_ns);
     }
+}
+
+/// The wait for the most advanced standby.
+#[derive(Default)]
+struct AnyStandby {
+    /// Its position, and since when it is there.
+    last: Option<(u64, u64)>,
+}
+
+impl AnyStandby {
+    /// Whether a standby has the WAL up to `end`, or none works.
+    fn is_done(&mut self, end: u64) -> bool {
+        let Some(lsn) = best_position().filter(|lsn| *lsn < end) else {
+            STALLED_LSN.store(u64::MAX, Ordering::Relaxed);
+            return true;
+        };
+        let (now_ns, stalled_lsn) = (shared::lease_time_ns(), STALLED_LSN.load(Ordering::Relaxed));
+        if stalled_lsn != u64::MAX && lsn <= stalled_lsn {
+            return true;
+        }
+        let (lsn, since_ns) = self.last.filter(|(last, _)| lsn <= *last).unwrap_or((lsn, now_ns));
+        self.last = Some((lsn, since_ns));
+        let is_stalled = now_ns.saturating_sub(since_ns) >= STALL_NS;
+        STALLED_LSN.store(if is_stalled { lsn } else { u64::MAX }, Ordering::Relaxed);
+        is_stalled
+    }
+}
+
+/// The most that a streaming member has flushed; 0 if none streams. Delayed members do not count,
+/// because they do not take over. `None`: the cluster has no such member.
+fn best_position() -> Option<u64> {
+    let page = shared::get().map(|it| it.page()).filter(|it| it.fence().mode != FenceMode::Off)?;
+    let Some(view) = page.view() else { return Some(0) };
+    let counts =
+        |it: &&Standing| it.id != view.node_id && !it.is_held_back() && !view.is_witness(it.id);
+    let ids = Vec::from_iter(view.standings.iter().filter(counts).map(|it| it.id));
+    let slots = slots::physical().into_iter();
+    let slots = slots.filter(|it| slot_owner(&it.name).is_some_and(|id| ids.contains(&id)));
+    let pids = Vec::from_iter(slots.filter_map(|it| Some(it.sender?.pid)));
+    let streaming = slots::senders().filter(|it| {
+        it.state == pg_sys::WalSndState::WALSNDSTATE_STREAMING
+            && pids.contains(&it.pid)
+            && shared::worker_area().senders.is_vouched(it.pid)
+    });
+    (!ids.is_empty()).then(|| streaming.map(|it| it.flush).max().unwrap_or(0))
 }

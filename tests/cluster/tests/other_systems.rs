@@ -142,6 +142,33 @@ fn a_publisher_sends_again_whatever_a_failover_has_lost() {
 }
 
 #[test]
+fn in_asynchronous_mode_a_report_waits_for_a_standby_as_long_as_one_works() {
+    with(formed("others-async", "synchronous_mode = off"), |cluster| {
+        let (other, conninfo) = other_server("others-async")?;
+        let (primary, mut source) = (cluster.node(1), other.node(1).session()?);
+        source.run("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")?;
+        primary.session()?.run(&format!(
+            "CREATE SUBSCRIPTION s CONNECTION '{conninfo}' PUBLICATION p \
+             WITH (copy_data = false, synchronous_commit = local)"
+        ))?;
+        // Sends a row, and returns a query for whether the subscription has reported it.
+        let mut insert = || -> Result<String> {
+            let end =
+                source.value("INSERT INTO t VALUES (1) RETURNING pg_current_wal_insert_lsn()");
+            let end = end?.unwrap_or_default();
+            Ok(format!("SELECT confirmed_flush_lsn > '{end}' FROM pg_replication_slots"))
+        };
+        await_value(other.node(1), &insert()?, "t")?;
+        let (_receivers, is_reported) = (pause_receivers(cluster)?, insert()?);
+        holds_for("the report waits", Duration::from_secs(1), || {
+            Ok(!other.node(1).session()?.is_true(&is_reported)?)
+        })?;
+        await_value(other.node(1), &is_reported, "t")?;
+        await_value(primary, "SELECT count(*) FROM t", "2")
+    });
+}
+
+#[test]
 fn a_lost_lease_does_not_disable_a_subscription() {
     with(formed("others-disable", "auto_failover_enabled = false"), |cluster| {
         let (other, conninfo) = other_server("others-disable")?;
