@@ -109,7 +109,8 @@ fn next(api: &Api, since: Option<&str>, deadline: Instant) -> Watch {
         CHECK_INTERVAL,
         |page| {
             let page = page.or_else(|| Page::of_stand_in(api.daemon.stand_in_page));
-            watch = Watch::of(page.as_ref(), now_boottime_ns());
+            let snapshot = api.monitor.latest();
+            watch = Watch::of(page.as_ref(), snapshot.server.info.as_ref(), now_boottime_ns());
             since != Some(&watch.version) || Instant::now() >= deadline
         },
     );

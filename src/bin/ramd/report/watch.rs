@@ -8,12 +8,16 @@ use pgraft::shmem::{FenceMode, MemberView};
 use crate::model::cluster::Lineage;
 use crate::model::watch::{Followed, Server, State, Watch};
 use crate::observe::page::Page;
+use crate::observe::snapshot::ServerInfo;
+
+/// A standby that is further behind serves no reads, as with `conf/haproxy.cfg`.
+const LAG_BYTES_MAX: u64 = 10 << 20;
 
 impl Watch {
-    /// `page` is that of the server or of the stand-in.
-    pub fn of(page: Option<&Page>, now_ns: u64) -> Watch {
+    /// `page` is that of the server or of the stand-in, and `info` the last probe of the server.
+    pub fn of(page: Option<&Page>, info: Option<&ServerInfo>, now_ns: u64) -> Watch {
         let page = page.filter(|page| page.is_member() && page.epoch != 0);
-        let watch = page.map(|page| seen_on(page, now_ns)).unwrap_or_default();
+        let watch = page.map(|page| seen_on(page, info, now_ns)).unwrap_or_default();
         let json = serde_json::to_vec(&watch).unwrap_or_default();
         Watch { version: format!("{:08x}", crc32c::crc32c(&json)), ..watch }
     }
@@ -66,7 +70,22 @@ impl Followed {
     }
 }
 
-fn seen_on(page: &Page, now_ns: u64) -> Watch {
+/// How much WAL a standby has not replayed. Its own server and the one from which it streams know
+/// that. Other nodes know only what it has received.
+fn lag_bytes(page: &Page, info: Option<&ServerInfo>, standby: &MemberView) -> u64 {
+    let name = format!("pgraft_{}", standby.id);
+    let measured = info.and_then(|info| match standby.id == page.node_id {
+        true => info.lag_bytes,
+        false => {
+            let found = info.standbys.iter().find(|it| it.name == name && it.has_own_slot)?;
+            (found.replay_lsn != 0).then(|| info.lsn.saturating_sub(found.replay_lsn))
+        }
+    });
+    let primary = page.member(page.primary_id).filter(|_| standby.wal_lsn != 0);
+    measured.unwrap_or(primary.map_or(0, |it| it.wal_lsn.saturating_sub(standby.wal_lsn)))
+}
+
+fn seen_on(page: &Page, info: Option<&ServerInfo>, now_ns: u64) -> Watch {
     let runs_as = |member: &MemberView, role| {
         member.pg_role == Some(role)
             && member.reachable != Some(false)
@@ -83,6 +102,7 @@ fn seen_on(page: &Page, now_ns: u64) -> Watch {
     let serves_reads = |member: &&MemberView| {
         runs_as(member, PgRole::Standby)
             && page.presence(member.id).is_some_and(|it| it.is_receiving)
+            && lag_bytes(page, info, member) <= LAG_BYTES_MAX
             && page.standing(member.id).is_some_and(|it| {
                 it.roles.load_balance
                     && !it.is_held_back()
@@ -135,6 +155,46 @@ mod tests {
         let found = Watch::best(answers.iter(), &east);
         assert_eq!(found, Watch::best(answers.iter().rev(), &east));
         found.map(|it| it.node_id)
+    }
+
+    #[test]
+    fn a_standby_that_is_more_than_10_mb_behind_serves_no_reads() {
+        use pgraft::shmem::{Presence, Standing, View};
+
+        use crate::observe::snapshot::Standby;
+
+        const MB: u64 = 1 << 20;
+        let member = |id, role, wal_lsn| MemberView {
+            id,
+            pg_role: Some(role),
+            wal_lsn,
+            pg_address: format!("db{id}:5432"),
+            ..MemberView::default()
+        };
+        // What the standby has received and, if it streams from this server, replayed.
+        for (received, replayed, serves) in
+            [(50, Some(40), true), (50, Some(39), false), (40, None, true), (39, None, false)]
+        {
+            let view = View {
+                node_id: 1,
+                members: vec![
+                    member(1, PgRole::Primary, 50 * MB),
+                    member(2, PgRole::Standby, received * MB),
+                ],
+                presences: vec![Presence { id: 2, is_receiving: true, ..Presence::default() }],
+                standings: vec![Standing { id: 2, ..Standing::default() }],
+                ..View::default()
+            };
+            let standbys = Vec::from_iter(replayed.map(|mb| Standby {
+                name: "pgraft_2".into(),
+                replay_lsn: mb * MB,
+                has_own_slot: true,
+                ..Standby::default()
+            }));
+            let info = ServerInfo { lsn: 50 * MB, standbys, ..ServerInfo::default() };
+            let watch = seen_on(&Page { view, primary_id: 1, ..Page::default() }, Some(&info), 0);
+            assert_eq!(watch.standbys.len(), usize::from(serves), "{received}, {replayed:?}");
+        }
     }
 
     #[test]
