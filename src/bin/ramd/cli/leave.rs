@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use pgraft::cluster::StateCopy;
 use pgraft::cluster::site::HOLD_SUBSCRIPTIONS;
+use pgraft::cluster::{SettingChanges, StateCopy};
 use pgraft::config::Config;
 use pgraft::label_file;
 use pgraft::repair::Stage;
@@ -18,6 +18,7 @@ use pgraft::server::auto_conf;
 use pgraft::server::reconciler::SavedSettings;
 use pgraft::server::release::{self, LEFT_FILE};
 use pgraft::shmem::NodeState;
+use pgraft::storage::Owner;
 
 use super::change::{confirm, dry_run, execute};
 use super::client::Client;
@@ -27,7 +28,7 @@ use super::init::systemd;
 use super::servers::POLL_INTERVAL;
 use super::{Exit, Failure, How, print};
 use crate::act::slots;
-use crate::act::standby::alter;
+use crate::act::standby::{alter, altered};
 use crate::base::error::{Error, RESTART_FIRST, RUNS_OLD_VERSION};
 use crate::base::files::{read, read_json, read_text, remove, replace};
 use crate::base::lock::{LockFile, lock_data_directory};
@@ -40,10 +41,16 @@ use crate::model::state::State;
 use crate::observe::archive::SAVED_RESTORE_COMMAND;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
-use crate::observe::unarchived;
+use crate::observe::{configuration, unarchived};
 
 /// For the end of ramd, and for the server to do its part.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// The values in `postgresql.auto.conf` that [`NO_ARCHIVING`] has replaced.
+const ARCHIVING_FILE: &str = "pgraft.archiving";
+/// The first setting needs a restart, so a running server also gets the others. With an empty
+/// command, it would keep all its WAL.
+const NO_ARCHIVING: [(&str, &str); 3] =
+    [("archive_mode", "off"), ("archive_command", "true"), ("archive_library", "")];
 
 #[derive(Args, Debug)]
 pub struct Options {
@@ -101,9 +108,18 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     }
     // Even a server without subscriptions may get some from WAL that it has yet to replay.
     let holds = !data.join(LEFT_FILE).exists()
-        && !settings.as_ref().is_some_and(|settings| options.is_writer(settings));
+        && !settings.as_ref().is_some_and(|settings| options.is_writer(settings))
+        && !is_last_member(&data, &ramd_conf);
+    let archives = |settings: &Settings| {
+        let server = Server::with_settings(settings, None);
+        !configuration::value(settings, &server, "archive_mode").is_ok_and(|mode| mode == "off")
+    };
+    let stops_archiving = holds && settings.as_ref().is_none_or(archives);
     if holds {
         what += "; any subscriptions are held";
+    }
+    if stops_archiving {
+        what += "; archiving is turned off";
     }
     if let Some((client, change)) = &removal {
         let would = dry_run(client, change)?.data::<DryRun>()?.would;
@@ -130,16 +146,27 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if holds {
         hold_subscriptions(&data, Some("on"))?;
     }
+    if stops_archiving {
+        stop_archiving(&data, &NO_ARCHIVING[..1])?;
+    }
     let released = release(&server);
     if holds && !data.join(LEFT_FILE).exists() {
         // pgraft has refused, and the server remains a member.
         hold_subscriptions(&data, None)?;
+        resume_archiving(&data)?;
+    } else if let Some(postmaster) = server.postmaster().filter(|_| stops_archiving) {
+        // Not earlier: a server that remains a member must not discard any WAL.
+        stop_archiving(&data, &NO_ARCHIVING[1..])?;
+        kill(Pid::from_raw(postmaster.pid), Signal::SIGHUP).map_err(refused)?;
     }
     released?;
-    print(
-        "The server belongs to no cluster. Check that it does not write to the \
-         cluster's archive.\n",
-    );
+    print("The server belongs to no cluster.\n");
+    if stops_archiving {
+        print(
+            "Archiving is off. To use an archive that no other server writes to, set \
+             archive_command and archive_mode by ALTER SYSTEM, and restart the server.\n",
+        );
+    }
     if holds {
         print(&format!(
             "Any subscriptions are held. If no other server runs them, run ALTER SYSTEM RESET \
@@ -181,6 +208,50 @@ fn gap_in_archive(settings: &Settings, server: &Server) -> Option<String> {
 /// Two servers with the same subscription would each get a part of its changes.
 pub fn hold_subscriptions(data: &Path, value: Option<&str>) -> Result<(), Failure> {
     as_owner(data, || alter(data, [(HOLD_SUBSCRIPTIONS, value.map(str::to_owned))]))
+}
+
+/// The timeline of this server would mislead every restore from the archive of its cluster.
+fn stop_archiving(data: &Path, settings: &[(&str, &str)]) -> Result<(), Failure> {
+    as_owner(data, || {
+        let mut former: SettingChanges = read_json(&data.join(ARCHIVING_FILE))?;
+        for (name, _) in settings {
+            former.entry((*name).to_owned()).or_insert(altered(data, name)?);
+        }
+        replace(&data.join(ARCHIVING_FILE), serde_json::to_vec(&former).unwrap_or_default())?;
+        alter(data, settings.iter().map(|(name, value)| (*name, Some((*value).to_owned()))))
+    })
+}
+
+/// Undoes that for a member, except for the settings that the administrator has changed since.
+pub fn resume_archiving(data: &Path) -> Result<(), Failure> {
+    as_owner(data, || {
+        let mut former: SettingChanges = read_json(&data.join(ARCHIVING_FILE))?;
+        let mut changes = Vec::new();
+        for (name, value) in NO_ARCHIVING {
+            if altered(data, name)?.as_deref() == Some(value) {
+                changes.extend(former.remove(name).map(|former| (name, former)));
+            }
+        }
+        alter(data, changes)?;
+        remove(&data.join(ARCHIVING_FILE))
+    })
+}
+
+/// Whether the files show that this is the only member of its cluster, and not a copy of it. That
+/// also works while the server or ramd is down, and without a ramd.
+fn is_last_member(data: &Path, ramd_conf: &Path) -> bool {
+    let of_ramd = Settings::load(ramd_conf).map(|settings| settings.pgraft_config);
+    let files = of_ramd.into_iter().chain([data.join("pgraft.conf")]);
+    files.filter_map(|file| Config::load(&file).ok()).any(|config| {
+        let is_alone = |copy: StateCopy| {
+            let own = copy.state.members.get(&config.node_id);
+            copy.state.members.len() == 1
+                && own.is_some_and(|own| UdpSocket::bind((own.raft_address.host(), 0)).is_ok())
+        };
+        config.data_dir.exists()
+            && Owner::other_than(data, &config.data_dir).is_ok_and(|other| other.is_none())
+            && StateCopy::load(data, &config.cluster_id).is_some_and(is_alone)
+    })
 }
 
 fn as_owner(data: &Path, write: impl FnOnce() -> Result<(), Error>) -> Result<(), Failure> {
@@ -331,5 +402,26 @@ fn release_stopped(data: &Path) -> Result<(), Error> {
     match label_file::is_original(data) {
         Some(true) => remove(&data.join(label_file::NAME)),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_joins_again_archives_as_before_unless_the_administrator_has_changed_that() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path();
+        let values = || NO_ARCHIVING.map(|(name, _)| altered(data, name).unwrap());
+        for (changed, expected) in [(None, "cp %p /a"), (Some("cp %p /b"), "cp %p /b")] {
+            alter(data, [("archive_command", Some("cp %p /a".to_owned()))]).unwrap();
+            // The command may be repeated.
+            assert!((0..2).all(|_| stop_archiving(data, &NO_ARCHIVING).is_ok()));
+            assert_eq!(values(), NO_ARCHIVING.map(|(_, value)| Some(value.to_owned())));
+            alter(data, changed.map(|it| ("archive_command", Some(it.to_owned())))).unwrap();
+            assert!(resume_archiving(data).is_ok());
+            assert_eq!(values(), [None, Some(expected.to_owned()), None]);
+        }
     }
 }

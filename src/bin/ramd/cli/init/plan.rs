@@ -21,7 +21,7 @@ use crate::base::clock::unix_ms;
 use crate::base::error::Error;
 use crate::base::settings::beside;
 use crate::cli::Failure;
-use crate::cli::leave::hold_subscriptions;
+use crate::cli::leave::{hold_subscriptions, resume_archiving};
 
 pub struct Plan {
     server: Server,
@@ -230,6 +230,7 @@ impl Plan {
         let left = self.server.data.join(LEFT_FILE);
         if left.exists() {
             hold_subscriptions(&self.server.data, None)?;
+            resume_archiving(&self.server.data)?;
             crate::base::files::remove(&left)?;
         }
         // From now on, the server counts as configured.
