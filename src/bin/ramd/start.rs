@@ -97,7 +97,7 @@ pub fn run(options: &Options) -> Result<()> {
     monitor.start(&daemon)?;
     stand_in::start(&daemon)?;
     hooks::start(&daemon, &monitor)?;
-    unarchived::start(&daemon)?;
+    unarchived::start(&daemon, &monitor)?;
     abandoned::start(&daemon, &monitor)?;
     archived_timelines::start(&daemon, &monitor)?;
     site::watch::start(&daemon, &monitor)?;

@@ -5,6 +5,7 @@
 //! - `rejoin` executes a repair, with `copy`, `swap`, `standby`, `replaced` and `progress`
 //! - `own_files`, `tablespaces`, `shared_locations`, `slots`, `saved_wal` and `unarchived` keep
 //!   what a repair would destroy
+//! - `inherited` archives what a lost primary has not
 //! - `interrupted` puts the files in order after ramd was killed in a repair
 //! - `archived_timelines` records the last timeline in the archive, so that no promotion reuses it
 //! - `join` makes a new member
@@ -17,6 +18,7 @@ pub mod control;
 mod copy;
 mod debian;
 pub mod hooks;
+mod inherited;
 pub mod interrupted;
 pub mod join;
 pub mod new_directory;

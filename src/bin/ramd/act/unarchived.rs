@@ -1,10 +1,11 @@
-//! WAL that a former primary has not archived. Its repair would remove the segments, and the next
-//! primary does not archive them. So ramd keeps them in its state directory, and runs
-//! `archive_command` until that succeeds.
+//! WAL that a former primary has not archived. Its repair would remove the segments. So ramd keeps
+//! them in its state directory, and runs `archive_command` until that succeeds, or until the next
+//! primary has archived them ([`super::inherited`]).
 //!
 //! The same happens to a file at which the server's archiver is stuck, if another node may have
 //! archived a file with its name. Most commands refuse to replace a file.
 
+use std::cell::LazyCell;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -20,12 +21,14 @@ use pgraft::timeline_history::of_file_name;
 use pgraft::wal_files::{history_of, is_in_history, is_segment_name};
 use pgraft::wal_files::{segment_start, used_segments, withheld};
 
+use super::inherited::{Inherited, archived_by_successors};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::{if_exists, remove, rename, replace, sync_dir};
 use crate::base::program::Program;
 use crate::base::threads;
-use crate::observe::archive::{examine, hides, program};
+use crate::observe::archive::{examine, hides, own_restore_command, program};
+use crate::observe::monitor::Monitor;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, first_value, query};
@@ -61,22 +64,29 @@ pub fn keep(daemon: &Daemon, server: &Server, primary: Option<&Primary>) -> Resu
     names.iter().try_for_each(|name| keep_file(&wal, &kept, name))
 }
 
-fn keep_file(wal: &Path, kept: &Path, name: &str) -> Result<()> {
+/// Copies a file to the directory `kept`, and marks it as waiting there.
+pub(super) fn keep_file(wal: &Path, kept: &Path, name: &str) -> Result<()> {
     if mark(kept, name).exists() {
         return Ok(());
     }
     fs::create_dir_all(kept.join(STATUS)).map_err(Error::file("create", kept))?;
     let target = kept.join(name);
     let copied = fs::copy(wal.join(name), &target).and_then(|_| File::open(&target)?.sync_all());
-    if if_exists("write", &target, copied)?.is_some() {
-        sync_dir(kept)?;
-        replace(&mark(kept, name), "")?;
+    // A running server renames a segment before it writes other WAL into it.
+    if if_exists("write", &target, copied)?.is_none() || !wal.join(name).exists() {
+        return remove(&target);
     }
-    Ok(())
+    sync_dir(kept)?;
+    replace(&mark(kept, name), "")
+}
+
+/// Removes such a copy.
+pub(super) fn forget(kept: &Path, name: &str) -> Result<()> {
+    remove(&mark(kept, name)).and_then(|()| remove(&kept.join(name)))
 }
 
 /// A value from `pg_stat_archiver` of the running server.
-fn statistics(daemon: &Daemon, value: &str) -> Option<String> {
+pub(super) fn statistics(daemon: &Daemon, value: &str) -> Option<String> {
     let sql = format!("SELECT {value} FROM pg_stat_archiver");
     first_value(query(&Target::local(daemon).ok()?, &sql, daemon.settings.probe_timeout).ok()?)
 }
@@ -194,20 +204,22 @@ fn mark(wal: &Path, name: &str) -> PathBuf {
     wal.join(STATUS).join(format!("{name}.ready"))
 }
 
-pub fn start(daemon: &Daemon) -> Result<()> {
-    let (daemon, settings) = (daemon.clone(), &daemon.settings);
+pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
+    let (daemon, monitor, settings) = (daemon.clone(), monitor.clone(), &daemon.settings);
+    let (kept, mut inherited) = (directory(settings), Inherited::default());
     let (pause, mut backoff) = (
         settings.retry_interval,
         Backoff::new(settings.retry_interval, settings.retry_interval * 10),
     );
     threads::spawn("ramd archiver", move || {
         while !daemon.is_exiting() {
-            match unblock(&daemon).and(adopt(&daemon)).and(archive(&daemon)) {
+            let elsewhere = LazyCell::new(|| archived_by_successors(&daemon, &monitor));
+            let result = unblock(&daemon).and(adopt(&daemon));
+            let result = result.and(archive(&daemon, &kept, |name| elsewhere.contains(name)));
+            match result.and(inherited.run(&daemon, &monitor)) {
                 Ok(()) => backoff.reset(),
                 Err(error) => {
-                    log::warn!(
-                        "could not archive WAL that this server had as the primary: {error}"
-                    );
+                    log::warn!("could not archive WAL of a former primary: {error}");
                     sleep(backoff.next_pause());
                 }
             }
@@ -223,9 +235,14 @@ pub fn finish() -> Result<()> {
     Ok(())
 }
 
-fn archive(daemon: &Daemon) -> Result<()> {
-    let (kept, settings) = (directory(&daemon.settings), &daemon.settings);
-    let names = waiting(&kept)?;
+/// Archives the files that wait in `kept`, and removes them there. `has_other` says whether the
+/// archive has got a file that the command refuses from another node.
+pub(super) fn archive(
+    daemon: &Daemon,
+    kept: &Path,
+    mut has_other: impl FnMut(&str) -> bool,
+) -> Result<()> {
+    let (names, settings) = (waiting(kept)?, &daemon.settings);
     // During a repair, the configuration may be that of another node.
     if names.is_empty()
         || daemon.state.get().progress.stage != Stage::None
@@ -244,20 +261,25 @@ fn archive(daemon: &Daemon) -> Result<()> {
         // If the archive takes other files again and refuses this one, it has one of this name.
         let works = || statistics(daemon, "last_archived_time > last_failed_time");
         let has_name = || examine(daemon, &Server::new(daemon), &name, |it| it.metadata().ok());
-        let is_taken = (is_dispensable(&kept, &name) || is_superseded(daemon, &kept, &name))
+        let is_taken = (is_dispensable(kept, &name) || is_superseded(daemon, kept, &name))
             && (works().as_deref() == Some("t") || has_name().is_some());
         // The primary has skipped the timeline of this server, and archives a placeholder for it.
         // A rewind brings that placeholder to `pg_wal`, but a copy does not.
         let is_hidden = |timeline| hides(daemon, &Server::new(daemon), timeline);
-        let is_replaced = !is_dispensable(&kept, &name)
+        let is_replaced = !is_dispensable(kept, &name)
             && (is_dispensable(&settings.data.join("pg_wal"), &name)
                 || of_file_name(&name).is_some_and(is_hidden));
         match program(daemon, &command, &path, &name).may_finish().run(daemon) {
-            Err(error) if !is_taken && !is_replaced && !is_archived(daemon, &path, &name) => {
+            Err(error)
+                if !(is_taken
+                    || is_replaced
+                    || is_archived(daemon, &path, &name)
+                    || has_other(&name)) =>
+            {
                 result = result.and(Err(Error::NotArchived(format!("{name}: {error}"))));
             }
             _ => {
-                remove(&mark(&kept, &name)).and_then(|()| remove(&path))?;
+                forget(kept, &name)?;
                 daemon.history.action("archive", &name, &Ok(String::new()), started.elapsed());
             }
         }
@@ -274,4 +296,11 @@ fn is_archived(daemon: &Daemon, path: &Path, name: &str) -> bool {
     let is_same = command.is_ok_and(|command| !command.is_empty() && restores(&command))
         && Program::new(Path::new("cmp")).args([path, &restored]).run(daemon).is_ok();
     remove(&restored).is_ok() && is_same
+}
+
+/// Whether the server has a `restore_command`, and that does not return the file.
+pub(super) fn is_missing(daemon: &Daemon, name: &str) -> bool {
+    let server = Server::new(daemon);
+    own_restore_command(daemon, &server).is_some()
+        && examine(daemon, &server, name, |it| it.metadata().ok()).is_none()
 }
