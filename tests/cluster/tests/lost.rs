@@ -251,35 +251,38 @@ fn a_delayed_survivor_replays_the_archive_on_request() {
     });
 }
 
-/// Makes node 1 a former primary, and checks that it archives its present segment after `go_on`.
-fn archives_after(name: &str, go_on: impl FnOnce(&mut Cluster, &mut [Ramd]) -> Result<()>) {
-    with(archiving(name), |cluster| {
-        let (mut ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
-        node.change(&["pause", "--yes"])?;
-        node.change(&["switchover", "--to", "2", "--yes"])?;
-        pgraft_cluster::check::await_log(node, "no longer archives WAL")?;
-        let segment = node.session()?.value("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
-        go_on(cluster, &mut ramds)?;
-        let segment = cluster.folder().join("archive").join(segment.unwrap_or_default());
+/// Makes node 1 a former primary, and returns the name of its present segment.
+fn depose(node: &Node) -> Result<String> {
+    node.change(&["pause", "--yes"])?;
+    node.change(&["switchover", "--to", "2", "--yes"])?;
+    pgraft_cluster::check::await_log(node, "no longer archives WAL")?;
+    Ok(node.session()?.value("SELECT pg_walfile_name(pg_current_wal_lsn())")?.unwrap_or_default())
+}
+
+#[test]
+fn a_former_primary_that_is_recovered_leaves_no_gap_in_the_archive() {
+    with(archiving("lost-withheld"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let segment = cluster.folder().join("archive").join(depose(cluster.node(1))?);
+        ramds[1..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
+        refuses(cluster.node(1), &["recover"], "--give-up node2,node3")?;
+        let text = cluster.node(1).change(&["recover", "--give-up", "2,3", "--yes"])?;
+        expect(!text.contains("default_transaction_read_only"), || text.clone())?;
         wait_for("the segment is archived", SOON, || Ok(segment.exists().then_some(())))
     });
 }
 
 #[test]
-fn a_former_primary_that_is_recovered_leaves_no_gap_in_the_archive() {
-    archives_after("lost-withheld", |cluster, ramds| {
-        ramds[1..].iter_mut().for_each(|ramd| cluster.kill_node(ramd));
-        refuses(cluster.node(1), &["recover"], "--give-up node2,node3")?;
-        let text = cluster.node(1).change(&["recover", "--give-up", "2,3", "--yes"])?;
-        expect(!text.contains("default_transaction_read_only"), || text.clone())
-    });
-}
-
-#[test]
-fn a_former_primary_that_leaves_its_cluster_archives_again() {
-    archives_after("lost-withheld-leave", |cluster, _| {
-        equal(leave(cluster.node(1))?.0, 0, "the exit status")?;
-        run(cluster.node(1), "SELECT pg_switch_wal()")
+fn a_former_primary_that_leaves_its_cluster_neither_archives_nor_keeps_its_wal() {
+    with(archiving("lost-withheld-leave"), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        let segment = depose(node)?;
+        run(node, "SELECT pg_switch_wal()")?;
+        equal(leave(node)?.0, 0, "the exit status")?;
+        let done = node.data().join(format!("pg_wal/archive_status/{segment}.done"));
+        wait_for("the segment may be removed", SOON, || Ok(done.exists().then_some(())))?;
+        let is_archived = cluster.folder().join("archive").join(&segment).exists();
+        expect(!is_archived, || format!("{segment} is in the archive"))
     });
 }
 

@@ -47,10 +47,11 @@ use crate::observe::{configuration, unarchived};
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// The values in `postgresql.auto.conf` that [`NO_ARCHIVING`] has replaced.
 const ARCHIVING_FILE: &str = "pgraft.archiving";
-/// The first setting needs a restart, so a running server also gets the others. With an empty
-/// command, it would keep all its WAL.
+/// The first setting needs a restart, so a running server also gets the others.
 const NO_ARCHIVING: [(&str, &str); 3] =
-    [("archive_mode", "off"), ("archive_command", "true"), ("archive_library", "")];
+    [("archive_mode", "off"), ("archive_command", ""), ("archive_library", "")];
+/// With an empty command, a server keeps all its WAL. That is right only while it may be a member.
+const DISCARD: (&str, &str) = ("archive_command", "true");
 
 #[derive(Args, Debug)]
 pub struct Options {
@@ -146,17 +147,19 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
     if holds {
         hold_subscriptions(&data, Some("on"))?;
     }
+    let may_archive_now = stops_archiving && server.postmaster().is_some();
     if stops_archiving {
-        stop_archiving(&data, &NO_ARCHIVING[..1])?;
+        stop_archiving(&data, &NO_ARCHIVING[..if may_archive_now { 3 } else { 1 }])?;
     }
     let released = release(&server);
     if holds && !data.join(LEFT_FILE).exists() {
         // pgraft has refused, and the server remains a member.
         hold_subscriptions(&data, None)?;
         resume_archiving(&data)?;
-    } else if let Some(postmaster) = server.postmaster().filter(|_| stops_archiving) {
-        // Not earlier: a server that remains a member must not discard any WAL.
-        stop_archiving(&data, &NO_ARCHIVING[1..])?;
+    } else if may_archive_now {
+        stop_archiving(&data, &[DISCARD])?;
+    }
+    if let Some(postmaster) = server.postmaster().filter(|_| holds) {
         kill(Pid::from_raw(postmaster.pid), Signal::SIGHUP).map_err(refused)?;
     }
     released?;
@@ -227,7 +230,7 @@ pub fn resume_archiving(data: &Path) -> Result<(), Failure> {
     as_owner(data, || {
         let mut former: SettingChanges = read_json(&data.join(ARCHIVING_FILE))?;
         let mut changes = Vec::new();
-        for (name, value) in NO_ARCHIVING {
+        for (name, value) in NO_ARCHIVING.into_iter().chain([DISCARD]) {
             if altered(data, name)?.as_deref() == Some(value) {
                 changes.extend(former.remove(name).map(|former| (name, former)));
             }
@@ -419,6 +422,7 @@ mod tests {
             // The command may be repeated.
             assert!((0..2).all(|_| stop_archiving(data, &NO_ARCHIVING).is_ok()));
             assert_eq!(values(), NO_ARCHIVING.map(|(_, value)| Some(value.to_owned())));
+            assert!(stop_archiving(data, &[DISCARD]).is_ok());
             alter(data, changed.map(|it| ("archive_command", Some(it.to_owned())))).unwrap();
             assert!(resume_archiving(data).is_ok());
             assert_eq!(values(), [None, Some(expected.to_owned()), None]);
