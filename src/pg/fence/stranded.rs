@@ -136,8 +136,9 @@ pub(super) fn before_statement(is_first: bool) {
 extern "C-unwind" fn end_session() {
     let began_before = |since_ns| BEGAN_NS.load(Relaxed) < since_ns + STRANDED_AFTER_NS;
     // SAFETY: a variable of this process. An exiting process drops its temporary tables.
+    let is_exiting = unsafe { pg_sys::proc_exit_inprogress };
     if admission::is_ordinary()
-        && !unsafe { pg_sys::proc_exit_inprogress }
+        && !is_exiting
         && fenced_for(END_SESSIONS_AFTER_NS).is_some_and(began_before)
         && may_be_replaced()
     {
