@@ -25,7 +25,7 @@ use std::collections::VecDeque;
 pub use facts::{Control, Facts, Primary, Progress, Stage, has_diverged, trusts_leader};
 pub use rejoin::{
     AFTER_PROMOTION, Goal, INNER_LINK, LACKS_CHECKSUMS, Outcome, Request, SHARED_LOCATION,
-    UNLOGGED_CHANGES, check_backup, demote, next,
+    UNLOGGED_CHANGES, UNSAVED, check_backup, demote, next,
 };
 pub use step::{CopyMethod, Method, Question, Shutdown, Step};
 

@@ -15,6 +15,9 @@ const REWINDS_MAX: u32 = 5;
 /// Part of the refusal to undo commits that nobody has given up.
 pub const AFTER_PROMOTION: &str = "commits from after the promotion of the other site";
 
+/// Begins the refusal to remove commits whose WAL is not saved.
+pub const UNSAVED: &str = "ramd keeps the commits that only this server has";
+
 /// Why the pages of a server must not get the control file of its source.
 pub const LACKS_CHECKSUMS: &str = "this server lacks the data checksums that its source has";
 
@@ -66,6 +69,8 @@ pub struct Request {
     /// The server has lost tables, has an outdated copy of a database, or has written WAL without a
     /// promotion. A rewind would replace only the pages that have changed since the last promotion.
     pub is_beyond_rewind: bool,
+    /// A user has given up the commits that only this server has, even if they cannot be saved.
+    pub is_given_up: bool,
     /// The last start has failed because of the data.
     pub cannot_start: bool,
     /// The method of the last repair, if the server has not worked since.
@@ -201,6 +206,8 @@ impl Repair<'_> {
         if may_rewind || (stage == Stage::Rewinding && !is_damaged) {
             let mut is_hopeless = false;
             match caught(self.by(Method::Rewind, |this| this.rewind(&mut is_hopeless)))? {
+                // A copy would remove them as well.
+                Err(fault) if fault.message.starts_with(UNSAVED) => return Err(fault.into()),
                 Err(fault) if self.copies_instead(is_hopeless || is_lasting(&fault))? => {}
                 outcome => return Ok(outcome?),
             }
@@ -289,13 +296,16 @@ impl Repair<'_> {
         Ok(self.facts.ask(Question::IsExiting)??)
     }
 
-    /// The server must be stopped and unchanged. The repair continues without the lost
-    /// transactions, but not with a gap in the archive.
+    /// The server must be stopped and unchanged. The repair never continues with a gap in the
+    /// archive, and without the WAL of lost transactions only if a user has given them up.
     fn save_wal(&mut self) -> Next<bool> {
         if !bugs::on(Bug::UnarchivedDropped) {
             self.facts.run(Step::KeepUnarchived)?;
         }
-        Ok(self.facts.truths.to(Step::SaveWal)? == Ok(true))
+        match self.facts.truths.to(Step::SaveWal)? {
+            Err(_) if self.request.is_given_up || self.request.goal == Goal::Reinit => Ok(false),
+            saved => Ok(saved?),
+        }
     }
 
     /// Whether this server and the primary have two timelines of one number. `pg_rewind` would find

@@ -181,7 +181,7 @@ join=""
 
 # Runs commands on the server dbN, and confirms what they ask: run N COMMANDS
 run() {
-    local commands asks="failover|init|leave|reinit|remove|restart|site promote|stop|switchover"
+    local commands asks="failover|init|leave|reinit|remove|restart|resume --force|site promote|stop|switchover"
     commands=$(sed -E -e "s/pgraftctl ($asks)/& --yes/" \
         -e "s|'db1:5432/\.\.\.'|${join#*--join }|" <<<"$2")
     on "$1" bash -euxo pipefail -c "cd /root

@@ -18,6 +18,8 @@ struct Path {
     /// The steps that have succeeded.
     done: Vec<Step>,
     is_foreign: bool,
+    /// A user has requested the repair.
+    may_lose_commits: bool,
     surprises: u32,
 }
 
@@ -48,7 +50,9 @@ impl Path {
             }
             Step::Swap => self.stage == Stage::Replacing,
             Step::Record(Progress { stage, .. }) if *stage != self.stage => match stage {
-                Stage::Rewinding => self.done.contains(&Step::KeepOwnFiles),
+                Stage::Rewinding => {
+                    self.done.contains(&Step::KeepOwnFiles) && self.done.contains(&Step::SaveWal)
+                }
                 Stage::Configuring => {
                     self.has(|step| matches!(step, Step::Rewind { .. } | Step::Sync))
                 }
@@ -95,8 +99,8 @@ impl Path {
                 (_, ..=1) => facts.outcomes.add(ok),
                 _ => return None,
             }
-            // The repair goes on if the WAL cannot be saved.
-            next.done.extend((!fails || *step == Step::SaveWal).then(|| step.clone()));
+            let is_waived = *step == Step::SaveWal && self.may_lose_commits;
+            next.done.extend((!fails || is_waived).then(|| step.clone()));
             next.surprises += u32::from(choice > 0);
             match step {
                 Step::Record(progress) if !fails => next.stage = progress.stage,
@@ -112,9 +116,15 @@ impl Path {
 /// Follows all paths of an attempt. Returns the methods with which it can succeed.
 fn explore(request: &Request, first: Stage) -> Vec<Method> {
     let progress = Progress { stage: first, ..Progress::default() };
-    let facts = Facts::new(Ok(primary()));
-    let mut open =
-        vec![Path { facts, stage: first, done: vec![], is_foreign: false, surprises: 0 }];
+    let (facts, may_lose_commits) = (Facts::new(Ok(primary())), request.goal == Goal::Reinit);
+    let mut open = vec![Path {
+        facts,
+        stage: first,
+        done: vec![],
+        is_foreign: false,
+        may_lose_commits,
+        surprises: 0,
+    }];
     let mut methods = Vec::new();
     while let Some(path) = open.pop() {
         match repair::next(request, &path.facts, &progress) {

@@ -107,8 +107,13 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
                 facts.outcomes.add(word.map(drop));
             }
             Step::Ask(Question::HasData | Question::IsRunning | Question::PrimaryHasWal(_))
-            | Step::Ask(Question::KnowsPrimary | Question::SiteHasOtherServer)
-            | Step::SaveWal => facts.truths.add(truth(true)),
+            | Step::Ask(Question::KnowsPrimary | Question::SiteHasOtherServer) => {
+                facts.truths.add(truth(true));
+            }
+            Step::SaveWal if word == Ok(Some("unsaved".to_owned())) => {
+                facts.truths.add(Err(fault(repair::UNSAVED)));
+            }
+            Step::SaveWal => facts.truths.add(truth(true)),
             Step::Ask(_) => facts.truths.add(truth(false)),
             _ => facts.outcomes.add(word.map(drop)),
         }
@@ -154,6 +159,7 @@ fn repairs_take_the_steps_in_their_script() {
                 .map(|end| Switch { timeline: 1, ends: Lsn::parse(&end).unwrap().0 }),
             lacks_directory: case.has("no_directory"),
             is_beyond_rewind: case.has("beyond_rewind"),
+            is_given_up: case.has("given_up"),
             cannot_start: case.has("cannot_start"),
             last_method: case.value("after").map(|method| match method.as_str() {
                 "rewind" => Method::Rewind,

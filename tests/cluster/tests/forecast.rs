@@ -3,7 +3,9 @@
 use std::process::{Child, Stdio};
 use std::time::Instant;
 
-use pgraft_cluster::check::{SOON, await_value, equal, expect, pause_sender};
+use pgraft_cluster::check::{
+    SOON, await_log, await_process, await_value, equal, expect, pause_sender,
+};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Result, wait_for, with};
 
 fn run(node: &Node, sql: &str) -> Result<()> {
@@ -368,7 +370,7 @@ fn the_loss_of_a_failover_includes_what_only_the_witness_has_heard() {
 }
 
 #[test]
-fn a_restart_names_what_a_switchover_loses_and_keeps_it_in_place() {
+fn a_restart_keeps_what_a_switchover_would_destroy() {
     let postgresql =
         "wal_level = logical\nhot_standby_feedback = on\nwal_receiver_status_interval = 1s"
             .to_owned();
@@ -384,8 +386,7 @@ fn a_restart_names_what_a_switchover_loses_and_keeps_it_in_place() {
             run(node, "CREATE UNLOGGED TABLE sessions AS SELECT 1 AS id")?;
             node.change(&["config", "set", "max_files_per_process=900"])?;
             let text = node.change(&["restart", "--pending", "--dry-run"])?;
-            let parts =
-                ["logical slot debezium", "unlogged tables in database postgres", "--in-place"];
+            let parts = ["node1 remains the primary", "unlogged tables in database postgres"];
             expect(parts.iter().all(|part| text.contains(part)), || text.clone())?;
             // A fast shutdown waits for a subscriber that confirms nothing.
             let (host, port) = (&node.place.host, node.place.pg_port);
@@ -404,7 +405,7 @@ fn a_restart_names_what_a_switchover_loses_and_keeps_it_in_place() {
             Process { pid: subscriber.id() as _ }.pause();
             run(node, "CREATE TABLE unconfirmed ()")?;
             let began = Instant::now();
-            let restarted = node.change(&["restart", "--pending", "--in-place", "--yes"]);
+            let restarted = node.change(&["restart", "--pending", "--yes"]);
             subscriber.kill().and_then(|()| subscriber.wait()).expect("its end");
             restarted?;
             expect(began.elapsed().as_secs() < 50, || format!("it took {:?}", began.elapsed()))?;
@@ -422,6 +423,45 @@ fn a_restart_names_what_a_switchover_loses_and_keeps_it_in_place() {
             cluster.node(1).await_output(&["doctor"], "needs 3 voters, not 2")
         },
     );
+}
+
+#[test]
+fn rows_of_unlogged_tables_are_destroyed_only_by_force() {
+    const LOSS: &str = "the rows of unlogged tables in database postgres";
+    let postgresql = "allow_in_place_tablespaces = on".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::calm() };
+    with(Cluster::form("forecast-unlogged", options), |cluster| {
+        let _ramds = cluster.start_healthy("postgresql_stop_timeout_seconds = 1")?;
+        let (primary, node) = (cluster.node(1), cluster.node(2));
+        run(primary, "CREATE UNLOGGED TABLE empty (id serial PRIMARY KEY, note text)")?;
+        node.change(&["switchover", "--dry-run"])?;
+        run(primary, "CREATE TABLESPACE space LOCATION ''")?;
+        run(primary, "CREATE UNLOGGED TABLE carts TABLESPACE space AS SELECT 1 AS id")?;
+        for command in [&["switchover"][..], &["failover"], &["stop", "1"], &["restart", "1"]] {
+            let (code, text) = node.pgraftctl(&[command, &["--yes"]].concat())?;
+            expect(code == 1 && text.contains(LOSS) && text.contains("--force"), || text)?;
+        }
+        let (code, text) = node.pgraftctl(&["switchover", "--dry-run"])?;
+        expect(code == 1 && text.contains(LOSS) && !text.contains("without data"), || text)?;
+        equal(node.pgraftctl(&["switchover", "--force"])?.0, 2, "the exit code without --yes")?;
+
+        // The shutdown exceeds its time limit, but its checkpoint goes on.
+        let checkpointer = await_process(primary, "checkpointer")?;
+        checkpointer.pause();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let asked = await_log(primary, "received fast shutdown request");
+                std::thread::sleep(std::time::Duration::from_secs(2));
+                checkpointer.resume();
+                asked
+            });
+            node.change(&["restart", "1", "--in-place", "--yes"])
+        })?;
+        await_value(primary, "SELECT count(*) FROM carts", "1")?;
+        node.await_healthy_cluster()?;
+        node.change(&["switchover", "--to", "2", "--force", "--yes"])?;
+        await_value(node, "SELECT count(*) FROM carts", "0")
+    });
 }
 
 #[test]

@@ -348,6 +348,27 @@ fn a_former_primary_does_not_count_as_a_synchronous_standby_during_a_pause() {
 }
 
 #[test]
+fn the_stop_of_all_servers_cuts_off_no_commit() {
+    let pgraft = "synchronous_mode = quorum".into();
+    let options = Options { failover: true, pgraft, ..Options::default() };
+    with(Cluster::form_with_table("stop-quorum", options), |cluster| {
+        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(1));
+        node.session()?.run("CREATE UNLOGGED TABLE u AS SELECT 1 AS a")?;
+        let mut session = node.application()?;
+        let writer = std::thread::spawn(move || {
+            (0..).take_while(|_| session.run("INSERT INTO t VALUES (1)").is_ok()).count()
+        });
+        cluster.node(2).change(&["stop", "--all", "--dry-run"])?;
+        cluster.node(2).change(&["stop", "--all", "--yes"])?;
+        let acknowledged = writer.join().expect("a count");
+        node.change(&["start", "--all"])?;
+        node.await_healthy_cluster()?;
+        let rows = node.session()?.value("SELECT count(*) FROM t, u")?;
+        equal(rows, Some(acknowledged.to_string()), "committed rows")
+    });
+}
+
+#[test]
 fn a_failover_names_the_loss_of_commits_from_the_time_when_the_standby_was_stopped() {
     let options = Options { failover: true, ..Options::default() };
     with(Cluster::form_with_table("stopped-loss", options), |cluster| {

@@ -361,7 +361,8 @@ fn a_new_copy_without_the_wal_of_a_permanent_slot_is_reported_and_passed_over() 
         primary.await_healthy_cluster()?;
         let problem = "node2 lacks WAL that physical slot tape still needs";
         primary.await_output(&["doctor"], problem)?;
-        primary.await_output(&["switchover", "--to", "2", "--dry-run"], problem)?;
+        let refusal = "would destroy WAL that physical slot tape still needs";
+        primary.await_output(&["switchover", "--to", "2", "--yes"], refusal)?;
         primary.change(&["switchover", "--yes"])?;
         equal(cluster.await_primary(SOON)?, 3, "the next primary")
     });

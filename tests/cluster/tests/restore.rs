@@ -187,7 +187,10 @@ fn a_snapshot_of_the_primary_undoes_commits_only_with_recovery_signal() {
                 if node.data().join("standby.signal").exists() {
                     wait_for("a failover", SOON, || node.change(&["failover", "--yes"]).map(Some))?;
                 }
-                wait_for("the end of the pause", SOON, || node.change(&["resume"]).map(Some))?;
+                let is_restored = script.contains("recovery.signal");
+                let resume =
+                    if is_restored { &["resume", "--force", "--yes"][..] } else { &["resume"] };
+                wait_for("the end of the pause", SOON, || node.change(resume).map(Some))?;
                 node.await_healthy_cluster()
             };
             while_stopped("cp -a $0 $0.snapshot")?;
@@ -351,12 +354,14 @@ fn a_restore_skips_the_timelines_that_the_archive_lacks() {
             let start = || cluster.node(id).change(&["start", &id.to_string()]).map(Some);
             wait_for("the standby starts", SOON, start)?;
         }
-        node.await_output(&["status"], "pgraftctl resume  # then node2 loses")?;
+        node.await_output(&["status"], "# then node2 loses")?;
         let (_, advice) = node.pgraftctl(&["doctor"])?;
         expect(!advice.contains("with pg_rewind"), || advice)?;
         fs::remove_dir(full).map_err(Failure::while_doing("repair the archive"))?;
         node.await_output(&["status"], "Writes OK on node1")?;
-        node.change(&["resume"])?;
+        let (code, text) = node.pgraftctl(&["resume", "--yes"])?;
+        expect(code == 1 && text.contains("destroy the WAL of node 2 (node2) that"), || text)?;
+        node.change(&["resume", "--force", "--yes"])?;
         await_rows(cluster, "1")?;
         node.await_healthy_cluster()?;
         cluster.kill_node(&mut ramds[0]);
@@ -398,7 +403,9 @@ fn a_restore_finds_a_prepared_transaction_at_the_end_of_a_timeline() {
         node.session()?.run("SELECT pg_wal_replay_resume()")?;
         // Resume before the node has reported the end of its recovery.
         await_value(node, "SELECT pg_is_in_recovery()", "f")?;
-        node.change(&["resume"])?;
+        let (code, text) = node.pgraftctl(&["resume"])?;
+        expect(code == 1 && text.contains("would destroy the WAL of"), || text)?;
+        node.change(&["resume", "--force", "--yes"])?;
         node.await_output(&["status"], "Writes OK on node1")?;
         node.session()?.run("COMMIT PREPARED 'p'")?;
         node.session()?.run("COMMIT PREPARED 'q'")?;

@@ -3,10 +3,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use pgraft_cluster::check::{REPAIRED, await_did, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Ramd, Result};
-use pgraft_cluster::{wait_for, with};
+use pgraft_cluster::{holds_for, wait_for, with};
 use serde_json::Value;
 
 /// Starts a ramd for this node, and waits until it sees the server.
@@ -22,6 +23,7 @@ fn start(node: &Node, more: &str) -> Result<Ramd> {
 fn lose(cluster: &mut Cluster, ramd: &mut Ramd, statements: &[&str]) -> Result<u32> {
     cluster.node(1).reject_replication()?;
     let mut session = cluster.node(1).session()?;
+    session.run("SET synchronous_commit = local")?;
     for sql in statements {
         session.run(sql)?;
     }
@@ -73,9 +75,12 @@ fn restore(cluster: &mut Cluster, id: u32, wal: &Path) -> Result<Option<String>>
 
 #[test]
 fn wal_of_lost_transactions_is_saved_before_a_rewind() {
-    let options = Options { failover: true, ..Options::calm() };
+    let pgraft = format!("{}synchronous_mode = quorum\n", Options::calm().pgraft);
+    let options = Options { failover: true, pgraft, ..Options::calm() };
     with(Cluster::form_with_table("saved-wal", options), |cluster| {
         let mut ramd = start(cluster.node(1), "")?;
+        let knows = || cluster.node(1).ramd_state_file().contains("synchronous_commits\": true");
+        wait_for("ramd knows the mode", REPAIRED, || Ok(knows().then_some(())))?;
         let copy = cluster.add_place()?;
         cluster.node(copy).base_backup(cluster.node(1))?;
         let lost = ["INSERT INTO t VALUES (4711)", "INSERT INTO t VALUES (4712)"];
@@ -97,6 +102,7 @@ fn wal_of_lost_transactions_is_saved_before_a_rewind() {
         equal(&summary["error"], &Value::from(""), "error")?;
         await_did(cluster.node(1), "save_wal", &folder.display().to_string())?;
         await_did(cluster.node(1), "save_wal", "2 transactions in postgres: public.t")?;
+        cluster.node(1).await_output(&["history"], "no client saw them succeed, unless")?;
         let restored = restore(cluster, copy, folder)?;
         equal(restored.as_deref(), Some("4711,4712"), "rows that were lost")?;
 
@@ -118,9 +124,10 @@ fn wal_of_lost_transactions_is_saved_before_a_rewind() {
 }
 
 #[test]
-fn wal_of_lost_transactions_is_saved_once_before_a_copy_as_far_as_it_fits() {
+fn commits_that_do_not_fit_are_kept_until_a_user_gives_them_up() {
     // More is lost than the default allows.
-    let pgraft = format!("{}failover_max_lag = -1\n", Options::calm().pgraft);
+    let pgraft =
+        format!("{}failover_max_lag = -1\nsynchronous_mode = off\n", Options::calm().pgraft);
     let options = Options { failover: true, pgraft, ..Options::default() };
     with(Cluster::form_with_table("saved-wal-copy", options), |cluster| {
         let node = cluster.node(1);
@@ -137,9 +144,15 @@ fn wal_of_lost_transactions_is_saved_once_before_a_copy_as_far_as_it_fits() {
         ];
         let new = lose(cluster, &mut ramd, &lost)?;
         ramd = cluster.node(1).start_ramd()?;
-        await_did(cluster.node(1), "clone", "\"ok")?;
+        let node = cluster.node(1);
+        node.await_output(&["status"], "give them up with `pgraftctl reinit node1 --force`")?;
+        holds_for("ramd waits", Duration::from_secs(2), || {
+            Ok(node.ramd_did("clone", "") == 0 && !node.is_running())
+        })?;
+        let (code, text) = node.pgraftctl(&["reinit", "node1", "--yes"])?;
+        expect(code == 1 && text.contains("would destroy the commits of node 1"), || text)?;
+        node.change(&["reinit", "node1", "--force", "--yes"])?;
         await_back(cluster, new)?;
-        equal(cluster.node(1).ramd_did("save_wal", "without the last"), 1, "saved")?;
         let saved = saved(cluster.node(1))?;
         let [(folder, summary)] = &saved[..] else {
             return Err(Failure::new(format!("{saved:?}")));

@@ -183,7 +183,7 @@ fn a_locked_standby_with_wal_that_the_primary_lacks_is_rewound() {
         cluster.kill_node(&mut ramds[0]);
         let node = cluster.node(2);
         node.await_output(&["failover", "--to", "2", "--yes"], "node 2 is the primary")?;
-        node.change(&["resume"])?;
+        node.change(&["resume", "--force", "--yes"])?;
         await_did(cluster.node(3), "rewind", "does not follow node 2")?;
         await_value(cluster.node(3), "SELECT max(status) FROM pg_stat_wal_receiver", "streaming")
     });

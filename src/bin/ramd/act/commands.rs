@@ -30,13 +30,14 @@ impl Commands {
         (Commands(sender), receiver)
     }
 
-    /// Executes a command and waits for its result. Calls `meanwhile` every second.
+    /// Executes a command and waits for its result. Calls `meanwhile` every second. The time
+    /// limit begins again whenever that returns true.
     pub fn execute(
         &self,
         command: Command,
         requester: &str,
         timeout: Duration,
-        mut meanwhile: impl FnMut(),
+        mut meanwhile: impl FnMut() -> bool,
     ) -> Result<String> {
         let (reply, result) = channel();
         let request = Request { command, requester: requester.to_owned(), reply };
@@ -44,12 +45,13 @@ impl Commands {
             TrySendError::Full(_) => Error::TooManyCommands,
             TrySendError::Disconnected(_) => Error::Exiting,
         })?;
-        let started = Instant::now();
+        let mut started = Instant::now();
         loop {
             match result.recv_timeout(INTERVAL) {
                 Ok(result) => return result,
                 Err(RecvTimeoutError::Disconnected) => return Err(Error::Exiting),
-                Err(RecvTimeoutError::Timeout) if started.elapsed() < timeout => meanwhile(),
+                Err(RecvTimeoutError::Timeout) if meanwhile() => started = Instant::now(),
+                Err(RecvTimeoutError::Timeout) if started.elapsed() < timeout => {}
                 Err(RecvTimeoutError::Timeout) => return Err(Error::CommandTimeout),
             }
         }

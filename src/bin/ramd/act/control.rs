@@ -1,5 +1,5 @@
-//! Starts and stops the server. A fast shutdown that takes too long becomes an immediate one, and
-//! that one a kill, so that ramd can also stop a server that hangs.
+//! Starts and stops the server. A fast shutdown that takes too long and makes no progress becomes
+//! an immediate one, and that one a kill, so that ramd can also stop a server that hangs.
 
 use std::cell::Cell;
 use std::fs;
@@ -36,6 +36,12 @@ const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
 /// In [`Shutdown::Prompt`] and in a restart, standbys get this time to receive the last WAL.
 const SENDERS_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
+/// The progress of a stop that has exceeded its time limit.
+pub const LAST_CHECKPOINT: &str = "the shutdown is still writing its checkpoint";
+/// A checkpointer that neither writes nor waits for the disk for so long is stuck.
+const CHECKPOINT_IDLE_MAX: Duration = Duration::from_secs(4);
+/// The wait for a disk that hangs looks like progress.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// pgraft has shorter limits.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -282,18 +288,29 @@ fn stop_with_patience(
         };
         let has_ended = || server.postmaster().is_none_or(|now| now.pid != postmaster.pid);
         let successful = attempts.iter().find(|(signal, timeout, _)| {
+            // If ramd exits meanwhile, a fast shutdown goes on by itself.
+            let is_left_alone = daemon.is_exiting() && *signal != attempts[0].0;
             // A stopped process reacts to SIGKILL only.
-            !is_stopped(postmaster.pid) && {
+            !is_left_alone && !is_stopped(postmaster.pid) && {
                 request_shutdown(postmaster.pid, *signal);
                 let is_prompt = shutdown == Shutdown::Prompt && *signal == Signal::SIGINT;
                 if is_prompt && !wait_until(daemon, SENDERS_TIMEOUT, has_ended) {
                     hurry(daemon, server, *timeout, has_ended);
                     return has_ended();
                 }
-                wait_until(daemon, *timeout, || {
+                let is_down = || {
                     meanwhile();
                     has_ended()
-                })
+                };
+                if wait_until(daemon, *timeout, is_down) {
+                    return true;
+                }
+                if shutdown == Shutdown::Fast && *signal == Signal::SIGINT {
+                    daemon.set_progress(LAST_CHECKPOINT.to_owned());
+                    await_checkpoint(server, || is_down() || daemon.is_exiting());
+                    daemon.set_progress(String::new());
+                }
+                has_ended()
             }
         });
         done = match successful {
@@ -310,6 +327,20 @@ fn stop_with_patience(
     }
     end_orphans(daemon, server)?;
     Ok(done.to_owned())
+}
+
+/// Waits while the checkpointer of a server that shuts down is working. An immediate shutdown would
+/// empty the unlogged tables.
+fn await_checkpoint(server: &Server, is_over: impl Fn() -> bool) {
+    let is_checkpointer = |pid: &i32| has_title(*pid, "checkpointer");
+    let Some(pid) = server.processes().into_iter().find(is_checkpointer) else { return };
+    let (mut watch, deadline) = (Watch::new(pid), Instant::now() + CHECKPOINT_TIMEOUT);
+    while !is_over()
+        && watch.idle(String::new).is_none_or(|idle| idle < CHECKPOINT_IDLE_MAX)
+        && Instant::now() < deadline
+    {
+        sleep(POLL_INTERVAL);
+    }
 }
 
 /// Whether a shutdown has ended its sessions, and no standby needs the rest of it: another server
@@ -389,14 +420,18 @@ fn hurry(daemon: &Daemon, server: &Server, timeout: Duration, has_ended: impl Fn
 /// Stops the server while no daemon runs. The shutdown of the machine ends what remains.
 pub fn stop_with_machine(server: &Server, timeout: Duration) {
     let Some(postmaster) = server.postmaster() else { return };
+    let has_ended = || server.postmaster().is_none_or(|now| now.pid != postmaster.pid);
     for (signal, timeout) in [(Signal::SIGINT, timeout), (Signal::SIGQUIT, IMMEDIATE_TIMEOUT)] {
         request_shutdown(postmaster.pid, signal);
         let deadline = Instant::now() + timeout;
-        while Instant::now() < deadline {
-            if server.postmaster().is_none_or(|now| now.pid != postmaster.pid) {
-                return;
-            }
+        while !has_ended() && Instant::now() < deadline {
             sleep(POLL_INTERVAL);
+        }
+        if signal == Signal::SIGINT {
+            await_checkpoint(server, has_ended);
+        }
+        if has_ended() {
+            return;
         }
     }
 }

@@ -13,7 +13,7 @@ use pgraft::node::host::disks;
 use pgraft::node::host::tables::has_lost_directory;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
-use pgraft::repair::{self, Goal, Method, Outcome, Primary, Shutdown, Stage};
+use pgraft::repair::{self, Fault, Goal, Method, Outcome, Primary, Shutdown, Stage, UNSAVED};
 use pgraft::server::{COPIED_DATABASE, LOST_FILES, OWN_WAL};
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
@@ -81,6 +81,12 @@ struct Reconciler {
     last_method: Option<Method>,
     /// How often `pg_rewind` has failed in this repair although the primary answered.
     failed_rewinds: u32,
+    /// Why the server has commits that a repair could not save. Until a user decides, or ramd is
+    /// restarted, ramd neither repairs nor starts the server: a checkpoint might remove their WAL.
+    unsaved: Option<Fault>,
+    /// The standby ran during a pause without an end, and has not worked since. The request that
+    /// has ended the pause has listed its WAL as a loss, if the primary lacked it.
+    is_given_up: bool,
     /// Old copies were removed since the last repair.
     is_clean: bool,
 }
@@ -102,6 +108,8 @@ impl Reconciler {
             unusable_data: None,
             last_method: None,
             failed_rewinds: 0,
+            unsaved: None,
+            is_given_up: false,
             is_clean: false,
         }
     }
@@ -308,7 +316,14 @@ impl Reconciler {
         }
         // The snapshot may have been begun before a user's command.
         let orders = Orders { stopped: self.daemon.state.get().stopped_by_user, ..snapshot.orders };
-        match decide(&situation, &orders) {
+        let action = decide(&situation, &orders);
+        if let Some(fault) = &self.unsaved {
+            self.daemon.set_last_error::<()>(&Err(Error::Refused(fault.clone())));
+            if matches!(action, Action::Start(_) | Action::Rejoin(_) | Action::CheckStandby(_)) {
+                return self.daemon.set_activity("watch", &fault.message);
+            }
+        }
+        match action {
             Action::Watch(reason) => self.daemon.set_activity("watch", &reason),
             Action::Start(_) if self.has_missed_pause() => {}
             Action::Start(reason) => {
@@ -389,6 +404,7 @@ impl Reconciler {
         if self.trends.is_working() {
             (self.unusable_data, self.last_method) = (None, None);
         }
+        self.observe_commits(snapshot);
         // The disk may have been mounted meanwhile.
         self.unusable_data
             .take_if(|it| it == LOST_FILES && !has_lost_directory(self.server.data()));
@@ -463,6 +479,35 @@ impl Reconciler {
             is_joining: state.joining.is_some(),
             stage: state.progress.stage,
             node: snapshot.page.as_ref().ok().map(node),
+        }
+    }
+
+    /// Remembers what a later repair must know of the commits that only this server has.
+    fn observe_commits(&mut self, snapshot: &Snapshot) {
+        // No plan lists the WAL of a stopped server.
+        self.is_given_up &=
+            !(snapshot.orders.paused && snapshot.server.state == ServerState::Stopped);
+        let (Ok(page), Some(info)) = (&snapshot.page, &snapshot.server.info) else { return };
+        let is_primary = page.primary_id == page.node_id && !info.in_recovery;
+        // A WAL receiver streams for a moment before it is refused.
+        let works = page.is_current() && (is_primary || info.streaming && !page.cannot_follow());
+        self.is_given_up = match page.paused && page.is_current() {
+            true => info.in_recovery && page.pause_ends_unix_ms == 0,
+            false => self.is_given_up && !works,
+        };
+        if !works {
+            return;
+        }
+        if self.unsaved.take().is_some() {
+            self.daemon.set_last_error(&Ok(()));
+        }
+        let waits = page.standbys_needed > Some(0) && page.max_loss_ms == 0;
+        let is_synchronous = is_primary && waits && info.waivers.is_empty();
+        if self.daemon.state.get().had_synchronous_commits != is_synchronous
+            && let Err(error) =
+                self.daemon.state.update(|state| state.had_synchronous_commits = is_synchronous)
+        {
+            log::debug!("{error}");
         }
     }
 
@@ -566,6 +611,8 @@ impl Reconciler {
             is_needed_for_majority: page.is_ok_and(|page| page.is_needed_for_majority(settings)),
             is_last_of_site: page.is_ok_and(Page::is_last_of_site),
             site_end: Some(self.site_end(snapshot)).filter(|_| self.server.has_data()),
+            // A standby site has other WAL only after a forced promotion, or a restore.
+            is_given_up: self.is_given_up || self.daemon.state.get().site.follows,
             cannot_start: self.unusable_data.is_some(),
             last_method: self.last_method,
             failed_rewinds: self.failed_rewinds,
@@ -601,11 +648,15 @@ impl Reconciler {
         let mut attempt = Rejoin::new(&self.daemon, &self.server, primary, reason);
         let outcome = attempt.repair(request);
         self.failed_rewinds += attempt.failures;
-        match outcome {
+        match &outcome {
             Ok(Outcome::Wait(_)) => return outcome,
             Ok(Outcome::Repaired(method)) => {
-                (self.last_method, self.failed_rewinds) = (Some(method), 0);
+                (self.last_method, self.failed_rewinds) = (Some(*method), 0);
                 (self.unusable_data, self.is_clean) = (None, false);
+                (self.unsaved, self.is_given_up) = (None, false);
+            }
+            Err(Error::Refused(fault)) if fault.message.starts_with(UNSAVED) => {
+                self.unsaved = Some(fault.clone());
             }
             Err(_) => {}
         }

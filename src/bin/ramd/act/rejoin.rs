@@ -270,20 +270,41 @@ impl<'a> Rejoin<'a> {
         }
     }
 
-    /// Returns whether it is certain that nothing is lost.
+    /// Returns whether it is certain that nothing is lost. Fails if commits may remain unsaved.
     fn save_wal(&self) -> Result<bool> {
-        if self.daemon.settings.saved_wal_bytes == 0 || !self.server.has_data() {
+        let Rejoin { daemon, server, reason, .. } = *self;
+        // A copy keeps the old directory of a server whose control file is damaged.
+        if daemon.settings.saved_wal_bytes == 0
+            || !server.has_data()
+            || control_data::is_damaged(server.data())?
+        {
             return Ok(false);
         }
-        let started = Instant::now();
-        let result = match saved_wal::save(self.daemon, self.server, self.primary()?) {
+        let (started, state) = (Instant::now(), daemon.state.get());
+        // The standbys that have confirmed the commits of a demoted site belong to that site.
+        let was_synchronous = state.had_synchronous_commits && !state.site.follows;
+        let record = |result| daemon.history.action("save_wal", reason, &result, started.elapsed());
+        let (why, is_kept) = match saved_wal::save(daemon, server, self.primary()?) {
             Ok(Saved::NothingLost) => return Ok(true),
             Ok(Saved::NothingNew) => return Ok(false),
-            Ok(Saved::Now(description)) => Ok(description),
-            Err(error) => Err(error),
+            Ok(Saved::Now(done)) => {
+                match was_synchronous {
+                    true => {
+                        daemon.history.unacknowledged("save_wal", reason, &done, started.elapsed())
+                    }
+                    false => record(Ok(done)),
+                }
+                return Ok(false);
+            }
+            // Any session can skip the wait for standbys, so known commits stay in any mode.
+            Ok(Saved::Incomplete(why)) => (why, true),
+            Ok(Saved::Unknown(why)) => (why, !was_synchronous),
+            Err(error) => return Err(error),
         };
-        self.daemon.history.action("save_wal", self.reason, &result, started.elapsed());
-        Ok(false)
+        let unsaved =
+            Error::Unsaved { why: why.to_string(), node: daemon.pgraft.node_name.clone() };
+        record(Err(why));
+        if is_kept { Err(unsaved) } else { Ok(false) }
     }
 
     fn pg_rewind(&self, more: &[&str]) -> Result<()> {

@@ -27,6 +27,8 @@ const DIRECTORY: &str = "saved_wal";
 const SUMMARY: &str = "summary.json";
 /// The name of a directory that is not complete yet.
 const NEW: &str = "new";
+/// The size of a commit record, unless it has thousands of subtransactions or dropped tables.
+const COMMIT_BYTES_MAX: u64 = 64 << 10;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The content of `summary.json`.
@@ -52,32 +54,52 @@ struct Summary<'a> {
 /// What has become of the lost transactions.
 pub enum Saved {
     NothingLost,
-    /// An earlier attempt of the repair has saved them, or their WAL cannot be found.
+    /// An earlier attempt of the repair has saved them.
     NothingNew,
     /// With a description.
     Now(String),
+    /// Why some of them are not saved.
+    Incomplete(Error),
+    /// Why there may be some, whose WAL is not saved.
+    Unknown(Error),
 }
 
 /// Saves the transactions that are lost when this server, which is stopped, follows `primary`.
+/// Fails if it cannot compare the two.
 pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved> {
-    let settings = &daemon.settings;
-    let wal = settings.data.join("pg_wal");
+    let wal = server.data().join("pg_wal");
     let lost = match find(daemon, server, primary)? {
         Found::Segments(lost) => lost,
-        Found::None { has_diverged: true } => return Ok(removed()),
+        Found::None { has_diverged: true } => return Ok(Saved::Unknown(Error::RemovedWal)),
         Found::None { has_diverged: false } => return Ok(Saved::NothingLost),
     };
     let (found, result) = committed(daemon, server, &wal, &lost.segments, lost.start_lsn);
     if result.is_ok() && found.transactions == 0 {
         if !lost.is_whole {
-            return Ok(removed());
+            return Ok(Saved::Unknown(Error::RemovedWal));
         }
         log::info!("node {} has all transactions of this server", primary.id);
         return Ok(Saved::NothingLost);
     }
-    let error = result.err().or((!lost.is_whole).then_some(Error::RemovedWal));
-    let error = error.map_or(String::new(), |error| error.to_string());
-    let tables = table_names(daemon, primary, &found);
+    let error = result.err().map(|error| error.to_string());
+    match write(daemon, primary, &lost, &found, error) {
+        Err(Error::Exiting) => Err(Error::Exiting),
+        Err(error) if found.transactions == 0 => Ok(Saved::Unknown(error)),
+        saved => Ok(saved.unwrap_or_else(Saved::Incomplete)),
+    }
+}
+
+/// Writes the directory. `unread` says why the transactions that were `found` may not be all.
+fn write(
+    daemon: &Daemon,
+    primary: &Primary,
+    lost: &LostWal,
+    found: &Committed,
+    unread: Option<String>,
+) -> Result<Saved> {
+    let (settings, is_read) = (&daemon.settings, unread.is_none());
+    let error = unread.or((!lost.is_whole).then(|| Error::RemovedWal.to_string()));
+    let (error, tables) = (error.unwrap_or_default(), table_names(daemon, primary, found));
     let transactions = match error.is_empty() {
         true if tables.is_empty() => format!("{} transactions", found.transactions),
         true => format!("{} transactions in {}", found.transactions, tables.join(", ")),
@@ -103,19 +125,28 @@ pub fn save(daemon: &Daemon, server: &Server, primary: &Primary) -> Result<Saved
         segments_omitted: lost.segments.len() - count,
         error: &error,
     };
-    let Some(directory) = copy(daemon, &wal, &summary)? else { return Ok(Saved::NothingNew) };
+    let directory = copy(daemon, &settings.data.join("pg_wal"), &summary)?;
     let limits = (settings.saved_wal_bytes, settings.saved_wal_count);
-    remove_oldest(&settings.state.join(DIRECTORY), limits)?;
+    remove_oldest(&settings.state.join(DIRECTORY), limits).unwrap_or_else(|it| log::warn!("{it}"));
+    // The omitted segments may hold only a long transaction that has never committed.
+    let end = (lost.start_lsn / primary.segment_bytes + count as u64) * primary.segment_bytes;
+    let omits_commit =
+        Lsn::parse(&found.last_lsn).is_some_and(|Lsn(last)| last + COMMIT_BYTES_MAX > end);
     let omitted = match summary.segments_omitted {
         0 => String::new(),
-        count => format!(" (without the last {count} segments, which exceed the limit)"),
+        _ if omits_commit => return Err(Error::NoSpaceForWal { transactions }),
+        _ if !is_read => return Ok(Saved::Unknown(Error::NoSpaceForWal { transactions })),
+        count => format!(" (without the last {count} segments, which have no commit)"),
     };
-    Ok(Saved::Now(format!("{transactions}; WAL saved in \"{}\"{omitted}", directory.display())))
-}
-
-fn removed() -> Saved {
-    log::warn!("lost transactions cannot be saved: {}", Error::RemovedWal);
-    Saved::NothingNew
+    Ok(match directory {
+        // Saved commits are of no use without the WAL before them.
+        _ if !lost.is_whole && found.transactions > 0 => Saved::Incomplete(Error::RemovedWal),
+        _ if !lost.is_whole => Saved::Unknown(Error::RemovedWal),
+        None => Saved::NothingNew,
+        Some(it) => {
+            Saved::Now(format!("{transactions}; WAL saved in \"{}\"{omitted}", it.display()))
+        }
+    })
 }
 
 /// Answers [`pgraft::repair::Question::HasLaterCommits`]. Fails if that is unknown.

@@ -15,7 +15,7 @@ use pgraft::sys::now_boottime_ns;
 
 use super::operations::{Outcome, Running};
 use super::{Api, after_restart, doctor, envelope, forecast, recovery, settings};
-use crate::act::control::{check_pgraft_files, check_restart, check_space};
+use crate::act::control::{self, LAST_CHECKPOINT, check_pgraft_files, check_restart, check_space};
 use crate::act::{old_server, rejoin, site};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::{Error, SqlError};
@@ -23,7 +23,7 @@ use crate::base::threads;
 use crate::model::answer::{ApiError, DryRun, OUTCOME_UNKNOWN, OneOperation};
 use crate::model::change::{Change, Command, NodeName, Whole};
 use crate::model::member::State;
-use crate::model::state::Scheduled;
+use crate::model::state::{self, Scheduled};
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
@@ -70,6 +70,7 @@ pub fn answer(
 ) -> Result<Response, ApiError> {
     let dry_run = flag(request, "dry_run", false)?;
     let wait = flag(request, "wait", waits)?;
+    let force = flag(request, "force", false)?;
     let refusal = wait_for_start(api);
     let mut plan = plan_after_recovery(api, &change)?;
     if let (Executor::LocalServer(_), Some(why)) = (&plan.executor, refusal) {
@@ -135,9 +136,11 @@ pub fn answer(
         let limits = is_restart.then(|| doctor::limits(api)).flatten();
         let (would, candidate) = (plan.text.clone() + &plan.remark, plan.candidate);
         let message = format!("this would {would}");
-        let data = DryRun { dry_run, would, plan: Some(plan.id()), candidate, limits };
+        let (id, destroys) = (plan.id(), plan.destroys);
+        let data = DryRun { dry_run, would, plan: Some(id), destroys, candidate, limits };
         return Ok(envelope::answer(200, &message, data));
     }
+    change.check_losses(&plan.destroys, force)?;
     let client = request.from.map_or("unknown".to_owned(), |from| from.ip().to_string());
     let requester = format!("POST {} from {client}", request.path);
     let operation = match plan.executor {
@@ -160,16 +163,27 @@ pub fn answer(
     Ok(envelope::answer(202, &text, data()).with("Location", &location))
 }
 
-/// Plans a change. The nodes learn of the end of a restore a moment later than its clients do.
+/// Holds the new transactions of a primary until a second after the last of these requests, and
+/// waits for those that run.
+pub fn drain(api: &Api, _: &Request) -> Response {
+    control::drain(&api.daemon.current_pgraft_conf());
+    envelope::answer(200, "new transactions are held for a second", serde_json::json!({}))
+}
+
+/// Plans a change. The nodes learn of the end of a restore, and of where a new timeline begins, a
+/// moment later than the clients do.
 fn plan_after_recovery(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let deadline = Instant::now() + REPORT_TIMEOUT;
     loop {
-        match forecast::plan(api, change) {
-            Err(error) if error.reason == "in_recovery" && Instant::now() < deadline => {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-            plan => return plan,
+        let plan = forecast::plan(api, change);
+        let may_change = match &plan {
+            Ok(plan) => matches!(change, Change::Resume {}) && !plan.destroys.is_empty(),
+            Err(error) => error.reason == "in_recovery",
+        };
+        if !may_change || Instant::now() >= deadline {
+            return plan;
         }
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -247,10 +261,13 @@ fn execute(
         Executor::Removal(node, changes) => settings::remove(api, *node, changes),
         // The reconciler records its actions itself.
         Executor::Reconciler(command) => return send_command(api, *command, requester, operation),
-        Executor::Schedule(change) => update_schedule(api, |all| *all = vec![change.clone()]),
+        Executor::Schedule(change) => update_schedule(api, |state| {
+            (state.scheduled, state.scheduled_losses) =
+                (vec![change.clone()], plan.destroys.clone())
+        }),
         Executor::Site(change, servers) => change_site(api, change, servers, operation),
         Executor::Recover(part) => recovery::execute(api, part, requester, operation),
-        Executor::Cancel => update_schedule(api, Vec::clear),
+        Executor::Cancel => update_schedule(api, |state| state.scheduled.clear()),
         Executor::CancelCopy => {
             old_server::cancel_copy(&api.daemon, COMMAND_TIMEOUT).map_err(ApiError::from)
         }
@@ -303,8 +320,8 @@ fn change_site(
     Ok(done)
 }
 
-fn update_schedule(api: &Api, update: impl FnOnce(&mut Vec<Scheduled>)) -> Outcome {
-    api.daemon.state.update(|state| update(&mut state.scheduled))?;
+fn update_schedule(api: &Api, update: impl FnOnce(&mut state::State)) -> Outcome {
+    api.daemon.state.update(update)?;
     Ok("done".to_owned())
 }
 
@@ -324,7 +341,7 @@ pub fn run_schedule(api: &Arc<Api>) {
 }
 
 fn unschedule(api: &Api, planned: &Scheduled) -> Outcome {
-    update_schedule(api, |all| all.retain(|other| other != planned))
+    update_schedule(api, |state| state.scheduled.retain(|other| other != planned))
 }
 
 /// A switchover that was missed is dropped, because it would surprise its users later. Returns
@@ -345,7 +362,10 @@ fn run_planned(api: &Api, planned: &Scheduled) -> bool {
         if unix_ms() >= planned.unix_ms + MISSED_AFTER_MS {
             return Err(ApiError::new(409, "missed", "ramd could not do it at that time"));
         }
-        forecast::plan(api, &change)
+        let (plan, allowed) =
+            (forecast::plan(api, &change)?, api.daemon.state.get().scheduled_losses);
+        change.check_losses(&plan.destroys, plan.destroys.iter().all(|it| allowed.contains(it)))?;
+        Ok(plan)
     };
     let outcome = match prepare() {
         Ok(plan) => execute(api, &change, &plan, &requester, &operation),
@@ -361,7 +381,12 @@ fn run_planned(api: &Api, planned: &Scheduled) -> bool {
 
 pub fn send_command(api: &Api, command: Command, requester: &str, operation: &Running) -> Outcome {
     let timeout = if command == Command::Reinit { COPY_TIMEOUT } else { COMMAND_TIMEOUT };
-    let meanwhile = || operation.set_progress(api.daemon.activity().progress);
+    let meanwhile = || {
+        let progress = api.daemon.activity().progress;
+        let is_working = progress == LAST_CHECKPOINT;
+        operation.set_progress(progress);
+        is_working
+    };
     let result = api.commands.execute(command, requester, timeout, meanwhile);
     // The next request must see the effect.
     api.monitor.wait_for_snapshot_after(now_boottime_ns());

@@ -1,9 +1,7 @@
 //! Asks the servers for the facts of [`crate::report::forecast`], and applies it to plans.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pgraft::cluster::Address;
 use pgraft::cluster::ranking::Occasion;
@@ -12,8 +10,8 @@ use pgraft::config::Config;
 use pgraft::conninfo::Conninfo;
 use pgraft::repair::site::SiteChange;
 
-use super::Api;
 use super::repairs::obstacles_to_copy;
+use super::{Api, losses};
 use crate::act::{site, standby};
 use crate::base::daemon::Daemon;
 use crate::base::error::SqlError;
@@ -33,12 +31,13 @@ use crate::report::cluster::COMMITS_WAIT;
 use crate::report::confirmers::{TOO_FEW_STANDBYS, effect_on_commits, lacks_confirmers};
 use crate::report::findings::{full_disk, full_state_disk};
 use crate::report::forecast::{self, Facts, Outlook, Severity};
+use crate::report::plan::losses::unknown;
 use crate::report::plan::{Executor, Plan};
 use crate::report::status::Status;
 use crate::report::successor::{best, is_unheard_with_more, obstacle};
 
 /// For a question to a server. pgraftctl waits 5 s for a plan.
-const TIMEOUT: Duration = Duration::from_millis(1500);
+pub const TIMEOUT: Duration = Duration::from_millis(1500);
 
 const SQL: &str = "\
     SELECT current_setting('max_wal_senders')::int - count(*), \
@@ -48,18 +47,11 @@ const SQL: &str = "\
     SELECT current_setting('archive_mode') <> 'off' \
             AND current_setting('archive_command') || current_setting('archive_library') <> '', \
         count(*) > current_setting('max_logical_replication_workers')::int \
-    FROM pg_subscription WHERE subenabled; \
-    SELECT slot_name, restart_lsn - '0/0' FROM pg_replication_slots \
-    WHERE slot_type = 'physical' AND NOT temporary AND slot_name !~ '^pgraft_' \
-        AND restart_lsn IS NOT NULL; \
-    SELECT slot_name, failover FROM pg_replication_slots \
-    WHERE slot_type = 'logical' AND NOT temporary AND NOT (failover \
-        AND current_setting('hot_standby_feedback')::bool \
-        AND current_setting('wal_level') = 'logical') ORDER BY 1";
+    FROM pg_subscription WHERE subenabled";
 
-/// The plan of a change, with what a new primary would mean.
+/// The plan of a change, with what a new primary would mean and destroy.
 pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
-    let status = Status::now(api);
+    let (status, begun) = (Status::now(api), Instant::now());
     let mut plan = change.plan(&status)?;
     if let Executor::Site(change, servers) = &plan.executor {
         plan.text = site::plan(&api.daemon, servers, change)?;
@@ -77,6 +69,9 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
                 );
             }
         }
+    }
+    if let Some(destroyed) = destroyed_by_sites(api, &status, change) {
+        plan = plan.destroying(destroyed);
     }
     if plan.executor == Executor::CancelCopy && !api.daemon.state.get().progress.copy_requested {
         let hint = match status.activity.repair() {
@@ -201,13 +196,13 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     let is_outage = |next: &Member| {
         forecast::of(&cluster, &facts, next).iter().any(|(it, _)| *it == Severity::Outage)
     };
-    let lacks_wal = |next: &Member| !forecast::slots_without_wal(&cluster, &facts, next).is_empty();
+    let lacks_slot = |next: &Member| !forecast::lost_slots(&cluster, &facts, next).is_empty();
     let is_stalled = |next: &Member| forecast::misses_wal(&cluster, next);
     let is_unfit = |next: &Member| is_outage(next) || is_stalled(next);
     let is_better = |other: &Member, next: &Member| {
         let is_equal = other.roles.failover_priority == next.roles.failover_priority
             && other.failover_slots >= next.failover_slots;
-        !is_unfit(other) && (is_unfit(next) || is_equal && lacks_wal(next) && !lacks_wal(other))
+        !is_unfit(other) && (is_unfit(next) || is_equal && lacks_slot(next) && !lacks_slot(other))
     };
     let chosen = plan.candidate.and_then(|id| cluster.member(id));
     let Some(mut next) = chosen.or(best(&cluster, Occasion::Switchover, None)) else {
@@ -233,7 +228,28 @@ pub fn plan(api: &Api, change: &Change) -> Result<Plan, ApiError> {
     }
     let refuses = matches!(change, Change::Switchover { .. });
     plan.text += &warnings(forecast::of(&cluster, &facts, next), refuses)?;
-    Ok(plan)
+    let stays = stops && cluster.members.iter().all(|it| it.failover_is_off);
+    let Some(primary) = cluster.primary_id.and_then(|id| cluster.member(id)).filter(|_| !stays)
+    else {
+        return Ok(plan);
+    };
+    // A failover, a stop or a restart is the cure for a primary that does not work.
+    let is_cure = matches!(change, Change::Failover { .. }) || (stops && !primary.is_up());
+    let unknown = || Vec::from_iter((!is_cure).then(|| unknown(&primary.name)));
+    Ok(plan.destroying(losses::of_new_primary(api, primary, next, begun).unwrap_or_else(unknown)))
+}
+
+/// What the primary of either site loses, if the change makes it a standby while it works.
+fn destroyed_by_sites(api: &Api, status: &Status, change: &Change) -> Option<Vec<String>> {
+    let primary = match change {
+        Change::PromoteSite { .. } => Some(other_primary(api, status)?),
+        Change::DemoteSite { .. } => {
+            let cluster = api.cluster();
+            target_of(&api.daemon, cluster.member(cluster.verdict.node_id?)?)
+        }
+        _ => return None,
+    };
+    Some(losses::of_demoted_site(primary))
 }
 
 /// Warns if replication from or to this server could not begin again after a restart.
@@ -338,17 +354,23 @@ fn warnings(consequences: Vec<(Severity, Finding)>, refuses: bool) -> Result<Str
             let message = format!("no client could commit: {}", finding.problem);
             Err(ApiError::new(409, "refused", message).hint(&finding.advice))
         }
+        Severity::Destruction => Ok(String::new()),
         _ => Ok(format!("; WARNING: {}", finding.problem)),
     };
     consequences.into_iter().map(warning).collect()
 }
 
 /// `None` unless the other site answers, and is the primary site.
-pub fn primary_of_other_site(api: &Api, status: &Status) -> Option<Outlook> {
+fn other_primary(api: &Api, status: &Status) -> Option<Target> {
     // A site that is known to be down does not delay the answer.
     let site = &status.page().ok().filter(|_| status.site_link.error.is_empty())?.site;
     let other = ask_other(&api.daemon, &site.into()).ok().filter(|it| !it.site.follows())?;
-    let target = Target::member(&api.daemon, &other.address);
+    Some(Target::member(&api.daemon, &other.address))
+}
+
+/// What the server of [`other_primary`] says about itself.
+pub fn primary_of_other_site(api: &Api, status: &Status) -> Option<Outlook> {
+    let target = other_primary(api, status)?;
     let Some(outlook) = ask_server(&target) else { return Some(Outlook::default()) };
     let restart_obstacle = site::restart_check::obstacle(&target, TIMEOUT / 2);
     Some(Outlook { restart_obstacle, ..outlook })
@@ -363,9 +385,7 @@ pub fn site_promotion(api: &Api, other: Option<Outlook>) -> Vec<(Severity, Findi
 /// Names the sessions of the primary whose transactions are older than `drain_timeout_ms`.
 fn long_transactions(api: &Api, cluster: &Cluster) -> Option<String> {
     const NAMED_MAX: usize = 5;
-    let primary = cluster.member(cluster.primary_id?)?;
-    let address = Address::new(primary.host.as_ref()?, primary.port?).ok()?;
-    let target = target(&api.daemon, primary.id, &address)?;
+    let target = target_of(&api.daemon, cluster.member(cluster.primary_id?)?)?;
     let sql = format!(
         "SELECT format('%s (user %s, application %s, for %s s)', pid, to_json(usename), \
              to_json(application_name), floor(extract(epoch FROM now() - xact_start))) \
@@ -385,7 +405,6 @@ fn long_transactions(api: &Api, cluster: &Cluster) -> Option<String> {
 /// Asks all servers at once.
 pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
     let outlooks = ask_servers(api, cluster, outlook);
-    let unlogged = unlogged(&api.daemon);
     let logins = logins(api, cluster);
     let custom = BTreeSet::from_iter(logins.iter().flat_map(|it| it.custom_settings.clone()));
     let custom = Vec::from_iter(custom);
@@ -409,7 +428,7 @@ pub fn facts(api: &Api, cluster: &Cluster) -> Facts {
         (id, Outlook { has_unloaded_files, cannot_start, missed_witnesses, ..outlook })
     });
     let spans_zones = api.daemon.pgraft_in_force().spans_zones;
-    Facts { servers: answers.collect(), unlogged, spans_zones }
+    Facts { servers: answers.collect(), spans_zones }
 }
 
 /// What the ramds of the members say about their logins. Other machines may have the same ids.
@@ -435,6 +454,10 @@ fn ask_servers<T: Send + 'static>(
     asked.into_iter().filter_map(|(id, answer)| Some((id, answer.recv().ok()??)))
 }
 
+pub fn target_of(daemon: &Daemon, member: &Member) -> Option<Target> {
+    target(daemon, member.id, &Address::new(member.host.as_ref()?, member.port?).ok()?)
+}
+
 fn target(daemon: &Daemon, node: u32, address: &Address) -> Option<Target> {
     match node == daemon.pgraft.node_id.get() {
         true => Target::local(daemon).ok(),
@@ -443,11 +466,12 @@ fn target(daemon: &Daemon, node: u32, address: &Address) -> Option<Target> {
 }
 
 fn outlook(daemon: &Daemon, node: u32, address: &Address) -> Option<Outlook> {
-    let outlook = ask_server(&target(daemon, node, address)?)?;
+    let server = target(daemon, node, address)?;
+    let outlook = ask_server(&server)?;
     let is_other = node != daemon.pgraft.node_id.get();
     let error = is_other.then(|| log_in_as_standby(daemon, address, TIMEOUT).err()).flatten();
     let login_error = error.filter(|it| *it != SqlError::Timeout).map(|it| it.to_string());
-    Some(Outlook { login_error, ..outlook })
+    Some(Outlook { login_error, slots: losses::slots(&server), ..outlook })
 }
 
 fn ask_server(target: &Target) -> Option<Outlook> {
@@ -456,14 +480,11 @@ fn ask_server(target: &Target) -> Option<Outlook> {
         rows.into_iter().filter_map(|mut row| Some((row.first_mut()?.take()?, row.pop()??)));
     let (free, read_only) = pairs.next()?;
     let (archives, lacks_workers) = pairs.next()?;
-    let (physical, logical): (Vec<_>, Vec<_>) = pairs.partition(|it| it.1.parse::<u64>().is_ok());
     Some(Outlook {
-        physical_slots: physical.into_iter().map(|it| (it.0, it.1.parse().unwrap_or(0))).collect(),
         free_senders: free.parse().unwrap_or(0),
         is_read_only: read_only == "on",
         archives: archives == "t",
         lacks_workers: lacks_workers == "t",
-        own_slots: logical.into_iter().map(|(name, failover)| (name, failover == "t")).collect(),
         ..Outlook::default()
     })
 }
@@ -491,24 +512,4 @@ pub fn query_as_standby(
 fn standby_login(daemon: &Daemon) -> Result<Conninfo, SqlError> {
     standby::base_conninfo(daemon, &daemon.settings.data)
         .map_err(|error| SqlError::Local(error.to_string()))
-}
-
-/// The databases with unlogged tables. All servers have the empty files from which these start, and
-/// ramd may not be allowed to connect to each database.
-fn unlogged(daemon: &Daemon) -> Vec<String> {
-    let inside =
-        |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
-    let data = &daemon.settings.data;
-    let tablespaces = inside(data.join("pg_tblspc")).flat_map(inside).chain([data.join("base")]);
-    let is_init = |file: PathBuf| file.as_os_str().as_encoded_bytes().ends_with(b"_init");
-    let oid = |dir: &Path| dir.file_name()?.to_str()?.parse::<u32>().ok();
-    let databases = tablespaces.flat_map(inside).filter(|dir| inside(dir.clone()).any(is_init));
-    let oids = BTreeSet::from_iter(databases.filter_map(|dir| oid(&dir)));
-    let names = |oids: &BTreeSet<u32>| {
-        let sql =
-            format!("SELECT datname FROM pg_database WHERE oid = ANY ('{oids:?}') ORDER BY 1");
-        query(&Target::local(daemon).ok()?, &sql, TIMEOUT).ok()
-    };
-    let rows = Some(&oids).filter(|oids| !oids.is_empty()).and_then(names).unwrap_or_default();
-    rows.into_iter().flatten().flatten().map(|name| format!("database {name}")).collect()
 }

@@ -6,7 +6,7 @@
 //! - `changes`, `operations`: the execution of a change, and its progress
 //! - `doctor`, `connections`, `repairs`, `other_files`, `settings`: what a node finds out about
 //!   itself on request
-//! - `forecast`, `logins`: ask the servers what a new primary would mean
+//! - `forecast`, `logins`, `losses`: ask the servers what a new primary would mean and destroy
 //! - `recovery`: the part of this node in `pgraftctl recover`
 //! - `watch`: changes of the primary, and the followers
 //! - `chart`: the lag of the last hour
@@ -26,6 +26,7 @@ mod envelope;
 mod forecast;
 mod hosts;
 mod logins;
+mod losses;
 mod metrics;
 mod node;
 mod operations;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Api, changes, doctor, envelope, logins, node, recovery, settings, watch};
 use crate::base::clock::iso8601;
 use crate::model::answer::{ApiError, Events, Log, LogLine, Moments, OneOperation, TimedEvent};
-use crate::model::change::{Change, Command, Empty, ROUTES, parse_body};
+use crate::model::change::{Change, Command, DRAIN_PATH, Empty, ROUTES, parse_body};
 use crate::model::event::Event;
 use crate::model::member::Role;
 use crate::observe::sql::{Row, Target};
@@ -28,6 +28,8 @@ enum Endpoint<'a> {
     ReadSecret(fn(&Api, &Request) -> Response),
     /// The name of a change. Needs the token.
     Change(&'static str),
+    /// A POST without a plan or a lasting effect. Needs the token.
+    Act(fn(&Api, &Request) -> Response),
     /// A command for the server of a node. Needs the token.
     ServerCommand(Command, &'a str),
 }
@@ -39,7 +41,8 @@ pub fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
             .hint("GET /openapi.yaml lists all paths.");
         return ("other", error.response());
     };
-    let is_change = matches!(endpoint, Endpoint::Change(_) | Endpoint::ServerCommand(..));
+    let is_change =
+        matches!(endpoint, Endpoint::Change(_) | Endpoint::Act(_) | Endpoint::ServerCommand(..));
     let allow = if is_change { "OPTIONS, POST" } else { "GET, HEAD, OPTIONS" };
     if request.method == Method::Options {
         let response = Response { status: 204, headers: Vec::new(), body: Vec::new() };
@@ -61,6 +64,7 @@ pub fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
     };
     let response = match endpoint {
         Endpoint::Read(read) | Endpoint::ReadSecret(read) => read(api, request),
+        Endpoint::Act(act) => act(api, request),
         Endpoint::ReadOne(read, id) => read(api, id),
         Endpoint::Change(name) => change(Change::parse(name, &request.body)),
         Endpoint::ServerCommand(command, node) => {
@@ -106,6 +110,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ["nodes", id, "restart"] => ("/api/v1/nodes/{id}/restart", ServerCommand(Restart, id)),
         ["nodes", id, "reload"] => ("/api/v1/nodes/{id}/reload", ServerCommand(Reload, id)),
         ["nodes", id, "reinit"] => ("/api/v1/nodes/{id}/reinit", ServerCommand(Reinit, id)),
+        ["drain"] => (DRAIN_PATH, Endpoint::Act(changes::drain)),
         ["operations", id] => ("/api/v1/operations/{id}", ReadOne(operation, id)),
         _ => reads.into_iter().chain(changes).find(|(known, _)| *known == path)?,
     })

@@ -209,6 +209,11 @@ pub enum Error {
     SharedLocation(PathBuf),
     #[error("not enough space to save the WAL of {transactions}")]
     NoSpaceForWal { transactions: String },
+    #[error(
+        "{prefix}: {why}; give them up with `pgraftctl reinit {node} --force`",
+        prefix = pgraft::repair::UNSAVED
+    )]
+    Unsaved { why: String, node: String },
 }
 
 /// Why a query has no result.

@@ -14,7 +14,7 @@ use pgraft::storage::replace_file;
 use super::clock::unix_ms;
 use super::error::{Error, Result};
 use super::{files, threads};
-use crate::model::event::{Event, Kind, NO_LOSS, Occurrence};
+use crate::model::event::{Event, Kind, NO_LOSS, Occurrence, UNACKNOWLEDGED};
 use crate::model::former;
 
 /// How many events are kept.
@@ -82,6 +82,15 @@ impl History {
         };
         let duration_ms = took.as_millis() as u64;
         log::info!("{name} ({reason}): {outcome} ({duration_ms} ms)");
+        self.add(Kind::Action, [name, reason, &outcome], value, duration_ms);
+    }
+
+    /// Records and logs an action with the result [`Occurrence::Unacknowledged`].
+    pub fn unacknowledged(&self, name: &str, reason: &str, result: &str, took: Duration) {
+        let (outcome, duration_ms) =
+            (format!("ok, {result}; {UNACKNOWLEDGED}"), took.as_millis() as u64);
+        log::info!("{name} ({reason}): {outcome} ({duration_ms} ms)");
+        let value = Occurrence::Unacknowledged { result: short(result) };
         self.add(Kind::Action, [name, reason, &outcome], value, duration_ms);
     }
 

@@ -33,14 +33,26 @@ impl How {
     /// standard output.
     pub(super) fn request_at(&self, client: &Client, mut change: Change) -> Result<Exit, Failure> {
         let as_json = self.connection.json;
+        let check = |change: &Change, plan: &DryRun| {
+            let checked = change.check_losses(&plan.destroys, self.may_destroy);
+            checked.map_err(|error| Failure::refused(error.message).hint(error.hint))
+        };
         if self.mode.dry_run {
             let answer = dry_run(client, &change)?;
             print(&if as_json { pretty(&answer.body) } else { answer.message() + "\n" });
-            return Ok(Exit::Success);
+            return check(&change, &answer.data()?).map(|()| Exit::Success);
         }
         let mut query = "wait=false".to_owned();
-        if change.interrupts() && !self.mode.yes {
-            let DryRun { would, plan, candidate: shown, .. } = dry_run(client, &change)?.data()?;
+        let may_ask = (change.interrupts() || self.may_destroy) && !self.mode.yes;
+        let planned = may_ask.then(|| dry_run(client, &change)?.data::<DryRun>()).transpose()?;
+        let planned = planned.filter(|it| change.interrupts() || !it.destroys.is_empty());
+        // Without --yes, only a loss that the user has confirmed is allowed.
+        if self.may_destroy && (self.mode.yes || planned.is_some()) {
+            query += "&force=true";
+        }
+        if let Some(planned) = planned {
+            check(&change, &planned)?;
+            let DryRun { would, plan, candidate: shown, .. } = planned;
             confirm(&would)?;
             // Another standby may be ahead by now.
             if let Change::Switchover { candidate: candidate @ None, .. } = &mut change {

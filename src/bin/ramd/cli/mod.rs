@@ -171,6 +171,8 @@ pub enum Command {
         #[arg(long, conflicts_with_all = ["to", "leader", "at"])]
         cancel: bool,
         #[command(flatten)]
+        force: Force,
+        #[command(flatten)]
         how: How,
     },
     /// Replace the primary, even if it is lost and this loses data
@@ -180,6 +182,8 @@ pub enum Command {
         #[arg(short, long, short_alias = 'c', visible_alias = "candidate", value_name = "NODE")]
         to: Option<String>,
         #[command(flatten)]
+        force: Force,
+        #[command(flatten)]
         how: How,
     },
     /// Pause automatic failover on all nodes
@@ -188,25 +192,41 @@ pub enum Command {
         #[arg(long = "for", value_name = "DURATION", value_parser = times::parse_duration)]
         duration: Option<Duration>,
         #[command(flatten)]
+        force: Force,
+        #[command(flatten)]
         how: How,
     },
     /// Resume automatic failover on all nodes
-    Resume(How),
+    Resume {
+        #[command(flatten)]
+        force: Force,
+        #[command(flatten)]
+        how: How,
+    },
     /// Start PostgreSQL
     Start(Servers),
     /// Stop PostgreSQL. It stays down until a user starts it
-    Stop(Servers),
+    Stop {
+        #[command(flatten)]
+        servers: Servers,
+        #[command(flatten)]
+        force: Force,
+    },
     /// Restart PostgreSQL. With --all: the standbys, then a switchover, then the old primary
+    ///
+    /// Without --force, the primary keeps its role if that switchover would destroy anything.
     Restart {
         #[command(flatten)]
         servers: Servers,
         /// Like --all, but only the servers whose changed settings need it.
         #[arg(long, group = "Target")]
         pending: bool,
-        /// The primary keeps its role, and so its logical slots and unlogged tables. No server
-        /// accepts writes during its restart.
+        /// The primary keeps its role, and so the rows of its unlogged tables. No server accepts
+        /// writes during its restart.
         #[arg(long)]
         in_place: bool,
+        #[command(flatten)]
+        force: Force,
     },
     /// Reload the configuration of PostgreSQL
     Reload(Servers),
@@ -217,6 +237,8 @@ pub enum Command {
         /// End the copy that is running. The node keeps its present data.
         #[arg(long)]
         cancel: bool,
+        #[command(flatten)]
+        force: Force,
         #[command(flatten)]
         how: How,
     },
@@ -302,6 +324,34 @@ pub struct How {
     connection: Connection,
     #[command(flatten)]
     mode: Mode,
+    /// The change may destroy what its plan lists.
+    #[arg(skip)]
+    may_destroy: bool,
+}
+
+/// The option of the commands whose plans may destroy something. It waives no other check.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Force {
+    /// Also if this destroys what the plan lists: slots, rows of unlogged tables, or WAL.
+    #[arg(long)]
+    force: bool,
+}
+
+impl How {
+    fn with(&self, Force { force }: Force) -> How {
+        How { may_destroy: force, ..self.clone() }
+    }
+
+    /// For a part of a command that the user has confirmed as a whole.
+    fn confirmed(&self, may_destroy: bool) -> How {
+        How { mode: Mode { yes: true, ..self.mode }, may_destroy, ..self.clone() }
+    }
+}
+
+impl Servers {
+    fn with(&self, force: Force) -> Servers {
+        Servers { target: self.target.clone(), how: self.how.with(force) }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -392,31 +442,33 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         }
         Command::Members(connection) => members(connection),
         Command::Switchover { cancel: true, how, .. } => servers::cancel(how),
-        Command::Switchover { to, leader, at, how, .. } => {
+        Command::Switchover { to, leader, at, force, how, .. } => {
             if let Some(at) = at.filter(|_| !how.connection.json) {
                 notice!("The switchover is for {}.", times::local(at));
             }
             let (leader, candidate, at_unix_ms) = (named(leader), named(to), at.map(Whole));
-            how.request(Change::Switchover { leader, candidate, at_unix_ms })
+            how.with(*force).request(Change::Switchover { leader, candidate, at_unix_ms })
         }
-        Command::Failover { to, how } => how.request(Change::Failover { candidate: named(to) }),
-        Command::Pause { duration, how } => {
+        Command::Failover { to, force, how } => {
+            how.with(*force).request(Change::Failover { candidate: named(to) })
+        }
+        Command::Pause { duration, force, how } => {
             let duration_ms = duration.map(|time| Whole(time.as_millis() as u64));
-            how.request(Change::Pause { duration_ms })
+            how.with(*force).request(Change::Pause { duration_ms })
         }
-        Command::Resume(how) => how.request(Change::Resume {}),
+        Command::Resume { force, how } => how.with(*force).request(Change::Resume {}),
         Command::Start(servers) => servers.run(Start),
-        Command::Stop(servers) => servers.run(Stop),
+        Command::Stop { servers, force } => servers.with(*force).run(Stop),
         Command::Site(command) => site::run(command),
         Command::Config(command) => config::run(command),
-        Command::Restart { servers, pending: true, in_place } => {
-            config::restart_pending(&servers.how, *in_place)
+        Command::Restart { servers, pending: true, in_place, force } => {
+            config::restart_pending(&servers.how.with(*force), *in_place)
         }
         Command::Restart { servers, in_place: true, .. } => servers.restart_in_place(),
-        Command::Restart { servers, .. } => servers.run(Restart),
+        Command::Restart { servers, force, .. } => servers.with(*force).run(Restart),
         Command::Reload(servers) => servers.run(Reload),
-        Command::Reinit { node, cancel: true, how } => servers::cancel_copy(how, node),
-        Command::Reinit { node, how, .. } => servers::one(how, Reinit, node),
+        Command::Reinit { node, cancel: true, how, .. } => servers::cancel_copy(how, node),
+        Command::Reinit { node, force, how, .. } => servers::one(&how.with(*force), Reinit, node),
         Command::Join { id, address, how } => {
             how.request(Change::AddNode { id: Whole((*id).into()), address: address.clone() })
         }

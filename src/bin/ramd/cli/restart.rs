@@ -46,6 +46,7 @@ struct Restart<'a> {
 
 /// The standbys come first, and then a switchover. But a standby cannot run with a lower
 /// `max_connections` or the like than its primary, so the primary has to lower these first.
+/// The primary also keeps its role if the switchover would destroy anything.
 /// `only` names the nodes that need a restart. `in_place`: there is no switchover.
 pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
@@ -109,9 +110,15 @@ pub fn all(how: &How, only: Option<&[u32]>, in_place: bool) -> Result<Exit, Fail
             return Err(Failure::new(Exit::Refused, message).hint(IN_PLACE));
         }
         Some(primary) => {
-            restart.check_switchover(&cluster)?;
+            let stays = restart.check_switchover(&cluster, primary)?;
             restart_standbys()?;
-            restart.primary_by_switchover(primary)?;
+            // A switchover that is refused now says so itself.
+            let stays_now =
+                || restart.plan_switchover().is_ok_and(|it| restart.stays(primary, &it));
+            match stays || stays_now() {
+                true => restart.primary_in_place(primary, &[])?,
+                false => restart.primary_by_switchover(primary)?,
+            }
         }
     }
     Ok(Exit::Success)
@@ -154,22 +161,42 @@ impl Restart<'_> {
         Ok(())
     }
 
-    /// Says what the switchover at the end would lose, and fails if it is known to fail.
-    fn check_switchover(&self, cluster: &Cluster) -> Result<(), Failure> {
+    fn plan_switchover(&self) -> Result<DryRun, Failure> {
+        let switchover = Change::Switchover { leader: None, candidate: None, at_unix_ms: None };
+        change::dry_run(&self.client.with_members()?, &switchover)?.data()
+    }
+
+    /// Whether the primary keeps its role because of what this `switchover` would destroy.
+    fn stays(&self, primary: &Member, switchover: &DryRun) -> bool {
+        let stays = !switchover.destroys.is_empty() && !self.how.may_destroy;
+        if stays {
+            let (name, losses) = (&primary.name, switchover.destroys.join(", and "));
+            let text =
+                format!("{name} remains the primary, because a switchover would destroy {losses}.");
+            notice!("{}", show::text(&text));
+        }
+        stays
+    }
+
+    /// Warns of the consequences of the switchover at the end, and fails if it is known to fail.
+    /// Returns whether the primary [`Self::stays`] instead.
+    fn check_switchover(&self, cluster: &Cluster, primary: &Member) -> Result<bool, Failure> {
         // A standby may be impaired by the settings for which it is restarted.
         if cluster.members.iter().map(obstacle).min() == Some(Some(Obstacle::Impaired)) {
-            return Ok(());
+            return Ok(false);
         }
-        let switchover = Change::Switchover { leader: None, candidate: None, at_unix_ms: None };
-        let answer = change::dry_run(&self.client.with_members()?, &switchover);
-        let would = answer.map_err(|failure| failure.and(IN_PLACE))?.data::<DryRun>()?.would;
+        let plan = self.plan_switchover().map_err(|failure| failure.and(IN_PLACE))?;
+        if self.stays(primary, &plan) {
+            return Ok(true);
+        }
+        let would = plan.would;
         for warning in would.split("; WARNING: ").skip(1) {
             notice!("WARNING: the restart ends with a switchover, and {warning}.");
         }
         if would.contains("; WARNING: ") {
             notice!("{IN_PLACE}");
         }
-        Ok(())
+        Ok(false)
     }
 
     fn server(&self, member: &Member) -> Result<(), Failure> {
@@ -336,7 +363,8 @@ impl Restart<'_> {
             _ => Change::Resume {},
         };
         let deadline = Instant::now() + RESUME_TIMEOUT;
-        while let Err(failure) = self.change(change()) {
+        // Without this pause, ramd would have repaired the standbys by now.
+        while let Err(failure) = self.how.confirmed(true).request(change()).and_then(expect) {
             if Instant::now() >= deadline {
                 return Err(
                     failure.and("Automatic failover is still paused; run `pgraftctl resume`.")

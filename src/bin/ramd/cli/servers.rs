@@ -1,16 +1,21 @@
 //! Starts, stops and restarts the servers of one or all nodes. Each ramd controls only its own
 //! server, so the requests go to the nodes themselves.
 
-use std::thread::sleep;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+use serde_json::json;
+
 use super::client::Client;
-use super::{Exit, Failure, How, Servers, change, restart};
-use crate::model::change::{Change, Command};
+use super::{Exit, Failure, How, Servers, change, print, restart};
+use crate::model::change::{Change, Command, DRAIN_PATH};
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, State};
 
 const URL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A drain ends a second after its last request.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Servers {
@@ -84,12 +89,50 @@ pub fn control(
 fn all(how: &How, command: Command) -> Result<Exit, Failure> {
     let client = Client::new(&how.connection)?;
     let cluster = client.cluster()?;
-    let is_primary = |member: &Member| Some(member.id) == cluster.primary_id;
+    if command != Command::Stop {
+        return in_order(how, &client, &cluster, command);
+    }
     // Otherwise, the primary would go on without its standbys, or a standby would take over.
-    for member in cluster.members.iter().filter(|it| command == Command::Stop && it.is_up()) {
+    for member in cluster.members.iter().filter(|it| it.is_up()) {
         let stop = Change::Server { command, node: member.id.to_string() };
         change::dry_run(&client_of(&client, member)?, &stop)?;
     }
+    if !how.mode.dry_run && !how.mode.yes {
+        change::confirm("stop all servers")?;
+    }
+    let stop = || in_order(&how.confirmed(how.may_destroy), &client, &cluster, command);
+    match cluster.members.iter().find(|it| it.is_primary() && it.is_up() && !how.mode.dry_run) {
+        Some(primary) => while_drained(&client_of(&client, primary)?, stop),
+        None => stop(),
+    }
+}
+
+/// Holds the new transactions of the `primary` during `work`. Their commits would wait for the
+/// stopped standbys, and their clients would never learn the outcome.
+fn while_drained<T>(primary: &Client, work: impl FnOnce() -> T) -> T {
+    // An error is no reason to keep the servers running. ramd 1.3 does not know this request.
+    let drain = || drop(primary.post(DRAIN_PATH, &json!({})));
+    drain();
+    let (working, ended) = channel::<()>();
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            while ended.recv_timeout(DRAIN_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                drain();
+            }
+        });
+        let result = work();
+        drop(working);
+        result
+    })
+}
+
+fn in_order(
+    how: &How,
+    client: &Client,
+    cluster: &Cluster,
+    command: Command,
+) -> Result<Exit, Failure> {
+    let is_primary = |member: &Member| Some(member.id) == cluster.primary_id;
     let mut failure = None;
     let mut order: Vec<&Member> = cluster.members.iter().collect();
     // A standby under repair comes first, so that no server is stopped if its ramd refuses.
@@ -102,7 +145,14 @@ fn all(how: &How, command: Command) -> Result<Exit, Failure> {
             continue;
         }
         notice!("{}:", member.name);
-        if let Err(error) = control(how, &client, member, command).and_then(expect) {
+        // No standby is left that could take over, whatever the last reports say.
+        let stays = command == Command::Stop && is_primary(member) && failure.is_none();
+        if stays && how.mode.dry_run && !how.connection.json {
+            print(&format!("this would stop the server of node {} last\n", member.id));
+            continue;
+        }
+        let how = if stays { &how.confirmed(true) } else { how };
+        if let Err(error) = control(how, client, member, command).and_then(expect) {
             notice!("{error}");
             if command == Command::Stop && error.exit == Exit::Refused {
                 // ramd refuses to stop a server that a user has stopped before.

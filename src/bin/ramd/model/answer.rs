@@ -38,6 +38,8 @@ pub struct DryRun {
     pub would: String,
     /// The parameter `plan` of a request that must do this or nothing. ramd 1.2 has none.
     pub plan: Option<String>,
+    /// What the change would destroy. Unless this is empty, its request needs `force=true`.
+    pub destroys: Vec<String>,
     /// The next primary, if it is known.
     pub candidate: Option<u32>,
     /// For a restart.

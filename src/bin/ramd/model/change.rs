@@ -11,6 +11,9 @@ use super::member::RoleValues;
 /// The time that a restart of a server is expected to need at most.
 pub const RESTART_MS: u64 = 300_000;
 
+/// Holds the new transactions of the primary for a second.
+pub const DRAIN_PATH: &str = "/api/v1/drain";
+
 /// The name of each change, which is that of its variant, and its path.
 pub const ROUTES: [(&str, &str); 15] = [
     ("switchover", "/api/v1/cluster/switchover"),
@@ -141,6 +144,26 @@ impl Change {
             AddNode { .. } | SetRoles { .. } | SetSettings { .. } => false,
             Server { command, .. } => !matches!(command, Command::Start | Command::Reload),
         }
+    }
+
+    /// Refuses the change if it `destroys` anything, unless the user has allowed that by `force`.
+    pub fn check_losses(&self, destroys: &[String], force: bool) -> Result<(), ApiError> {
+        use Change::*;
+        let has_own = matches!(self, PromoteSite { force: true } | DemoteSite { force: true, .. });
+        if destroys.is_empty() || force || has_own {
+            return Ok(());
+        }
+        let more = match self {
+            Server { command: Command::Restart, .. } => " With --in-place, nothing is lost.",
+            Server { command: Command::Stop, .. } => " After `pgraftctl pause`, nothing is lost.",
+            PromoteSite { .. } | DemoteSite { .. } => {
+                " Here, it also allows the loss of commits, so read the plan before you confirm it."
+            }
+            _ => "",
+        };
+        let message = format!("this would destroy {}", destroys.join(", and "));
+        Err(ApiError::new(409, "needs_force", message)
+            .hint(&format!("To allow that, add --force, or force=true in the API.{more}")))
     }
 
     /// Whether automatic failover might be on again before a restart has ended.

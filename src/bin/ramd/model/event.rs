@@ -45,6 +45,10 @@ pub enum Occurrence {
         result: String,
         loses_nothing: bool,
     },
+    /// ramd has saved the WAL of commits that were still waiting for a standby.
+    Unacknowledged {
+        result: String,
+    },
     Failed,
     Postgres {
         from: ServerState,
@@ -134,18 +138,23 @@ impl Occurrence {
             Occurrence::Guarantee { holds } => {
                 ("guarantee", if holds { "resumed" } else { "suspended" }.into())
             }
-            Occurrence::Done { .. } | Occurrence::Failed | Occurrence::Unknown => {
-                ("", String::new())
-            }
+            Occurrence::Done { .. }
+            | Occurrence::Unacknowledged { .. }
+            | Occurrence::Failed
+            | Occurrence::Unknown => ("", String::new()),
         }
     }
 }
 
 impl Event {
     pub fn has_succeeded(&self) -> bool {
-        matches!(self.value, Occurrence::Done { .. })
+        matches!(self.value, Occurrence::Done { .. } | Occurrence::Unacknowledged { .. })
     }
 }
+
+/// What [`Occurrence::Unacknowledged`] means. The WAL does not show the exceptions.
+pub const UNACKNOWLEDGED: &str = "no client saw them succeed, unless it had set synchronous_commit \
+                                  to local or off, or a user forced the change of the primary";
 
 /// The last words of the outcome of a repair, if no transaction was lost.
 pub const NO_LOSS: &str = ", which has all transactions of this server";

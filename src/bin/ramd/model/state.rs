@@ -55,6 +55,11 @@ pub struct State {
     pub progress: Progress,
     /// The switchover that a user has planned for later.
     pub scheduled: Vec<Scheduled>,
+    /// What that switchover may destroy, because its user has seen it in the plan.
+    pub scheduled_losses: Vec<String>,
+    /// The server last worked as a primary whose commits all waited for a standby, by the log and
+    /// by its settings.
+    pub had_synchronous_commits: bool,
 }
 
 /// A change that a user has planned for later.

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 
-use pgraft::cluster::keeps_wal;
 use pgraft::config::Config;
 use pgraft::repair::site::Until;
 
 use super::cluster::COMMITS_WAIT;
 use super::confirmers::{commits_alone, confirms, lacks_confirmers, lacks_named, needed};
 use super::findings::{full_disk, resume_replay};
+use super::plan::losses::{self, Slots};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::Member;
@@ -42,10 +42,8 @@ pub struct Outlook {
     /// For the primary of the other site: why it would not restart as a standby.
     pub restart_obstacle: Option<String>,
     pub settings: InForce,
-    /// The logical slots that no standby gets, each with its option `failover`.
-    pub own_slots: Vec<(String, bool)>,
-    /// The physical slots of other programs, each with the oldest WAL that it keeps.
-    pub physical_slots: BTreeMap<String, u64>,
+    /// `None` if they are unknown.
+    pub slots: Option<Slots>,
     /// Why this node could not connect to it as a standby.
     pub login_error: Option<String>,
     /// The nodes whose ramds say that they cannot connect to it as standbys.
@@ -58,8 +56,6 @@ pub struct Outlook {
 pub struct Facts {
     /// The servers that have answered, by their nodes.
     pub servers: BTreeMap<u32, Outlook>,
-    /// The names of the databases with unlogged tables.
-    pub unlogged: Vec<String>,
     /// Whether only standbys in other zones confirm commits.
     pub spans_zones: bool,
 }
@@ -71,6 +67,8 @@ pub enum Severity {
     Expected,
     /// Something is lost, or works no longer.
     Loss,
+    /// A slot is lost. A plan has it in its list of what it destroys.
+    Destruction,
     /// No client can commit.
     Outage,
 }
@@ -78,7 +76,7 @@ pub enum Severity {
 /// The consequences, the most serious one first. Their texts have no numbers that change often,
 /// because a user confirms them.
 pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Finding)> {
-    use Severity::{Expected, Loss, Outage};
+    use Severity::{Destruction, Expected, Loss, Outage};
     let (name, mut found) = (&next.name, Vec::new());
     let mut add = |severity, problem: String, advice: &str| {
         found.push((severity, Finding::new(problem, advice)));
@@ -208,23 +206,9 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
     if next.is_impaired {
         add(Loss, format!("{name} is impaired, and may not take over"), "See pgraftctl status.");
     }
-    for (slot, is_failover) in primary.iter().flat_map(|primary| &primary.own_slots) {
-        let advice = match is_failover {
-            false => "Give it, or its subscription, the option failover.",
-            true => {
-                "Run pgraftctl config set hot_standby_feedback=on wal_level=logical. Queries on \
-                 standbys then hold back VACUUM."
-            }
-        };
-        add(Loss, format!("a failover would lose logical slot {slot}"), advice);
-    }
-    for slot in slots_without_wal(cluster, facts, next) {
-        let problem = format!("{name} lacks WAL that physical slot {slot} still needs");
-        add(Loss, problem, "Start the program that uses the slot, and let it catch up.");
-    }
-    if !facts.unlogged.is_empty() {
-        let databases = facts.unlogged.join(", ");
-        add(Expected, format!("the unlogged tables in {databases} would be empty"), "");
+    for slot in lost_slots(cluster, facts, next) {
+        let advice = "Start the program that uses the slot, and let it catch up, or drop the slot.";
+        add(Destruction, format!("{name} lacks {slot}"), advice);
     }
     found.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
     found
@@ -275,14 +259,11 @@ fn late_replay(leader: &Member) -> Option<Finding> {
     (seconds >= Until::Complete(None).timeout().as_secs()).then(|| Finding::new(problem, advice))
 }
 
-/// The slots of the primary that `next` has only at a later position, as after a new copy.
-pub fn slots_without_wal<'a>(cluster: &Cluster, facts: &'a Facts, next: &Member) -> Vec<&'a str> {
-    let slots = |id| facts.servers.get(&id).map(|server| &server.physical_slots);
-    let Some((needed, own)) = cluster.primary_id.and_then(slots).zip(slots(next.id)) else {
-        return Vec::new();
-    };
-    let lacks = |name, lsn| own.get(name).is_some_and(|own| !keeps_wal(*own, lsn));
-    needed.iter().filter(|(name, lsn)| lacks(*name, **lsn)).map(|(name, _)| &**name).collect()
+/// The slots of the primary that `next` is known to lack.
+pub fn lost_slots(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<String> {
+    let slots = |id| facts.servers.get(&id)?.slots.as_ref();
+    let both = cluster.primary_id.and_then(slots).zip(slots(next.id));
+    both.map_or(Vec::new(), |(slots, copies)| losses::of_slots(slots, copies))
 }
 
 /// Whether commits on `next` would wait for the present primary, if that is lost. `spans_zones`:
@@ -330,7 +311,7 @@ fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Severity::{Expected, Loss, Outage};
+    use super::Severity::{Destruction, Loss, Outage};
     use super::*;
     use crate::model::member::{RoleValues, State};
 
@@ -405,7 +386,10 @@ mod tests {
     #[test]
     fn a_consequence_is_an_outage_only_if_no_client_can_commit() {
         type Change = fn(&mut Outlook, &mut Outlook, &mut Facts);
-        let cases: [(Change, _, _); 14] = [
+        fn one_slot() -> Option<Slots> {
+            Some([("barman".to_owned(), Default::default())].into())
+        }
+        let cases: [(Change, _, _); 13] = [
             (|_, _, _| {}, None, None),
             (|old, _, _| old.archives = true, Some(Loss), Some(Loss)),
             (|_, next, _| next.lacks_workers = true, Some(Loss), Some(Loss)),
@@ -418,11 +402,11 @@ mod tests {
             (|_, next, _| next.refuses = [1, 3].into(), Some(Loss), Some(Outage)),
             (|_, next, _| next.is_read_only = true, Some(Outage), Some(Outage)),
             (|old, next, _| (old.is_read_only, next.is_read_only) = (true, true), None, None),
-            (|old, _, _| old.own_slots.push(("cdc".into(), false)), Some(Loss), Some(Loss)),
-            (|_, _, facts| facts.unlogged.push("shop".into()), Some(Expected), Some(Expected)),
+            (|old, _, _| old.slots = one_slot(), Some(Destruction), Some(Destruction)),
         ];
         for (at, (change, asynchronous, synchronous)) in cases.into_iter().enumerate() {
-            let healthy = Outlook { free_senders: 10, ..Outlook::default() };
+            let healthy =
+                Outlook { free_senders: 10, slots: Some(Slots::new()), ..Outlook::default() };
             let (mut old, mut next, mut facts) = (healthy.clone(), healthy, Facts::default());
             change(&mut old, &mut next, &mut facts);
             facts.servers = [(1, old), (2, next)].into();

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use pgraft::repair::policy::ServerState;
 
 use crate::base::clock::iso8601;
-use crate::model::event::{Event, Moment, Mood, Occurrence};
+use crate::model::event::{Event, Moment, Mood, Occurrence, UNACKNOWLEDGED};
 
 /// An outage that began longer ago is not the reason for a new primary.
 const OUTAGE_MS_MAX: u64 = 60_000;
@@ -126,6 +126,10 @@ impl Teller<'_> {
             Occurrence::Done { ref result, loses_nothing } => {
                 done(&name, event, result, loses_nothing)
             }
+            Occurrence::Unacknowledged { ref result } => Some((
+                Mood::Neutral,
+                format!("{name} had unconfirmed commits; {UNACKNOWLEDGED}: {result}"),
+            )),
             Occurrence::Failed => {
                 let count = Some(event.count).filter(|count| *count > 1);
                 let times = count.map_or(String::new(), |count| format!(" {count} times"));
@@ -271,6 +275,9 @@ mod tests {
         let told = told(&events);
         assert!(told[2].starts_with("db1 had commits that no other server has: 3 transactions"));
         assert_eq!(told[3], "db1 became a standby again by pg_rewind");
+        events[9].1.value = Occurrence::Unacknowledged { result: "3 transactions".into() };
+        let expected = format!("db1 had unconfirmed commits; {UNACKNOWLEDGED}: 3 transactions");
+        assert_eq!(self::told(&events)[2], expected);
     }
 
     #[test]

@@ -72,7 +72,7 @@ impl Soak<'_> {
             return fault("a backup is not restored", self.node(id).log_tail(15));
         }
         sleep(Duration::from_millis(random.scaled(1, 5000)));
-        sites.iter().try_for_each(|at| self.insist(*at, "resume"))
+        sites.iter().try_for_each(|at| self.insist(*at, "resume --force"))
     }
 
     /// Restores a backup beside the cluster, and forgets to turn `archive_mode` off.

@@ -21,6 +21,7 @@ use crate::{Failure, Result, wait_for};
 /// has replayed a lock on a catalog accepts no logins until it replays the release of that lock.
 const COMMAND_AT_MOST: Duration = Duration::from_secs(330);
 const PATIENCE: Duration = Duration::from_secs(8);
+const NEEDS_FORCE: &str = "To allow that, add --force";
 /// What a plan says if commits may be lost.
 const LOSES: [&str; 4] = ["replace node", " is lost", " are lost", "undone"];
 
@@ -120,10 +121,14 @@ impl Soak<'_> {
 
     /// Repeats a command of the manual until it succeeds.
     pub(super) fn insist(&mut self, at: u32, line: &str) -> Result<()> {
-        let began = Instant::now();
+        let (began, mut line) = (Instant::now(), line.to_owned());
         loop {
-            match self.change(at, line)? {
+            match self.change(at, &line)? {
                 (0, _) => return Ok(()),
+                // The administrator accepts the loss of what a habit has made.
+                (_, text) if text.contains(NEEDS_FORCE) && !line.contains("--force") => {
+                    line += " --force";
+                }
                 // The plan has warned that commits wait until a node is added.
                 (_, text)
                     if self.story.has("own-synchronous-standbys")

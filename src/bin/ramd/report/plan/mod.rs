@@ -1,6 +1,7 @@
 //! What a requested change would do now, or why it is refused. Planning changes nothing. pgraft may
 //! still refuse the change when it is executed.
 
+pub mod losses;
 mod primary;
 mod removal;
 
@@ -9,6 +10,7 @@ pub use primary::runs_as_standby;
 use pgraft::cluster::settings::is_setting;
 use pgraft::cluster::{Address, AdminRequest, PgRole, Recovery, RoleChange, SettingChanges};
 use pgraft::raft::NodeId;
+use pgraft::repair::UNSAVED;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::MemberView;
@@ -26,6 +28,7 @@ use crate::observe::sql::literal;
 
 /// No database cluster has had so many failovers.
 const TIMELINE_MAX: u64 = 100_000;
+const NO_LOSS: &str = " without data loss";
 const PAUSE: &str = "pause automatic failover on all nodes";
 const IS_MEMBER: &str = "; WARNING: it is a member already, and stays absent if it has lost \
                          raft_data_dir: see docs/operations/lost.md";
@@ -72,6 +75,8 @@ pub struct Plan {
     pub text: String,
     /// The end of the text, which may change after a user has confirmed it.
     pub remark: String,
+    /// What the change destroys. Unless this is empty, the request needs `force`.
+    pub destroys: Vec<String>,
     pub executor: Executor,
     /// The next primary, if it is known.
     pub candidate: Option<u32>,
@@ -88,12 +93,22 @@ impl Plan {
         Plan {
             remark: String::new(),
             text: text.into(),
+            destroys: Vec::new(),
             executor,
             candidate: None,
             replaces: None,
             removes: None,
             check: None,
         }
+    }
+
+    /// The same plan with these [`losses`].
+    pub fn destroying(mut self, destroys: Vec<String>) -> Plan {
+        if !destroys.is_empty() {
+            self.text = self.text.replace(NO_LOSS, "");
+            self.text += &format!("; WARNING: this destroys {}", destroys.join(", and "));
+        }
+        Plan { destroys, ..self }
     }
 
     /// Identifies what a user has read and confirmed.
@@ -155,16 +170,20 @@ impl Change {
             &Change::Pause { duration_ms: Some(Whole(ms)) } => {
                 let unix_ms = status.unix_ms.saturating_add(ms);
                 let sql = format!("SELECT pgraft_pause(now() + {ms} * interval '1 ms')");
-                let (_, pause) =
+                let (page, pause) =
                     with_or_without_login(status, &sql, AdminRequest::PauseUntil { unix_ms })?;
-                Ok(Plan::new(format!("{PAUSE} until {}", iso8601(unix_ms)), pause))
+                let plan = Plan::new(format!("{PAUSE} until {}", iso8601(unix_ms)), pause);
+                // This gives an end to a pause that has none.
+                let losses = (page.pause_ends_unix_ms == 0).then(|| kept_by_pause(status, page));
+                Ok(plan.destroying(losses.unwrap_or_default()))
             }
             Change::Resume {} => {
                 let request = AdminRequest::SetPaused { paused: false };
                 let (page, resume) =
                     with_or_without_login(status, "SELECT pgraft_resume()", request)?;
                 check_recovered(page)?;
-                Ok(Plan::new("resume automatic failover on all nodes", resume))
+                let plan = Plan::new("resume automatic failover on all nodes", resume);
+                Ok(plan.destroying(kept_by_pause(status, page)))
             }
             Change::Cancel {} => {
                 let text =
@@ -373,6 +392,14 @@ fn check_recovered(page: &Page) -> Result<(), ApiError> {
     }
 }
 
+/// What the repairs after the present pause would destroy.
+fn kept_by_pause(status: &Status, page: &Page) -> Vec<String> {
+    let standbys = page.members.iter().filter_map(|it| losses::of_standby(page, it));
+    let site = (page.site.follows() && status.site_link.diverged)
+        .then(|| "the WAL of this site that the other site lacks".to_owned());
+    standbys.chain(site).filter(|_| page.paused).collect()
+}
+
 fn check_running(status: &Status) -> Result<(), ApiError> {
     match status.snapshot.server.state {
         ServerState::Stopped => Err(ApiError::new(409, "no_server", "PostgreSQL is down")),
@@ -416,7 +443,13 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
             if standing.is_some_and(|it| it.is_delayed) {
                 text += "; WARNING: the copy has all commits, also those that its delay holds back";
             }
-            return Ok(Plan::new(text, Executor::Reconciler(command)));
+            // Without a pause, ramd would remove the WAL of a standby by itself.
+            let paused = status.page.as_ref().ok().filter(|page| page.paused);
+            let kept = paused.and_then(|page| losses::of_standby(page, page.member(own)?));
+            let unsaved = (status.activity.last_error.starts_with(UNSAVED))
+                .then(|| format!("the commits of node {own} that ramd could not save"));
+            let plan = Plan::new(text, Executor::Reconciler(command));
+            return Ok(plan.destroying(Vec::from_iter(unsaved.or(kept))));
         }
         _ => {}
     }
@@ -493,7 +526,7 @@ mod tests {
     use crate::report::successor::RETURN_LOSS;
     use pgraft::cluster::PgRole;
     use pgraft::shmem::NodeState;
-    use pgraft::shmem::Standing;
+    use pgraft::shmem::{Presence, Standing};
 
     type Situation = fn(&mut Page);
     const TO_3: &str = "SELECT pgraft_transfer_leadership(3)";
@@ -546,6 +579,34 @@ mod tests {
         assert_eq!(refused(&Change::Resume {}, &status), (409, "in_recovery"));
         page_of(&mut status).view.members[0].reachable = Some(false);
         assert!(Change::Resume {}.plan(&status).is_ok());
+    }
+
+    #[test]
+    fn the_end_of_a_pause_destroys_the_wal_that_a_restored_primary_lacks() {
+        let mut status = standby();
+        let view = &mut page_of(&mut status).view;
+        let presence = |(id, timeline)| Presence { id, timeline, ..Presence::default() };
+        view.presences = [(1, 2), (2, 1), (3, 2)].map(presence).into();
+        let reinit = Change::Server { command: Command::Reinit, node: "2".into() };
+        let changes = [Change::Resume {}, Change::Pause { duration_ms: Some(Whole(1)) }, reinit];
+        for (paused, expected) in
+            [(false, None), (true, Some("the WAL of node 2 (node2) that the primary lacks"))]
+        {
+            page_of(&mut status).view.paused = paused;
+            for change in &changes {
+                let plan = change.plan(&status).unwrap();
+                assert_eq!(plan.destroys, Vec::from_iter(expected), "{change:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_plan_that_destroys_something_is_another_plan() {
+        let plan = switchover(None, None).plan(&primary()).unwrap();
+        assert_eq!(plan.clone().destroying(Vec::new()), plan);
+        let lossy = plan.clone().destroying(vec!["logical slot cdc".into()]);
+        assert!(lossy.text.ends_with("(node2); WARNING: this destroys logical slot cdc"));
+        assert_ne!(lossy.id(), plan.id());
     }
 
     #[test]

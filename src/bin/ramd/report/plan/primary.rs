@@ -6,7 +6,8 @@ use pgraft::raft::NodeId;
 use pgraft::shmem::{MemberView, RaftRole};
 
 use super::{
-    Executor, Plan, find_member, leading_role, name, no_quorum, page_without_login, usable_page,
+    Executor, NO_LOSS, Plan, find_member, leading_role, name, no_quorum, page_without_login,
+    usable_page,
 };
 use crate::model::answer::ApiError;
 use crate::model::cluster::Cluster;
@@ -75,14 +76,8 @@ pub fn runs_as_standby(page: &Page, primary: &MemberView) -> bool {
 
 fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
     let (from, to) = (name(primary), name(candidate));
-    let warning = match page.ready_slots(candidate.id) < page.ready_slots(primary.id) {
-        true => &format!(
-            "; WARNING: {to} lacks failover slots, which are lost unless it has them within 5 s"
-        ),
-        false => "",
-    };
     let role = leading_role(page);
-    let text = format!("move {role} from {from} to {to} without data loss{warning}");
+    let text = format!("move {role} from {from} to {to}{NO_LOSS}");
     let sql = Executor::LocalServer(format!("SELECT pgraft_transfer_leadership({})", candidate.id));
     Plan { candidate: Some(candidate.id), replaces: Some(primary.id), ..Plan::new(text, sql) }
 }
@@ -125,7 +120,7 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
     }
     let by_best = format!("replace {} by the best standby", name(primary));
     let text = match (best, page.members.iter().find(returns)) {
-        _ if !is_lost => format!("{by_best} without data loss"),
+        _ if !is_lost => format!("{by_best}{NO_LOSS}"),
         (Some(best), _) => format!("{by_best}; {}", expected_loss(status, page, primary, best)),
         // If the server that the log names still runs, the leader may promote that one again.
         (None, Some(former)) if !Member::new(status, page, primary).is_up() => replace(former),
