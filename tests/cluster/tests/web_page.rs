@@ -133,11 +133,16 @@ fn resumes_failover(page: &Browser, cluster: &Cluster) -> Result<u32> {
 
 fn switches_over(page: &Browser, cluster: &Cluster, from: u32, to: u32) -> Result<()> {
     await_text(page, "#topology", &format!("node{to}\n0 B behind"))?;
+    cluster.node(from).session()?.run("CREATE UNLOGGED TABLE carts AS SELECT 1 AS id")?;
     page.click("#switchover")?;
     page.press(&format!("node{to}"))?;
     page.click("#next")?;
     let plan = format!("move the primary from node {from} (node{from}) to node {to} (node{to})");
     await_text(page, "#outcome", &plan)?;
+    await_text(page, "#outcome", "this destroys the rows of unlogged tables")?;
+    let is_disabled = page.run("return document.getElementById('next').disabled")?;
+    equal(is_disabled.as_bool(), Some(true), "the button without a consent")?;
+    page.click("#force")?;
     expect(cluster.node(from).is_open_primary(), || format!("node {from} is not the primary"))?;
     page.click("#next")?;
     await_text(page, "#outcome", &format!("node {to} is the primary"))?;
