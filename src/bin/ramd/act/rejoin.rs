@@ -30,7 +30,7 @@ use crate::observe::server::Server;
 use crate::observe::snapshot::Snapshot;
 use crate::observe::sql::{Target, query};
 use crate::observe::unlogged_changes::check_rewind;
-use crate::observe::{control_data, primary, recovery, site};
+use crate::observe::{configuration, control_data, primary, recovery, site};
 
 /// A checkpoint may have much to write.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -296,6 +296,10 @@ impl<'a> Rejoin<'a> {
                 }
                 return Ok(false);
             }
+            Ok(
+                Saved::Incomplete(why @ Error::RemovedWal)
+                | Saved::Unknown(why @ Error::RemovedWal),
+            ) if self.has_archived() => (why, false),
             // Any session can skip the wait for standbys, so known commits stay in any mode.
             Ok(Saved::Incomplete(why)) => (why, true),
             Ok(Saved::Unknown(why)) => (why, !was_synchronous),
@@ -305,6 +309,15 @@ impl<'a> Rejoin<'a> {
             Error::Unsaved { why: why.to_string(), node: daemon.pgraft.node_name.clone() };
         record(Err(why));
         if is_kept { Err(unsaved) } else { Ok(false) }
+    }
+
+    /// Whether the WAL that the server has removed is in an archive. A primary archives it first.
+    fn has_archived(&self) -> bool {
+        let Rejoin { daemon, server, .. } = *self;
+        let mode = || configuration::value(&daemon.settings, server, "archive_mode");
+        control_data::read(server).is_ok_and(|control| control.was_primary())
+            && standby::has_restore_command(daemon, server.data())
+            && mode().is_ok_and(|mode| mode != "off")
     }
 
     fn pg_rewind(&self, more: &[&str]) -> Result<()> {

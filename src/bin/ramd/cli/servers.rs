@@ -2,13 +2,14 @@
 //! server, so the requests go to the nodes themselves.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::thread::{self, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use super::client::Client;
 use super::{Exit, Failure, How, Servers, change, print, restart};
+use crate::base::threads;
 use crate::model::change::{Change, Command, DRAIN_PATH};
 use crate::model::cluster::Cluster;
 use crate::model::member::{Member, State};
@@ -102,28 +103,27 @@ fn all(how: &How, command: Command) -> Result<Exit, Failure> {
     }
     let stop = || in_order(&how.confirmed(how.may_destroy), &client, &cluster, command);
     match cluster.members.iter().find(|it| it.is_primary() && it.is_up() && !how.mode.dry_run) {
-        Some(primary) => while_drained(&client_of(&client, primary)?, stop),
+        Some(primary) => while_drained(client_of(&client, primary)?, stop),
         None => stop(),
     }
 }
 
 /// Holds the new transactions of the `primary` during `work`. Their commits would wait for the
 /// stopped standbys, and their clients would never learn the outcome.
-fn while_drained<T>(primary: &Client, work: impl FnOnce() -> T) -> T {
+fn while_drained(
+    primary: Client,
+    work: impl FnOnce() -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
     // An error is no reason to keep the servers running. ramd 1.3 does not know this request.
-    let drain = || drop(primary.post(DRAIN_PATH, &json!({})));
+    let drain = move || drop(primary.post(DRAIN_PATH, &json!({})));
     drain();
-    let (working, ended) = channel::<()>();
-    thread::scope(|scope| {
-        scope.spawn(move || {
-            while ended.recv_timeout(DRAIN_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                drain();
-            }
-        });
-        let result = work();
-        drop(working);
-        result
-    })
+    let (_working, ended) = channel::<()>();
+    threads::spawn("pgraftctl drain", move || {
+        while ended.recv_timeout(DRAIN_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            drain();
+        }
+    })?;
+    work()
 }
 
 fn in_order(
