@@ -39,7 +39,7 @@ pub use server::{
     Backlog, Impairment, PgRole, Ping, ServerReport, SlotReport, WalStatus, WalStatusRequest,
     keeps_wal,
 };
-pub use server_message::{Claim, ServerMessage, SlotPosition};
+pub use server_message::{Claim, PhysicalSlot, ServerMessage, SlotPosition, SlotStart};
 pub use sessions::{OUTCOMES_MAX, Session, Sessions};
 pub use settings::{SettingChanges, SettingValues, SharedSettings};
 pub use site::{Site, SiteRole};

@@ -149,12 +149,17 @@ pub struct SlotReport {
     pub names: u32,
     /// Whether this standby has what it needs to synchronize them.
     pub can_synchronize: bool,
-    /// Whether the server's settings name standbys. They need updates even without slots.
+    /// Whether the server can have logical slots, or its settings name standbys for them.
     pub is_managed: bool,
     /// The sum of their confirmed positions. It changes whenever a consumer advances.
     pub progress: u64,
     /// The oldest WAL that a permanent physical slot keeps; 0: none.
     pub kept_lsn: u64,
+    /// A checksum of the names of the shared physical slots; on a standby, of those whose WAL it
+    /// keeps.
+    pub physical: u32,
+    /// Whether this standby is likely to get a slot that it lacks: it has not tried in vain.
+    pub is_copying: bool,
 }
 
 impl SlotReport {
@@ -163,11 +168,24 @@ impl SlotReport {
         primary.ready > 0 && self.names != primary.names
     }
 
+    /// Whether this standby lacks shared physical slots of the primary.
+    pub fn lacks_physical(&self, primary: &SlotReport) -> bool {
+        primary.physical != 0 && self.physical != primary.physical
+    }
+
+    /// Whether this standby lacks slots of the primary that it is likely to get in a moment.
+    pub fn awaits(&self, primary: &SlotReport) -> bool {
+        self.is_copying
+            && (self.lacks_physical(primary) || self.can_synchronize && self.lacks(primary))
+    }
+
     /// How many slots of the primary a promotion of this standby keeps. The permanent slots
     /// together count as one if the standby has the WAL that they need, which a new copy lacks.
+    /// So do the other physical slots.
     pub fn kept(&self, primary: &SlotReport) -> u32 {
         let has_wal = self.kept_lsn != 0 && keeps_wal(self.kept_lsn, primary.kept_lsn);
-        self.ready + u32::from(has_wal && primary.kept_lsn != 0)
+        let has_physical = primary.physical != 0 && self.physical == primary.physical;
+        self.ready + u32::from(has_wal && primary.kept_lsn != 0) + u32::from(has_physical)
     }
 }
 

@@ -190,6 +190,13 @@ pub(super) fn setting_named(name: &CStr) -> String {
     unsafe { setting(pg_sys::GetConfigOption(name.as_ptr(), true, false)) }
 }
 
+/// Whether nobody has set this setting of PostgreSQL.
+pub(super) fn is_default(name: &CStr) -> bool {
+    // SAFETY: the entry lives as long as the process, and only this thread's reload changes it.
+    let setting = unsafe { pg_sys::find_option(name.as_ptr(), false, true, 0).as_ref() };
+    setting.is_some_and(|setting| setting.source == pg_sys::GucSource::PGC_S_DEFAULT)
+}
+
 /// The value of a string setting, empty if it has none.
 ///
 /// # Safety

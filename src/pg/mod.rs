@@ -15,6 +15,7 @@
 //! - `report` — converts failures to errors with SQLSTATEs
 //! - `facts` — the state of this PostgreSQL server; `receiver`, `slots`, `synchronous`,
 //!   `timelines`, `configuration` and `wait_events` have one part each
+//! - `slot_copies` — marks the slots of users, and lets a copy begin where its original does
 //! - `reload_errors` — the errors that the postmaster logs during a reload
 //! - `site_generation` — tells a site that cannot log in of a promotion
 //! - `startup` — requests to the startup process; prevents a manual promotion
@@ -67,6 +68,7 @@ mod segment_end;
 mod sender;
 mod shared;
 mod site_generation;
+mod slot_copies;
 mod slots;
 mod snapshots;
 mod startup;

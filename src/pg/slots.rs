@@ -1,16 +1,24 @@
 //! The replication slots of this server, and the processes that use them.
 
 use std::ffi::CStr;
+use std::path::PathBuf;
 
 use pgrx::pg_sys::ReplicationSlotInvalidationCause::RS_INVAL_NONE;
 use pgrx::pg_sys::{self, WaitEventActivity, WaitEventClient};
 
-use super::{facts, sender, wait_events};
+use super::{facts, guc, sender, slot_copies, wait_events};
 use crate::server::reconciler::{Logical, LogicalSlot, Slot, WalSender};
 
 /// Calls `read` for each slot, under its lock: it must neither raise nor allocate. Other
 /// sessions may create or drop slots at any time.
 fn each<T>(read: impl Fn(&pg_sys::ReplicationSlot) -> T) -> impl Iterator<Item = T> {
+    each_mut(move |slot| read(slot))
+}
+
+/// The same for a function that may change the slot.
+pub(super) fn each_mut<T>(
+    visit: impl Fn(&mut pg_sys::ReplicationSlot) -> T,
+) -> impl Iterator<Item = T> {
     // SAFETY: the array has max_replication_slots entries as long as the server runs, each with a
     // lock that guards what is read.
     unsafe {
@@ -20,11 +28,21 @@ fn each<T>(read: impl Fn(&pg_sys::ReplicationSlot) -> T) -> impl Iterator<Item =
         (0..count).filter_map(move |n| {
             let slot = slots.add(n);
             pg_sys::SpinLockAcquire(&raw mut (*slot).mutex);
-            let found = (*slot).in_use.then(|| read(&*slot));
+            let found = (*slot).in_use.then(|| visit(&mut *slot));
             pg_sys::SpinLockRelease(&raw mut (*slot).mutex);
             found
         })
     }
+}
+
+/// Returns the persistent data of each slot.
+pub(super) fn data() -> impl Iterator<Item = pg_sys::ReplicationSlotPersistentData> {
+    each(|slot| slot.data)
+}
+
+/// A file in the directory of a slot, with which PostgreSQL removes it.
+pub(super) fn file(slot: &str, file: &str) -> PathBuf {
+    guc::data_directory().join("pg_replslot").join(slot).join(file)
 }
 
 /// Returns all physical slots.
@@ -43,11 +61,12 @@ pub(super) fn physical() -> Vec<Slot> {
             restart_lsn: data.restart_lsn,
             is_invalid: data.invalidated != RS_INVAL_NONE,
             has_xmin: [data.xmin, data.catalog_xmin] != [pg_sys::TransactionId::INVALID; 2],
+            scope: slot_copies::scope(&data),
         })
         .collect()
 }
 
-/// Returns all logical failover slots.
+/// Returns the logical slots.
 pub(super) fn logical() -> Logical {
     let found = each(|slot| (user(slot), slot.data)).filter(|(_, data)| data.failover);
     let slots = found.map(|(user, data)| LogicalSlot {
@@ -59,18 +78,47 @@ pub(super) fn logical() -> Logical {
         confirmed_lsn: data.confirmed_flush,
         id: sender::slot_id(&name(&data)),
     });
+    let others = ordinary().filter(|data| data.invalidated == RS_INVAL_NONE);
     Logical {
         slots: slots.collect(),
-        is_enabled: facts::setting_named(c"wal_level") == "logical",
+        others: others.map(|data| (name(&data), slot_copies::scope(&data))).collect(),
+        is_enabled: can_decode(),
         has_feedback: facts::setting_named(c"hot_standby_feedback") == "on",
-        has_copied: wait_events::of_backends()
-            .any(|(_, event)| event == WaitEventActivity::WAIT_EVENT_REPLICATION_SLOTSYNC_MAIN),
+        is_feedback_unset: facts::is_default(c"hot_standby_feedback"),
+        has_copied: is_synchronization_idle(),
     }
+}
+
+/// Returns the logical slots without the option `failover`.
+pub(super) fn ordinary() -> impl Iterator<Item = pg_sys::ReplicationSlotPersistentData> {
+    data().filter(|data| data.database != pg_sys::InvalidOid && !data.failover)
+}
+
+/// Whether the WAL allows logical decoding.
+fn can_decode() -> bool {
+    #[cfg(feature = "pg19")]
+    {
+        unsafe extern "C-unwind" {
+            /// replication/logicalctl.h. The first logical slot turns it on.
+            fn IsLogicalDecodingEnabled() -> bool;
+        }
+        // SAFETY: reads a flag in shared memory under its lock.
+        if unsafe { IsLogicalDecodingEnabled() } {
+            return true;
+        }
+    }
+    facts::setting_named(c"wal_level") == "logical"
+}
+
+/// Whether PostgreSQL's slot synchronization worker waits for its next round.
+pub(super) fn is_synchronization_idle() -> bool {
+    wait_events::of_backends()
+        .any(|(_, event)| event == WaitEventActivity::WAIT_EVENT_REPLICATION_SLOTSYNC_MAIN)
 }
 
 /// Returns the names of all logical slots.
 pub(super) fn logical_names() -> impl Iterator<Item = String> {
-    each(|slot| slot.data).filter(|data| data.database != pg_sys::InvalidOid).map(|it| name(&it))
+    data().filter(|data| data.database != pg_sys::InvalidOid).map(|it| name(&it))
 }
 
 /// Whether the slot was copied from another server. That remains so after a promotion.

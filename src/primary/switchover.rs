@@ -9,7 +9,8 @@
 //! 4. The log names the next primary. Until then, the switchover can be cancelled, and the commits
 //!    that wait continue.
 //!
-//! Before step 1, the next primary gets a few seconds to bring its failover slots up to date.
+//! Before step 1, the next primary gets a few seconds to bring its copies of slots up to date.
+//! The switchover is cancelled if it would lose a slot that a later attempt can keep.
 //! Then it catches up with the WAL that exists (`catch_up`).
 //! If commits wait for more standbys than the next primary, the others pause only after step 2.
 
@@ -71,7 +72,8 @@ pub(super) struct Switchover {
 
 #[derive(Debug)]
 enum Step {
-    /// This node's worker reports its failover slots, unless it has none. Commits go on.
+    /// This node's worker reports its slots, unless it can have no logical ones and has no others.
+    /// Commits go on.
     ReadingSlots { until_ns: Option<u64> },
     /// The next primary copies them, up to this `SlotReport::progress`. Commits go on.
     AwaitingSlots { progress: u64 },
@@ -124,7 +126,7 @@ impl Switchover {
     fn awaits_slots(&mut self, now: &Observed<'_>, actions: &mut Vec<Action>) -> bool {
         let (own, copies) = (now.own_report().slots, now.report_of(self.to).slots);
         if let Step::ReadingSlots { until_ns } = &mut self.step {
-            if own.ready > 0 && until_ns.is_none() {
+            if (own.ready > 0 || own.is_managed || own.physical != 0) && until_ns.is_none() {
                 *until_ns = Some(now.now_ns + REPORT_NS);
                 actions.push(Action::RefreshReport);
             }
@@ -137,11 +139,14 @@ impl Switchover {
         // A slot may have been dropped since.
         let is_behind = copies.progress < progress.min(own.progress);
         let can_copy = copies.can_synchronize && now.streams(self.to);
-        if can_copy && (copies.lacks(&own) || is_behind) && now.now_ns < self.until_ns {
+        let is_due = (can_copy && (copies.lacks(&own) || is_behind)) || copies.awaits(&own);
+        if is_due && now.now_ns < self.until_ns {
             return true;
         }
-        if copies.lacks(&own) {
-            let text = format!("node {} lacks failover slots, which the switchover loses", self.to);
+        if self.check_slots(now).is_err() {
+            return false;
+        } else if copies.lacks(&own) || copies.lacks_physical(&own) {
+            let text = format!("node {} lacks slots, which the switchover loses", self.to);
             actions.push(Action::Log(Level::Warn, text));
         } else if is_behind {
             let text = format!("failover slots are behind on node {}", self.to);
@@ -151,6 +156,15 @@ impl Switchover {
         self.catch_up = CatchUp::start(now.now_ns, self.until_ns + CATCH_UP_NS);
         self.request_flush(now, actions);
         false
+    }
+
+    /// Fails if the next primary lacks slots that it is about to get. If it has tried in vain, the
+    /// plan of `pgraftctl` has listed them, and the user has accepted their loss.
+    fn check_slots(&self, now: &Observed<'_>) -> Result<(), String> {
+        match !self.is_needed && now.report_of(self.to).slots.awaits(&now.own_report().slots) {
+            true => Err(format!("node {} has not copied all replication slots yet", self.to)),
+            false => Ok(()),
+        }
     }
 
     /// Continues to let the next primary catch up.
@@ -278,6 +292,8 @@ impl Switchover {
         if self.awaits_slots(now, actions) {
             return Ok(());
         }
+        // Also for a slot that was created meanwhile.
+        self.check_slots(now)?;
         if matches!(self.step, Step::Probing) {
             self.probe(now, actions)?;
         } else if now.now_ns >= self.until_ns {

@@ -2,7 +2,8 @@
 //! settings of the cluster stay, because applications rely on them.
 
 use super::reconciler::{
-    AdminCommand, STORED_NAMES, SYNCHRONOUS_STANDBY_NAMES, SavedSettings, Slot,
+    AdminCommand, FEEDBACK, FEEDBACK_ON, STORED_NAMES, SYNCHRONOUS_STANDBY_NAMES, SavedSettings,
+    Scope, Slot,
 };
 use crate::cluster::settings::slot_names;
 use crate::cluster::{SettingChanges, SettingValues};
@@ -35,6 +36,7 @@ pub fn settings(
         STORED_NAMES => true,
         "recovery_min_apply_delay" => saved.apply_delay.is_some(),
         "sync_replication_slots" => is_leaving,
+        FEEDBACK => value == FEEDBACK_ON,
         _ => false,
     };
     let own = present.iter().filter(|(name, value)| is_of_cluster(name, value));
@@ -50,10 +52,14 @@ pub fn settings(
     changes
 }
 
-/// The commands that drop the slots of pgraft. Nothing would advance them.
-pub fn slots(slots: &[Slot], saved: &SavedSettings) -> Vec<AdminCommand> {
+/// The commands that drop the slots of pgraft. Nothing would advance them. `has_copies`: the server
+/// is a standby that leaves, so its shared slots are those of another server.
+pub fn slots(slots: &[Slot], saved: &SavedSettings, has_copies: bool) -> Vec<AdminCommand> {
     let permanent = Vec::from_iter(slot_names(saved.slots.as_deref().unwrap_or_default()));
-    let is_unused = |slot: &Slot| !slot.is_active && permanent.contains(&slot.name.as_str());
+    let is_unused = |slot: &Slot| {
+        let is_copy = has_copies && slot.scope == Scope::Shared;
+        !slot.is_active && (is_copy || permanent.contains(&slot.name.as_str()))
+    };
     let ours = slots.iter().filter(|slot| is_ours(&slot.name) || is_unused(slot));
     ours.map(|slot| AdminCommand::DropSlot { name: slot.name.clone() }).collect()
 }

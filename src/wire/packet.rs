@@ -10,8 +10,8 @@ use super::layout::{enums, structs};
 use super::testing::Sample;
 use crate::cluster::{
     Address, Answer, Backlog, Claim, Demand, Impairment, LeaderRequest, NoPrimary, PgRole,
-    Problems, Runner, ServerMessage, ServerReport, SlotPosition, SlotReport, Uuid, Version,
-    WalPositions, WalStatus, WalStatusRequest,
+    PhysicalSlot, Problems, Runner, ServerMessage, ServerReport, SlotPosition, SlotReport,
+    SlotStart, Uuid, Version, WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::raft::{Entry, LogIndex, MEMBERS_MAX, Message, NodeId};
 use crate::random::Random;
@@ -269,7 +269,14 @@ structs! {
         own_stop, is_incomplete,
     };
     SlotPosition { name: valid_name, confirmed_lsn, id };
-    SlotReport { ready, names, can_synchronize, is_managed, progress, kept_lsn };
+    PhysicalSlot { name: valid_name, restart_lsn, is_shared };
+    SlotStart {
+        name: valid_name, timeline, restart_lsn, catalog_xmin, snapshot, end_lsn, mappings,
+    };
+    SlotReport {
+        ready, names, can_synchronize, is_managed, progress, kept_lsn, physical since V1_4,
+        is_copying since V1_4,
+    };
     WalStatusRequest {
         term, round, epoch, pause_replication, source since V1_1, hurries since V1_3,
     };
@@ -327,6 +334,9 @@ enums! {
         1 = Question { mark },
         2 = Answer { mark, claim },
         3 = FailoverSlots { timeline, slots },
+        4 = PhysicalSlots since V1_4 { timeline, slots },
+        5 = SlotStartRequest since V1_4 { name: valid_name },
+        6 = SlotStart since V1_4 (start),
     };
     Claim "claim to a WAL sender" {
         1 = Own,

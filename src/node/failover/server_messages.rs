@@ -1,6 +1,6 @@
 //! Carries the messages between the reconcilers of the members.
 
-use crate::cluster::{Claim, ServerMessage, Version};
+use crate::cluster::{Claim, ServerMessage};
 use crate::node::context::Context;
 use crate::node::effects::Effects;
 use crate::node::event::ToMain;
@@ -11,7 +11,7 @@ use crate::wire::Packet;
 pub(crate) fn send<E: Effects>(cx: &mut Context<E>, to: NodeId, message: ServerMessage) {
     let Some(peer) = cx.peers.get(to) else { return };
     match message {
-        _ if peer.hello.versions.newest.min(cx.latest) >= Version::V1_3 => {
+        _ if peer.hello.versions.newest.min(cx.latest) >= message.since() => {
             cx.send(to, Packet::Server(message));
         }
         // An earlier version cannot vouch, and commits must go on during an upgrade.

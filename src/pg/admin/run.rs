@@ -12,9 +12,9 @@ use pgrx::pg_sys::panic::CaughtError;
 use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{Lane, login};
-use crate::pg::{facts, fence, guc, shared, slots};
+use crate::pg::{facts, fence, guc, shared, slot_copies, slots};
 use crate::server::auto_conf;
-use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, decode};
+use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, Scope, decode};
 use crate::storage::replace_data_file;
 use crate::text::one_line;
 
@@ -91,7 +91,7 @@ fn describe(command: &AdminCommand, error: &CaughtError) -> String {
     | CaughtError::RustPanic { ereport: report, .. }) = error;
     match command {
         AdminCommand::Login { name, .. } => login::failure(name, report.message()),
-        AdminCommand::CreateSlot { name, .. }
+        AdminCommand::CreateSlot { name, .. } | AdminCommand::CopySlot { name, .. }
             if report.sql_error_code() == PgSqlErrorCode::ERRCODE_CONFIGURATION_LIMIT_EXCEEDED =>
         {
             format!("max_replication_slots is too low for replication slot {name}")
@@ -110,6 +110,7 @@ fn carry_out(command: &AdminCommand) -> Result<(), String> {
         }
         AdminCommand::AwaitReload => await_reload(),
         AdminCommand::CreateSlot { name, reserve } => create_slot(name, *reserve),
+        AdminCommand::CopySlot { name, reserve } => copy_slot(name, *reserve),
         AdminCommand::AdvanceSlot { name, lsn } => advance_slot(name, *lsn),
         AdminCommand::DropSlot { name } => drop_slot(name),
         AdminCommand::Login { name, conninfos } => {
@@ -254,18 +255,11 @@ fn startup_process() -> Option<i32> {
 
 fn create_slot(name: &str, reserve: bool) -> Result<(), String> {
     let c_name = c_string(name)?;
-    let name = c_name.as_ptr();
     // SAFETY: the calls of pg_create_physical_replication_slot(), in the same order. A slot that
     // this process has acquired stays where it is until it is released.
     unsafe {
         match find_slot(&c_name) {
-            Found::None => {
-                let persistent = pg_sys::ReplicationSlotPersistency::RS_PERSISTENT;
-                #[cfg(not(feature = "pg19"))]
-                pg_sys::ReplicationSlotCreate(name, false, persistent, false, false, false);
-                #[cfg(feature = "pg19")]
-                pg_sys::ReplicationSlotCreate(name, false, persistent, false, false, false, false);
-            }
+            Found::None => create(&c_name, pg_sys::ReplicationSlotPersistency::RS_PERSISTENT),
             Found::Idle => acquire(&c_name),
             // An active slot keeps what its standby needs.
             Found::InUse => return Ok(()),
@@ -281,6 +275,42 @@ fn create_slot(name: &str, reserve: bool) -> Result<(), String> {
         pg_sys::ReplicationSlotRelease();
     }
     Ok(())
+}
+
+/// The slot lasts only once it has its mark, without which it would count as a local one.
+fn copy_slot(name: &str, reserve: bool) -> Result<(), String> {
+    let c_name = c_string(name)?;
+    let Found::None = find_slot(&c_name) else { return Ok(()) };
+    create(&c_name, pg_sys::ReplicationSlotPersistency::RS_EPHEMERAL);
+    slot_copies::mark(name, Scope::Shared).map_err(|error| error.to_string())?;
+    // SAFETY: this process holds the slot.
+    unsafe {
+        if reserve {
+            pg_sys::ReplicationSlotReserveWal();
+        }
+        pg_sys::ReplicationSlotPersist();
+        pg_sys::ReplicationSlotRelease();
+    }
+    Ok(())
+}
+
+/// Creates a physical slot, which this process then holds.
+fn create(slot: &CStr, persistency: pg_sys::ReplicationSlotPersistency::Type) {
+    // SAFETY: this process holds no slot. If the name is taken, the call raises an ERROR.
+    unsafe {
+        #[cfg(not(feature = "pg19"))]
+        pg_sys::ReplicationSlotCreate(slot.as_ptr(), false, persistency, false, false, false);
+        #[cfg(feature = "pg19")]
+        pg_sys::ReplicationSlotCreate(
+            slot.as_ptr(),
+            false,
+            persistency,
+            false,
+            false,
+            false,
+            false,
+        );
+    }
 }
 
 fn advance_slot(name: &str, lsn: u64) -> Result<(), String> {

@@ -1,14 +1,15 @@
-//! Guards the consumers of logical failover slots.
+//! Guards the consumers of logical slots.
 //!
-//! - PostgreSQL sends a change once the slots in `synchronized_standby_slots` have advanced beyond
-//!   it, whoever has advanced them. pgraft also waits until the members themselves have it.
+//! - For a failover slot, PostgreSQL sends a change once the slots in `synchronized_standby_slots`
+//!   have advanced beyond it, whoever has advanced them. pgraft waits until the members themselves
+//!   have it, and does so for any slot. It also waits before it tells a client of a new slot, whose
+//!   snapshot shows all earlier commits.
 //! - An asynchronous failover may undo changes that a consumer has received. The consumer then asks
 //!   for a position on a timeline that was left, and PostgreSQL would skip all commits of the new
 //!   timeline before the same position. pgraft refuses such a start. The same applies to a former
 //!   primary that is named again, and continues its timeline.
 
 use std::fs;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use pgrx::pg_sys;
@@ -30,8 +31,10 @@ const WAIT_NS_MAX: u64 = 20_000_000_000;
 static SAFE_LSN: AtomicU64 = AtomicU64::new(0);
 /// A statement of this session reads a slot, and has not sent a row yet.
 static READS_SLOT: AtomicBool = AtomicBool::new(false);
+/// That slot may have lacked the option `failover` when the statement began.
+static HAD_ORDINARY_SLOT: AtomicBool = AtomicBool::new(false);
 
-/// Files with a number in the directory of a slot, with which PostgreSQL removes them.
+/// Files with a number in the directory of a slot.
 const ID: &str = "pgraft.id";
 const STARTED_ON: &str = "pgraft.timeline";
 const REFUSED_LSN: &str = "pgraft.refused";
@@ -42,16 +45,12 @@ fn deposed_on(timeline: u32) -> String {
     format!("pgraft.deposed.{timeline}")
 }
 
-fn path(slot: &str, file: &str) -> PathBuf {
-    guc::data_directory().join("pg_replslot").join(slot).join(file)
-}
-
 fn read(slot: &str, file: &str) -> u64 {
-    fs::read_to_string(path(slot, file)).map_or(0, |text| text.trim().parse().unwrap_or(0))
+    fs::read_to_string(slots::file(slot, file)).map_or(0, |text| text.trim().parse().unwrap_or(0))
 }
 
 fn write(slot: &str, file: &str, number: u64) -> Result<(), StorageError> {
-    replace_file(&path(slot, file), format!("{number}\n"), 0o640)
+    replace_file(&slots::file(slot, file), format!("{number}\n"), 0o640)
 }
 
 /// [`crate::cluster::SlotPosition::id`]
@@ -124,7 +123,7 @@ pub(super) extern "C-unwind" fn start() {
         report::raise_consumer_ahead(&name, start_lsn, switch);
     } else if start_lsn != 0 || refused_lsn == 0 {
         // The file exists only on a former primary.
-        let _ = fs::remove_file(path(&name, &deposed));
+        let _ = fs::remove_file(slots::file(&name, &deposed));
     }
 }
 
@@ -153,27 +152,38 @@ fn first_lsn(command: &str) -> Option<u64> {
 #[inline]
 pub(super) fn before_message(message: &[u8]) {
     let [b'w', rest @ ..] = message else { return };
-    // SAFETY: the slot that this process holds, and the position that only it writes.
-    let (is_failover, decoded_lsn) =
-        unsafe { ((*pg_sys::MyReplicationSlot).data.failover, (*pg_sys::MyWalSnd).sentPtr) };
+    // SAFETY: only this process writes the position.
+    let decoded_lsn = unsafe { (*pg_sys::MyWalSnd).sentPtr };
     // The record that causes the message begins where the last one ended.
     let lsn = rest.first_chunk().map_or(0, |lsn| u64::from_be_bytes(*lsn)).max(decoded_lsn + 1);
-    if is_failover && lsn > SAFE_LSN.load(Ordering::Relaxed) {
+    if lsn > SAFE_LSN.load(Ordering::Relaxed) {
         await_members(lsn, WAIT_NS_MAX);
     }
+}
+
+/// This WAL sender has created a logical slot, and is about to tell its client.
+pub(super) fn before_new_slot() {
+    // SAFETY: the slot that this process holds.
+    let lsn = unsafe { (*pg_sys::MyReplicationSlot).data.confirmed_flush };
+    shared::worker_area().senders.announce();
+    await_members(lsn, u64::MAX);
 }
 
 /// A statement calls a function such as `pg_logical_slot_get_changes()`.
 pub(in crate::pg) fn before_changes_by_sql() {
     super::wrap_output();
     READS_SLOT.store(true, Ordering::Relaxed);
+    HAD_ORDINARY_SLOT.store(slots::ordinary().next().is_some(), Ordering::Relaxed);
 }
 
-/// Waits before the first row of such a statement, if a stranger may have released the changes. The
-/// function has consumed them by now, so an error would lose them.
+/// Waits before the first row of such a statement, if PostgreSQL may not have waited, or a stranger
+/// may have released the changes. The function has consumed them by now, so an error would lose
+/// them.
 pub(super) fn before_row() {
     let is_stranger = |pid| !shared::worker_area().senders.is_vouched(pid);
-    if READS_SLOT.swap(false, Ordering::Relaxed) && slots::users_of_members().any(is_stranger) {
+    if READS_SLOT.swap(false, Ordering::Relaxed)
+        && (HAD_ORDINARY_SLOT.load(Ordering::Relaxed) || slots::users_of_members().any(is_stranger))
+    {
         await_members(facts::end_of_wal(facts::role()).0, u64::MAX);
     }
 }

@@ -14,6 +14,7 @@ pub(super) use members::{MemberSenders, mark};
 
 use std::ffi::{c_char, c_int};
 use std::ptr;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::pg_sys;
 
@@ -22,6 +23,7 @@ const COPY_BOTH_RESPONSE: u8 = b'W';
 const COPY_DATA: u8 = b'd';
 const COPY_DONE: u8 = b'c';
 const DATA_ROW: u8 = b'D';
+const ERROR_RESPONSE: u8 = b'E';
 
 /// `PQcommMethods` in libpq/libpq.h, the same in 17 to 19; pgrx has no binding.
 #[repr(C)]
@@ -42,6 +44,9 @@ unsafe extern "C-unwind" {
 /// The functions that this process had before; null until they are wrapped.
 static mut WRAPPED: *const Methods = ptr::null();
 
+/// The last message is an error of a process that holds a slot.
+static HAS_FAILED_WITH_SLOT: AtomicBool = AtomicBool::new(false);
+
 /// Wraps the functions of this process. The wrappers have no guard, so an ERROR jumps over them:
 /// nothing in them may need to be dropped.
 pub(super) fn wrap_output() {
@@ -50,7 +55,8 @@ pub(super) fn wrap_output() {
     unsafe {
         if WRAPPED.is_null() {
             WRAPPED = PqCommMethods;
-            let own = Methods { flush_if_writable, putmessage, putmessage_noblock, ..*WRAPPED };
+            let own =
+                Methods { flush, flush_if_writable, putmessage, putmessage_noblock, ..*WRAPPED };
             PqCommMethods = Box::leak(Box::new(own));
         }
     }
@@ -74,12 +80,33 @@ unsafe extern "C-unwind" fn putmessage(kind: c_char, data: *const c_char, bytes:
     match (kind as u8, is_slot_logical()) {
         (COPY_BOTH_RESPONSE, Some(true)) => consumers::start(),
         (COPY_BOTH_RESPONSE, Some(false)) => members::start(),
+        // `putmessage_noblock` enlarges the buffer, and calls this function again.
+        (ERROR_RESPONSE, Some(_)) if !HAS_FAILED_WITH_SLOT.swap(true, Ordering::Relaxed) => {
+            // SAFETY: the arguments are unchanged.
+            unsafe { ((*WRAPPED).putmessage_noblock)(kind, data, bytes) };
+            return 0;
+        }
+        // SAFETY: set when the process read its startup packet.
+        (DATA_ROW, Some(true)) if unsafe { pg_sys::am_walsender } => consumers::before_new_slot(),
         (DATA_ROW | COPY_DATA, None) => consumers::before_row(),
         (kind, None) => super::read::before_output(kind),
         _ => {}
     }
     // SAFETY: the arguments are unchanged.
     unsafe { ((*WRAPPED).putmessage)(kind, data, bytes) }
+}
+
+/// A process releases its slot only after it has sent its error. It must not wait for a client that
+/// is gone, because a checkpoint that invalidates the slot waits for that process.
+unsafe extern "C-unwind" fn flush() -> c_int {
+    // SAFETY: both functions send what the process has buffered. If the session goes on, its next
+    // flush sends the rest.
+    unsafe {
+        match HAS_FAILED_WITH_SLOT.swap(false, Ordering::Relaxed) {
+            true => ((*WRAPPED).flush_if_writable)(),
+            false => ((*WRAPPED).flush)(),
+        }
+    }
 }
 
 /// A WAL sender sends all messages of its stream by this function.

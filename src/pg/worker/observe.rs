@@ -17,7 +17,7 @@ use crate::pg::{
 };
 use crate::server::reconciler::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings,
-    SharedFiles, Source, SynchronousReplication, WalReceiver,
+    SharedFiles, Source, SynchronousReplication, WalReceiver, WalSpace,
 };
 use crate::sys;
 
@@ -68,6 +68,7 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         is_being_replaced: guc::data_directory().join(REPLACED_FILE).exists(),
         other_generation: std::fs::read_to_string(guc::data_directory().join(GENERATION_FILE))
             .map_or(0, |text| text.trim().parse().unwrap_or(0)),
+        wal_space: wal_space(lsn),
         slots: slots::physical(),
         logical: slots::logical(),
         archives_wal: facts::archives_wal(),
@@ -76,6 +77,15 @@ pub(super) fn server(config: &Config, admin_worker: AdminWorker, files: &Files) 
         shared: shared_files(),
         admin_worker,
     }
+}
+
+fn wal_space(end_lsn: u64) -> WalSpace {
+    let kept_bytes = (u64::from(facts::settings().wal_keep_mb) << 20).max(4 * wal_segment::bytes());
+    // The disk may hang, so it is asked only when the answer matters.
+    let is_behind = |lsn| lsn != 0 && lsn + kept_bytes < end_lsn;
+    let matters = slots::data().any(|slot| is_behind(slot.restart_lsn));
+    let folder = matters.then(|| std::fs::File::open(guc::data_directory().join("pg_wal")).ok());
+    WalSpace { kept_bytes, free_bytes: folder.flatten().as_ref().and_then(sys::free_bytes) }
 }
 
 pub(super) fn saved_settings() -> SavedSettings {

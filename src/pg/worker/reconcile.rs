@@ -10,8 +10,8 @@ use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::{
-    configuration, facts, receiver, sender, shared, slots, startup, superseded_wal, synchronous,
-    timeline_end, timelines, wait_events, wal_on_disk,
+    configuration, facts, receiver, sender, shared, slot_copies, slots, startup, superseded_wal,
+    synchronous, timeline_end, timelines, wait_events, wal_on_disk,
 };
 use crate::raft::NodeId;
 use crate::server::reconciler::{Action, AdminWorker, Reconciler, Server};
@@ -193,8 +193,16 @@ impl Reconciliation {
                 slots::signal_sender(pid, libc::SIGTERM);
             }
             Action::Tell(to, message) => node.tell(to, message),
-            // PostgreSQL may have dropped the slot. Otherwise, a later plan repeats this.
+            // PostgreSQL may have dropped the slot. Otherwise, a later plan repeats these.
             Action::SetSlotId(slot, id) => _ = sender::set_slot_id(&slot, id),
+            Action::MarkSlot(slot, scope) => _ = slot_copies::mark(&slot, scope),
+            Action::BeginSlot(start) => _ = slot_copies::begin_at(&start),
+            Action::MoveSlotBack(slot, lsn) => slot_copies::move_back(&slot, lsn),
+            Action::SendSlotStart(to, slot) => {
+                if let Some(start) = slot_copies::start_of(&slot) {
+                    node.tell(to, ServerMessage::SlotStart(start.into()));
+                }
+            }
             Action::PromptStandbys => synchronous::prompt_standbys(),
             Action::SaveSetting(setting, value) => {
                 replace_data_file(&configuration::saved_file(setting), &value)

@@ -107,7 +107,8 @@ impl Release {
             log::info!("this server belongs to no cluster: resetting {names}");
             configuration::write(&changes)?;
         }
-        let commands = release::slots(&slots::physical(), &saved);
+        let has_copies = self.is_leaving && facts::has_standby_signal();
+        let commands = release::slots(&slots::physical(), &saved, has_copies);
         if !commands.is_empty() {
             self.admin_worker = Some(AdminProcess::start(Lane::Changes, &commands)?);
             return Ok(false);

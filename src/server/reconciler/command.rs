@@ -31,6 +31,13 @@ pub enum AdminCommand {
         /// Whether the slot keeps WAL from now on.
         reserve: bool,
     },
+    /// Create the copy of a shared physical slot, unless a slot has that name.
+    CopySlot {
+        /// The name of the slot.
+        name: String,
+        /// Whether the slot keeps WAL from now on.
+        reserve: bool,
+    },
     /// Let a physical replication slot keep nothing but the WAL from a position on, or record that
     /// the consumer of a failover slot has confirmed that position.
     AdvanceSlot {
@@ -75,6 +82,8 @@ impl AdminCommand {
             AdminCommand::AwaitReload => vec!["await reload"],
             AdminCommand::CreateSlot { name, reserve: true } => vec!["create reserved slot", name],
             AdminCommand::CreateSlot { name, reserve: false } => vec!["create slot", name],
+            AdminCommand::CopySlot { name, reserve: true } => vec!["copy reserved slot", name],
+            AdminCommand::CopySlot { name, reserve: false } => vec!["copy slot", name],
             AdminCommand::DropSlot { name } => vec!["drop slot", name],
             AdminCommand::SwitchWal => vec!["switch wal"],
             AdminCommand::Login { name, conninfos } => vec!["login", name, conninfos],
@@ -92,6 +101,8 @@ impl AdminCommand {
             "await reload" => AdminCommand::AwaitReload,
             "create reserved slot" => AdminCommand::CreateSlot { name: text()?, reserve: true },
             "create slot" => AdminCommand::CreateSlot { name: text()?, reserve: false },
+            "copy reserved slot" => AdminCommand::CopySlot { name: text()?, reserve: true },
+            "copy slot" => AdminCommand::CopySlot { name: text()?, reserve: false },
             "advance slot" => {
                 AdminCommand::AdvanceSlot { name: text()?, lsn: text()?.parse().ok()? }
             }
@@ -144,6 +155,8 @@ mod tests {
             AdminCommand::DropSlot { name: name() },
             AdminCommand::CreateSlot { name: name(), reserve: true },
             AdminCommand::CreateSlot { name: name(), reserve: false },
+            AdminCommand::CopySlot { name: name(), reserve: true },
+            AdminCommand::CopySlot { name: name(), reserve: false },
             AdminCommand::Set { name: "primary_conninfo".to_owned(), value: String::new() },
             AdminCommand::Set { name: "x".to_owned(), value: "a 'quoted' \\ värde".to_owned() },
             AdminCommand::Reset { name: "restore_command".to_owned() },

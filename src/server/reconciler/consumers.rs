@@ -8,8 +8,12 @@
 //! - PostgreSQL knows a slot only by its name. If one is dropped and created again, the copies of
 //!   its predecessor may stay, with an earlier or a later position. So the primary gives each slot
 //!   an id, and the standbys drop copies that have another one.
+//! - A new copy gets ready only when the consumer advances, unless the standby learns where the
+//!   original begins (`src/pg/slot_copies.rs`).
 
-use crate::cluster::{ServerMessage, SlotPosition};
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::cluster::{ServerMessage, SlotPosition, SlotStart};
 use crate::raft::NodeId;
 use crate::server::{DesiredRole, DesiredState};
 
@@ -21,12 +25,26 @@ pub(super) struct Consumers {
     heard: Vec<(NodeId, u32, Vec<SlotPosition>)>,
     /// The ids in the last list that was sent.
     told: Vec<u64>,
+    /// The slots whose start a standby has asked for.
+    requests: BTreeSet<(NodeId, String)>,
+    /// The answers of the primary that no plan has used yet.
+    starts: BTreeMap<String, SlotStart>,
+    /// A slot of the primary that has the name of a local one.
+    clash: Option<String>,
 }
 
 impl Consumers {
     pub(super) fn hear(&mut self, from: NodeId, timeline: u32, slots: Vec<SlotPosition>) {
         self.heard.retain(|(node, ..)| *node != from);
         self.heard.push((from, timeline, slots));
+    }
+
+    pub(super) fn take_request(&mut self, from: NodeId, name: String) {
+        self.requests.insert((from, name));
+    }
+
+    pub(super) fn take_start(&mut self, start: SlotStart) {
+        self.starts.insert(start.name.clone(), start);
     }
 
     /// `is_due`: the time for the regular list has come.
@@ -37,12 +55,21 @@ impl Consumers {
         server: &Server,
         to_do: &mut Changes,
     ) {
+        let (requests, starts) =
+            (std::mem::take(&mut self.requests), std::mem::take(&mut self.starts));
         let (timeline, partners) = match desired.role {
             DesiredRole::Primary { .. } if server.is_primary() => {
+                let answers =
+                    requests.into_iter().map(|(to, name)| Action::SendSlotStart(to, name));
+                to_do.actions.extend(answers);
                 (server.timeline, desired.slots.clone())
             }
             DesiredRole::Standby { primary, .. } if server.is_standby() => {
-                (server.recovery.replayed_timeline, [primary].into())
+                let timeline = server.recovery.replayed_timeline;
+                let starts = starts.into_values().filter(|start| start.timeline == timeline);
+                to_do.actions.extend(starts.map(|start| Action::BeginSlot(start.into())));
+                self.report_clash(server, to_do);
+                (timeline, [primary].into())
             }
             _ => return self.heard.clear(),
         };
@@ -66,6 +93,21 @@ impl Consumers {
         });
         let message = ServerMessage::FailoverSlots { timeline, slots: slots.collect() };
         to_do.actions.extend(partners.into_iter().map(|node| Action::Tell(node, message.clone())));
+    }
+
+    /// PostgreSQL stops copying all slots at one whose name is taken.
+    fn report_clash(&mut self, server: &Server, to_do: &mut Changes) {
+        let is_taken = |name: &String| server.logical.others.iter().any(|(own, _)| own == name);
+        if let Some((.., slots)) = self.heard.last() {
+            self.clash = slots.iter().map(|slot| &slot.name).find(|it| is_taken(it)).cloned();
+        }
+        self.clash = self.clash.take().filter(is_taken);
+        to_do.warnings.extend(self.clash.iter().map(|name| {
+            format!(
+                "this standby cannot copy the logical slots of the primary, because it has a slot \
+                 \"{name}\" of its own: drop that one"
+            )
+        }));
     }
 }
 

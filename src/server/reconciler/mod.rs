@@ -15,6 +15,8 @@
 //! - `confirmers`: which standbys confirm commits in time
 //! - `senders`: which WAL senders serve members
 //! - `slots`, `logical`: physical replication slots, and logical failover slots; with `consumers`
+//! - `copies`: which slots of users exist on all servers
+//! - `lost`: the limits for the slot of a lost member
 //! - `shared`: the settings of the cluster
 //! - `command`: changes that need a database connection
 
@@ -23,7 +25,9 @@ mod backlog;
 mod command;
 mod confirmers;
 mod consumers;
+mod copies;
 mod logical;
+mod lost;
 mod replication;
 mod senders;
 mod server;
@@ -35,7 +39,9 @@ mod synchronous;
 mod tests;
 
 pub use command::{AdminCommand, COMMANDS_BYTES_MAX, decode, encode};
-pub use logical::{Logical, LogicalSlot};
+pub use copies::{LOCAL_FILE, SHARED_FILE, Scope};
+pub use logical::{FEEDBACK, FEEDBACK_ON, Logical, LogicalSlot};
+pub use lost::WalSpace;
 pub use replication::parameters;
 pub use senders::{MemberSender, WalSender, not_vouched};
 pub use server::{
@@ -54,7 +60,7 @@ use std::time::Duration;
 use crate::backoff::Backoff;
 use crate::cluster::{
     Backlog, DAMAGED_WAL, Impairment, ServerMessage, ServerReport, SettingChanges, SlotReport,
-    WalStatus, WalStatusRequest,
+    SlotStart, WalStatus, WalStatusRequest,
 };
 use crate::raft::{LogIndex, NodeId};
 
@@ -103,6 +109,14 @@ pub enum Action {
     Tell(NodeId, ServerMessage),
     /// Record the id of this failover slot.
     SetSlotId(String, u64),
+    /// Mark this slot as shared or local.
+    MarkSlot(String, Scope),
+    /// Let this physical slot keep the WAL from an earlier position on, if that still exists.
+    MoveSlotBack(String, u64),
+    /// Tell a member where this logical slot begins.
+    SendSlotStart(NodeId, String),
+    /// Let the copy of a logical slot begin there, too.
+    BeginSlot(Box<SlotStart>),
     /// Save a value in the data directory, durably.
     SaveSetting(SavedSetting, String),
     /// Delete a saved value.
@@ -279,6 +293,8 @@ pub struct Reconciler {
     synchronization: logical::Synchronization,
     senders: senders::Senders,
     consumers: consumers::Consumers,
+    copies: copies::Copies,
+    lost: lost::LostMembers,
     is_report_requested: bool,
     reported: ServerReport,
     reported_ns: u64,
@@ -314,6 +330,13 @@ impl Reconciler {
             ServerMessage::FailoverSlots { timeline, slots } => {
                 self.consumers.hear(from, timeline, slots);
             }
+            ServerMessage::PhysicalSlots { timeline, slots } => {
+                if let Some(desired) = &self.desired {
+                    self.copies.hear(desired, timeline, slots);
+                }
+            }
+            ServerMessage::SlotStartRequest { name } => self.consumers.take_request(from, name),
+            ServerMessage::SlotStart(start) => self.consumers.take_start(*start),
         }
     }
 
@@ -358,6 +381,7 @@ impl Reconciler {
         let is_replaced = server.is_standby() && server.now_ns < self.replaced_until_ns;
         let is_overridden = (self.desired.as_ref())
             .is_some_and(|desired| server.is_standby() && is_overridden(desired, &server.settings));
+        let slots = SlotReport { physical: self.copies.checksum(server), ..report.slots };
         ServerReport {
             impairment: (report.impairment)
                 .or(is_replaced.then_some(Impairment::BeingReplaced))
@@ -367,7 +391,7 @@ impl Reconciler {
             names_confirmed: self.confirmation.confirmed(),
             backlog: self.backlog,
             has_own_standbys: has_own_standbys(&server.settings),
-            slots: self.synchronization.current(report.slots, server),
+            slots: self.synchronization.current(slots, server),
             ..report
         }
     }
@@ -597,7 +621,11 @@ impl Reconciler {
         // of the log have former members and roles, by which a needed slot would be dropped.
         let knows_log = desired.delay_ms.is_some() || *role == DesiredRole::Removed;
         if let Some(retention) = retention.filter(|_| desired.epoch > 0 && knows_log) {
+            self.lost.plan(&desired, server, to_do);
+            let needs_wal = self.synchronization.needs_wal(&desired, server);
             let retention = |node| match desired.indirect.get(&node) {
+                _ if self.lost.is_given_up(node) => Retention::KeepNothing,
+                _ if needs_wal && slots::keeps_wal_for(node, server) => Retention::KeepWal,
                 Some(Supply::ThisServer | Supply::Delayed) => Retention::KeepWal,
                 Some(Supply::Archive) => Retention::KeepNothing,
                 Some(Supply::OtherServer) | None if desired.leads_site => Retention::KeepWal,
@@ -605,7 +633,9 @@ impl Reconciler {
             };
             to_do.commands.extend(slots::commands(&server.slots, &desired.slots, retention));
         }
-        self.synchronization.plan(&desired, self.primary_slots, server, to_do);
+        copies::mark(&desired, server, to_do);
+        let own_slots = self.report(server).slots;
+        self.synchronization.plan(&desired, own_slots, self.primary_slots, server, to_do);
         let are_names_new = self.names_change.is_recent(server);
         let is_deposed =
             !is_standby && !matches!(role, DesiredRole::Primary { .. } | DesiredRole::Unchanged);
@@ -647,7 +677,9 @@ impl Reconciler {
         }
         if let Some(wanted) = desired.permanent_slots.as_ref().filter(|_| is_calm) {
             slots::keep(wanted, self.primary_slots.kept_lsn, server, to_do);
+            self.copies.follow(&desired, self.synchronization.is_steady(server), server, to_do);
         }
+        self.copies.tell(&desired, self.is_report_requested, server, to_do);
         if is_idle {
             self.positions.advance_slots(&desired.indirect, server, to_do);
         }

@@ -9,7 +9,7 @@ use crate::cluster::{
 use crate::raft::NodeId;
 use crate::text::one_line;
 
-use super::{Logical, SharedFiles, Slot, logical, slots};
+use super::{Logical, SharedFiles, Slot, WalSpace, logical, slots};
 
 /// The longest blocker that a node sends to the leader.
 const BLOCKER_BYTES_MAX: usize = 200;
@@ -60,7 +60,9 @@ pub struct Server {
     pub other_generation: u64,
     /// The physical replication slots.
     pub slots: Vec<Slot>,
-    /// The logical failover slots.
+    /// The space for the WAL that they keep.
+    pub wal_space: WalSpace,
+    /// The logical slots.
     pub logical: Logical,
     /// Whether the server archives WAL.
     pub archives_wal: bool,

@@ -1,5 +1,5 @@
-//! The physical replication slots that a server needs. pgraft changes only slots whose name is
-//! `pgraft_` and a number, and permanent ones.
+//! The physical replication slots that a server needs. These are the slots whose name is
+//! `pgraft_` and a number, and permanent ones. `copies` has those of users.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::cluster::settings::slot_names;
 use crate::raft::NodeId;
 use crate::server::{Supply, standby_name};
 
-use super::{Action, AdminCommand, Changes, SavedSetting, Server, WalSender};
+use super::{Action, AdminCommand, Changes, SavedSetting, Scope, Server, WalSender};
 
 /// An inactive slot advances only once per this many bytes, because each advance starts a process.
 const STEP_BYTES: u64 = 16 << 20;
@@ -28,11 +28,13 @@ pub struct Slot {
     pub is_invalid: bool,
     /// The slot keeps VACUUM from removing rows that its last client needed.
     pub has_xmin: bool,
+    /// The servers on which it is to exist, if it belongs to a user.
+    pub scope: Scope,
 }
 
 impl Slot {
     /// The command that lets an unused slot keep no rows, and only the WAL from about `lsn` on.
-    fn advance(&self, lsn: u64, server: &Server) -> Option<AdminCommand> {
+    pub(super) fn advance(&self, lsn: u64, server: &Server) -> Option<AdminCommand> {
         let lsn = lsn.min(server.record_lsn).max(self.restart_lsn);
         let is_due = self.restart_lsn / STEP_BYTES < lsn / STEP_BYTES || self.has_xmin;
         (is_due && self.restart_lsn != 0 && !self.is_active && !self.is_invalid)
@@ -78,6 +80,12 @@ pub fn slot_owner(name: &str) -> Option<u32> {
     let is_number = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
     // A number that no node can have belongs to no member.
     is_number.then(|| digits.parse().unwrap_or(0))
+}
+
+/// Whether the slot of this member keeps WAL now.
+pub(super) fn keeps_wal_for(node: NodeId, server: &Server) -> bool {
+    let name = standby_name(node);
+    server.slots.iter().any(|slot| slot.name == name && slot.restart_lsn != 0)
 }
 
 /// The slots of this server that pgraft keeps as permanent ones.
@@ -247,6 +255,27 @@ mod tests {
             let plan = reconciler.plan(&Server { slots: slots.clone(), ..standby() });
             assert_eq!(format!("{plan:?}").contains("DropSlot"), is_dropped);
         }
+    }
+
+    #[test]
+    fn a_rewound_standby_keeps_its_old_wal_until_it_has_the_logical_slots() {
+        use crate::cluster::SlotReport;
+        use crate::server::reconciler::LogicalSlot;
+        let mut server = standby();
+        server.slots = vec![Slot { restart_lsn: 1, ..slot("pgraft_3") }];
+        server.logical.is_enabled = true;
+        let mut reconciler = Reconciler::default();
+        reconciler.set_desired_state(DesiredState { slots: members(&[3]), ..follow("db1", 3) });
+        let names = crc32c::crc32c(b"s");
+        reconciler.set_primary_slots(SlotReport { ready: 1, names, ..SlotReport::default() });
+        let mut drops = |server: &mut Server| {
+            server.now_ns += 2_000_000_000;
+            format!("{:?}", reconciler.plan(server)).contains("DropSlot")
+        };
+        assert!(!(0..3).any(|_| drops(&mut server)));
+        let copy = LogicalSlot { is_usable: true, is_copy: true, ..LogicalSlot::default() };
+        server.logical.slots.push(LogicalSlot { name: "s".to_owned(), ..copy });
+        assert!((0..2).any(|_| drops(&mut server)));
     }
 
     #[test]

@@ -50,6 +50,7 @@ pub(super) fn standby() -> Server {
         other_generation: 0,
         shared: Default::default(),
         slots: Vec::new(),
+        wal_space: WalSpace::default(),
         archives_wal: true,
         logical: Logical::default(),
         refuses_clients: false,

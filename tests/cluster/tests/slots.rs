@@ -140,9 +140,118 @@ fn three_consumers_lose_nothing_in_failovers_and_switchovers() {
 }
 
 #[test]
+fn slots_outlast_several_primaries_while_their_consumers_are_away() {
+    const NAMES: &str = "SELECT concat(string_agg(slot_name, ' ' ORDER BY slot_name)) \
+        FROM pg_replication_slots WHERE slot_name !~ 'pgraft' AND NOT temporary \
+        AND invalidation_reason IS NULL";
+    with(formed("slots-away", "", "wal_level = logical\nwal_keep_size = 64MB"), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        cluster.node(3).session()?.run("SELECT pg_create_physical_replication_slot('own')")?;
+        let (mut session, mut open) = (cluster.node(1).session()?, cluster.node(1).session()?);
+        for create in [
+            "logical_replication_slot('cdc', 'test_decoding')",
+            "physical_replication_slot('tape', true)",
+            "physical_replication_slot('short', true, temporary => true)",
+            "logical_replication_slot('pg_1_sync_2_3', 'pgoutput')",
+        ] {
+            session.run(&format!("SELECT pg_create_{create}"))?;
+        }
+        // The slot comes to begin while a transaction runs, so a copy needs its snapshot.
+        for _ in 0..3 {
+            open.run("BEGIN; SELECT pg_current_xact_id()")?;
+            session.run("SELECT pg_log_standby_snapshot()")?;
+            open.run("CREATE TEMPORARY TABLE catalog_change (); DROP TABLE catalog_change")?;
+            open.run("COMMIT")?;
+            session.run("SELECT pg_logical_slot_get_changes('cdc', NULL, NULL)")?;
+        }
+        let tape = "SELECT pg_walfile_name(restart_lsn) FROM pg_replication_slots \
+                    WHERE slot_name = 'tape'";
+        let segment = session.value(tape)?.unwrap();
+        let await_names = |cluster: &Cluster, names: [&str; 3]| {
+            (1..).zip(names).try_for_each(|(id, it)| await_value(cluster.node(id), NAMES, it))
+        };
+        await_names(cluster, ["cdc pg_1_sync_2_3 tape", "cdc tape", "cdc own tape"])?;
+        session.run("SELECT pg_drop_replication_slot('pg_1_sync_2_3')")?;
+
+        let mut primary = 1;
+        for (round, next) in [Some("2"), None, Some("2")].into_iter().enumerate() {
+            let node = cluster.node(primary);
+            write(node)?;
+            let mut session = node.session()?;
+            session.run(&format!("ALTER TABLE t ADD c{round} int"))?;
+            for sql in
+                ["VACUUM FULL pg_attribute", "VACUUM", "SELECT pg_switch_wal()", "CHECKPOINT"]
+            {
+                session.run(sql)?;
+            }
+            cluster.await_streaming(primary, REPAIRED)?;
+            match next {
+                Some(next) => drop(node.change(&["switchover", "--candidate", next, "--yes"])?),
+                None => cluster.kill_node(&mut ramds[primary as usize - 1]),
+            }
+            let former = primary as usize - 1;
+            primary = cluster.primary_after_within(primary, SOON)?;
+            if !ramds[former].is_running() {
+                ramds[former] = cluster.node(former as u32 + 1).start_ramd()?;
+            }
+            cluster.await_streaming(primary, REPAIRED)?;
+            await_names(cluster, ["cdc tape", "cdc tape", "cdc own tape"])?;
+            cluster.node(primary).await_healthy_cluster()?;
+        }
+
+        // This server has got its logical slot back after a rewind.
+        let mut session = cluster.node(2).session()?;
+        let rows = "SELECT string_agg(substring(data, 'a.integer.:(.)'), '') \
+                    FROM pg_logical_slot_get_changes('cdc', NULL, NULL)";
+        equal(session.value(rows)?.as_deref(), Some("123"), "the rows")?;
+        equal(&session.value(tape)?.unwrap()[8..], &segment[8..], "the oldest segment")?;
+        session
+            .run("SELECT pg_drop_replication_slot(name) FROM unnest('{cdc,tape}'::name[]) name")?;
+        await_names(cluster, ["", "", "own"])
+    });
+}
+
+#[test]
+fn a_temporary_slot_shows_only_changes_that_the_standbys_have() {
+    with(formed("slots-temporary", "stall_timeout_ms = 60000", "wal_level = logical"), |cluster| {
+        let primary = cluster.node(1);
+        await_value(primary, AWAITED, "pgraft_2, pgraft_3")?;
+        let mut reader = primary.session()?;
+        reader.run("SELECT pg_create_logical_replication_slot('s', 'test_decoding', true)")?;
+        let sender = pause_sender(primary, 3)?;
+        write(primary)?;
+        let read = "SELECT count(*) > 0 FROM pg_logical_slot_get_changes('s', NULL, NULL)";
+        let reader = std::thread::spawn(move || matches!(reader.is_true(read), Ok(true)));
+        holds_for("the reader waits", Duration::from_millis(500), || Ok(!reader.is_finished()))?;
+        sender.resume();
+        expect(reader.join().unwrap(), || "there are no changes".to_owned())
+    });
+}
+
+#[test]
+fn a_checkpoint_does_not_wait_for_the_sender_of_a_standby_that_hangs() {
+    let postgresql = "max_slot_wal_keep_size = 32MB\nwal_keep_size = 0\nwal_sender_timeout = 0";
+    with(formed("slots-checkpoint", "", postgresql), |cluster| {
+        let active = "SELECT count(*) FROM pg_replication_slots WHERE active";
+        await_value(cluster.node(1), active, "2")?;
+        let receiver = await_process(cluster.node(3), "walreceiver")?;
+        receiver.pause();
+        let mut session = cluster.node(1).session()?;
+        for _ in 0..5 {
+            session.run("INSERT INTO t VALUES (1); SELECT pg_switch_wal()")?;
+        }
+        session.run("SET statement_timeout = '20s'")?;
+        let outcome = session.run("CHECKPOINT");
+        receiver.resume();
+        Ok(outcome?)
+    });
+}
+
+#[test]
 fn a_consumer_waits_for_a_standby_until_that_counts_as_lost() {
     with(formed("slots-lost", "stall_timeout_ms = 4000", "wal_level = logical"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
+        cluster.node(1).change(&["config", "set", "hot_standby_feedback=off"])?;
         let (connector, primary) = (Connector::start(cluster)?, cluster.node(1));
         primary.await_output(&["status"], "node2 has only 0 of 1 failover slots ready")?;
         primary
@@ -529,11 +638,7 @@ fn a_switchover_does_not_undo_a_recent_change_of_a_slot() {
             session.run(change)?;
             let position = session.value(POSITION)?;
             primary.change(&["switchover", "--candidate", "2", "--yes"])?;
-            // The copy of a new slot may not be ready yet.
-            let found = cluster.node(2).session()?.value(POSITION)?;
-            expect(found == position || (change == again && found.is_none()), || {
-                format!("{found:?} is not {position:?}")
-            })
+            equal(cluster.node(2).session()?.value(POSITION)?, position, "the position")
         });
     }
 }

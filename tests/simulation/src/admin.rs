@@ -77,7 +77,8 @@ impl World {
                 return Err("a process does not apply the configuration".to_owned());
             }
             AdminCommand::AwaitReload => {}
-            AdminCommand::CreateSlot { name, reserve } => {
+            AdminCommand::CreateSlot { name, reserve }
+            | AdminCommand::CopySlot { name, reserve } => {
                 let reserved = self.pg_mut(host).reserved_slots.entry(name).or_insert(reserve);
                 *reserved |= reserve;
             }

@@ -62,6 +62,7 @@ impl World {
             is_enabled,
             has_feedback: is_enabled,
             has_copied: true,
+            ..Logical::default()
         }
     }
 }

@@ -220,6 +220,10 @@ impl World {
             | Action::EndRecord
             | Action::WakeSender(_)
             | Action::SetSlotId(..)
+            | Action::MarkSlot(..)
+            | Action::MoveSlotBack(..)
+            | Action::SendSlotStart(..)
+            | Action::BeginSlot(_)
             | Action::WakeSlotSync
             | Action::EndSlotSync
             | Action::LogRunningTransactions
@@ -316,6 +320,7 @@ impl World {
             other_generation: pg.other_generation,
             shared: self.shared_files(host),
             slots: pg.slots(),
+            wal_space: Default::default(),
             logical: self.logical(host),
             archives_wal: self.mix.archives,
             refuses_clients: false,

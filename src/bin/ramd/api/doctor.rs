@@ -59,7 +59,7 @@ const DAY_SECONDS: u64 = 86_400;
 const SQL: &str = "\
     SELECT format('replication slot %I is not in use and keeps %s of WAL', slot_name, \
         pg_size_pretty(pg_wal_lsn_diff(lsn, restart_lsn))), \
-      format('Start the standby that uses it, or run SELECT pg_drop_replication_slot(%L).', \
+      format('Start the standby or the program that uses it, or run SELECT pg_drop_replication_slot(%L).', \
         slot_name) \
     FROM pg_replication_slots, \
       (SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
@@ -128,7 +128,7 @@ const SQL: &str = "\
     WHERE slot_type = 'logical' AND invalidation_reason IS NOT NULL AND NOT pg_is_in_recovery() \
     UNION ALL \
     SELECT format('a failover would lose logical slot %I', slot_name), \
-      'Start its consumer. The copy is ready once that has advanced.' \
+      'This standby lacks older WAL of the slot. Start its consumer, and let it catch up.' \
     FROM pg_replication_slots WHERE pg_is_in_recovery() AND synced AND temporary \
     UNION ALL \
     SELECT format('prepared transaction %L keeps new copies of failover slots from getting ready', \
@@ -466,15 +466,17 @@ fn archive_for_site(api: &Api, status: &Status, server: &Server) -> Option<Findi
 
 /// Reports a setting that keeps this standby from copying the failover slots of the primary.
 fn settings_for_slots(api: &Api, status: &Status) -> Option<Finding> {
+    // pgraft turns the feedback on if nobody has set it.
     const SQL: &str = "SELECT name || ' = ' || setting FROM pg_settings \
-        WHERE (name, setting) IN (('hot_standby_feedback', 'off'), ('wal_level', 'replica'))";
+        WHERE (name, setting) = ('wal_level', 'replica') \
+          OR (name, setting) = ('hot_standby_feedback', 'off') AND source <> 'default'";
     let page = status.page().ok()?;
     let lacks_slots = page.ready_slots(page.node_id) < page.ready_slots(page.primary_id);
     page.standing(page.node_id).filter(|own| lacks_slots && own.roles.is_candidate())?;
     let setting = local_value(&api.daemon, SQL).ok().filter(|it| !it.is_empty())?;
     Some(Finding::new(
         format!("this standby cannot copy failover slots with {setting}"),
-        "Give it the value of the primary, or failover priority 0.",
+        "Use hot_standby_feedback=on and wal_level=logical there, or failover priority 0.",
     ))
 }
 

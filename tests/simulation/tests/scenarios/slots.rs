@@ -78,17 +78,18 @@ fn a_failover_prefers_ready_slots_among_equals() {
 }
 
 #[test]
-fn a_switchover_waits_for_the_slots_for_a_limited_time() {
-    for records in [0, 1] {
+fn a_switchover_waits_for_the_slots_and_is_cancelled_while_they_may_still_come() {
+    // The time for which node 2 has lacked the slot, whether it gets the slot, and the primary.
+    for (lacks_ms, records, primary) in [(2000, 1, 2), (2000, 0, 1), (20_000, 0, 2)] {
         let mut world = with_slot(3, servers());
         world.set_failover_slot(2, false);
-        world.run_ms(2000);
+        world.run_ms(lacks_ms);
         let request = world.request(1, transfer_to(2), 10_000);
         world.run_ms(3000);
         assert_eq!(world.committing(), Some(1));
         world.write_wal(1, records);
-        world.wait(request, 7000).unwrap();
-        wait_for_primary(&mut world, 2);
+        assert_eq!(world.wait(request, 7000).is_ok(), primary == 2);
+        wait_for_primary(&mut world, primary);
         assert_eq!(world.has_failover_slot(2), records == 1);
     }
 }
