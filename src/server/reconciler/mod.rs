@@ -7,6 +7,7 @@
 //!
 //! - here: the plan as a whole, and promotion
 //! - `server`: what is observed
+//! - `action`: the steps of a plan
 //! - `replication`: where a standby receives WAL from, and the pause of replication
 //! - `archive`: the limit for `restore_command`
 //! - `shutdown`: the limit for a smart shutdown
@@ -20,6 +21,7 @@
 //! - `shared`: the settings of the cluster
 //! - `command`: changes that need a database connection
 
+mod action;
 mod archive;
 mod backlog;
 mod command;
@@ -38,6 +40,7 @@ mod synchronous;
 #[cfg(test)]
 mod tests;
 
+pub use action::{Action, SavedSetting};
 pub use command::{AdminCommand, COMMANDS_BYTES_MAX, decode, encode};
 pub use copies::{LOCAL_FILE, SHARED_FILE, Scope};
 pub use logical::{FEEDBACK, FEEDBACK_ON, Logical, LogicalSlot};
@@ -54,15 +57,15 @@ pub use synchronous::{
     LEASE_LEFT_NS, STORED_NAMES, SYNCHRONOUS_STANDBY_NAMES, synchronous_standby_names,
 };
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::cluster::{
-    Backlog, DAMAGED_WAL, Impairment, ServerMessage, ServerReport, SettingChanges, SlotReport,
-    SlotStart, WalStatus, WalStatusRequest,
+    Backlog, DAMAGED_WAL, Impairment, ServerMessage, ServerReport, SlotReport, WalStatus,
+    WalStatusRequest,
 };
-use crate::raft::{LogIndex, NodeId};
+use crate::raft::NodeId;
 
 use super::{DesiredRole, DesiredState, Supply};
 use replication::{Replication, Upstream};
@@ -85,119 +88,6 @@ const REPLACED_FOR: Duration = Duration::from_secs(10);
 /// PostgreSQL accepts a request for promotion within a millisecond. It misses a request only while
 /// its startup process starts.
 const PROMOTION_REQUEST_MAX: Duration = Duration::from_millis(250);
-
-/// Something that the worker does at once, without a database connection.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Action {
-    /// Tell the consensus thread the state of the server.
-    Report(ServerReport),
-    /// Answer a request of the leader.
-    SendWalStatus(WalStatusRequest, Box<WalStatus>),
-    /// Tell the consensus thread what keeps the server from its desired state.
-    ReportBlocker(Blocker),
-    /// Set how many standbys must have a commit (`src/pg/fence/standbys.rs`).
-    RequireStandbys(u32),
-    /// Let commits do without them until this time, CLOCK_BOOTTIME. `None`: there is no `max_loss`.
-    AllowLoss(Option<u64>),
-    /// Set the WAL senders that count, in the order of the members (`src/pg/sender/members.rs`).
-    CountSenders(Vec<MemberSender>),
-    /// Have the WAL sender with this process id send its mark.
-    WakeSender(i32),
-    /// End the WAL sender with this process id, for this reason.
-    EndSender(i32, String),
-    /// Send a message to the reconciler of another member.
-    Tell(NodeId, ServerMessage),
-    /// Record the id of this failover slot.
-    SetSlotId(String, u64),
-    /// Mark this slot as shared or local.
-    MarkSlot(String, Scope),
-    /// Let this physical slot keep the WAL from an earlier position on, if that still exists.
-    MoveSlotBack(String, u64),
-    /// Tell a member where this logical slot begins.
-    SendSlotStart(NodeId, String),
-    /// Let the copy of a logical slot begin there, too.
-    BeginSlot(Box<SlotStart>),
-    /// Save a value in the data directory, durably.
-    SaveSetting(SavedSetting, String),
-    /// Delete a saved value.
-    ForgetSetting(SavedSetting),
-    /// Change settings of the cluster in the files of the server, and reload it. An authentication
-    /// file without a new text gets the last one that has worked.
-    WriteSettings(SettingChanges),
-    /// Begin to check whether the server works with its configuration.
-    Check {
-        /// The checks whose result does not matter.
-        skipped: BTreeSet<String>,
-    },
-    /// Tell the leader that the server has tried the change of settings that this entry began, and
-    /// why it has failed.
-    Judge(LogIndex, Option<String>),
-    /// Make the standbys report their positions now.
-    PromptStandbys,
-    /// End the record that the received WAL has begun (`src/pg/segment_end.rs`).
-    EndRecord,
-    /// Promote the standby to exactly this timeline.
-    Promote {
-        /// The timeline.
-        timeline: u32,
-    },
-    /// Cancel queries for which the startup process waits.
-    CancelConflictingQueries,
-    /// Do what `pg_wal_replay_resume()` does.
-    ResumeReplay,
-    /// End the running `restore_command`, as if the archive did not have the file.
-    EndRestoreCommand,
-    /// Let recovery go on to later timelines, whatever `recovery_target_timeline` says.
-    FollowLatestTimeline,
-    /// Let recovery give up a target timeline that is lower than the given one of the primary.
-    ResetTargetTimeline(u32),
-    /// If the replay has stopped at a damaged record, have the standby receive it again.
-    DiscardDamagedWal,
-    /// Complete the timeline history files of a server that is a primary now.
-    CompleteHistory {
-        /// Archive them, too, and segments that a crash has left without a mark.
-        archive: bool,
-    },
-    /// Turn the smart shutdown into a fast one.
-    StopFast {
-        /// The postmaster may not tell its processes to end, so the worker does.
-        ends_processes: bool,
-    },
-    /// End the WAL receiver with this process id.
-    EndWalReceiver(i32),
-    /// Have the startup process check at once whether it can receive WAL, or was promoted.
-    WakeStartupProcess,
-    /// Have PostgreSQL synchronize the failover slots now, instead of within 30 s.
-    WakeSlotSync,
-    /// End that process if it waits for a former primary. A promotion waits for its end.
-    EndSlotSync,
-    /// Log the running transactions, so that logical slots advance. PostgreSQL does so every 15 s.
-    LogRunningTransactions,
-    /// End the WAL senders that serve no member, so that their clients look for the new primary.
-    EndConsumers {
-        /// Where the history of that primary leaves the timeline of this server, if known.
-        branch_lsn: Option<u64>,
-    },
-    /// Start the admin worker, which runs the commands in this order.
-    RunCommands(Vec<AdminCommand>),
-}
-
-/// A setting whose value pgraft saves before it changes the setting.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum SavedSetting {
-    /// `primary_conninfo`.
-    PrimaryConninfo,
-    /// `restore_command`.
-    RestoreCommand,
-    /// `recovery_min_apply_delay`, without a value: pgraft has set it.
-    ApplyDelay,
-    /// `primary_conninfo` before `replication_conninfo` changed it.
-    OwnConninfo,
-    /// [`crate::server::ledger::Ledger`]
-    Ledger,
-    /// The list of the permanent slots.
-    Slots,
-}
 
 /// What keeps a server from its desired state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -55,10 +55,10 @@ fn await_ready(
     })
 }
 
-/// Advances slot `s` on node 1 until its copies on both standbys are ready.
-fn await_copies(cluster: &Cluster) -> Result<()> {
+/// Advances slot `s` on node 1 until both standbys have so many slots ready.
+fn await_copies(cluster: &Cluster, slots: &str) -> Result<()> {
     let mut session = cluster.node(1).session()?;
-    await_ready(cluster, 1, &[2, 3], "1", || {
+    await_ready(cluster, 1, &[2, 3], slots, || {
         session.run("SELECT pg_log_standby_snapshot()")?;
         Ok(session.run(ADVANCE)?)
     })?;
@@ -633,7 +633,7 @@ fn a_switchover_does_not_undo_a_recent_change_of_a_slot() {
             let primary = cluster.node(1);
             let mut session = primary.session()?;
             session.run(CREATE)?;
-            await_copies(cluster)?;
+            await_copies(cluster, "1")?;
             write(primary)?;
             session.run(change)?;
             let position = session.value(POSITION)?;
@@ -651,7 +651,7 @@ fn the_primary_takes_over_a_later_position_only_from_a_copy_of_the_same_slot() {
         let mut session = primary.session()?;
         session.run(CREATE)?;
         session.run("SELECT pg_copy_logical_replication_slot('s', 'saved')")?;
-        await_copies(cluster)?;
+        await_copies(cluster, "2")?;
         // An advance alone does not save the slot.
         write(primary)?;
         session.run(ADVANCE)?;
@@ -666,9 +666,7 @@ fn the_primary_takes_over_a_later_position_only_from_a_copy_of_the_same_slot() {
         let mut session = primary.session()?;
         session.run("SELECT pg_drop_replication_slot('s')")?;
         session.run("SELECT pg_copy_logical_replication_slot('saved', 's')")?;
-        let server = cluster.conninfo() + " replication=database";
-        let alter = [server.as_str(), "-c", "ALTER_REPLICATION_SLOT s (FAILOVER true)"];
-        primary.account.run(primary.install.program("psql"), &alter)?;
+        await_value(primary, "SELECT count(*) FROM pg_replication_slots WHERE failover", "2")?;
         let earlier = session.value(POSITION)?;
         primary.change(&["start", "2"])?;
         let stale = format!("{READY} AND confirmed_flush_lsn = '{advanced}'");

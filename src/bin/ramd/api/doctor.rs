@@ -59,8 +59,8 @@ const DAY_SECONDS: u64 = 86_400;
 const SQL: &str = "\
     SELECT format('replication slot %I is not in use and keeps %s of WAL', slot_name, \
         pg_size_pretty(pg_wal_lsn_diff(lsn, restart_lsn))), \
-      format('Start the standby or the program that uses it, or run SELECT pg_drop_replication_slot(%L).', \
-        slot_name) \
+      format('Start the standby or the program that uses it, or run SELECT \
+        pg_drop_replication_slot(%L).', slot_name) \
     FROM pg_replication_slots, \
       (SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
         ELSE pg_current_wal_lsn() END AS lsn) s \
