@@ -5,8 +5,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_fenced, await_log, await_process, await_value, await_worker, equal,
-    is_error,
+    ASYNCHRONOUS, REPAIRED, SOON, await_fenced, await_log, await_process, await_value,
+    await_worker, equal, is_error,
 };
 use pgraft_cluster::{
     Cluster, Node, Options, Process, Result, Session, Stop, holds_for, wait_for, with,
@@ -325,7 +325,7 @@ fn a_subscriber_goes_on_at_a_standby_that_has_missed_its_start_on_the_last_prima
 #[test]
 fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
     const ROWS: &str = "SELECT count(*) FROM t WHERE a > 1000";
-    with(formed("others-ahead", ""), |cluster| {
+    with(formed("others-ahead", ASYNCHRONOUS), |cluster| {
         let conninfo = format!("{} dbname=postgres", cluster.conninfo());
         let (other, _) = other_server("others-ahead")?;
         let (mut source, mut target) = (cluster.node(1).session()?, other.node(1).session()?);
@@ -368,7 +368,8 @@ fn a_subscriber_that_is_ahead_of_the_new_primary_fails_until_it_is_set_back() {
 fn a_former_primary_that_takes_over_again_refuses_a_subscriber_of_its_successor() {
     let postgresql = SETTINGS.to_owned();
     let options = Options { nodes: 2, witness: true, failover: true, ..Options::default() };
-    with(Cluster::form_with_table("others-back", Options { postgresql, ..options }), |cluster| {
+    let options = Options { postgresql, pgraft: ASYNCHRONOUS.into(), ..options };
+    with(Cluster::form_with_table("others-back", options), |cluster| {
         let (other, _) = other_server("others-back")?;
         let (mut source, mut target) = (cluster.node(1).session()?, other.node(1).session()?);
         subscribe(cluster, &mut target, &[2])?;

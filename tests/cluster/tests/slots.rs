@@ -254,8 +254,7 @@ fn a_consumer_waits_for_a_standby_until_that_counts_as_lost() {
         cluster.node(1).change(&["config", "set", "hot_standby_feedback=off"])?;
         let (connector, primary) = (Connector::start(cluster)?, cluster.node(1));
         primary.await_output(&["status"], "node2 has only 0 of 1 failover slots ready")?;
-        primary
-            .await_output(&["switchover", "--dry-run"], ") lacks failover slots, which are lost")?;
+        primary.await_output(&["switchover", "--dry-run"], "would destroy logical slot")?;
         primary.await_output(&["doctor"], "config set hot_standby_feedback=on")?;
         primary.change(&["config", "set", "hot_standby_feedback=on"])?;
         await_ready(cluster, 1, &[2, 3], "1", || Ok(()))?;

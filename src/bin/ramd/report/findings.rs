@@ -365,7 +365,9 @@ pub fn command_in(cluster: &Cluster, member: &Member) -> String {
             && member.state == State::Running
             && member.has_diverged() =>
         {
-            format!("pgraftctl resume  # then {name} loses the commits that the primary lacks")
+            format!(
+                "pgraftctl resume --force  # then {name} loses the commits that the primary lacks"
+            )
         }
         _ => command(member),
     }
