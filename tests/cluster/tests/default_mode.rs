@@ -29,7 +29,7 @@ fn await_alone(primary: &Node, is_alone: bool) -> Result<()> {
 fn commits_go_on_without_standbys_and_then_none_takes_over() {
     with(formed("default-alone", Options::default()), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
-        let senders = [pause_sender(cluster.node(1), 2)?, pause_sender(cluster.node(1), 3)?];
+        [2, 3].into_iter().try_for_each(|id| pause_sender(cluster.node(1), id).map(drop))?;
         // A busy machine may need a second for the change of the setting.
         let (took, at_most) = (commit(cluster.node(1))?, STALL_TIMEOUT + Duration::from_secs(1));
         expect((STALL_TIMEOUT / 2..at_most).contains(&took), || format!("it took {took:?}"))?;
@@ -39,7 +39,6 @@ fn commits_go_on_without_standbys_and_then_none_takes_over() {
         let named = cluster.last_named()?;
         ramds[0].kill();
         cluster.node_mut(1).kill_all();
-        drop(senders);
         holds_for("no standby is promoted", Duration::from_secs(3), || {
             Ok(cluster.last_named()? == named)
         })?;
