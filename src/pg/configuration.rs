@@ -124,18 +124,15 @@ pub(super) fn write(changes: &SettingChanges) -> Result<(), String> {
     written.map_err(|error| error.to_string())
 }
 
-/// Removes these settings from `postgresql.auto.conf`, and appends those with a value in this
-/// order. A reload sees all changes or none.
-pub(super) fn append(settings: &[(&str, Option<&str>)]) -> Result<(), String> {
+/// Removes a setting from `postgresql.auto.conf`, and appends it if it has a value.
+pub(super) fn append(name: &str, value: Option<&str>) -> Result<(), String> {
     let path = guc::data_directory().join(auto_conf::FILE);
     with_lock(|| {
         let old = match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|error| format!("could not read file {path:?}: {error}"))?,
         };
-        let new = settings.iter().fold(old.clone(), |text, (name, value)| {
-            auto_conf::changed(&text, &[((*name).to_owned(), value.map(str::to_owned))].into())
-        });
+        let new = auto_conf::changed(&old, &[(name.to_owned(), value.map(str::to_owned))].into());
         match new == old {
             true => Ok(()),
             false => replace_data_file(&path, new).map_err(|error| error.to_string()),

@@ -113,6 +113,11 @@ pub(super) fn fence_wait() -> Duration {
     Duration::from_millis(FENCE_WAIT.get().max(0) as u64)
 }
 
+/// `pgraft.synchronous_standby_names`.
+pub(super) fn standby_names() -> Option<CString> {
+    STANDBY_NAMES.get()
+}
+
 /// `pgraft.hold_subscriptions`.
 pub(super) fn hold_subscriptions() -> bool {
     HOLD_SUBSCRIPTIONS.get()

@@ -104,6 +104,7 @@ fn carry_out(command: &AdminCommand) -> Result<(), String> {
     match command {
         AdminCommand::Set { name, value } => set(name, value),
         AdminCommand::Reset { name } => alter_system(&format!("RESET \"{name}\"")),
+        AdminCommand::HideStandbyNames => fence::names::hide(),
         AdminCommand::Reload => {
             facts::request_reload();
             Ok(())

@@ -58,6 +58,14 @@ pub(super) fn pass(from_ns: u64, until_ns: u64) {
 /// Records that the commit passes because `pgraft.fence` is off.
 pub(super) fn pass_without_fence() {
     FROM_NS.store(FENCE_OFF, Ordering::Relaxed);
+    standbys::skip_own_wait();
+}
+
+/// Whether this process executes such a commit, or one on a server that has no fence.
+#[inline]
+pub(super) fn lacks_fence() -> bool {
+    let (from_ns, until_ns) = (FROM_NS.load(Ordering::Relaxed), UNTIL_NS.load(Ordering::Relaxed));
+    is_under_way() && (from_ns == FENCE_OFF || until_ns == u64::MAX)
 }
 
 /// Ends the commit, whether it succeeded or not.

@@ -6,7 +6,7 @@
 //! configuration. The postmaster does so before the first commit.
 //!
 //! A value of the administrator in a configuration file takes precedence, unless it is empty. If
-//! the log demands other standbys, [`set`] hides it.
+//! the log demands other standbys, [`hide`] overrides it.
 
 use std::ffi::{CStr, c_char, c_void};
 use std::ptr::null_mut;
@@ -14,7 +14,7 @@ use std::ptr::null_mut;
 use pgrx::pg_sys::{self, GucContext::PGC_SIGHUP, GucSource};
 
 use super::marker;
-use crate::pg::{configuration, synchronous};
+use crate::pg::{configuration, guc, synchronous};
 use crate::server::reconciler::{STORED_NAMES, SYNCHRONOUS_STANDBY_NAMES};
 
 const SETTING: &CStr = c"synchronous_standby_names";
@@ -61,26 +61,37 @@ pub(in crate::pg) unsafe extern "C-unwind" fn assign(names: *const c_char, _extr
     }
 }
 
-/// Makes `names` the value of `synchronous_standby_names` from the next reload on.
+/// Whether `synchronous_standby_names` has pgraft's value in this process.
+pub(super) fn are_in_force() -> bool {
+    guc::standby_names().is_some_and(|names| names.as_bytes() == synchronous::names().as_bytes())
+}
+
+/// Makes `names` the default of `synchronous_standby_names` from the next reload on.
 pub(in crate::pg) fn set(names: &str) -> Result<(), String> {
+    append(STORED_NAMES, Some(names).filter(|names| !names.is_empty()))
+}
+
+/// Lets that default apply although a file has a value. [`set`] must follow, because PostgreSQL
+/// applies the lines in their order.
+pub(in crate::pg) fn hide() -> Result<(), String> {
     let others = configuration::files().others;
-    let hides = others.get(SYNCHRONOUS_STANDBY_NAMES).is_some_and(|own| !own.is_empty());
+    let is_set = others.get(SYNCHRONOUS_STANDBY_NAMES).is_some_and(|own| !own.is_empty());
+    append(SYNCHRONOUS_STANDBY_NAMES, is_set.then_some(""))
+}
+
+fn append(name: &str, value: Option<&str>) -> Result<(), String> {
     if !synchronous::may_change() {
         return Err(format!(
             "cannot change {SYNCHRONOUS_STANDBY_NAMES}: the lease of this node is about to end"
         ));
     }
-    // PostgreSQL applies the lines in this order.
-    configuration::append(&[
-        (SYNCHRONOUS_STANDBY_NAMES, hides.then_some("")),
-        (STORED_NAMES, Some(names).filter(|names| !names.is_empty())),
-    ])
+    configuration::append(name, value)
 }
 
 /// Lets `ALTER SYSTEM` for the real setting replace pgraft's value, like any other one.
 #[pgrx::pg_guard]
 pub(super) extern "C-unwind" fn after_alter_system() {
-    if let Err(error) = configuration::append(&[(STORED_NAMES, None)]) {
+    if let Err(error) = configuration::append(STORED_NAMES, None) {
         pgrx::warning!("could not reset \"{STORED_NAMES}\": {error}");
     }
 }

@@ -18,11 +18,11 @@ use pgrx::pg_sys::BackendType::B_AUTOVAC_WORKER;
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use crate::pg::synchronous::Reached;
+use crate::pg::synchronous::{self, Reached};
 use crate::pg::{facts, shared};
 use crate::shmem::{FenceMode, StatusPage};
 
-use super::{login, subscription};
+use super::{commit, login, names, subscription};
 
 /// The pause between two checks of the standbys.
 const PAUSE_MS: i64 = 5;
@@ -40,11 +40,15 @@ pub(super) enum Record {
 static REPLACED: AtomicI32 = AtomicI32::new(-1);
 
 /// Whether this commit waits for no standby. An exiting process drops its temporary tables; no
-/// client awaits that, and no signal could end the wait.
+/// client awaits that, and no signal could end the wait. Without the fence, nothing would remove
+/// the standbys that pgraft has named and that are gone.
 #[inline]
 fn is_exempt() -> bool {
     // SAFETY: a variable of this process.
-    login::is_of_ramd() || unsafe { pg_sys::proc_exit_inprogress }
+    let is_exiting = unsafe { pg_sys::proc_exit_inprogress };
+    is_exiting
+        || login::is_of_ramd()
+        || (commit::lacks_fence() && synchronous::lacks_standbys() && names::are_in_force())
 }
 
 /// Keeps PostgreSQL from waiting for the commit that begins, with `max_loss` or if it is exempt.

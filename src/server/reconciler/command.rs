@@ -20,6 +20,8 @@ pub enum AdminCommand {
         /// The setting.
         name: String,
     },
+    /// Keep a `synchronous_standby_names` in the files from overriding pgraft's value.
+    HideStandbyNames,
     /// Reload the configuration, as `pg_reload_conf()` does.
     Reload,
     /// Wait until the startup process has applied the configuration.
@@ -78,6 +80,7 @@ impl AdminCommand {
             }
             AdminCommand::Set { name, value } => vec!["set", name, value],
             AdminCommand::Reset { name } => vec!["reset", name],
+            AdminCommand::HideStandbyNames => vec!["hide standby names"],
             AdminCommand::Reload => vec!["reload"],
             AdminCommand::AwaitReload => vec!["await reload"],
             AdminCommand::CreateSlot { name, reserve: true } => vec!["create reserved slot", name],
@@ -97,6 +100,7 @@ impl AdminCommand {
         Some(match kind {
             "set" => AdminCommand::Set { name: text()?, value: text()? },
             "reset" => AdminCommand::Reset { name: text()? },
+            "hide standby names" => AdminCommand::HideStandbyNames,
             "reload" => AdminCommand::Reload,
             "await reload" => AdminCommand::AwaitReload,
             "create reserved slot" => AdminCommand::CreateSlot { name: text()?, reserve: true },
@@ -163,6 +167,7 @@ mod tests {
             AdminCommand::Reload,
             AdminCommand::AwaitReload,
             AdminCommand::SwitchWal,
+            AdminCommand::HideStandbyNames,
         ];
         assert_eq!(decode(&encode(&commands).unwrap()), Some(commands));
         assert_eq!(decode(&encode(&[]).unwrap()), Some(vec![]));

@@ -51,6 +51,11 @@ pub(super) fn set_names(wanted: &SynchronousStandbys, server: &Server, to_do: &m
         return;
     }
     if server.synchronous.may_change {
+        // A value that the administrator has written, but not yet loaded, must stay.
+        if !present.is_empty() && server.settings.synchronous_standby_names_source != Source::Other
+        {
+            to_do.commands.push(AdminCommand::HideStandbyNames);
+        }
         to_do.set(SYNCHRONOUS_STANDBY_NAMES, names);
         to_do.commands.push(AdminCommand::Reload);
     } else {

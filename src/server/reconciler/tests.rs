@@ -379,8 +379,11 @@ fn names_of_the_operator_stay_while_commits_wait_for_no_members() {
         assert_eq!(staying.report(&server).names_in_force, 1, "the fence may open");
     }
     server.settings.synchronous_standby_names = "ANY 1 (pgraft_2)".to_owned();
-    let expected = [set(SYNCHRONOUS_STANDBY_NAMES, ""), AdminCommand::Reload];
-    assert_eq!(commands(&reconciler(state).plan(&server)), expected);
+    let expected =
+        [AdminCommand::HideStandbyNames, set(SYNCHRONOUS_STANDBY_NAMES, ""), AdminCommand::Reload];
+    assert_eq!(commands(&reconciler(state.clone()).plan(&server)), expected);
+    server.settings.synchronous_standby_names_source = Source::Other;
+    assert_eq!(commands(&reconciler(state).plan(&server)), expected[1..]);
 }
 
 #[test]

@@ -90,7 +90,9 @@ impl World {
                 }
             }
             AdminCommand::Login { .. } => unreachable!("only checks log in"),
-            AdminCommand::AdvanceSlot { .. } | AdminCommand::SwitchWal => {}
+            AdminCommand::AdvanceSlot { .. }
+            | AdminCommand::HideStandbyNames
+            | AdminCommand::SwitchWal => {}
         }
         Ok(())
     }
