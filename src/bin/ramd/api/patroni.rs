@@ -134,7 +134,7 @@ pub fn cluster(cluster: &Cluster) -> Value {
 pub(super) fn config(api: &Api) -> Value {
     let pgraft = api.daemon.pgraft_in_force();
     json!({
-        "synchronous_mode": if api.cluster().synchronous_mode { "quorum" } else { "off" },
+        "synchronous_mode": if api.monitor.latest().synchronous { "quorum" } else { "off" },
         "maximum_lag_on_failover": pgraft.failover_max_lag,
         // Monitoring compares this document, to notice a change of any setting.
         "changed_at": api.daemon.state.get().settings_changed_at,

@@ -155,7 +155,8 @@ pub fn lacks_confirmers(cluster: &Cluster, config: &Config, primary: &Member) ->
 /// Whether commits on `primary` would wait because of its own `synchronous_standby_names`, if the
 /// server of node `down` is down.
 pub fn lacks_named(cluster: &Cluster, primary: &Member, down: Option<u32>) -> bool {
-    let is_in_force = cluster.standbys_needed.is_none() && !cluster.synchronous_mode;
+    let is_in_force =
+        cluster.is_auto || (cluster.standbys_needed.is_none() && !cluster.synchronous_mode);
     let Some(named) = primary.named_standbys.as_ref().filter(|_| is_in_force) else { return false };
     let others = || cluster.members.iter().filter(|it| it.id != primary.id && Some(it.id) != down);
     let confirms = |it: &&Member| {
