@@ -160,7 +160,7 @@ fn only_three_keys_are_required() {
     assert_eq!((config.kv_key_bytes_max, config.kv_value_bytes_max), (256, 8192));
     assert_eq!(config.kv_store_bytes_max, 16 << 20);
     assert_eq!(config.peer_addresses, []);
-    assert!(config.auto_failover && !config.synchronous);
+    assert!(config.auto_failover && config.is_auto());
     assert_eq!((config.failover_grace_ms, config.replication_conninfo.as_str()), (5000, ""));
     assert_eq!(
         (config.failover_max_lag, config.crash_recovery_timeout_ms),
@@ -221,7 +221,7 @@ fn all_optional_keys_are_read() {
     assert!(!config.integration_enabled);
     assert_eq!(config.metrics_socket(), Some("[::1]:9100".parse().unwrap()));
     assert_eq!((config.snapshot_entries, config.log_keep_entries), (500, 0));
-    assert!(!config.auto_failover && config.synchronous);
+    assert!(!config.auto_failover && config.is_quorum());
     assert_eq!(config.failover_grace_ms, 0);
     assert_eq!(config.stall_timeout_ms, 2000);
     assert_eq!(
@@ -316,7 +316,10 @@ fn errors_show_the_file_line_key_and_allowed_values() {
             "auto_failover_enabled = maybe",
             "\"auto_failover_enabled\" must be true or false, not \"maybe\"…",
         ),
-        ("synchronous_mode = all", "\"synchronous_mode\" must be off or quorum, not \"all\"…"),
+        (
+            "synchronous_mode = all",
+            "\"synchronous_mode\" must be auto, quorum or off, not \"all\"…",
+        ),
         (
             "failover_grace_ms = 600001",
             "\"failover_grace_ms\" must be a whole number of milliseconds from 0 to 600000, not \

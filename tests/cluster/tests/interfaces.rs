@@ -86,6 +86,10 @@ fn routes(samples: &Samples, node: &Node) -> Result<()> {
             Some(rest) => format!("/api/v1/{}", rest.replace('_', "/")),
             None => format!("/{route}"),
         };
+        // The keys of these answers are the settings and rules of the cluster that gave them.
+        if ["api_v1_doctor", "api_v1_settings"].contains(&&*route) {
+            continue;
+        }
         let now = Api::of(node).get(&path)?.text;
         match route.as_str() {
             "metrics" => metrics(&released, &now)?,

@@ -179,6 +179,8 @@ fn the_http_endpoint_serves_the_metrics_of_the_sql_function() {
         })?;
         show_certificate(cluster)?;
         all.extend(names(&scrape(cluster.node(1))?.body));
+        // It needs a primary in the log, as in tests/default_mode.rs.
+        all.insert("pgraft_commits_on_one_server".to_owned());
         for file in ["pgraft.rules.yml", "pgraft-dashboard.json"] {
             names_only(file, metrics_named_in(&read(&monitoring(file))?, "pgraft_"), &all)?;
         }

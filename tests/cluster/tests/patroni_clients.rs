@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{SOON, await_did, equal, expect};
+use pgraft_cluster::check::{ASYNCHRONOUS, SOON, await_did, equal, expect};
 use pgraft_cluster::consumers::Running;
 use pgraft_cluster::{
     API_TOKEN, Cluster, Failure, Haproxy, Node, Options, Result, Session, fetch_tool, wait_for,
@@ -120,7 +120,9 @@ impl Clients {
 
 #[test]
 fn check_patroni_haproxy_and_vip_manager_are_right_in_each_state() {
-    with(formed("patroni"), |cluster| {
+    let pgraft = ASYNCHRONOUS.to_owned();
+    let options = Options { failover: true, network: true, pgraft, ..Options::default() };
+    with(Cluster::form_with_table("patroni", options), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
         let clients = Clients::start(cluster)?;
         let node = cluster.node(2);

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use pgraft_cluster::api::{Answer, Api};
-use pgraft_cluster::check::{REPAIRED, SOON, await_value, equal, expect};
+use pgraft_cluster::check::{ASYNCHRONOUS, REPAIRED, SOON, await_value, equal, expect};
 use pgraft_cluster::{
     Cluster, Failure, Options, Process, Ramd, Reigns, Result, holds_for, http, wait_for, with,
 };
@@ -98,8 +98,8 @@ fn health_checks_show_the_role_of_each_server() {
             ("/readiness?mode=write", 200),
             ("/standby_leader", 503),
             ("/patroni/", 200),
-            ("/sync", 503),
-            ("/async", 200),
+            ("/sync", 200),
+            ("/async", 503),
             ("/health", 200),
             ("/readiness", 200),
             ("/liveness", 200),
@@ -185,7 +185,7 @@ fn synchronous_mode_follows_a_reload(cluster: &Cluster) -> Result<()> {
         Ok(said.then_some(()))
     })?;
     statuses(cluster, 2, &[("/sync", 200), ("/async", 503)])?;
-    reload_with(cluster, "")?;
+    reload_with(cluster, ASYNCHRONOUS)?;
     await_status(cluster, 2, "/async", 200)?;
     statuses(cluster, 2, &[("/sync", 503)])
 }

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
 
-use pgraft_cluster::check::{SOON, await_did, await_log, await_streams};
+use pgraft_cluster::check::{ASYNCHRONOUS, SOON, await_did, await_log, await_streams};
 use pgraft_cluster::check::{await_value, equal, expect};
 use pgraft_cluster::{
     Cluster, Failure, Node, Options, Process, Result, Stop, holds_for, wait_for, with,
@@ -334,19 +334,29 @@ fn of_two_copies_at_once_one_is_refused_if_commits_need_a_standby() {
 
 #[test]
 fn a_standby_that_gets_a_new_copy_passes_its_wal_on_instead_of_being_promoted() {
-    with(Cluster::form_with_table("copy-passed-over", options("")), |cluster| {
-        let mut ramds = cluster.start_healthy("copy_max_rate = 64kB")?;
-        let api = pgraft_cluster::api::Api::of(cluster.node(2));
-        let begun = api.post("/api/v1/nodes/2/reinit?wait=false", "{}")?;
-        expect(begun.status == 202, || begun.text.clone())?;
-        let switchover = ["switchover", "--to", "2", "--dry-run"];
-        cluster.node(3).await_output(&switchover, "impaired")?;
-        pgraft_cluster::check::pause_sender(cluster.node(1), 3)?;
-        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
-        await_value(cluster.node(2), "SELECT count(*) FROM t", "1")?;
-        cluster.kill_node(&mut ramds[0]);
-        await_value(cluster.node(3), "SELECT count(*) FROM t WHERE NOT pg_is_in_recovery()", "1")
-    });
+    with(
+        Cluster::form_with_table(
+            "copy-passed-over",
+            Options { pgraft: ASYNCHRONOUS.into(), ..options("") },
+        ),
+        |cluster| {
+            let mut ramds = cluster.start_healthy("copy_max_rate = 64kB")?;
+            let api = pgraft_cluster::api::Api::of(cluster.node(2));
+            let begun = api.post("/api/v1/nodes/2/reinit?wait=false", "{}")?;
+            expect(begun.status == 202, || begun.text.clone())?;
+            let switchover = ["switchover", "--to", "2", "--dry-run"];
+            cluster.node(3).await_output(&switchover, "impaired")?;
+            pgraft_cluster::check::pause_sender(cluster.node(1), 3)?;
+            cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
+            await_value(cluster.node(2), "SELECT count(*) FROM t", "1")?;
+            cluster.kill_node(&mut ramds[0]);
+            await_value(
+                cluster.node(3),
+                "SELECT count(*) FROM t WHERE NOT pg_is_in_recovery()",
+                "1",
+            )
+        },
+    );
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn bad_values_change_nothing_and_changes_by_hand_stay() {
             ("wrok_mem=1MB", "unrecognized"),
             ("primary_conninfo=x", "cannot set"),
             ("shared_preload_libraries=", "cannot run"),
-            ("synchronous_mode=yes", "off or quorum"),
+            ("synchronous_mode=yes", "auto, quorum or off"),
             ("raft_election_timeout_ms=200", "three times"),
         ] {
             for mode in ["--dry-run", "--yes"] {

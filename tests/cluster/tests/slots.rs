@@ -255,7 +255,7 @@ fn a_consumer_waits_for_a_standby_until_that_counts_as_lost() {
         let (connector, primary) = (Connector::start(cluster)?, cluster.node(1));
         primary.await_output(&["status"], "node2 has only 0 of 1 failover slots ready")?;
         primary.await_output(&["switchover", "--dry-run"], "would destroy logical slot")?;
-        primary.await_output(&["doctor"], "config set hot_standby_feedback=on")?;
+        primary.await_output(&["doctor"], "Use hot_standby_feedback=on")?;
         primary.change(&["config", "set", "hot_standby_feedback=on"])?;
         await_ready(cluster, 1, &[2, 3], "1", || Ok(()))?;
         await_value(primary, AWAITED, "pgraft_2, pgraft_3")?;
@@ -563,7 +563,8 @@ fn permanent_slots_keep_wal_on_all_servers_and_end_with_their_member() {
         new.change(&["config", "set", "permanent_slots=a,b,c,d,e,f,g,h,i"])?;
         let problem = "max_replication_slots is too low for replication slot i";
         new.await_output(&["doctor"], problem)?;
-        new.change(&["switchover", "--yes"])?;
+        new.await_output(&["switchover", "--dry-run"], "would destroy physical slot i")?;
+        new.change(&["switchover", "--yes", "--force"])?;
         standby.await_output(&["status"], problem)
     });
 }
