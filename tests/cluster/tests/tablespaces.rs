@@ -67,6 +67,7 @@ fn a_rewind_leaves_other_files_on_the_disks_of_tablespaces_and_wal() {
         };
         shell(cluster.node(1), "mkdir ../more && touch ../more/dump ../tablespace/dump")?;
         let mut ramds = cluster.start_healthy("")?;
+        cluster.node(2).change(&["config", "set", "synchronous_mode=off"])?;
         cluster.node(2).change(&["pause"])?;
         cluster.node(2).change(&["stop", "1", "--yes"])?;
         shell(cluster.node(1), "mv pg_wal ../wal && ln -s ../wal pg_wal && touch ../wal/dump")?;
