@@ -5,7 +5,8 @@ use std::os::unix::fs::{DirBuilderExt, chown};
 use std::process::Stdio;
 
 use pgraft_cluster::check::{
-    SOON, await_did, await_log, await_streams, await_value, equal, expect, lock_catalog,
+    ASYNCHRONOUS, SOON, await_did, await_log, await_streams, await_value, equal, expect,
+    lock_catalog,
 };
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Session, Stop, wait_for, with};
 
@@ -138,7 +139,8 @@ fn an_incomplete_segment_in_the_archive_does_not_replace_confirmed_wal() {
 #[test]
 fn the_history_of_a_skipped_timeline_does_not_wait_for_the_archive() {
     let postgresql = pgraft_cluster::chaos::ARCHIVE.to_owned();
-    let options = Options { failover: true, postgresql, ..Options::default() };
+    let pgraft = ASYNCHRONOUS.to_owned();
+    let options = Options { failover: true, postgresql, pgraft, ..Options::default() };
     with(Cluster::form_with_table("skipped-history", options), |cluster| {
         // Nothing can be archived yet, and no standby learns of timeline 2.
         cluster.node(2).reject_replication()?;

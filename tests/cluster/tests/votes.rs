@@ -205,10 +205,8 @@ fn a_switchover_of_a_large_database_stops_writes_no_longer_with_one_machine_down
         let writers = Writers::start(cluster, cluster.node(1), &[Kind::Insert], Pace::default())?;
         let longest_pause_ms = |cluster: &Cluster, old: u32, new: u32| {
             // With this slot, the server is rewound in any case.
-            cluster
-                .node(old)
-                .session()?
-                .run("SELECT pg_create_physical_replication_slot('kept')")?;
+            let create = format!("SELECT pg_create_physical_replication_slot('kept_{old}')");
+            cluster.node(old).session()?.run(&create)?;
             // The nodes share a disk, on which their gigabytes would delay each write of a Raft
             // log.
             for id in [old, new] {
