@@ -41,6 +41,23 @@ pub(super) fn is_active() -> bool {
     u32::from(status) & if *IS_BOOLEAN { 1 } else { pg_sys::SYNC_STANDBY_DEFINED } != 0
 }
 
+/// Switches PostgreSQL's wait on, if this process has names, or off, which releases all commits.
+pub(super) fn switch_wait(is_on: bool) {
+    if !is_on && !may_change() {
+        return;
+    }
+    // SAFETY: only this thread uses the setting. The function takes its own lock, accepts null,
+    // and raises no error.
+    unsafe {
+        let names = pg_sys::SyncRepStandbyNames;
+        if !is_on {
+            pg_sys::SyncRepStandbyNames = std::ptr::null_mut();
+        }
+        pg_sys::SyncRepUpdateSyncStandbysDefined();
+        pg_sys::SyncRepStandbyNames = names;
+    }
+}
+
 /// Writes an empty WAL record if commits are in progress, so that the standbys answer. A new
 /// setting releases waiting commits only at the next answer, after up to 10 s.
 pub(super) fn prompt_standbys() {

@@ -204,6 +204,7 @@ impl Reconciliation {
                 }
             }
             Action::PromptStandbys => synchronous::prompt_standbys(),
+            Action::SwitchWait(is_on) => synchronous::switch_wait(is_on),
             Action::SaveSetting(setting, value) => {
                 replace_data_file(&configuration::saved_file(setting), &value)
                     .map_err(|error| error.to_string())?;

@@ -57,6 +57,8 @@ pub enum Action {
     Judge(LogIndex, Option<String>),
     /// Make the standbys report their positions now.
     PromptStandbys,
+    /// Switch PostgreSQL's wait for standbys on or off, as the checkpointer does after a reload.
+    SwitchWait(bool),
     /// End the record that the received WAL has begun (`src/pg/segment_end.rs`).
     EndRecord,
     /// Promote the standby to exactly this timeline.

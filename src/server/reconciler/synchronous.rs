@@ -21,6 +21,9 @@ pub const LEASE_LEFT_NS: u64 = Duration::from_millis(20).as_nanos() as u64;
 /// released by the former setting until then count as earlier ones.
 const RELOAD_NS: u64 = Duration::from_millis(100).as_nanos() as u64;
 
+/// The checkpointer gets this long to switch PostgreSQL's wait after a reload.
+const CHECKPOINTER_NS: u64 = Duration::from_millis(250).as_nanos() as u64;
+
 /// Returns the value of `synchronous_standby_names`.
 pub fn synchronous_standby_names(wanted: &SynchronousStandbys) -> String {
     if wanted.needed == 0 {
@@ -110,6 +113,8 @@ pub(super) struct Confirmation {
     is_confirmed: bool,
     /// The number of standbys that counted at the last check.
     standbys: usize,
+    /// Since when PostgreSQL's wait is on although it should be off, or the reverse.
+    late_since_ns: Option<u64>,
 }
 
 impl Confirmation {
@@ -133,6 +138,7 @@ impl Confirmation {
         let names = &server.settings.synchronous_standby_names;
         let stay = are_of_operator(wanted, &server.settings);
         let is_set = (stay || *names == synchronous_standby_names(wanted)) && !is_changing;
+        self.switch_wait(!names.is_empty() && (stay || needed > 0), server, to_do);
         if !is_set || !(stay || server.synchronous.is_active == (needed > 0)) {
             (self.in_force_since_ns, self.lsn, self.is_confirmed) = (None, None, false);
             // The checkpointer is about to activate it.
@@ -160,6 +166,19 @@ impl Confirmation {
         let lsn = *self.lsn.get_or_insert(server.lsn);
         let confirmed = server.synchronous.flushed.iter().filter(|flushed| **flushed >= lsn);
         self.is_confirmed = confirmed.count() >= needed || bugs::on(Bug::ConfirmedTooEarly);
+    }
+
+    /// Does the work of a checkpointer that has not loaded the setting: it may be syncing files,
+    /// or a configuration file may have an error.
+    fn switch_wait(&mut self, is_on: bool, server: &Server, to_do: &mut Changes) {
+        if server.synchronous.is_active == is_on {
+            self.late_since_ns = None;
+            return;
+        }
+        to_do.check_soon = true;
+        if server.now_ns >= *self.late_since_ns.get_or_insert(server.now_ns) + CHECKPOINTER_NS {
+            to_do.actions.push(Action::SwitchWait(is_on));
+        }
     }
 
     /// The version of the names in force; 0: none.
@@ -203,6 +222,33 @@ mod tests {
             let mut to_do = Changes::default();
             confirmation.check(&wanted, false, &server, &mut to_do);
             assert_eq!(to_do.actions.contains(&Action::PromptStandbys), is_prompted, "{step}");
+        }
+    }
+
+    #[test]
+    fn the_wait_is_switched_if_the_checkpointer_is_late() {
+        const OURS: &str = "ANY 1 (pgraft_3)";
+        // The standbys that the log demands, the loaded names, and whether PostgreSQL waits.
+        let cases = [
+            (0, "", true, Some(false)),
+            (0, OURS, true, Some(false)),
+            (1, OURS, false, Some(true)),
+            (0, "mine", false, Some(true)),
+            (0, "mine", true, None),
+            (1, OURS, true, None),
+            (1, "", false, None),
+        ];
+        for (needed, names, is_active, expected) in cases {
+            let ((mut wanted, mut server), mut confirmation) = (waiting(), Confirmation::default());
+            (wanted.needed, server.synchronous.is_active) = (needed, is_active);
+            server.settings.synchronous_standby_names = names.to_owned();
+            for expected in [None, expected] {
+                let mut to_do = Changes::default();
+                confirmation.check(&wanted, false, &server, &mut to_do);
+                let has = |is_on: &bool| to_do.actions.contains(&Action::SwitchWait(*is_on));
+                assert_eq!([true, false].into_iter().find(has), expected, "{needed} {names}");
+                server.now_ns += CHECKPOINTER_NS;
+            }
         }
     }
 

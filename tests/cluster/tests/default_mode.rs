@@ -3,7 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use pgraft_cluster::check::{SOON, await_value, equal, expect, metric, pause_sender};
+use pgraft_cluster::check::{
+    SOON, await_process, await_value, equal, expect, metric, pause_sender,
+};
 use pgraft_cluster::{Cluster, Node, Options, Result, holds_for, wait_for, with};
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,6 +64,32 @@ fn the_planned_stop_of_the_only_standby_costs_no_wait() {
         primary.change(&["start", "node2"])?;
         await_alone(primary, false)?;
         primary.await_healthy_cluster()
+    });
+}
+
+#[test]
+fn commits_go_on_although_the_checkpointer_does_not_load_the_setting() {
+    let options = Options { nodes: 2, witness: true, ..Options::default() };
+    with(formed("default-reload", options), |cluster| {
+        let _ramds = cluster.start_healthy("")?;
+        let primary = cluster.node(1);
+        let stop_and_start_standby = || {
+            primary.change(&["stop", "node2", "--yes"])?;
+            let took = commit(primary)?;
+            expect(took < STALL_TIMEOUT, || format!("it took {took:?}"))?;
+            primary.change(&["start", "node2"])?;
+            await_alone(primary, false)
+        };
+        let checkpointer = await_process(primary, "checkpointer")?;
+        checkpointer.pause();
+        let outcome = stop_and_start_standby();
+        checkpointer.resume();
+        outcome?;
+
+        println!("-- an error in a file prevents each reload");
+        let script = "echo 'work_mme = 4MB' >>\"$0/postgresql.conf\"";
+        primary.account.run("/bin/sh", &["-c", script, &primary.data().to_string_lossy()])?;
+        stop_and_start_standby()
     });
 }
 

@@ -229,6 +229,7 @@ impl World {
             | Action::LogRunningTransactions
             | Action::EndConsumers { .. }
             | Action::PromptStandbys
+            | Action::SwitchWait(_)
             | Action::RequireStandbys(_) => {}
         }
     }
@@ -348,6 +349,7 @@ fn is_change(action: &Action) -> bool {
             | Action::Check { .. }
             | Action::Judge(..)
             | Action::PromptStandbys
+            | Action::SwitchWait(_)
             | Action::EndWalReceiver(_)
             | Action::WakeStartupProcess
             | Action::EndConsumers { .. }
