@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use pgraft_cluster::background_workers::{free_one, use_all};
 use pgraft_cluster::check::{
-    REPAIRED, SOON, await_log, await_process, await_trouble, await_value, equal, expect,
+    ASYNCHRONOUS, REPAIRED, SOON, await_log, await_process, await_trouble, await_value, equal,
+    expect,
 };
 use pgraft_cluster::{Account, Cluster, Failure, Node, Options, Process, Result, SqlError};
 use pgraft_cluster::{Stop, holds_for, wait_for, with};
@@ -239,6 +240,7 @@ fn synchronous_mode_is_in_force_only_with_synchronous_standby_names() {
     let options = Options {
         failover: true,
         postgresql: "max_worker_processes = 8\nmax_parallel_workers = 8\n".to_owned(),
+        pgraft: ASYNCHRONOUS.into(),
         ..Options::default()
     };
     with(Cluster::prepare("synchronous-switch", options), |cluster| {

@@ -302,6 +302,7 @@ fn a_former_primary_whose_replay_fails_is_copied() {
 fn a_former_primary_whose_lost_wal_has_moved_a_database_is_copied() {
     with(with_tablespace("lost-move", ""), |cluster| {
         let (mut ramds, old) = (cluster.start_healthy("")?, cluster.node(1));
+        old.change(&["config", "set", "synchronous_mode=off"])?;
         psql(old, "postgres", "CREATE DATABASE shop")?;
         psql(old, "shop", "CREATE TABLE t AS SELECT 1 a")?;
         write(old, 1)?;

@@ -175,7 +175,8 @@ fn a_manual_failover_needs_no_login() {
 
 #[test]
 fn a_locked_standby_with_wal_that_the_primary_lacks_is_rewound() {
-    with(formed("locked-diverged"), |cluster| {
+    let options = Options { failover: true, pgraft: ASYNCHRONOUS.into(), ..Options::default() };
+    with(Cluster::form_with_table("locked-diverged", options), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
         cluster.node(1).change(&["pause"])?;
         pgraft_cluster::check::pause_sender(cluster.node(1), 2)?;
