@@ -130,7 +130,7 @@ wait_until() {
 
 # Whether the server dbN is a standby, and the cluster is healthy.
 follows() {
-    on "$1" pgraftctl status | tee --append /dev/stderr | grep -E "db$1 +standby +streaming"
+    on "$1" pgraftctl status | tee --append /dev/stderr | grep -E "db$1 +(sync )?standby +streaming"
 }
 
 # Shows the end of all logs if a command fails.
