@@ -132,8 +132,8 @@ impl Cluster {
         .map_err(|failure| Failure::new(format!("{failure}\n{}", self.table())))
     }
 
-    /// Waits until every other node streams from that primary and has its current WAL. By default, a
-    /// standby takes over only when the rule has it, so this gives the rule some time, too.
+    /// Waits until every other node streams from that primary and has its current WAL. By default,
+    /// a standby takes over only when the rule has it, so this gives the rule some time, too.
     pub fn await_streaming(&self, primary: u32, at_most: Duration) -> Result<()> {
         let mut session = self.node(primary).session()?;
         let lsn = session.value("SELECT pg_current_wal_flush_lsn()")?.unwrap_or_default();
@@ -147,7 +147,7 @@ impl Cluster {
         })
         .map_err(|failure| Failure::new(format!("{failure}\n{}", self.table())))?;
         if self.node(primary).is_open_primary() {
-            // A standby that is impaired, or on which pgraft does not run, streams without counting.
+            // A standby that is impaired, or that lacks pgraft, streams without counting.
             let _ = self.await_mode(primary, RULE_USUALLY);
         }
         Ok(())

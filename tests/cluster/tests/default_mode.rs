@@ -1,5 +1,5 @@
-//! `synchronous_mode = auto`, the default: no automatic failover loses a commit, and no commit waits
-//! for long.
+//! `synchronous_mode = auto`, the default: no automatic failover loses a commit, and no commit
+//! waits for long.
 
 use std::time::{Duration, Instant};
 

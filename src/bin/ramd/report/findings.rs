@@ -37,8 +37,8 @@ pub const NO_INTEGRATION: &str =
 pub const TURN_ON: &str =
     "pgraftctl restart --all --in-place  # after you have turned it on in each pgraft.conf";
 /// The problem of a cluster whose commits wait for no standby, although it has one.
-const ON_ONE_SERVER: &str = "commits are on one server only: no standby is known to have all commits, \
-                             so none takes over";
+const ON_ONE_SERVER: &str =
+    "commits are on one server only: no standby is known to have all commits, so none takes over";
 /// The steps by which a node without its log joins again.
 const REPLACE_RAFT: &str = "docs/troubleshooting.md#replace-raft_data_dir";
 /// The command that begins a later timeline.

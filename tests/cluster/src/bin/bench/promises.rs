@@ -1,4 +1,5 @@
-//! What the default mode, `max_loss` and `pgraft.read` cost. Runs with and without each alternate on one cluster.
+//! What the default mode, `max_loss` and `pgraft.read` cost. Runs with and without each
+//! alternate on one cluster.
 
 use std::ops::Range;
 use std::process::Command;
