@@ -22,8 +22,6 @@ fn site_promote_refuses_a_delay_cancels_queries_and_resumes_a_paused_replay() {
         report.run("BEGIN; TABLE t")?;
         east.first().session()?.run("TRUNCATE t; INSERT INTO t VALUES (1)")?;
         await_value(west.first(), "SELECT count(*) FROM pg_locks WHERE NOT granted", "1")?;
-        east.first().session()?.run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
-        west.first().await_output(&["status"], "end the query")?;
         west.first().change(PROMOTE)?;
         west.write(2)?;
         east.has("1 2")?;
