@@ -222,6 +222,9 @@ impl Peer {
     /// Writes the packet without waiting. The sending thread writes the rest if the socket does not
     /// take all of it.
     fn send_at_once(&self, link: &Link, out: &mut Vec<u8>, packet: &Packet) -> bool {
+        if !packet.fits(link.version) {
+            return false;
+        }
         wire::frame(|body| wire::encode_for(link.version, packet, body), out);
         let frame_bytes = out.len() as u64;
         let sent = match link.encrypt(out, 0).and_then(|()| sys::send_now(link.stream.as_fd(), out))
@@ -355,7 +358,7 @@ fn send_all(net: &Inner, shared: &Shared, packets: &Receiver<Queued>) {
             if queued.conn != link.conn {
                 count(&net.counters.sends_dropped);
                 count(&link.counters.dropped);
-            } else if let Some(packet) = &queued.packet {
+            } else if let Some(packet) = queued.packet.as_ref().filter(|it| it.fits(link.version)) {
                 wire::frame(|body| wire::encode_for(link.version, packet, body), &mut out);
                 messages += 1;
             }

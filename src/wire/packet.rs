@@ -288,6 +288,14 @@ structs! {
     };
 }
 
+impl Packet {
+    /// Whether a connection of this version can carry the packet. The node may have made it before
+    /// it has learned that the peer was downgraded.
+    pub fn fits(&self, version: Version) -> bool {
+        !matches!(self, Packet::Server(message) if message.since() > version)
+    }
+}
+
 enums! {
     ProofAnswer "answer to proofs" {
         0 = Refused(refusal),

@@ -160,6 +160,9 @@ impl World {
         // Packets do not overtake the end of the handshake.
         let (to, open) = (found.to, found.listener == End::Open);
         let version = self.common_version(conn);
+        if !packet.fits(version) {
+            return;
+        }
         let mut bytes = Vec::new();
         wire::frame(|out| wire::encode_for(version, packet, out), &mut bytes);
         if self.random.chance(self.mix.lost_ppm) {
