@@ -182,8 +182,9 @@ fn programs_for_released_versions_find_everything_that_they_use() {
         node.change(&["switchover", "--to", "node3", "--yes"])?;
         wait_for("the standbys follow node 3", START_TIMEOUT, is_ready)?;
         // The samples come from clusters that had former primaries: those of 1.0 from a standby,
-        // and those of 1.2 from a primary whose ramd had executed a command.
+        // and the later ones from a primary whose ramd had executed a command and seen a setting.
         let primary = cluster.node(3);
+        primary.change(&["config", "set", "work_mem=8MB"])?;
         primary.change(&["reload", "node3"])?;
         let (v1_0, v1_2) = (Samples::of("3fbd204"), Samples::of("d7f967c"));
         let v1_3 = Samples::of("0fbad0d4");
