@@ -174,6 +174,15 @@ fn the_files_of_a_recovery_by_pgraft_1_3_open() {
 }
 
 #[test]
+fn a_directory_of_pgraft_1_4_opens_with_the_rule_of_the_default_mode() {
+    let (identity, state) = open(&samples().join("1.4/raft"));
+    assert_eq!((identity.cluster, state.version), (state.uuid, Version::V1_4));
+    assert_eq!(keys(&state)[0]["value"], "db1");
+    assert_eq!(state.settings.pgraft()["synchronous_mode"], "auto");
+    assert!(state.rule.is_some());
+}
+
+#[test]
 fn released_sql_scripts_are_unchanged() {
     for name in ["1.0.0", "1.0.0--1.1.0", "1.1.0--1.2.0", "1.2.0--1.3.0"] {
         let read =

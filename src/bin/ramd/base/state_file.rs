@@ -105,6 +105,8 @@ mod tests {
             (released.settings_changed_at, &*released.pgraft_settings["max_loss"]),
             (210, "1s")
         );
+        assert!(!released.had_synchronous_commits);
+        assert!(StateFile::open(&samples.join("1.4")).unwrap().get().had_synchronous_commits);
 
         let dir = tempfile::tempdir().unwrap();
         let former = dir.path().join("memory.json");
