@@ -157,7 +157,7 @@ pub enum SynchronousMode {
 impl SynchronousMode {
     const ALL: [SynchronousMode; 3] = [Self::Auto, Self::Off, Self::Quorum];
 
-    /// The value as the configuration has it.
+    /// The name of the mode in `pgraft.conf`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Auto => "auto",

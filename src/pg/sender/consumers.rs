@@ -34,7 +34,7 @@ static READS_SLOT: AtomicBool = AtomicBool::new(false);
 /// That slot may have lacked the option `failover` when the statement began.
 static HAD_ORDINARY_SLOT: AtomicBool = AtomicBool::new(false);
 
-/// Files with a number in the directory of a slot.
+/// pgraft's files in the directory of a slot. Each contains one number.
 const ID: &str = "pgraft.id";
 const STARTED_ON: &str = "pgraft.timeline";
 const REFUSED_LSN: &str = "pgraft.refused";

@@ -179,7 +179,7 @@ fn the_http_endpoint_serves_the_metrics_of_the_sql_function() {
         })?;
         show_certificate(cluster)?;
         all.extend(names(&scrape(cluster.node(1))?.body));
-        // It needs a primary in the log, as in tests/default_mode.rs.
+        // This metric appears only if the log names a primary; default_mode.rs tests it.
         all.insert("pgraft_commits_on_one_server".to_owned());
         for file in ["pgraft.rules.yml", "pgraft-dashboard.json"] {
             names_only(file, metrics_named_in(&read(&monitoring(file))?, "pgraft_"), &all)?;

@@ -79,7 +79,7 @@ pub(super) struct Inherited {
     primary: Client,
     /// When the server has started, and whether it has `archive_mode = on`.
     archives: Option<(u64, bool)>,
-    /// When this server has taken the files over.
+    /// When this server became responsible for archiving the files.
     promoted: Option<Instant>,
     /// The successes and failures of the server's archiver after ramd's last failure.
     counts: Option<(u64, u64)>,
