@@ -92,20 +92,18 @@ fn run(server: &Inner, accepted: &Accepted<Turn>, from: SocketAddr) {
     let _ = socket.set_nodelay(true);
     // The time limit of the first request includes the TLS handshake.
     let deadline = Instant::now() + server.limits.request;
-    let stream = match server.tls_config() {
-        None => Stream::plain(socket),
-        Some(config) => match Stream::accept(socket, config, deadline) {
-            Ok(stream) => stream,
-            Err(NoStream::NotTls) => {
-                let why = Bad::new(400, "this port requires HTTPS: use a URL with https://");
-                return refuse(server, &mut Stream::plain(socket), &why);
-            }
-            Err(NoStream::Failed(error)) => {
-                log::debug!("TLS handshake with HTTP client {from} failed: {error}");
-                let _ = socket.shutdown(Shutdown::Write); // fails only if it is closed already
-                return discard(socket);
-            }
-        },
+    let choose = |name: Option<&str>| server.service.certificate(name).or(server.tls_config());
+    let refuse_plain = |why| refuse(server, &mut Stream::plain(socket), &Bad::new(400, why));
+    let stream = match Stream::accept(socket, deadline, choose) {
+        Ok(stream) if stream.is_encrypted() || server.tls_config().is_none() => stream,
+        Ok(_) => return refuse_plain("this port requires HTTPS: use a URL with https://"),
+        Err(NoStream::NoCertificate) => return refuse_plain("this port does not use TLS"),
+        Err(NoStream::Silent) => return,
+        Err(NoStream::Failed(error)) => {
+            log::debug!("TLS handshake with HTTP client {from} failed: {error}");
+            let _ = socket.shutdown(Shutdown::Write); // fails only if it is closed already
+            return discard(socket);
+        }
     };
     let mut reader = Reader { stream, unused: Vec::new(), limits: server.limits };
     let mut first = Some(deadline);
@@ -117,6 +115,7 @@ fn run(server: &Inner, accepted: &Accepted<Turn>, from: SocketAddr) {
         };
         request.from = Some(from);
         request.is_encrypted = reader.stream.is_encrypted();
+        request.server_name = reader.stream.server_name().map(str::to_owned);
         let delay = server.service.delay(&request);
         if !delay.is_zero() {
             accepted.pause(delay);

@@ -79,6 +79,12 @@ pub trait Service: Send + Sync + 'static {
     /// Returns the response to a request.
     fn answer(&self, request: &Request) -> Response;
 
+    /// Returns the TLS configuration for a client that asks for this name. `None`: that of the
+    /// server, if it has one.
+    fn certificate(&self, _server_name: Option<&str>) -> Option<Arc<ServerConfig>> {
+        None
+    }
+
     /// Returns how long to delay the request. Until then, its connection may be closed to make room
     /// for others.
     fn delay(&self, _request: &Request) -> Duration {
@@ -96,7 +102,7 @@ impl<F: Fn(&Request) -> Response + Send + Sync + 'static> Service for F {
 struct Inner {
     limits: Limits,
     service: Box<dyn Service>,
-    /// The TLS configuration of new connections; `None` for HTTP.
+    /// The TLS configuration of new connections; `None`: clients may use plain HTTP.
     tls: Mutex<Option<Arc<ServerConfig>>>,
     connections: Arc<Connections<Turn>>,
     /// POST requests in progress.
@@ -118,8 +124,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts to accept connections, with TLS if there is a configuration for it. Fails only if no
-    /// thread can be started.
+    /// Starts to accept connections, only with TLS if there is a configuration for it. Fails only
+    /// if no thread can be started.
     pub fn start(
         listener: TcpListener,
         tls: Option<Arc<ServerConfig>>,

@@ -63,6 +63,8 @@ pub struct Request {
     pub from: Option<SocketAddr>,
     /// Whether the connection uses TLS.
     pub is_encrypted: bool,
+    /// The name that the client has asked for in the TLS handshake.
+    pub server_name: Option<String>,
     /// Whether the connection stays open.
     pub(super) keep_alive: bool,
 }
@@ -167,6 +169,7 @@ pub fn read_head(bytes: &[u8], limits: &Limits) -> Result<Option<Head>, Bad> {
         body: Vec::new(),
         from: None,
         is_encrypted: false,
+        server_name: None,
         keep_alive,
     };
     Ok(Some(Head { request, head_bytes, body_bytes, expects_continue }))

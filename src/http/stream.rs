@@ -5,6 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rustls::server::{AcceptedAlert, Acceptor};
 use rustls::{ServerConfig, ServerConnection};
 
 use crate::tcp::TimedStream;
@@ -20,8 +21,10 @@ pub(super) struct Stream<'a> {
 
 /// Why there is no connection.
 pub(super) enum NoStream {
-    /// The client sent something other than TLS, probably an HTTP request.
-    NotTls,
+    /// The client has sent nothing.
+    Silent,
+    /// The client began TLS, but the server has no certificate.
+    NoCertificate,
     /// The handshake failed, or took too long.
     Failed(io::Error),
 }
@@ -32,19 +35,35 @@ impl<'a> Stream<'a> {
         Stream { socket, tls: None }
     }
 
-    /// Performs the TLS handshake.
+    /// Performs the TLS handshake if the client begins one. `choose` returns the configuration for
+    /// the name that the client asks for.
     pub(super) fn accept(
         socket: &'a TcpStream,
-        config: Arc<ServerConfig>,
         deadline: Instant,
+        choose: impl FnOnce(Option<&str>) -> Option<Arc<ServerConfig>>,
     ) -> Result<Stream<'a>, NoStream> {
         let mut timed = TimedStream { stream: socket, deadline };
         let mut first = [0];
-        if timed.peek(&mut first).map_err(NoStream::Failed)? == 1 && first[0] != TLS_HANDSHAKE {
-            return Err(NoStream::NotTls);
+        match timed.peek(&mut first) {
+            Ok(0) | Err(_) => return Err(NoStream::Silent),
+            Ok(_) if first[0] != TLS_HANDSHAKE => return Ok(Stream::plain(socket)),
+            Ok(_) => {}
         }
-        let tls = ServerConnection::new(config).map_err(io::Error::other);
-        let mut tls = Box::new(tls.map_err(NoStream::Failed)?);
+        let refuse = |(error, mut alert): (rustls::Error, AcceptedAlert)| {
+            let _ = alert.write_all(&mut TimedStream { stream: socket, deadline }); // a courtesy
+            NoStream::Failed(io::Error::other(error))
+        };
+        let mut acceptor = Acceptor::default();
+        let hello = loop {
+            if acceptor.read_tls(&mut timed).map_err(NoStream::Failed)? == 0 {
+                return Err(NoStream::Failed(io::ErrorKind::UnexpectedEof.into()));
+            }
+            if let Some(hello) = acceptor.accept().map_err(refuse)? {
+                break hello;
+            }
+        };
+        let config = choose(hello.client_hello().server_name()).ok_or(NoStream::NoCertificate)?;
+        let mut tls = Box::new(hello.into_connection(config).map_err(refuse)?);
         while tls.is_handshaking() {
             tls.complete_io(&mut timed).map_err(NoStream::Failed)?;
         }
@@ -57,6 +76,11 @@ impl<'a> Stream<'a> {
 
     pub(super) fn is_encrypted(&self) -> bool {
         self.tls.is_some()
+    }
+
+    /// The name that the client has asked for in the TLS handshake.
+    pub(super) fn server_name(&self) -> Option<&str> {
+        self.tls.as_ref()?.server_name()
     }
 
     /// Reads at least one byte, or returns 0 at the end. Fails with `TimedOut` at the deadline.

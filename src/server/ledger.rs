@@ -174,6 +174,14 @@ impl Ledger {
         }
     }
 
+    /// What everybody may know of the changes that were taken back. A reason may quote a value.
+    pub fn warning(&self) -> Option<String> {
+        let names = Vec::from_iter(self.failed.keys().map(String::as_str)).join(", ");
+        (!names.is_empty()).then(|| {
+            format!("the change of {names} {TAKEN_BACK}; `pgraftctl config show` says why")
+        })
+    }
+
     /// A sentence for each reason why changes were taken back.
     pub fn problems(&self) -> Vec<String> {
         let mut names = BTreeMap::<&str, Vec<&str>>::new();

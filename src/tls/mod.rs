@@ -66,11 +66,16 @@ impl Identity {
             let key = rcgen::KeyPair::generate()?;
             let mut params = rcgen::CertificateParams::default();
             params.distinguished_name = rcgen::DistinguishedName::new();
-            let cert = params.self_signed(&key)?;
-            Ok((cert.der().clone(), PrivatePkcs8KeyDer::from(key.serialize_der())))
+            Ok((params.self_signed(&key)?, key))
         };
         let (cert, key) = make().map_err(|error: rcgen::Error| io::Error::other(error))?;
-        let certified = CertifiedKey::from_der(vec![cert], key.into(), &provider());
+        Identity::of(&cert, &key)
+    }
+
+    /// A certificate that was just made for this key.
+    pub fn of(cert: &rcgen::Certificate, key: &rcgen::KeyPair) -> io::Result<Identity> {
+        let key = PrivatePkcs8KeyDer::from(key.serialize_der());
+        let certified = CertifiedKey::from_der(vec![cert.der().clone()], key.into(), &provider());
         certified.map(|certified| Identity(Arc::new(certified))).map_err(io::Error::other)
     }
 

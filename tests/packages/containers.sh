@@ -176,14 +176,20 @@ page() {
     code_block commands "$@" | grep . || die "the page has no code block $2 in section $1"
 }
 
-# The command that adds a server to the cluster.
-join=""
+# Prints a new join code of db1, in its quotes: join_code PROGRAM
+join_code() {
+    on 1 pgraftctl init | sed -n "s/^ *sudo $1 init --join //p" | tail -n 1 | grep .
+}
 
 # Runs commands on the server dbN, and confirms what they ask: run N COMMANDS
 run() {
     local commands asks="failover|init|leave|reinit|remove|restart|resume --force|site promote|stop|switchover"
-    commands=$(sed -E -e "s/pgraftctl ($asks)/& --yes/" \
-        -e "s|'db1:5432/\.\.\.'|${join#*--join }|" <<<"$2")
+    local code=""
+    case $2 in
+    *"pgraft-witness init --join"*) code=$(join_code pgraft-witness) ;;
+    *"'db1:5432/...'"*) code=$(join_code pgraftctl) ;;
+    esac
+    commands=$(sed -E -e "s/pgraftctl ($asks)/& --yes/" -e "s|'db1:5432/\.\.\.'|$code|" <<<"$2")
     on "$1" bash -euxo pipefail -c "cd /root
 $commands" </dev/null
 }
@@ -224,11 +230,8 @@ check_all_tried() {
     ! grep -vxFf "$WORK/tried" "$WORK/marked" || die "these commands are not tested"
 }
 
-# Creates the cluster on db1, and sets $join.
-create_cluster() {
-    run_page 1 2 1
-    join=$(grep --only-matching "sudo pgraftctl init --join '.*'" <<<"$output")
-}
+# Creates the cluster on db1.
+create_cluster() { run_page 1 2 1; }
 
 # Runs SQL on the server dbN.
 sql() { on "$1" sudo -u postgres psql -XAtqc "$2"; }

@@ -252,8 +252,6 @@ for n in 1 2 3; do
     run "$n" "$secrets; $(page "Change the password" 2)"
 done
 wait_until "the new password works" run_page 2 "Change the password" 3
-# The former command contains the former password.
-join=$(on 1 pgraftctl init | grep --only-matching "sudo pgraftctl init --join '.*'")
 PAGE=upgrades.md run_page 1 "Minor versions" 2
 move_primary_to_db1
 write "DROP TABLE changes"

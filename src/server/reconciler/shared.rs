@@ -158,7 +158,7 @@ impl Shared {
             to_do.actions.push(Action::SaveSetting(SavedSetting::Ledger, ledger.to_string()));
             self.has_written = true;
         }
-        to_do.warnings.extend(ledger.problems());
+        to_do.warnings.extend(ledger.warning());
         let accepts_clients = (server.is_primary() || server.recovery.is_consistent)
             && !server.recovery.lacks_snapshot
             && !server.refuses_clients;

@@ -143,11 +143,17 @@ impl Machine {
         self.await_true("template1", "SELECT count(last_autoanalyze) > 0 FROM pg_stat_all_tables")
     }
 
-    /// Creates a cluster, and returns the text for `--join` in its quotes.
+    /// Creates a cluster, and returns a new join code in its quotes.
     fn init(&self) -> Result<String> {
+        self.codes().map(|[code, ..]| code)
+    }
+
+    /// The same with all codes: two for servers, and one for a witness.
+    fn codes(&self) -> Result<[String; 3]> {
         let output = self.as_root(&page(INSTALL, "2. Create the cluster", 1, ""))?;
-        let join = output.lines().find_map(|line| Some(line.split_once("init --join ")?.1));
-        join.map(str::to_owned).ok_or_else(|| Failure::new(format!("no command in: {output}")))
+        let code = |line: &str| Some(line.split_once("init --join ")?.1.to_owned());
+        let codes = Vec::from_iter(output.lines().filter_map(code)).try_into();
+        codes.map_err(|_| Failure::new(format!("not three commands in: {output}")))
     }
 }
 
@@ -192,6 +198,7 @@ fn two_servers_and_a_witness_are_installed_without_systemd() -> Result<()> {
 
     // The user of the server needs no root, but the directories.
     db2.await_autovacuum()?;
+    let witness = page(WITNESS, "Without the package", 1, &db1.codes()?[2]);
     let index = db1.sql("postgres", LOG_INDEX)?;
     let command = page(INSTALL, "2. Create the cluster", 2, &join);
     db2.refuses(&db2.owner, &format!("{command} --dry-run"), "/etc/pgraft")?;
@@ -201,7 +208,6 @@ fn two_servers_and_a_witness_are_installed_without_systemd() -> Result<()> {
     db2.as_root("chmod u+w /var/lib/shop")?;
 
     // A witness that cannot write its file leaves the cluster alone, too.
-    let witness = page(WITNESS, "Without the package", 1, &join);
     let (create_user, witness) = witness.split_once('\n').expect("two commands");
     db3.refuses("root", witness, "user \"pgraft-witness\" does not exist")?;
     db3.as_root(create_user)?;
@@ -223,6 +229,75 @@ fn two_servers_and_a_witness_are_installed_without_systemd() -> Result<()> {
     db2.await_true("postgres", "SELECT pg_role = 'primary' AND NOT fenced FROM pgraft_status()")?;
     db1.as_root(&page(INSTALL, "Without systemd", 1, ""))?;
     db1.await_true("postgres", IS_STREAMING)
+}
+
+#[test]
+fn secrets_go_only_to_a_machine_with_a_code_or_a_server_with_the_token() -> Result<()> {
+    const TOKEN: &str = "the-administrator-has-chosen-it";
+    let machines = Machines::start(3)?;
+    let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
+    [db1, db2, db3].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
+    let put = |name: &str, text: &str| {
+        format!("install -d -o {} /etc/pgraft; echo {text} >/etc/pgraft/{name}", db1.owner)
+    };
+    db1.as_root(&format!("{}; {}", put("token", TOKEN), put("secret", "a-secret-of-my-own")))?;
+    let plan = db1.as_root("pgraftctl init --dry-run")?;
+    expect(plan.contains("Use /etc/pgraft/token") && !plan.contains(TOKEN), || plan.clone())?;
+    let [code, late, witness] = db1.codes()?;
+
+    // Refusals change nothing, and leave the code to the machine that has used it first.
+    let join = |code: &str| format!("pgraftctl init --yes --join {code}");
+    let index = db1.sql("postgres", LOG_INDEX)?;
+    db2.as_root(&format!("echo {code} | pgraftctl init --dry-run --join -"))?;
+    db3.refuses("root", &join(&code), "another machine or user has used this join code")?;
+    db2.refuses(&db2.owner, &join(&code), "another machine or user has used this join code")?;
+    db3.refuses("root", &join(&witness), "this join code is for a witness")?;
+    let wrong = format!("db1:5432/8008/{}", "0".repeat(40));
+    db3.refuses("root", &join(&wrong), "does not know this join code")?;
+    let key = &late.rsplit('/').next().unwrap_or_default()[..32];
+    let file = format!("$(grep -l {key} $PGDATA.ramd/join-codes/*)");
+    db1.as_owner(&format!("sed -i 's/_ms\":[0-9]*/_ms\":0/' {file}"))?;
+    db3.refuses("root", &join(&late), "this join code has expired")?;
+    db2.as_root(&put("token", "not-the-token-of-the-cluster"))?;
+    db2.refuses("root", &join(&code), "has another token than the cluster")?;
+    equal(db1.sql("postgres", LOG_INDEX)?, index, "the Raft log after the refusals")?;
+    db3.as_root("test ! -e /etc/pgraft/secret")?;
+    db2.as_root(&format!("rm /etc/pgraft/token; {}", join(&code)))?;
+    let files = db2.as_root("cat /etc/pgraft/{secret,token}")?;
+    equal(files, format!("a-secret-of-my-own\n{TOKEN}"), "the secrets of db2")?;
+
+    // A machine that has only the token verifies the servers, at any of their addresses.
+    let address = db3.as_root("getent hosts db1 | cut -d' ' -f1")?;
+    let remote = |token: &str, command: &str| {
+        format!("PGRAFT_TOKEN={token} PGRAFT_URL=http://{address}:8008 pgraftctl {command}")
+    };
+    db3.as_root(&remote(TOKEN, "config set work_mem=7654kB"))?;
+    db3.refuses("root", &remote("another-long-token", "pause"), "so it was not sent")?;
+    db3.as_root(&remote("another-long-token", "members"))?;
+    db1.as_root("! grep 'invalid token\\|without encryption' $PGDATA.ramd/ramd.log")?;
+    wait_for("the history", TIMEOUT, || {
+        db2.as_root("pgraftctl history | grep 'db1: .*work_mem'").map(Some)
+    })?;
+    let curl = "curl --silent --show-error --fail-with-body";
+    let open = "api/v1/{history,cluster/history,operations,cluster/status}";
+    let open = db3.as_root(&format!("{curl} http://db1:8008/{open} http://db1:8008/primary"))?;
+    expect(open.contains("set_settings") && !open.contains("7654kB"), || open.clone())?;
+    db3.refuses("root", &format!("{curl} http://db1:8008/api/v1/config"), "token is required")?;
+    let with_token = format!("{curl} -H 'Authorization: Bearer {TOKEN}'");
+    db3.as_root(&format!("{} >/run/ca.crt", remote(TOKEN, "certificate")))?;
+    for how in ["--cacert /run/ca.crt https", "http"] {
+        db3.as_root(&format!("{with_token} {how}://db1:8008/api/v1/history | grep 7654kB"))?;
+    }
+
+    // During a change of the token, either one is enough.
+    db1.as_root("echo the-next-token-of-the-cluster >>/etc/pgraft/token")?;
+    db3.as_root(&remote("the-next-token-of-the-cluster", "pause"))?;
+    db3.as_root(&remote(TOKEN, "resume"))?;
+
+    // Without a token, a ramd has no TLS, like one of version 1.3.
+    db2.as_root("mv /etc/pgraft/token /run")?;
+    db1.as_root("pgraftctl members --url http://db2:8008 | grep db1")?;
+    db1.refuses("root", "pgraftctl reload db2", "does not use TLS")
 }
 
 #[test]
@@ -416,8 +491,9 @@ fn a_server_joins_while_commits_wait_for_a_lost_standby() -> Result<()> {
     let machines = Machines::start(3)?;
     let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
     [db1, db2, db3].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
-    let join = format!("timeout 150 pgraftctl init --yes --join {}", db1.init()?);
-    db2.as_root(&join)?;
+    let [first, join, _] =
+        db1.codes()?.map(|code| format!("timeout 150 pgraftctl init --yes --join {code}"));
+    db2.as_root(&first)?;
     db1.as_root("pgraftctl config set synchronous_mode=quorum")?;
     db1.await_true("postgres", "SELECT current_setting('synchronous_standby_names') <> ''")?;
     db1.sql(
@@ -453,9 +529,9 @@ fn removed_machines_leave_or_join_again_in_quorum_mode() -> Result<()> {
     let machines = Machines::start(3)?;
     let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
     [db1, db2, db3].iter().try_for_each(|db| db.as_owner(START_SERVER).map(drop))?;
-    let join = format!("pgraftctl init --yes --join {}", db1.init()?);
+    let [join, second, _] = db1.codes()?.map(|code| format!("pgraftctl init --yes --join {code}"));
     db2.as_root(&join)?;
-    db3.as_root(&join)?;
+    db3.as_root(&second)?;
     db1.as_root(
         "pgraftctl node db1 --zone a; pgraftctl node db2 --zone a; pgraftctl node db3 --zone b
         pgraftctl config set synchronous_mode=quorum synchronous_zones=2",

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{SOON, expect};
-use pgraft_cluster::{Cluster, Failure, Node, Options, Result, http, wait_for, with};
+use pgraft_cluster::{API_TOKEN, Cluster, Failure, Node, Options, Result, http, wait_for, with};
 use serde_json::Value;
 
 /// Three servers with their ramds have to start.
@@ -90,7 +90,7 @@ fn routes(samples: &Samples, node: &Node) -> Result<()> {
         if ["api_v1_doctor", "api_v1_settings"].contains(&&*route) {
             continue;
         }
-        let now = Api::of(node).get(&path)?.text;
+        let now = Api::of(node).get_with(&path, Some(API_TOKEN))?.text;
         match route.as_str() {
             "metrics" => metrics(&released, &now)?,
             _ => has_fields(&released, &now, &path)?,

@@ -8,7 +8,8 @@ use std::time::Duration;
 use pgraft_cluster::api::{Answer, Api};
 use pgraft_cluster::check::{ASYNCHRONOUS, REPAIRED, SOON, await_value, equal, expect};
 use pgraft_cluster::{
-    Cluster, Failure, Options, Process, Ramd, Reigns, Result, holds_for, http, wait_for, with,
+    API_TOKEN, Cluster, Failure, Options, Process, Ramd, Reigns, Result, holds_for, http, wait_for,
+    with,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -171,7 +172,8 @@ fn synchronous_mode_follows_a_reload(cluster: &Cluster) -> Result<()> {
     await_status(cluster, 2, "/sync", 200)?;
     statuses(cluster, 2, &[("/async", 503)])?;
     statuses(cluster, 1, &[("/sync", 503), ("/async", 503), ("/primary", 200)])?;
-    let config = api(cluster, 2).get("/api/v1/config")?.body["data"]["pgraft"].clone();
+    let config =
+        api(cluster, 2).get_with("/api/v1/config", Some(API_TOKEN))?.body["data"]["pgraft"].clone();
     equal(&config["synchronous_mode"], &Value::from("quorum"), "synchronous_mode")?;
     let names = "SHOW synchronous_standby_names";
     wait_for("pgraft applies the mode", SOON, || {
@@ -267,7 +269,7 @@ fn changes_need_the_token_and_explain_refusals() {
         let line = "127.0.0.1 sent an invalid token";
         expect(ramds[1].log().matches(line).count() == 1, || format!("not one \"{line}\""))?;
         // During a change of the token, this node has already removed the old one.
-        let (both, token) = (cluster.node(2).data().join("tokens"), pgraft_cluster::API_TOKEN);
+        let (both, token) = (cluster.node(2).data().join("tokens"), API_TOKEN);
         std::fs::write(&both, format!("the-token-from-before\n{token}\n")).unwrap();
         cluster.node(2).change(&["pause", "--dry-run", "--token-file", both.to_str().unwrap()])?;
         host_names_are_checked(&cluster.node(2).api_address())?;
@@ -333,7 +335,7 @@ fn switch_over_without_waiting(cluster: &Cluster, node: &Api) -> Result<()> {
     equal(begun.status, 202, &begun.text)?;
     let id = begun.body["data"]["operation"]["id"].as_u64().unwrap_or(0);
     let ended = wait_for("the operation ends", REPAIRED, || {
-        let operation = node.get(&format!("/api/v1/operations/{id}"))?;
+        let operation = node.get_with(&format!("/api/v1/operations/{id}"), Some(API_TOKEN))?;
         let running = operation.body["data"]["operation"]["state"] == "running";
         Ok((!running).then_some(operation))
     })?;
@@ -604,7 +606,7 @@ fn pgraftctl_failover_replaces_a_lost_primary_while_paused_or_gives_the_reason()
 fn log_level_and_log_file_follow_options_and_sighup() {
     with_ramds("api-log", "auto_start_enabled = false", |cluster, ramds| {
         let level = |id: u32| {
-            let config = api(cluster, id).get("/api/v1/config")?.body;
+            let config = api(cluster, id).get_with("/api/v1/config", Some(API_TOKEN))?.body;
             Ok::<_, Failure>(config["data"]["ramd"]["ramd_log_level"].clone())
         };
         equal(level(2)?, "debug".into(), "the level in ramd.conf")?;

@@ -100,11 +100,16 @@ fn write(
     let (settings, is_read) = (&daemon.settings, unread.is_none());
     let error = unread.or((!lost.is_whole).then(|| Error::RemovedWal.to_string()));
     let (error, tables) = (error.unwrap_or_default(), table_names(daemon, primary, found));
-    let transactions = match error.is_empty() {
-        true if tables.is_empty() => format!("{} transactions", found.transactions),
-        true => format!("{} transactions in {}", found.transactions, tables.join(", ")),
+    let without_tables = match error.is_empty() {
+        true => format!("{} transactions", found.transactions),
         false => format!("at least {} transactions ({error})", found.transactions),
     };
+    let transactions = match error.is_empty() && !tables.is_empty() {
+        true => format!("{without_tables} in {}", tables.join(", ")),
+        false => without_tables.clone(),
+    };
+    // `status` shows this error to everybody, so it names no tables.
+    let no_space = || Error::NoSpaceForWal { transactions: without_tables.clone() };
     let stat = nix::sys::statvfs::statvfs(&settings.state);
     let stat = stat.map_err(|error| Error::file("access", &settings.state)(error.into()))?;
     let free = stat.blocks_available() * stat.fragment_size();
@@ -112,7 +117,7 @@ fn write(
     let count = (settings.saved_wal_bytes.min(free / 2) / primary.segment_bytes) as usize;
     let count = count.min(lost.segments.len());
     if count == 0 {
-        return Err(Error::NoSpaceForWal { transactions });
+        return Err(no_space());
     }
     let summary = Summary {
         node_id: daemon.pgraft.node_id.get(),
@@ -134,8 +139,8 @@ fn write(
         Lsn::parse(&found.last_lsn).is_some_and(|Lsn(last)| last + COMMIT_BYTES_MAX > end);
     let omitted = match summary.segments_omitted {
         0 => String::new(),
-        _ if omits_commit => return Err(Error::NoSpaceForWal { transactions }),
-        _ if !is_read => return Ok(Saved::Unknown(Error::NoSpaceForWal { transactions })),
+        _ if omits_commit => return Err(no_space()),
+        _ if !is_read => return Ok(Saved::Unknown(no_space())),
         count => format!(" (without the last {count} segments, which have no commit)"),
     };
     Ok(match directory {

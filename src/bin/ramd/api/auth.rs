@@ -1,9 +1,12 @@
 //! The token for changes and for pgraft's log. It is in a file that only ramd's user can read.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::hint::black_box;
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -11,24 +14,29 @@ use pgraft::http::{Request, Response};
 
 use super::attempts::Attempts;
 use crate::base::error::{Error, Result};
+use crate::base::secrets::{TOKEN_BYTES_MAX, is_token};
+use crate::base::threads;
 use crate::model::answer::ApiError;
 
-/// A shorter token could be guessed.
-const TOKEN_BYTES_MIN: usize = 16;
-const TOKEN_BYTES_MAX: usize = 1024;
-
 /// The file is read for each request, because it may be replaced while ramd runs.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Token {
     file: Option<PathBuf>,
     attempts: Attempts,
+    /// The clients that have sent the token in the clear.
+    warned: Mutex<BTreeSet<IpAddr>>,
 }
 
 impl Token {
     /// Checks the file. Without a file, all changes are refused.
     pub fn open(path: Option<&Path>) -> Result<Token> {
         path.map(read).transpose()?;
-        Ok(Token { file: path.map(Path::to_owned), attempts: Attempts::default() })
+        Ok(Token { file: path.map(Path::to_owned), ..Token::default() })
+    }
+
+    /// The valid tokens; none if the file cannot be used.
+    pub fn all(&self) -> Vec<String> {
+        self.file.as_deref().and_then(|file| read(file).ok()).unwrap_or_default()
     }
 
     /// How long to wait before the token of this request is checked.
@@ -54,8 +62,14 @@ impl Token {
         })?;
         let given = given(request).unwrap_or_default();
         let client = request.from.map(|from| from.ip());
-        if tokens.iter().any(|token| is_same(given.as_bytes(), token.as_bytes())) {
+        if tokens.iter().any(|token| is_same(&given, token)) {
             client.inspect(|client| self.attempts.right(*client));
+            if let Some(client) = client.filter(|ip| !ip.to_canonical().is_loopback())
+                && !request.is_encrypted
+                && threads::lock(&self.warned).insert(client)
+            {
+                log::warn!("{client} sends the token without encryption; use https://");
+            }
             return Ok(());
         }
         if !given.is_empty()
@@ -73,7 +87,7 @@ impl Token {
 
 /// The token in a request. Clients of Patroni send it as the password of any user. ramd never asks
 /// for a password, so browsers do not remember one.
-fn given(request: &Request) -> Option<String> {
+pub fn given(request: &Request) -> Option<String> {
     let (scheme, value) = request.header("authorization")?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("basic") {
         let pair = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
@@ -83,7 +97,7 @@ fn given(request: &Request) -> Option<String> {
 }
 
 /// Reads the token. While it is being changed, the file has the old and the new one.
-fn read(path: &Path) -> Result<Vec<String>> {
+pub fn read(path: &Path) -> Result<Vec<String>> {
     let invalid = |problem| Error::TokenFile { path: path.to_owned(), problem };
     let meta = fs::metadata(path).map_err(Error::file("read", path))?;
     if !meta.is_file() || meta.len() > 2 * (TOKEN_BYTES_MAX as u64 + 2) {
@@ -100,16 +114,13 @@ fn read(path: &Path) -> Result<Vec<String>> {
     Ok(tokens)
 }
 
-pub fn is_token(text: &str) -> bool {
-    (TOKEN_BYTES_MIN..=TOKEN_BYTES_MAX).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_graphic())
-}
-
 /// Compares in a time that depends only on the length of `given`.
-fn is_same(given: &[u8], secret: &[u8]) -> bool {
+pub fn is_same(given: &str, secret: &str) -> bool {
+    let (given, secret) = (given.as_bytes(), secret.as_bytes());
     let mut difference = given.len() ^ secret.len();
     for (at, byte) in given.iter().enumerate() {
-        difference |= usize::from(black_box(byte ^ secret[at % secret.len()]));
+        difference |=
+            usize::from(black_box(byte ^ secret.get(at % secret.len().max(1)).unwrap_or(&0)));
     }
     black_box(difference) == 0
 }
@@ -127,9 +138,9 @@ mod tests {
 
     #[test]
     fn only_equal_tokens_are_the_same() {
-        assert!(is_same(b"abc", b"abc"));
+        assert!(is_same("abc", "abc") && !is_same("abc", ""));
         for other in ["", "ab", "abd", "abcd", "abcabc"] {
-            assert!(!is_same(other.as_bytes(), b"abc"), "{other}");
+            assert!(!is_same(other, "abc"), "{other}");
         }
     }
 

@@ -44,7 +44,7 @@ fn is_local(name: &str) -> bool {
 }
 
 /// The name of the host, the names in the addresses of the members, and `http_host_names`.
-fn own_names(api: &Api) -> Vec<String> {
+pub fn own_names(api: &Api) -> Vec<String> {
     let pgraft = api.daemon.current_pgraft_conf();
     let snapshot = api.monitor.latest();
     let members = snapshot.known_members.iter();

@@ -12,12 +12,15 @@
 //! - `chart`: the lag of the last hour
 //! - `peers`, `silent_primary`: ask the other ramds, or else the server of the primary
 //! - `auth`, `attempts`, `hosts`: the token, the limit for wrong ones, and allowed host names
+//! - `certificates`, `withheld`: the certificates for HTTPS; what needs the token in open answers
+//! - `join`: a new machine with a join code
 //! - `traffic`, `metrics`: `/metrics`
 //! - `node`, `patroni`: the adapter for clients of Patroni
 
 mod after_restart;
 mod attempts;
-pub mod auth;
+mod auth;
+mod certificates;
 mod changes;
 mod chart;
 mod connections;
@@ -25,6 +28,7 @@ mod doctor;
 mod envelope;
 mod forecast;
 mod hosts;
+mod join;
 mod logins;
 mod losses;
 mod metrics;
@@ -41,6 +45,7 @@ mod silent_primary;
 mod traffic;
 mod v1;
 mod watch;
+mod withheld;
 
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -56,6 +61,8 @@ use rustls::ServerConfig;
 use serde::de::DeserializeOwned;
 
 use crate::act::commands::Commands;
+use crate::base::api_client::Access;
+use crate::base::authority::Purpose;
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -63,7 +70,7 @@ use crate::base::settings::Settings;
 use crate::base::threads;
 use crate::model::answer::{Envelope, Events};
 use crate::model::cluster::Cluster;
-use crate::model::event::Moment;
+use crate::model::event::{Event, Moment};
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::sql::Client;
@@ -75,6 +82,7 @@ use operations::Operations;
 use peers::Peers;
 use traffic::Traffic;
 use v1::COUNT_DEFAULT;
+pub use v1::access;
 
 /// How long `/primary?drain` fails with status 404.
 const DRAIN_STATUS_MAX: Duration = Duration::from_secs(1);
@@ -94,6 +102,7 @@ struct Api {
     monitor: Monitor,
     commands: Commands,
     token: Token,
+    certificates: certificates::Certificates,
     operations: Operations,
     traffic: Mutex<Traffic>,
     /// For pgraft's log. One request at a time uses the server.
@@ -140,8 +149,8 @@ impl Api {
         own.merge_with(others, |primary| self.silent_primary.ask(&self.daemon, primary))
     }
 
-    /// The events of all nodes in plain words.
-    fn timeline(&self) -> Vec<Moment> {
+    /// The events of all nodes in plain words. `shown` returns what the client may know of one.
+    fn timeline(&self, shown: fn(Event) -> Event) -> Vec<Moment> {
         let (own, others) = self.views();
         let path = format!("/api/v1/history?limit={COUNT_DEFAULT}");
         let own_id = own.reported_by.node_id;
@@ -155,6 +164,7 @@ impl Api {
         }
         let cluster = own.merge(others);
         let members = cluster.members.into_iter().chain(cluster.witnesses);
+        let events = events.into_iter().map(|(node, event)| (node, shown(event))).collect();
         timeline::tell(events, &members.map(|member| (member.id, member.name)).collect())
     }
 }
@@ -195,6 +205,7 @@ pub fn start(
         monitor: monitor.clone(),
         commands,
         token: listener.token,
+        certificates: Default::default(),
         operations: Operations::default(),
         traffic: Mutex::default(),
         logs: Client::default(),
@@ -249,9 +260,13 @@ impl Service for ApiService {
         response
     }
 
+    fn certificate(&self, server_name: Option<&str>) -> Option<Arc<ServerConfig>> {
+        certificates::choose(&self.0, server_name)
+    }
+
     fn delay(&self, request: &Request) -> Duration {
         let route = route(&request.path);
-        match v1::needs_token(request) || patroni::CHANGES.contains(&route) {
+        match access(&request.path) != Access::Open || patroni::CHANGES.contains(&route) {
             true => self.0.token.delay(request),
             false => Duration::ZERO,
         }
@@ -260,6 +275,9 @@ impl Service for ApiService {
 
 /// Returns the path for the statistics and the answer.
 fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
+    if let Some(id) = request.server_name.as_deref().and_then(|name| Purpose::Join.id_in(name)) {
+        return (crate::model::join::PATH, join::answer(api, id, request));
+    }
     let path = route(&request.path);
     // Load balancers and Prometheus may use host names that this node does not know.
     let is_monitoring = path == "/metrics" || Check::at(path).is_some();

@@ -7,11 +7,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
-use ureq::Agent;
 use ureq::http::Uri;
-use ureq::tls::TlsConfig;
 
-use crate::base::client_tls::{self, TlsFiles};
+use super::auth;
+use crate::base::api_client::{ApiClient, SendError};
+use crate::base::client_tls::TlsFiles;
 use crate::base::settings::Settings;
 use crate::base::threads;
 
@@ -34,7 +34,7 @@ struct Shared {
     settings: Arc<Settings>,
     /// The HTTP client, and the modification time of the certificate file when it was created.
     /// `None`: the next request creates a new client.
-    agent: Mutex<Option<(Agent, Option<SystemTime>)>>,
+    agent: Mutex<Option<(ApiClient, Option<SystemTime>)>>,
     requests: Mutex<BTreeMap<String, Request>>,
     answered: Condvar,
 }
@@ -89,7 +89,7 @@ impl Peers {
         for url in &urls {
             let request = requests.entry(full(url)).or_default();
             if !request.is_waiting && request.answer(FRESH).is_none() {
-                request.is_waiting = self.start(full(url));
+                request.is_waiting = self.start(url.clone(), path.to_owned());
             }
         }
         let started = Instant::now();
@@ -121,33 +121,40 @@ impl Peers {
     }
 
     /// False if the system has no thread for the request.
-    fn start(&self, url: String) -> bool {
+    fn start(&self, url: String, path: String) -> bool {
         let peers = self.clone();
         let request = move || {
-            let result = peers.get(&url);
-            if let Err(error) = &result {
-                log::debug!("{url}: {error}");
+            let result = peers.get(&url, &path);
+            let error = result.as_ref().err().inspect(|error| log::debug!("{url}{path}: {error}"));
+            let refusal = match error.and_then(|error| error.downcast_ref()) {
+                Some(SendError::Handshake { reason, .. }) => Some(reason.clone()),
+                _ => None,
+            };
+            if refusal.is_some() {
                 // The certificates may have been renewed.
                 *threads::lock(&peers.0.agent) = None;
             }
             let mut requests = peers.requests();
-            let request = requests.entry(url).or_default();
-            request.is_waiting = false;
-            let refusal = result.as_ref().err().and_then(|error| error.downcast_ref());
-            request.refusal = refusal.and_then(client_tls::refusal).map(|(why, _)| why);
+            let request = requests.entry(url + &path).or_default();
+            (request.is_waiting, request.refusal) = (false, refusal);
             request.last = Some((Instant::now(), result.ok()));
             peers.0.answered.notify_all();
         };
         threads::spawn("ramd peer", request).is_ok()
     }
 
-    fn get(&self, url: &str) -> Result<Value, Box<dyn Error>> {
-        let mut response = self.agent()?.get(url).call()?;
+    fn get(&self, url: &str, path: &str) -> Result<Value, Box<dyn Error>> {
+        let file = self.0.settings.http_token.as_deref();
+        let tokens = file.and_then(|file| auth::read(file).ok()).unwrap_or_default();
+        let mut response = self.agent()?.send(url, path, None, super::access(path), &tokens)?;
+        if !response.status().is_success() {
+            return Err(format!("status {}", response.status()).into());
+        }
         let text = response.body_mut().with_config().limit(BODY_BYTES_MAX).read_to_string()?;
         Ok(serde_json::from_str(&text)?)
     }
 
-    fn agent(&self) -> Result<Agent, String> {
+    fn agent(&self) -> Result<ApiClient, String> {
         let mut agent = threads::lock(&self.0.agent);
         let cert = self.0.settings.http_cert.as_ref();
         let modified = cert.and_then(|file| file.metadata().ok()?.modified().ok());
@@ -156,17 +163,7 @@ impl Peers {
         }
         let needs_tls = self.0.settings.http_tls().is_some()
             || self.0.settings.http_cluster_urls.iter().any(|url| url.starts_with("https:"));
-        let tls = match needs_tls {
-            true => client_tls::config(&self.tls_files()).map_err(|error| error.to_string())?,
-            false => TlsConfig::default(),
-        };
-        let new: Agent = Agent::config_builder()
-            .tls_config(tls)
-            .timeout_global(Some(TIMEOUT))
-            .max_redirects(0)
-            .proxy(None)
-            .build()
-            .into();
+        let new = ApiClient::new(needs_tls.then(|| self.tls_files()).as_ref(), TIMEOUT)?;
         Ok(agent.insert((new, modified)).0.clone())
     }
 

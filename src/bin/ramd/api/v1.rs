@@ -6,7 +6,8 @@ use std::time::Duration;
 use pgraft::http::{Method, Request, Response};
 use serde_json::{Value, json};
 
-use super::{Api, changes, doctor, envelope, logins, node, recovery, settings, watch};
+use super::{Api, changes, doctor, envelope, logins, node, recovery, settings, watch, withheld};
+use crate::base::api_client::Access;
 use crate::base::clock::iso8601;
 use crate::model::answer::{ApiError, Events, Log, LogLine, Moments, OneOperation, TimedEvent};
 use crate::model::change::{Change, Command, DRAIN_PATH, Empty, ROUTES, parse_body};
@@ -24,6 +25,8 @@ const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
 enum Endpoint<'a> {
     Read(fn(&Api, &Request) -> Response),
     ReadOne(fn(&Api, &str) -> Response, &'a str),
+    /// Has more details with the token.
+    ReadDetails(fn(&Api, &Request) -> Response),
     /// Needs the token.
     ReadSecret(fn(&Api, &Request) -> Response),
     /// The name of a change. Needs the token.
@@ -53,7 +56,7 @@ pub fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
         return (path, error.response().with("Allow", allow));
     }
     // The token is checked before the body, so that errors reveal nothing to others.
-    if needs_token(request)
+    if access(&request.path) == Access::Token
         && let Err(refusal) = api.token.check(request)
     {
         return (path, refusal);
@@ -63,7 +66,9 @@ pub fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
         response.unwrap_or_else(|error| error.response())
     };
     let response = match endpoint {
-        Endpoint::Read(read) | Endpoint::ReadSecret(read) => read(api, request),
+        Endpoint::Read(read) | Endpoint::ReadDetails(read) | Endpoint::ReadSecret(read) => {
+            read(api, request)
+        }
         Endpoint::Act(act) => act(api, request),
         Endpoint::ReadOne(read, id) => read(api, id),
         Endpoint::Change(name) => change(Change::parse(name, &request.body)),
@@ -75,24 +80,34 @@ pub fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
     (path, response)
 }
 
-pub fn needs_token(request: &Request) -> bool {
-    let endpoint = endpoint(&request.path).map(|(_, endpoint)| endpoint);
-    endpoint.is_some_and(|endpoint| !matches!(endpoint, Endpoint::Read(_) | Endpoint::ReadOne(..)))
+/// Who may use a path, which may have a query.
+pub fn access(path: &str) -> Access {
+    match endpoint(path.split('?').next().unwrap_or_default()) {
+        None | Some((_, Endpoint::Read(_) | Endpoint::ReadOne(..))) => Access::Open,
+        Some((_, Endpoint::ReadDetails(_))) => Access::Details,
+        Some(_) => Access::Token,
+    }
+}
+
+/// The function that returns what this client may know of a value.
+fn shown<T>(api: &Api, request: &Request, withhold: fn(T) -> T) -> fn(T) -> T {
+    let has_token = request.header("authorization").is_some() && api.token.check(request).is_ok();
+    if has_token { std::convert::identity } else { withhold }
 }
 
 fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
     use Command::{Reinit, Reload, Restart, Start, Stop};
-    use Endpoint::{Read, ReadOne, ReadSecret, ServerCommand};
+    use Endpoint::{Read, ReadDetails, ReadOne, ReadSecret, ServerCommand};
     let reads = [
         ("/api/v1/health", Read(health)),
         ("/api/v1/cluster/health", Read(cluster_health)),
         ("/api/v1/cluster/status", Read(cluster_status)),
-        ("/api/v1/cluster/history", Read(timeline)),
+        ("/api/v1/cluster/history", ReadDetails(timeline)),
         ("/api/v1/cluster/lag", Read(lag)),
         ("/api/v1/nodes", Read(nodes)),
-        ("/api/v1/config", Read(config)),
-        ("/api/v1/history", Read(history)),
-        ("/api/v1/operations", Read(operations)),
+        ("/api/v1/config", ReadSecret(config)),
+        ("/api/v1/history", ReadDetails(history)),
+        ("/api/v1/operations", ReadDetails(operations)),
         ("/api/v1/view", Read(view)),
         (crate::model::logins::PATH, Read(|api, _| envelope::json(200, logins::own(api)))),
         ("/api/v1/watch", Read(watch::answer)),
@@ -111,7 +126,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ["nodes", id, "reload"] => ("/api/v1/nodes/{id}/reload", ServerCommand(Reload, id)),
         ["nodes", id, "reinit"] => ("/api/v1/nodes/{id}/reinit", ServerCommand(Reinit, id)),
         ["drain"] => (DRAIN_PATH, Endpoint::Act(changes::drain)),
-        ["operations", id] => ("/api/v1/operations/{id}", ReadOne(operation, id)),
+        ["operations", _] => ("/api/v1/operations/{id}", ReadDetails(operation)),
         _ => reads.into_iter().chain(changes).find(|(known, _)| *known == path)?,
     })
 }
@@ -190,8 +205,8 @@ fn one_node(api: &Api, id: &str) -> Response {
     }
 }
 
-fn timeline(api: &Api, _: &Request) -> Response {
-    let data = Moments { history: api.timeline() };
+fn timeline(api: &Api, request: &Request) -> Response {
+    let data = Moments { history: api.timeline(shown(api, request, withheld::event)) };
     envelope::answer(200, "the history of the cluster, oldest first", data)
 }
 
@@ -211,7 +226,8 @@ fn lag(api: &Api, _: &Request) -> Response {
 fn history(api: &Api, request: &Request) -> Response {
     let timed = |event: Event| TimedEvent { time: iso8601(event.unix_ms), event };
     with_count(request, "limit", |limit| {
-        let events = api.daemon.history.latest(limit).into_iter().map(timed).collect();
+        let events = api.daemon.history.latest(limit).into_iter();
+        let events = events.map(shown(api, request, withheld::event)).map(timed).collect();
         Ok(envelope::answer(200, "events, oldest first", Events { events }))
     })
 }
@@ -228,13 +244,16 @@ fn with_count(
     count.and_then(answer).unwrap_or_else(|error| error.response())
 }
 
-fn operations(api: &Api, _: &Request) -> Response {
-    let data = json!({ "operations": api.operations.list() });
+fn operations(api: &Api, request: &Request) -> Response {
+    let all = api.operations.list().into_iter().map(shown(api, request, withheld::operation));
+    let data = json!({ "operations": Vec::from_iter(all) });
     envelope::answer(200, "operations, oldest first", data)
 }
 
-fn operation(api: &Api, id: &str) -> Response {
-    match id.parse().ok().and_then(|id| api.operations.get(id)) {
+fn operation(api: &Api, request: &Request) -> Response {
+    let id = request.path.rsplit('/').next().and_then(|id| id.parse().ok());
+    let found = id.and_then(|id| api.operations.get(id));
+    match found.map(shown(api, request, withheld::operation)) {
         Some(it) => envelope::answer(200, &it.name.clone(), OneOperation { operation: Some(it) }),
         None => ApiError::new(404, "not_found", "this operation is unknown")
             .hint("A restart of ramd may have interrupted it. See `pgraftctl status`.")

@@ -62,19 +62,18 @@ fn changed(error: impl std::fmt::Display) -> String {
     format!("could not read a certificate or key: {error}")
 }
 
-/// The reason and a hint if one side has rejected the certificate of the other. Then the server has
-/// not received the request, because it reads none before the handshake is complete.
-pub fn refusal(error: &ureq::Error) -> Option<(String, &'static str)> {
-    let error = match error {
-        ureq::Error::Rustls(error) => error,
-        ureq::Error::Io(error) => error.get_ref()?.downcast_ref()?,
-        _ => return None,
-    };
-    Some((error.to_string(), hint(error)?))
+/// The error of TLS, if that is the cause.
+pub fn tls_error(error: &ureq::Error) -> Option<&rustls::Error> {
+    match error {
+        ureq::Error::Rustls(error) => Some(error),
+        ureq::Error::Io(error) => error.get_ref()?.downcast_ref(),
+        _ => None,
+    }
 }
 
-/// For errors of the handshake only.
-fn hint(error: &rustls::Error) -> Option<&'static str> {
+/// A hint if one side has rejected the certificate of the other. Then the server has not received
+/// the request, because it reads none before the handshake is complete.
+pub fn hint(error: &rustls::Error) -> Option<&'static str> {
     use AlertDescription as Alert;
     Some(match error {
         // BadSignature: an authority has the same name, but another key.

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use pgraft::config::Config;
+use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::StatusPage;
 
 use super::clock::unix_ms;
-use super::error::Result;
+use super::error::{Error, Result};
 use super::history::History;
 use super::lock::lock_data_directory;
 use super::pgraft_conf::PgraftConf;
@@ -110,7 +111,11 @@ impl Daemon {
 
     /// Publishes the outcome of an action.
     pub fn set_last_error<T>(&self, result: &Result<T>) {
-        let error = result.as_ref().err().map(ToString::to_string);
+        let error = result.as_ref().err().map(|error| match error {
+            // Everybody can read this, and the reason may quote a value.
+            Error::SettingsTakenBack(_) => format!("a change of settings {TAKEN_BACK}"),
+            error => error.to_string(),
+        });
         self.lock_activity().last_error = error.unwrap_or_default();
     }
 

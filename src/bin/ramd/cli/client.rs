@@ -3,30 +3,26 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
-use ureq::Agent;
 use ureq::http::Response;
-use ureq::tls::TlsConfig;
 
 use super::{Connection, Exit, Failure, context};
-use crate::api::auth::is_token;
-use crate::base::client_tls::{self, TlsFiles};
+use crate::api;
+use crate::base::api_client::{ApiClient, SendError};
+use crate::base::authority::{Authority, Purpose};
+use crate::base::client_tls::TlsFiles;
 use crate::base::threads;
 use crate::model::answer::{Envelope, Refusal};
 use crate::model::cluster::Cluster;
 
 /// ramd's answers are shorter.
 const BODY_BYTES_MAX: u64 = 16 << 20;
-/// A machine without power does not answer at all.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// ramd checks files and other servers before it answers a change, which is slow on a busy machine.
-const CHANGE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 /// How long the others may take after a node with a majority has answered.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(300);
 const TOKEN_HINT: &str = "Give the file in http_token_file (ramd.conf) with --token-file, or as \
@@ -35,9 +31,10 @@ const TOKEN_HINT: &str = "Give the file in http_token_file (ramd.conf) with --to
 #[derive(Clone, Debug)]
 pub struct Client {
     urls: Vec<String>,
-    token: Option<String>,
+    /// Two during a change of the token.
+    tokens: Vec<String>,
     token_file: Option<PathBuf>,
-    agent: Agent,
+    http: ApiClient,
 }
 
 #[derive(Debug)]
@@ -75,25 +72,20 @@ impl Client {
             with_system: false,
             identity: connection.cert_file.clone().zip(connection.key_file.clone()),
         };
-        let tls = match needs_tls {
-            true => client_tls::config(&files).map_err(|error| Failure::new(Exit::Usage, error))?,
-            false => TlsConfig::default(),
-        };
-        let agent = Agent::config_builder()
-            .tls_config(tls)
-            .timeout_global(Some(Duration::from_secs(connection.timeout)))
-            .timeout_connect(Some(CONNECT_TIMEOUT))
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .proxy(None)
-            .build()
-            .into();
-        Ok(Client {
-            urls,
-            token: token(connection)?,
-            token_file: connection.token_file.clone(),
-            agent,
-        })
+        let http =
+            ApiClient::new(needs_tls.then_some(&files), Duration::from_secs(connection.timeout));
+        let http = http.map_err(|error| Failure::new(Exit::Usage, error))?;
+        let token_file = connection.token_file.clone();
+        Ok(Client { urls, tokens: read_tokens(token_file.as_deref())?, token_file, http })
+    }
+
+    /// The certificates of the tokens' authorities, in PEM format.
+    pub fn authorities(&self) -> Result<String, Failure> {
+        if self.tokens.is_empty() {
+            return Err(Failure::new(Exit::Usage, "a token is required").hint(TOKEN_HINT));
+        }
+        let pem = |token: &String| Authority::derive(Purpose::Token, token).map(|it| it.pem());
+        self.tokens.iter().map(pem).collect::<Result<_, _>>().map_err(Failure::refused)
     }
 
     /// The state of the cluster, from the node that knows most. An isolated node may not know that
@@ -162,52 +154,27 @@ impl Client {
     }
 
     pub fn get(&self, path: &str) -> Result<Answer, Failure> {
-        self.first(path, false, |url, token| {
-            let mut request = self.agent.get(url);
-            if let Some(token) = token {
-                request = request.header("Authorization", format!("Bearer {token}"));
-            }
-            request.call()
-        })
+        self.first(path, None)
     }
 
     /// Requests a change. Nodes that cannot execute it are skipped.
     pub fn post(&self, path: &str, body: &Value) -> Result<Answer, Failure> {
-        let body = body.to_string();
-        let timeout = self.agent.config().timeouts().global.max(Some(CHANGE_TIMEOUT_MIN));
-        self.first(path, true, |url, token| {
-            let request = self.agent.post(url).config().timeout_global(timeout).build();
-            let mut request = request.header("Content-Type", "application/json");
-            if let Some(token) = token {
-                request = request.header("Authorization", format!("Bearer {token}"));
-            }
-            request.send(&body)
-        })
+        self.first(path, Some(&body.to_string()))
     }
 
-    /// The last token that the file has now, if a change of the token has added one.
-    fn new_token(&self) -> Option<String> {
-        let text = fs::read_to_string(self.token_file.as_ref().filter(|it| it.is_file())?).ok()?;
-        let last = text.lines().map(str::trim).rfind(|line| is_token(line))?;
-        (self.token.as_deref() != Some(last)).then(|| last.to_owned())
+    /// The tokens that the file has now: a command may outlast a change of the token.
+    fn tokens(&self) -> Vec<String> {
+        let file = self.token_file.as_deref().filter(|file| file.is_file());
+        let now = file.and_then(|file| read_tokens(Some(file)).ok());
+        now.filter(|tokens| !tokens.is_empty()).unwrap_or_else(|| self.tokens.clone())
     }
 
-    fn first(
-        &self,
-        path: &str,
-        is_change: bool,
-        send: impl Fn(&str, Option<&str>) -> Result<Response<ureq::Body>, ureq::Error>,
-    ) -> Result<Answer, Failure> {
+    fn first(&self, path: &str, body: Option<&str>) -> Result<Answer, Failure> {
+        let (is_change, tokens) = (body.is_some(), self.tokens());
         let (mut errors, mut hint) = (Vec::new(), "");
         let mut unavailable = None;
         for url in &self.urls {
-            let target = format!("{url}{path}");
-            let mut response = send(&target, self.token.as_deref());
-            if response.as_ref().is_ok_and(|it| it.status() == 401)
-                && let Some(token) = self.new_token()
-            {
-                response = send(&target, Some(&token));
-            }
+            let response = self.http.send(url, path, body, api::access(path), &tokens);
             match response.map(|response| read(url, response)) {
                 Ok(Ok(answer)) if answer.is_unavailable() => {
                     unavailable.get_or_insert(answer);
@@ -215,11 +182,11 @@ impl Client {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) if is_change => return Err(unknown_outcome(url, &error)),
                 Ok(Err(error)) => errors.push(format!("{url}: {error}")),
-                Err(ref error) if let Some((reason, help)) = client_tls::refusal(error) => {
+                Err(SendError::Handshake { reason, hint: help }) => {
                     hint = help;
                     errors.push(format!("{url}: {reason}"));
                 }
-                Err(error) if is_change && !was_not_sent(&error) => {
+                Err(SendError::Other(error)) if is_change && !was_not_sent(&error) => {
                     return Err(unknown_outcome(url, &error));
                 }
                 Err(error) => errors.push(format!("{url}: {error}")),
@@ -335,7 +302,7 @@ impl Answer {
     }
 }
 
-fn read(url: &str, mut response: Response<ureq::Body>) -> Result<Answer, String> {
+pub fn read(url: &str, mut response: Response<ureq::Body>) -> Result<Answer, String> {
     let status = response.status().as_u16();
     let text = response.body_mut().with_config().limit(BODY_BYTES_MAX).read_to_string();
     let text = text.map_err(|error| error.to_string())?;
@@ -347,8 +314,8 @@ fn read(url: &str, mut response: Response<ureq::Body>) -> Result<Answer, String>
 }
 
 /// Reads the token from a file or the environment. All users can read arguments.
-fn token(connection: &Connection) -> Result<Option<String>, Failure> {
-    let token = match &connection.token_file {
+fn read_tokens(file: Option<&Path>) -> Result<Vec<String>, Failure> {
+    let text = match file {
         Some(file) => Some(fs::read_to_string(file).map_err(|error| {
             let message = format!("could not read \"{}\": {error}", file.display());
             Failure::new(Exit::Usage, message)
@@ -356,11 +323,12 @@ fn token(connection: &Connection) -> Result<Option<String>, Failure> {
         None => std::env::var("PGRAFT_TOKEN").ok(),
     };
     // During a change of the token, the file of ramd has two.
-    let token = token.and_then(|text| Some(text.trim().lines().next()?.trim().to_owned()));
-    if token.as_ref().is_some_and(|token| !token.bytes().all(|byte| byte.is_ascii_graphic())) {
+    let text = text.unwrap_or_default();
+    let tokens = Vec::from_iter(text.trim().lines().take(2).map(|line| line.trim().to_owned()));
+    if !tokens.concat().bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Failure::new(Exit::Usage, "the token contains invalid characters"));
     }
-    Ok(token)
+    Ok(tokens)
 }
 
 #[cfg(test)]
@@ -393,9 +361,8 @@ pub mod tests {
     }
 
     pub fn client(urls: Vec<String>) -> Client {
-        let agent = Agent::config_builder().proxy(None);
-        let agent = agent.timeout_global(Some(Duration::from_secs(60))).build().into();
-        Client { urls, token: None, token_file: None, agent }
+        let http = ApiClient::new(None, Duration::from_secs(60)).unwrap();
+        Client { urls, tokens: Vec::new(), token_file: None, http }
     }
 
     /// An isolated node may be the first one to answer.

@@ -109,7 +109,7 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        Failure::new(Exit::Refused, error.to_string())
+        Failure::new(Exit::Refused, error.to_string()).hint(error.hint())
     }
 }
 
@@ -310,6 +310,8 @@ pub enum Command {
     Follow(follow::Command),
     /// Look on every node for what would make a failover fail
     Doctor(Connection),
+    /// Print the certificate of the cluster's authority, which curl and others need for HTTPS
+    Certificate(Connection),
     /// Print completions for a shell
     Completions { shell: Shell },
     /// Write the man pages to a directory
@@ -393,7 +395,7 @@ pub struct Connection {
     #[arg(long, value_name = "FILE", env = "PGRAFT_TOKEN_FILE")]
     token_file: Option<PathBuf>,
     /// The certificates of the authorities that issued the API's certificate, in PEM format.
-    /// Default: the authorities that the system trusts.
+    /// Default: the cluster's own authority, and those that the system trusts.
     #[arg(long, value_name = "FILE", env = "PGRAFT_CA_FILE")]
     ca_file: Option<PathBuf>,
     /// The client certificate in PEM format, if the API requires one.
@@ -485,6 +487,7 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Watch(options) => watch::run(options),
         Command::Follow(follow::Command::Pgbouncer(options)) => follow::run(options),
         Command::Doctor(connection) => doctor::run(connection),
+        Command::Certificate(connection) => certificate(connection),
         Command::Completions { shell } => {
             print(&generate::completions(*shell));
             Ok(Exit::Success)
@@ -501,6 +504,11 @@ fn status(connection: &Connection) -> Result<Exit, Failure> {
     let (text, exit) = status_text(&Client::new(connection)?, connection.json)?;
     print(&text);
     Ok(exit)
+}
+
+fn certificate(connection: &Connection) -> Result<Exit, Failure> {
+    print(&Client::new(connection)?.authorities()?);
+    Ok(Exit::Success)
 }
 
 fn members(connection: &Connection) -> Result<Exit, Failure> {

@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod event;
 pub mod finding;
 pub mod former;
+pub mod join;
 pub mod logins;
 pub mod member;
 pub mod named_standbys;

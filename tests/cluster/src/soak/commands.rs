@@ -50,6 +50,7 @@ pub static COMMANDS: &[Command] = &[
     line("status", Reads, ""),
     line("status --json", Reads, ""),
     line("doctor", Reads, ""),
+    line("certificate", Reads, ""),
     line("history", Reads, ""),
     line("logs NODE", Reads, ""),
     line("watch --count 1", Reads, ""),

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use pgraft::cluster::Address;
 use pgraft::conninfo::Conninfo;
 use pgraft::sys::libpq::{Connection, QueryError};
 use serde::Deserialize;
@@ -15,6 +14,7 @@ use super::{refused, sql_failure};
 use crate::act::tablespaces::chosen_by_user;
 use crate::base::error::UNDEFINED_FUNCTION;
 use crate::cli::Failure;
+pub use crate::model::join::Member;
 
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Cluster {
@@ -34,15 +34,6 @@ pub struct Cluster {
     pub synchronized_standby_slots: String,
     /// Whether the log has `synchronous_mode = quorum`, which overrides the names of standbys.
     pub is_quorum: bool,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-pub struct Member {
-    pub id: u32,
-    pub name: Option<String>,
-    pub host: String,
-    pub port: u16,
-    pub voter: bool,
 }
 
 const SQL: &str = "\
@@ -67,13 +58,6 @@ const SQL: &str = "\
 const TAKEN: &str = "42710";
 const INVALID_PASSWORD: &str = "28P01";
 const ATTEMPTS_MAX: u32 = 20;
-
-impl Member {
-    /// The address of its Raft port.
-    pub fn address(&self) -> String {
-        Address::new(&self.host, self.port).map_or(String::new(), |address| address.to_string())
-    }
-}
 
 impl Cluster {
     pub fn read(member: &mut Connection) -> Result<Cluster, Failure> {
@@ -133,7 +117,7 @@ pub fn connect(join: &JoinString) -> Result<Connection, Failure> {
     let conninfo = server.into_iter().chain(login).fold(Conninfo::default(), with).to_string();
     open(&conninfo).map_err(|error| {
         let hint = match error.sqlstate.as_str() {
-            INVALID_PASSWORD => "Copy the whole command that `pgraftctl init` prints on a member.",
+            INVALID_PASSWORD => "The password file of that member has a wrong password.",
             _ => {
                 "Check that this machine reaches the address. If the servers are in different \
                  networks, pg_hba.conf on each member needs a line for the role pgraft."

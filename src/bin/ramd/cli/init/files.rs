@@ -16,16 +16,12 @@ use super::server::{Facts, Method, Server};
 use super::{refused, sandbox, systemd};
 use crate::base::error::Error;
 use crate::base::files::read;
+pub use crate::base::secrets::{PASSFILE, ROLE, SECRET, TOKEN};
 use crate::cli::Failure;
 
 /// This file is written last. Its existence means that the server is configured.
 pub const PGRAFT_CONF: &str = "/etc/pgraft/pgraft.conf";
 pub const RAMD_CONF: &str = "/etc/pgraft/ramd.conf";
-pub const SECRET: &str = "/etc/pgraft/secret";
-pub const TOKEN: &str = "/etc/pgraft/token";
-pub const PASSFILE: &str = "/etc/pgraft/passfile";
-/// The role of ramd and the standbys.
-pub const ROLE: &str = "pgraft";
 pub const RAFT_DATA: &str = "/var/lib/pgraft";
 
 /// The settings that say where clients reach a server.
@@ -95,6 +91,8 @@ pub fn changes(
     for change in &mut changes {
         change.before = read(&change.path)?;
     }
+    // The administrator's own secrets stay.
+    changes.retain(|change| !matches!((&change.part, &change.before), (Part::Secret, Some(_))));
     changes.retain(|change| change.before.as_ref() != Some(&change.after));
     Ok(changes)
 }

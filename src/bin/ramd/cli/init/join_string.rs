@@ -1,30 +1,116 @@
-//! The text that a new server needs to join a cluster: the address of a member, and the secrets.
+//! The join code, and what a new machine gets for it from the member that has printed it.
 
 use std::fmt;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
 use std::str::FromStr;
 
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use pgraft::cluster::Address;
+use pgraft::sys::{effective_uid, random_bytes};
+use pgraft::text::hex;
+use ring::hmac;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
+use super::refused;
 use super::secrets::Secrets;
+use crate::base::api_client::{Access, ApiClient, SendError};
+use crate::base::error::Error;
+use crate::cli::{Exit, Failure, client};
+use crate::model::join::{PATH, Request, Step};
 
-/// Marks a text whose secrets are encoded.
-const ENCODED: &str = "base64";
+const KEY_DIGITS: usize = 32;
+const MARK_DIGITS: usize = 8;
 
-/// Shown as `db1:5432/SECRET/TOKEN/PASSWORD`, which every version reads, if all secrets are plain.
-/// Otherwise, they are encoded: `db1:5432/base64/SECRET/TOKEN/PASSWORD`. The password is last,
-/// because it is used first: so a missing end of the text is noticed.
-#[derive(Clone, PartialEq, Eq)]
+/// The address of a member, and the secrets with which a new server logs in there.
+#[derive(Clone)]
 pub struct JoinString {
     /// The PostgreSQL server of a member.
     pub member: Address,
     pub secrets: Secrets,
 }
 
-/// Whether a secret needs no encoding. Single quotes around the text must suffice for any shell.
-fn is_plain(secret: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_graphic() && !matches!(c, '/' | '\'' | '\\');
-    secret.len() >= 16 && secret.chars().all(is_allowed)
+/// Shown as `db1:5432/8008/KEYMARK`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct JoinCode {
+    /// The PostgreSQL server of the member.
+    pub member: Address,
+    /// The port of its ramd.
+    api_port: u16,
+    key: String,
+    /// Lets a member recognize a code of its own cluster without using the code.
+    mark: String,
+}
+
+impl JoinCode {
+    /// `secret` is that of the nodes.
+    pub fn new(member: Address, api_port: u16, key: String, secret: &str) -> JoinCode {
+        JoinCode { member, api_port, mark: mark(&key, secret), key }
+    }
+
+    /// Whether a member of the cluster with this secret has printed it.
+    pub fn belongs_to(&self, secret: &str) -> bool {
+        self.mark == mark(&self.key, secret)
+    }
+
+    /// Fetches the secrets of the cluster.
+    pub fn redeem(&self) -> Result<JoinString, Failure> {
+        let secrets: Secrets = self.ask(Step::Server)?;
+        if !secrets.are_valid() {
+            return Err(refused(format!("{} has sent invalid secrets", self.member), ""));
+        }
+        Ok(JoinString { member: self.member.clone(), secrets })
+    }
+
+    /// Sends the code to the member's ramd, once that has proved that it knows the code.
+    pub fn ask<T: DeserializeOwned>(&self, step: Step) -> Result<T, Failure> {
+        let api = Address::new(self.member.host(), self.api_port).map_err(|it| refused(it, ""))?;
+        let body = json!(Request { machine: machine_secret(&self.key)?, step }).to_string();
+        let (url, key) = (format!("http://{api}"), std::slice::from_ref(&self.key));
+        let failed = |error: &dyn fmt::Display| format!("could not join through {api}: {error}");
+        let sent = ApiClient::for_join().send(&url, PATH, Some(&body), Access::Token, key);
+        let response = sent.map_err(|error| match error {
+            SendError::Handshake { reason, hint } => refused(failed(&reason), hint),
+            SendError::Other(error) => Failure::new(Exit::NoAnswer, failed(&error))
+                .hint("Check that ramd runs there, and that this machine reaches the address."),
+        })?;
+        let answer = client::read(&url, response).map_err(|error| refused(failed(&error), ""))?;
+        answer.expect(200)?.data()
+    }
+}
+
+fn sign(key: &[u8], text: &str) -> String {
+    hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes()).as_ref())
+}
+
+fn mark(key: &str, secret: &str) -> String {
+    sign(secret.as_bytes(), &format!("join code {key}"))[..MARK_DIGITS].to_owned()
+}
+
+/// What tells this user and machine from all others that have seen the code, for example in `ps`.
+/// It comes from random bytes in a temporary file, so that a repeated command has the same.
+fn machine_secret(key: &str) -> Result<String, Failure> {
+    let uid = effective_uid();
+    let path = Path::new(if uid == 0 { "/run" } else { "/tmp" }).join(format!("pgraft-join-{uid}"));
+    let read = || {
+        let mut options = OpenOptions::new();
+        options.read(true).append(true).create(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
+        let (mut file, mut bytes) = (options.open(&path)?, Vec::new());
+        if file.metadata().map(|file| file.uid() != uid || file.mode() & 0o077 != 0)? {
+            return Err(io::Error::other("other users have access to it"));
+        }
+        file.lock()?;
+        if file.read_to_end(&mut bytes)? == 0 {
+            bytes.extend(random_bytes::<16>()?);
+            file.write_all(&bytes)?;
+        }
+        Ok(bytes)
+    };
+    // Copies of a machine, and containers, may have the same file.
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    Ok(sign(&read().map_err(Error::file("use", &path))?, &format!("{key} {host}")))
 }
 
 /// Removes what a user may copy together with the text.
@@ -34,43 +120,33 @@ fn unwrapped(text: &str) -> &str {
     inside('\'').or_else(|| inside('"')).unwrap_or(text)
 }
 
-fn parse_secrets(parts: &[&str]) -> Option<Secrets> {
-    let plain = |part: &str| is_plain(part).then(|| part.to_owned());
-    let decode = |part: &str| String::from_utf8(BASE64.decode(part).ok()?).ok();
-    let [secret, token, password] = match *parts {
-        [secret, token, password] => [secret, token, password].map(plain),
-        [ENCODED, secret, token, password] => [secret, token, password].map(decode),
-        _ => return None,
-    };
-    Some(Secrets { secret: secret?, token: token?, password: password? }).filter(Secrets::are_valid)
-}
-
-impl FromStr for JoinString {
+impl FromStr for JoinCode {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<JoinString, String> {
-        let parts: Vec<&str> = unwrapped(text).split('/').collect();
-        let secrets = parse_secrets(&parts[1..]).ok_or(
-            "it is incomplete; copy the whole command that `pgraftctl init` prints on a member",
-        )?;
-        let member = Address::parse(parts[0]).map_err(|error| error.to_string())?;
-        Ok(JoinString { member, secrets })
+    fn from_str(text: &str) -> Result<JoinCode, String> {
+        let invalid = "it is no join code; copy the whole command that `pgraftctl init` prints on \
+                       a member with pgraft 1.4 or later";
+        let is_code = |code: &str| {
+            code.len() == KEY_DIGITS + MARK_DIGITS && code.bytes().all(|it| it.is_ascii_hexdigit())
+        };
+        let (member, port, code) = match unwrapped(text).split('/').collect::<Vec<_>>()[..] {
+            [member, port, code] if is_code(code) => (member, port, code),
+            _ => return Err(invalid.to_owned()),
+        };
+        let member = Address::parse(member).map_err(|error| error.to_string())?;
+        let (api_port, (key, mark)) = (port.parse().or(Err(invalid))?, code.split_at(KEY_DIGITS));
+        Ok(JoinCode { member, api_port, key: key.to_owned(), mark: mark.to_owned() })
     }
 }
 
-impl fmt::Display for JoinString {
+impl fmt::Display for JoinCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Secrets { secret, token, password } = &self.secrets;
-        let parts = [secret, token, password].map(String::as_str);
-        if parts.into_iter().all(is_plain) {
-            return write!(f, "{}/{}", self.member, parts.join("/"));
-        }
-        write!(f, "{}/{ENCODED}/{}", self.member, parts.map(|part| BASE64.encode(part)).join("/"))
+        write!(f, "{}/{}/{}{}", self.member, self.api_port, self.key, self.mark)
     }
 }
 
 /// Shows no secrets.
-impl fmt::Debug for JoinString {
+impl fmt::Debug for JoinCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/...", self.member)
     }
@@ -80,64 +156,31 @@ impl fmt::Debug for JoinString {
 mod tests {
     use super::*;
 
-    fn join(member: &str, secrets: &Secrets) -> JoinString {
-        JoinString { member: Address::parse(member).unwrap(), secrets: secrets.clone() }
+    const KEY: &str = "00112233445566778899aabbccddeeff";
+
+    fn code(member: &str) -> JoinCode {
+        JoinCode::new(Address::parse(member).unwrap(), 8008, KEY.to_owned(), "the secret")
     }
 
     #[test]
-    fn a_join_string_carries_all_secrets_that_a_member_can_have() {
-        let new = Secrets::create().unwrap();
-        for secrets in [
-            Secrets { token: "Zm9v/YmFy+YmF6/cXV4+Zm9vYmFy/w==".into(), ..new.clone() },
-            Secrets { token: ('!'..='~').collect(), ..new.clone() },
-            Secrets { secret: "\u{feff}two words, größer".into(), ..new.clone() },
-            Secrets { password: r" it's a:b\".into(), ..new.clone() },
-            Secrets { password: "x".into(), ..new.clone() },
-            new,
-        ] {
-            for join in [join("db1:5432", &secrets), join("[fe80::1%eth0]:5433", &secrets)] {
-                let text = join.to_string();
-                for copied in [text.clone(), format!("\u{feff}{text}\r\n"), format!(" '{text}'")] {
-                    assert!(copied.parse() == Ok(join.clone()), "{copied}");
-                }
-                assert!(!format!("{join:?}").contains(&secrets.token));
-                // Quotes around the text must suffice for any shell.
-                assert!(text.is_ascii() && !text.contains(['\'', ' ', '\\']), "{text}");
+    fn a_copied_code_is_read_and_names_its_cluster() {
+        for code in [code("db1:5432"), code("[fe80::1%eth0]:5433")] {
+            for copied in [format!("\u{feff}{code}\r\n"), format!(" '{code}'")] {
+                assert_eq!(copied.parse(), Ok(code.clone()), "{copied}");
             }
+            assert!(code.belongs_to("the secret") && !code.belongs_to("another secret"));
+            assert!(!format!("{code:?}").contains(KEY));
         }
     }
 
     #[test]
-    fn the_text_of_version_1_2_keeps_its_meaning() {
-        let text = "db1:5432/0123456789abcdef/%2F%41+0123456789=/base64base64base64\"";
-        let join: JoinString = text.parse().unwrap();
-        assert_eq!(join.secrets.token, "%2F%41+0123456789=");
-        assert_eq!(join.to_string(), text);
-    }
-
-    #[test]
-    fn an_incomplete_join_string_is_refused() {
-        let secrets = Secrets::create().unwrap();
-        let text = join("db1:5432", &secrets).to_string();
-        for end in 0..text.len() - 16 {
-            assert!(text[..end].parse::<JoinString>().is_err(), "{end}");
-        }
-        assert!(text.replace(":5432", "").parse::<JoinString>().unwrap_err().contains("port"));
-        let text = join("db1:5432", &Secrets { password: "x".into(), ..secrets }).to_string();
+    fn an_incomplete_code_and_the_text_of_version_1_3_are_refused() {
+        let text = code("db1:5432").to_string();
         for end in 0..text.len() {
-            assert!(text[..end].parse::<JoinString>().is_err(), "{end}");
+            assert!(text[..end].parse::<JoinCode>().is_err(), "{end}");
         }
-    }
-
-    #[test]
-    fn a_secret_cannot_add_a_line_to_its_file() {
-        let (new, lines) = (Secrets::create().unwrap(), "0123456789abcdef\nmore".to_owned());
-        for secrets in [
-            Secrets { secret: lines.clone(), ..new.clone() },
-            Secrets { token: lines.clone(), ..new.clone() },
-            Secrets { password: lines, ..new },
-        ] {
-            assert!(join("db1:5432", &secrets).to_string().parse::<JoinString>().is_err());
-        }
+        assert!(text.replace(":5432", "").parse::<JoinCode>().unwrap_err().contains("port"));
+        let former = format!("db1:5432/{KEY}/{KEY}/{KEY}");
+        assert!(former.parse::<JoinCode>().unwrap_err().contains("1.4"));
     }
 }

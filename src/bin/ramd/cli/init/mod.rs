@@ -7,7 +7,8 @@
 //! - `server` — finds the server, and decides what happens to its data
 //! - `contents` — whether the server has data
 //! - `cluster` — the cluster to join
-//! - `join_string`, `secrets` — what a member passes to a new server
+//! - `join_string` — the join code, and what a member gives for it
+//! - `secrets` — the administrator's own secrets
 //! - `files` — the configuration files
 //! - `access` — users, and what they may write
 //! - `service` — starts ramd, with or without systemd
@@ -40,7 +41,7 @@ use pgraft::sys::libpq::QueryError;
 
 use super::change::confirm;
 use super::{Exit, Failure, Mode, interrupt, print};
-use join_string::JoinString;
+use join_string::JoinCode;
 use plan::Plan;
 
 const INTERRUPTED: &str =
@@ -48,13 +49,12 @@ const INTERRUPTED: &str =
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// Join a cluster. `pgraftctl init` prints the text on each of its members. -: ask for it, so
-    /// that its secrets stay out of the shell's history.
-    #[arg(long, value_name = "TEXT", value_parser = join_string, conflicts_with = "cluster")]
-    join: Option<JoinString>,
-    /// Found a second site with the name in --cluster. The text is that of --join at the first one.
-    #[arg(long, value_name = "TEXT", value_parser = join_string, conflicts_with = "join")]
-    follow: Option<JoinString>,
+    /// Join a cluster. `pgraftctl init` prints codes on each of its members. -: ask for the code.
+    #[arg(long, value_name = "CODE", value_parser = join_string, conflicts_with = "cluster")]
+    join: Option<JoinCode>,
+    /// Found a second site with the name in --cluster. The code is that of --join at the first one.
+    #[arg(long, value_name = "CODE", value_parser = join_string, conflicts_with = "join")]
+    follow: Option<JoinCode>,
     /// The name of the new cluster.
     #[arg(long, value_name = "NAME", default_value = "pgraft")]
     cluster: String,
@@ -82,11 +82,11 @@ fn host(text: &str) -> Result<String, String> {
     Ok(address.host().to_owned())
 }
 
-fn join_string(text: &str) -> Result<JoinString, String> {
+fn join_string(text: &str) -> Result<JoinCode, String> {
     if text != "-" {
         return text.parse();
     }
-    eprint!("The text after --join: ");
+    eprint!("The join code: ");
     let mut line = String::new();
     stdin().read_line(&mut line).map_err(|error| error.to_string())?;
     line.parse()

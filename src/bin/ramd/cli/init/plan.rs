@@ -10,8 +10,8 @@ use pgraft::sys::libpq::Connection;
 
 use super::cluster::{self, Cluster};
 use super::files::{self, Change, Node};
-use super::join_string::JoinString;
-use super::secrets::Secrets;
+use super::join_string::{JoinCode, JoinString};
+use super::secrets::{self, Secrets};
 use super::server::{self, Facts, Method, Server};
 use super::start::FormerSlot;
 use super::systemd::{self, FormerUnit};
@@ -49,8 +49,9 @@ impl Plan {
             could_not(error)
         })?;
         let facts = Facts::read(&mut local).map_err(could_not)?;
-        let join = options.join.clone();
-        let source = join.as_ref().or(options.follow.as_ref());
+        let source = options.join.as_ref().or(options.follow.as_ref()).map(JoinCode::redeem);
+        let source = source.transpose()?;
+        let (join, source) = (source.clone().filter(|_| options.join.is_some()), source.as_ref());
         let mut cluster = match source {
             Some(join) => Cluster::read(&mut cluster::connect(join)?)?,
             None => Cluster { name: options.cluster.clone(), ..Cluster::default() },
@@ -69,10 +70,7 @@ impl Plan {
         }
         let (name, host) = name_and_host(options.name.as_deref(), options.address.as_deref())?;
         cluster.check_name(&name, &files::raft_address(&host))?;
-        let secrets = match source {
-            Some(join) => join.secrets.clone(),
-            None => Secrets::create().map_err(|error| refused(error, ""))?,
-        };
+        let secrets = secrets::choose(source.map(|join| &join.secrets), &server.owner)?;
         let member = source.map(|join| join.member.to_string());
         let node = Node {
             id: cluster.next_id(&files::raft_address(&host))?,
@@ -167,6 +165,7 @@ impl Plan {
         let directories = directories.map(|path| format!("Create directory {}\n", path.display()));
         let changes = self.changes()?.into_iter().chain([files::pgraft_conf(node)?]);
         let changes: String = directories.chain(changes.map(|change| change.show())).collect();
+        let changes = secrets::show(&self.server.owner) + &changes;
         let start = match systemd::is_running() {
             true => sandbox::warning(&self.facts),
             false => service::instructions()? + "\n",
@@ -202,6 +201,7 @@ impl Plan {
         }
         let (mut changes, last) = (self.changes()?, files::pgraft_conf(&self.node)?);
         access::create_directories(&files::missing_directories(&self.node), &self.server.owner)?;
+        secrets::adopt(&self.server.owner)?;
         files::write(&changes)?;
         // `hand_over` writes this file, and an error removes it with the others.
         changes.push(last);

@@ -1,154 +1,84 @@
-//! The secrets that all members share, and the formats of their files.
+//! The files with secrets that the administrator has created before `pgraftctl init`.
 
-use std::fs;
+use std::fs::{self, OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use pgraft::config::Config;
-use pgraft::security::Secret;
-use pgraft::sys::random_bytes;
+use nix::unistd::User;
 
-use super::files::{PASSFILE, ROLE, SECRET, TOKEN};
-use super::refused;
-use crate::api::auth::is_token;
+use super::{access, refused};
 use crate::base::error::Error;
-use crate::base::settings::Settings;
+use crate::base::secrets::{PASSFILE, Parser, SECRET, TOKEN};
+pub use crate::base::secrets::{Secrets, read_password};
+use crate::base::secrets::{current_secret, current_token, password_in, read};
 use crate::cli::Failure;
 
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secrets {
-    /// The secret by which the nodes authenticate each other.
-    pub secret: String,
-    /// The token for changes through ramd's API.
-    pub token: String,
-    /// The password of the role pgraft.
-    pub password: String,
+/// Those of the three files that exist. They keep their content.
+pub fn existing() -> impl Iterator<Item = &'static Path> {
+    [SECRET, TOKEN, PASSFILE].into_iter().map(Path::new).filter(|path| path.exists())
 }
 
-impl Secrets {
-    pub fn create() -> std::io::Result<Secrets> {
-        let text = || random_bytes::<16>().map(|bytes| pgraft::text::hex(&bytes));
-        Ok(Secrets { secret: text()?, token: text()?, password: text()? })
+/// The secrets of this server: those in the files that exist, and otherwise those of the cluster
+/// that it joins, or new ones.
+pub fn choose(of_cluster: Option<&Secrets>, owner: &User) -> Result<Secrets, Failure> {
+    let new = || Secrets::create().map_err(|error| refused(error, ""));
+    let mut secrets = of_cluster.cloned().map_or_else(new, Ok)?;
+    let files: [(_, _, Parser, _); 3] = [
+        (SECRET, "secret", current_secret, &mut secrets.secret),
+        (TOKEN, "token", current_token, &mut secrets.token),
+        (PASSFILE, "password", password_in, &mut secrets.password),
+    ];
+    for (path, what, parse, value) in files {
+        let Some(path) = existing().find(|existing| *existing == Path::new(path)) else { continue };
+        if !is_usable(path, owner) && !may_adopt(path) {
+            let hint = format!("It must belong to that user, and have mode 0600 ({what}).");
+            return Err(refused(format!("user \"{}\" cannot use {path:?}", owner.name), hint));
+        }
+        let own = read(path, what, parse)?;
+        if of_cluster.is_some() && own != *value {
+            let hint = "All members need the same. Delete the file, and run the command again.";
+            return Err(refused(format!("{path:?} has another {what} than the cluster"), hint));
+        }
+        *value = own;
     }
+    Ok(secrets)
+}
 
-    /// Reads the secrets that this member uses. The administrator may have changed them.
-    pub fn read(settings: &Settings, config: &Config) -> Result<Secrets, Failure> {
-        let secret_file = config.security.token_file.as_deref().unwrap_or(Path::new(SECRET));
-        let secret = match &config.security.token {
-            Some(secret) => secret.reveal().to_owned(),
-            None => read(secret_file, "secret", current_secret)?,
+/// The lines of the plan.
+pub fn show(owner: &User) -> String {
+    let line = |path: &Path| match is_usable(path, owner) {
+        true => format!("Use {}, which exists\n", path.display()),
+        false => format!("Use {}, and let only user {} read it\n", path.display(), owner.name),
+    };
+    existing().map(line).collect()
+}
+
+/// Makes the files private ones of the server's user, as pgraft, ramd and libpq require.
+pub fn adopt(owner: &User) -> Result<(), Failure> {
+    for path in existing().filter(|path| !is_usable(path, owner)) {
+        let adopt = || {
+            // That user may have put a link to any file in its place.
+            let file = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW).open(path)?;
+            if file.metadata()?.nlink() != 1 {
+                return Err(io::Error::other("it has several links"));
+            }
+            file.set_permissions(Permissions::from_mode(0o600))?;
+            fchown(&file, Some(owner.uid.as_raw()), Some(owner.gid.as_raw()))
         };
-        let token_file = settings.http_token.as_deref().unwrap_or(Path::new(TOKEN));
-        let token = read(token_file, "token", |text| {
-            text.lines().next().filter(|token| is_token(token)).map(str::to_owned)
-        })?;
-        Ok(Secrets { secret, token, password: read_password(settings, config)? })
+        adopt().map_err(Error::file("change the owner of", path))?;
     }
-
-    /// Whether pgraft, ramd and libpq accept them, and read them from their files unchanged.
-    pub fn are_valid(&self) -> bool {
-        current_secret(&self.secret).as_ref() == Some(&self.secret)
-            && is_token(&self.token)
-            && password_in(&self.passfile()).as_ref() == Some(&self.password)
-    }
-
-    /// The content of the password file.
-    pub fn passfile(&self) -> String {
-        format!("*:*:*:{ROLE}:{}\n", self.password.replace('\\', r"\\").replace(':', r"\:"))
-    }
+    Ok(())
 }
 
-/// Reads the password of the role pgraft from ramd's password file.
-pub fn read_password(settings: &Settings, config: &Config) -> Result<String, Failure> {
-    let connection = settings.connection(config);
-    let file = Path::new(connection.get("passfile").unwrap_or(PASSFILE));
-    read(file, &format!("password of the role {ROLE}"), password_in)
+fn is_usable(path: &Path, owner: &User) -> bool {
+    let opened = access::as_user(owner.uid, owner.gid, || fs::File::open(path)?.metadata());
+    opened.is_ok_and(|file| file.mode() & 0o077 == 0)
 }
 
-fn read(path: &Path, what: &str, parse: fn(&str) -> Option<String>) -> Result<String, Failure> {
-    let text = fs::read_to_string(path).map_err(Error::file("read", path))?;
-    parse(&text).ok_or_else(|| {
-        let has_mark = text.starts_with('\u{feff}');
-        let hint = if has_mark { "Remove the byte order mark at its beginning." } else { "" };
-        refused(format!("file {path:?} contains no valid {what}"), hint)
+fn may_adopt(path: &Path) -> bool {
+    let is_own = |file: &fs::Metadata| file.uid() == pgraft::sys::effective_uid();
+    fs::symlink_metadata(path).is_ok_and(|file| {
+        file.is_file() && file.nlink() == 1 && (access::is_root() || is_own(&file))
     })
-}
-
-/// The first secret in the text of `authentication_token_file`.
-fn current_secret(text: &str) -> Option<String> {
-    let line = text.lines().map(str::trim).find(|line| !line.is_empty())?;
-    Secret::new(line).map(|secret| secret.reveal().to_owned())
-}
-
-/// The password of the role in the text of a password file. A line for all hosts is preferred,
-/// because a line for one host may be for another cluster.
-fn password_in(text: &str) -> Option<String> {
-    let lines = text.lines().filter(|line| !line.starts_with('#')).map(fields);
-    let logins = lines.filter_map(|fields| match &fields[..] {
-        [host, _port, _database, user, password, ..] if user == ROLE || user == "*" => {
-            Some((host != "*", password.clone()))
-        }
-        _ => None,
-    });
-    let (_, password) = logins.min_by_key(|(is_for_one_host, _)| *is_for_one_host)?;
-    (!password.is_empty() && !password.contains('\0')).then_some(password)
-}
-
-/// Splits a line of a password file at its colons. A backslash escapes the next character.
-fn fields(line: &str) -> Vec<String> {
-    let (mut fields, mut field) = (Vec::new(), String::new());
-    let mut characters = line.trim_end_matches('\r').chars();
-    while let Some(character) = characters.next() {
-        match character {
-            ':' => fields.push(std::mem::take(&mut field)),
-            '\\' => field.push(characters.next().unwrap_or('\\')),
-            other => field.push(other),
-        }
-    }
-    fields.push(field);
-    fields
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_password_file_is_read_as_libpq_reads_it() {
-        for (text, expected) in [
-            ("*:*:*:pgraft:a b\n", Some("a b")),
-            ("#*:*:*:pgraft:old\r\n\r\n*:*:*:shop:other\r\n*:*:*:pgraft:new\r\n", Some("new")),
-            (r"*:*:*:*:a\:b\\c:comment", Some(r"a:b\c")),
-            (r"\:\:1:5432:*:pgraft:one", Some("one")),
-            ("west:*:*:pgraft:one\n*:*:*:pgraft:all\n*:*:*:pgraft:later", Some("all")),
-            ("*:*:*:shop:other\n", None),
-            ("*:*:*:pgraft:\n", None),
-        ] {
-            assert_eq!(password_in(text).as_deref(), expected, "{text}");
-        }
-    }
-
-    #[test]
-    fn the_secrets_are_those_in_the_configured_files() {
-        let dir = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| {
-            fs::write(dir.path().join(name), text).unwrap();
-            dir.path().join(name).display().to_string()
-        };
-        let settings = Settings::for_tests(&format!(
-            "postgresql_data_directory = /data\nhttp_token_file = {}\npostgresql_passfile = {}\n",
-            write("token", "0123456789/abcde+\r\n"),
-            write("passfile", "*:*:*:pgraft:short\r\n"),
-        ));
-        let config = format!(
-            "raft_node_id = 1\nraft_cluster_id = a\nraft_data_dir = /raft\n\
-             authentication_token_file = {}\n",
-            write("secret", "\r\n the current secret \r\nthe previous secret\r\n")
-        );
-        let config = Config::parse(Path::new("/pgraft.conf"), &config).unwrap();
-        let Secrets { secret, token, password } = Secrets::read(&settings, &config).unwrap();
-        assert_eq!([secret, token, password], ["the current secret", "0123456789/abcde+", "short"]);
-        write("token", "\u{feff}0123456789/abcde+\n");
-        let failure = Secrets::read(&settings, &config).err().unwrap();
-        assert!(failure.hint.contains("byte order mark"), "{failure}");
-    }
 }

@@ -12,13 +12,15 @@ use pgraft::config::Config;
 use pgraft::server::release::names_members;
 
 use super::cluster::Cluster;
-use super::join_string::JoinString;
+use super::join_string::{JoinCode, JoinString};
 use super::secrets::{Secrets, read_password};
 use super::server::{Facts, Server};
 use super::service::{self, Ramd, init_command};
-use super::{cluster, files, refused, sql_failure, systemd};
+use super::{access, cluster, files, refused, sql_failure, systemd};
 use crate::base::clock::unix_ms;
 use crate::base::history::History;
+use crate::base::join_codes::JoinCodes;
+use crate::base::secrets::read_secret;
 use crate::base::settings::Settings;
 use crate::cli::change::ProgressLine;
 use crate::cli::client::Client;
@@ -58,16 +60,19 @@ fn load() -> Result<(Settings, Config), Failure> {
     Ok((settings, config))
 }
 
-/// Fails unless this server is configured for the cluster that has printed this text. The names of
+/// Fails unless this server is configured for the cluster that has printed this code. The names of
 /// clusters are often equal, but their secrets are not. Two sites have one secret, so `site` is the
 /// name that the second one must have.
-pub fn check_cluster(join: &JoinString, site: Option<&str>) -> Result<(), Failure> {
+pub fn check_cluster(code: &JoinCode, site: Option<&str>) -> Result<(), Failure> {
     let (settings, config) = load()?;
     if site.is_some_and(|site| site != config.cluster_id) {
         let message = format!("this server belongs to the cluster \"{}\"", config.cluster_id);
         return Err(refused(message, "A second site needs servers of its own."));
     }
-    if Secrets::read(&settings, &config)?.secret != join.secrets.secret {
+    // The server has the secrets already, so the code may have expired.
+    let join =
+        &JoinString { member: code.member.clone(), secrets: Secrets::read(&settings, &config)? };
+    if !code.belongs_to(&join.secrets.secret) {
         return Err(refused(
             format!("this server belongs to another cluster than {}", join.member),
             "If that cluster was created by mistake, docs/operations/install.md says how to undo \
@@ -136,12 +141,7 @@ pub fn run(former_slot: Option<FormerSlot>, is_new: bool) -> Result<Exit, Failur
         print(&format!("\n{}", service::instructions()?));
     }
     if !is_new {
-        let command = join_command(&settings, &config)?;
-        print(&format!(
-            "\nTo add another server, install pgraft there, and run:\n\n  {command}\n\n\
-             Keep this command secret. `{}` shows it again.\n",
-            init_command()
-        ));
+        print(&invitation(&settings, &config)?);
     }
     Ok(Exit::Success)
 }
@@ -356,11 +356,28 @@ fn check_listening(own: &Address) -> Result<(), Failure> {
     ))
 }
 
-/// The command that adds another server.
-fn join_command(settings: &Settings, config: &Config) -> Result<String, Failure> {
-    let member = own_address(settings, config)?;
-    let join = JoinString { member, secrets: Secrets::read(settings, config)? };
-    Ok(format!("{} --join '{join}'", init_command()))
+/// The commands that add two servers, or a server and a witness, each with a new join code.
+fn invitation(settings: &Settings, config: &Config) -> Result<String, Failure> {
+    let Some(api) = settings.http().filter(|api| !api.ip().is_loopback()) else {
+        let hint = "Set http_bind_address in ramd.conf, or run the command on another member.";
+        return Ok(format!("\nOther machines cannot join through this one. {hint}\n"));
+    };
+    let (member, secret) = (own_address(settings, config)?, read_secret(config)?);
+    let code = |is_for_witness| {
+        let issue = || Ok(JoinCodes::of(&settings.state).issue(is_for_witness));
+        let key = access::as_owner_of(&settings.state, issue).map_err(|it| refused(it, ""))??;
+        Ok::<_, Failure>(JoinCode::new(member.clone(), api.port(), key, &secret))
+    };
+    let (init, [first, second, witness]) =
+        (init_command(), [code(false)?, code(false)?, code(true)?]);
+    Ok(format!(
+        "\nTo add servers, install pgraft there, and run one of these commands on each:\n\n  \
+         {init} --join '{first}'\n  {init} --join '{second}'\n\n\
+         A cluster of only two servers needs a witness on a third machine:\n\n  \
+         sudo pgraft-witness init --join '{witness}'\n\n\
+         Each code works for one machine, within an hour. Keep it secret until then.\n\
+         `{init}` prints new codes.\n"
+    ))
 }
 
 #[cfg(test)]

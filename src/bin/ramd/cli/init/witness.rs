@@ -13,15 +13,15 @@ use nix::unistd::User;
 use pgraft::cluster::Address;
 use pgraft::config::Config;
 use pgraft::security::Secret;
-use pgraft::sys::libpq::Connection;
 
-use super::cluster::{self, Cluster, Member};
+use super::cluster::{Cluster, Member};
 use super::files::{bind_line, value};
-use super::join_string::JoinString;
+use super::join_string::JoinCode;
 use super::plan::name_and_host;
 use super::witness_service::{self, STATE_DIRECTORY, USER, Witness};
 use super::{access, checks, host, join_string, refused, systemd};
 use crate::cli::{Failure, print};
+use crate::model::join::{ForWitness, Step};
 
 const CONFIG_DIRECTORY: &str = "/etc/pgraft-witness";
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,9 +34,9 @@ pub enum Setup {
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// The text that `pgraftctl init` prints on each member. -: ask for it.
-    #[arg(long, value_name = "TEXT", value_parser = join_string)]
-    join: JoinString,
+    /// The code for a witness that `pgraftctl init` prints on each member. -: ask for it.
+    #[arg(long, value_name = "CODE", value_parser = join_string)]
+    join: JoinCode,
     /// The Raft port. Each witness on a machine needs its own.
     #[arg(long, default_value_t = 7400)]
     port: u16,
@@ -65,20 +65,20 @@ fn init(options: &Options) -> Result<(), Failure> {
         let hint = format!("Install the package pgraft-witness, or run `useradd --system {USER}`.");
         refused(format!("user \"{USER}\" does not exist"), hint)
     })?;
-    let (port, mut member) = (options.port, cluster::connect(&options.join)?);
+    let (port, (found, secret)) = (options.port, read_cluster(&options.join)?);
     let path = PathBuf::from(format!("{CONFIG_DIRECTORY}/{port}.conf"));
     let is_new = !path.exists();
     witness_service::prepare(port, &user)?;
     if is_new {
-        add(options, &mut member, &path, &user)?;
+        add(options, &found, &secret, &path, &user)?;
     }
     let config = Config::load(&path).map_err(|error| refused(&error, error.hint()))?;
-    if config.security.token != Secret::new(&options.join.secrets.secret) {
+    if config.security.token != Secret::new(&secret) {
         return Err(in_use(port));
     }
     let address = config.advertise_address.as_ref().map_or(String::new(), Address::to_string);
     // Whether the witness votes. `None`: it is not a member.
-    let mut votes = || Cluster::read(&mut member).map(|all| Some(all.member_at(&address)?.voter));
+    let votes = || read_cluster(&options.join).map(|(all, _)| Some(all.member_at(&address)?.voter));
     if !is_new && votes()?.is_none() {
         return Err(refused(
             format!("the witness in \"{}\" was removed from the cluster", path.display()),
@@ -108,6 +108,12 @@ fn init(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The members of the cluster, and the secret of its nodes.
+fn read_cluster(code: &JoinCode) -> Result<(Cluster, String), Failure> {
+    let ForWitness { secret, cluster, members } = code.ask(Step::Witness)?;
+    Ok((Cluster { name: cluster, members, ..Cluster::default() }, secret))
+}
+
 fn in_use(port: u16) -> Failure {
     refused(format!("port {port} is in use"), "Choose another one with --port.")
 }
@@ -116,7 +122,8 @@ fn in_use(port: u16) -> Failure {
 /// its existence means that both have happened.
 fn add(
     options: &Options,
-    member: &mut Connection,
+    found: &Cluster,
+    secret: &str,
     path: &Path,
     user: &User,
 ) -> Result<(), Failure> {
@@ -125,19 +132,21 @@ fn add(
     checks::no_raft_state(&Path::new(STATE_DIRECTORY).join(port.to_string()))?;
     let (name, host) = name_and_host(options.name.as_deref(), options.address.as_deref())?;
     let address = Address::new(&host, port).map_err(|error| refused(error, ""))?;
-    let found = Cluster::read(member)?;
     found.check_name(&name, &address.to_string())?;
-    let text = |id| configuration(id, &name, &address, &found, &options.join.secrets.secret);
+    let text = |id| configuration(id, &name, &address, found, secret);
     let expected = text(found.next_id(&address.to_string())?);
     Config::parse(path, &expected).map_err(|error| refused(&error, error.hint()))?;
 
     let draft = path.with_extension("new");
     let failed = |error| refused(format!("could not write \"{}\": {error}", path.display()), "");
     let result = write(&draft, &expected, user).map_err(failed).and_then(|()| {
-        // Another node that joins at the same time may have taken the number.
-        let id = cluster::add_node(member, &address.to_string())?;
+        // The member chooses the number.
+        let id = options.join.ask(Step::AddWitness(address.to_string()))?;
         let written = write(&draft, &text(id), user).and_then(|()| fs::rename(&draft, path));
-        written.map_err(|error| cluster::undo_add_node(&options.join, id, failed(error)))
+        written.map_err(|error| match options.join.ask(Step::RemoveWitness) {
+            Ok(()) => failed(error),
+            Err(_) => failed(error).and(&format!("The cluster still has node {id}. Remove it.")),
+        })
     });
     // The draft contains the secret. After a success, it does not exist.
     let _ = fs::remove_file(&draft);
