@@ -21,8 +21,8 @@ pub const SECRETS_MAX: usize = 4;
 pub struct Security {
     /// Which proof a peer needs.
     pub authentication: Authentication,
-    /// Peers on this machine need no proof, because pgraft.conf configures none. All other peers
-    /// need one: without `secrets` they are neither accepted nor dialled.
+    /// Peers of this node's user on this machine need no proof, because pgraft.conf configures
+    /// none. All other peers need one: without `secrets` they are refused.
     pub trusts_loopback: bool,
     /// The secrets that all nodes share, the current one first. Empty: there is none. They are from
     /// pgraft.conf or, if that configures nothing, from the file that `pgraft_init()` creates.

@@ -60,6 +60,8 @@ pub struct Proven {
 #[derive(Clone, Debug)]
 pub(super) struct Evidence {
     pub(super) ip: IpAddr,
+    /// The peer is a process of this node's user on this machine.
+    pub(super) is_own_user: bool,
     /// The secret that both nodes have.
     pub(super) secret: Option<Secret>,
     pub(super) chain: Vec<CertificateDer<'static>>,
@@ -135,16 +137,22 @@ impl Authenticator {
 
     /// Whether a peer at this address can be accepted at all.
     pub(super) fn admits(&self, ip: IpAddr) -> Result<(), Unproven> {
-        if self.authentication == Authentication::None || self.trusts(ip) || self.is_configured() {
+        self.can_accept(self.may_trust(ip), "is on another machine")
+    }
+
+    fn can_accept(&self, is_trusted: bool, otherwise: &str) -> Result<(), Unproven> {
+        if self.authentication == Authentication::None || is_trusted || self.is_configured() {
             return Ok(());
         }
-        let why = "it is on another machine, and this node has no secret: it lacks the file \
-                   pgraft.token, and authentication_token_file is not set"
-            .to_owned();
+        let why = format!(
+            "it {otherwise}, and this node has no secret: it lacks the file pgraft.token, and \
+             authentication_token_file is not set"
+        );
         Err(Unproven { refusal: Refusal::NotLocal, node: None, why })
     }
 
-    fn trusts(&self, ip: IpAddr) -> bool {
+    /// Whether a peer at this address needs no proof if it runs as this node's user.
+    pub(super) fn may_trust(&self, ip: IpAddr) -> bool {
         self.trusts_loopback && ip.to_canonical().is_loopback()
     }
 
@@ -155,6 +163,8 @@ impl Authenticator {
     /// Whether a peer has proved enough, and what. Its node id is checked once it is known.
     pub(super) fn judge(&self, evidence: &Evidence) -> Result<Proven, Unproven> {
         self.admits(evidence.ip)?;
+        let is_trusted = self.may_trust(evidence.ip) && evidence.is_own_user;
+        self.can_accept(is_trusted, "runs as another user")?;
         let secret = evidence.secret.as_ref().is_some_and(|secret| self.secrets.contains(secret));
         let certificate = match &self.authority {
             Some(authority) => check_certificate(authority, evidence),
@@ -164,7 +174,7 @@ impl Authenticator {
         let lacks_secret = !self.secrets.is_empty() && !secret;
         let lacks_certificate = self.authority.is_some() && !proven.certificate;
         let refused = match self.authentication {
-            _ if self.trusts(evidence.ip) => false,
+            _ if is_trusted => false,
             Authentication::Required => lacks_secret || lacks_certificate,
             Authentication::Any => self.is_configured() && !secret && !proven.certificate,
             Authentication::None => false,
@@ -364,27 +374,31 @@ mod tests {
     #[test]
     fn settings_decide_which_peers_are_accepted() {
         use Authentication::{None as Nothing, Required};
-        // Whether this machine and another are accepted, each with and without the secret.
+        // Whether the node's own user, another user and another machine are accepted, each with
+        // and without the secret.
         let cases = [
-            (Required, true, &[][..], [true, true, false, false]),
-            (Required, true, &[FIRST], [true, true, true, false]),
-            (Required, false, &[FIRST], [true, false, true, false]),
-            (Nothing, false, &[FIRST], [true; 4]),
-            (Nothing, true, &[], [true; 4]),
+            (Required, true, &[][..], [true, true, false, false, false, false]),
+            (Required, true, &[FIRST], [true, true, true, false, true, false]),
+            (Required, false, &[FIRST], [true, false, true, false, true, false]),
+            (Nothing, false, &[FIRST], [true; 6]),
+            (Nothing, true, &[], [true; 6]),
         ];
         for (authentication, trusts_loopback, texts, expected) in cases {
             let secrets = secrets(texts);
             let settings =
                 Security { authentication, trusts_loopback, secrets, ..Security::default() };
             let authenticator = authenticator(settings);
-            let accepts = |ip: &str, knows: bool| {
+            let accepts = |(ip, is_own_user): (&str, bool), knows: bool| {
                 let secret = knows.then(|| Secret::new(FIRST).unwrap());
-                let ip = ip.parse().unwrap();
-                authenticator.judge(&Evidence { ip, secret, chain: Vec::new(), node: None }).is_ok()
+                let (ip, chain) = (ip.parse().unwrap(), Vec::new());
+                authenticator
+                    .judge(&Evidence { ip, is_own_user, secret, chain, node: None })
+                    .is_ok()
             };
             for (here, far) in [("127.0.0.1", "10.0.0.7"), ("::ffff:127.0.0.9", "2001:db8::1")] {
-                let accepted = [(here, true), (here, false), (far, true), (far, false)]
-                    .map(|c| accepts(c.0, c.1));
+                let accepted = [(here, true), (here, false), (far, false)]
+                    .map(|peer| [accepts(peer, true), accepts(peer, false)])
+                    .concat();
                 assert_eq!(accepted, expected, "{authentication:?} {trusts_loopback} {texts:?}");
             }
         }

@@ -237,6 +237,10 @@ impl<'a> Session<'a> {
         }
     }
 
+    pub(super) fn stream(&self) -> &TcpStream {
+        self.stream
+    }
+
     /// Reads at least one byte from the socket.
     fn receive(&mut self, patience: Patience) -> Result<(), ReadError> {
         if self.allowance == 0 {

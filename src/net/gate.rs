@@ -248,8 +248,8 @@ pub(super) fn why_refused_there(refusal: Refusal, local: &Hello) -> String {
                 .to_owned()
         }
         Refusal::NotLocal => {
-            "it accepts only nodes on its own machine, because neither authentication_token nor \
-             ssl_ca_file is set there"
+            "it accepts only nodes of its own user on its own machine, because neither \
+             authentication_token nor ssl_ca_file is set there"
                 .to_owned()
         }
     }

@@ -18,9 +18,10 @@ use super::authenticator::{Authenticator, Evidence, Proven, Side, Unproven, prov
 use super::frames::{Patience, ReadError, Session};
 use super::gate::{Gate, Pass, why_other_version, why_refused, why_refused_there};
 use super::inbounds::has_room;
-use super::{ConnId, Inner};
+use super::{ConnId, Inner, owner};
 use crate::cluster::Address;
 use crate::raft::NodeId;
+use crate::sys::effective_uid;
 use crate::wire::{
     self, DecodeError, FRAME_HEADER_BYTES, HANDSHAKE_BYTES_MAX, HELLO_MAGIC, Hello, HelloAnswer,
     ProofAnswer, Refusal,
@@ -181,7 +182,9 @@ impl Handshake<'_, '_> {
     fn begin(&mut self) -> Result<Evidence, Failed> {
         self.session.shake_hands(self.deadline)?;
         let chain = self.session.peer_chain().to_vec();
-        Ok(Evidence { ip: self.ip, secret: None, chain, node: None })
+        let is_own_user = self.authenticator.may_trust(self.ip)
+            && owner::of_peer(self.session.stream()) == Some(effective_uid());
+        Ok(Evidence { ip: self.ip, is_own_user, secret: None, chain, node: None })
     }
 
     /// Checks the proofs again, now that the peer's node id is known.

@@ -20,6 +20,7 @@ mod handshake;
 mod inbound;
 mod inbounds;
 mod log_limiter;
+mod owner;
 mod peer;
 pub mod probe;
 

@@ -439,8 +439,8 @@ fn refusal_text(refusal: Refusal) -> &'static str {
         Refusal::Secret => "the two nodes have no secret in common: see authentication_token",
         Refusal::Certificate => "a certificate is missing or not accepted: see ssl_cert_file",
         Refusal::NotLocal => {
-            "a node without a secret connects only to its own machine: copy pgraft.token from the \
-             primary, or set authentication_token_file"
+            "a node without a secret connects only to its own machine and user: copy pgraft.token \
+             from the primary, or set authentication_token_file"
         }
     }
 }

@@ -31,8 +31,8 @@ fn config(nodes: &[Node], port: u16) -> Result<String> {
         let no = || Failure::new(format!("\"{from}\" is not in conf/haproxy.cfg"));
         found.then_some(()).ok_or_else(no)
     };
-    put("bind *:5000", &format!("bind 127.0.0.1:{port}"))?;
-    put("bind *:5001", &format!("bind 127.0.0.1:{}", port + 1))?;
+    put("bind 127.0.0.1:5000", &format!("bind 127.0.0.1:{port}"))?;
+    put("bind 127.0.0.1:5001", &format!("bind 127.0.0.1:{}", port + 1))?;
     for node in nodes {
         let (id, api) = (node.id(), node.api_port());
         let server = format!("server db{id} {} check port {api}", node.pg_address());

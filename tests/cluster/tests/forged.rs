@@ -8,7 +8,7 @@ use std::time::Duration;
 use pgraft::cluster::{Address, AdminRequest, LeaderRequest, Uuid};
 use pgraft::net::{Body as Run, Gate, Limits, Net, NetEvent, Setup};
 use pgraft::raft::{Body, EntryId, LogIndex, Membership, Message, NodeId, SnapshotMeta, Term};
-use pgraft::security::Security;
+use pgraft::security::{Secret, Security};
 use pgraft::storage::Identity;
 use pgraft::wire::{Hello, Packet, Versions};
 use pgraft_cluster::check::{SOON, equal, expect, members};
@@ -18,6 +18,8 @@ use pgraft_cluster::{holds_for, wait_for, with};
 /// The largest term that can be encoded.
 const LAST_TERM: u64 = i64::MAX as u64;
 
+const SECRET: &str = "the secret of the forger";
+
 /// A node of this process, connected to one server.
 struct Forger {
     net: Net,
@@ -25,7 +27,18 @@ struct Forger {
 }
 
 impl Forger {
+    /// Gives the server a secret, which it reads a moment later, and connects with that.
     fn connect(id: u32, directory: Uuid, to: &Node) -> Result<Forger> {
+        to.account.write_private(&to.data().join("pgraft.token"), SECRET)?;
+        to.reload();
+        let secrets = Vec::from_iter(Secret::new(SECRET));
+        let security = Security { secrets, ..Security::default() };
+        wait_for("the server accepts the forger", SOON, || {
+            Ok(Forger::with(&security, id, directory, to).ok())
+        })
+    }
+
+    fn with(security: &Security, id: u32, directory: Uuid, to: &Node) -> Result<Forger> {
         let hello = Hello {
             versions: Versions::SUPPORTED,
             cluster_id: "ram_cluster".to_owned(),
@@ -49,12 +62,10 @@ impl Forger {
         let failed = |error: std::io::Error| Failure::new(error.to_string());
         let listener = Net::listen("127.0.0.1", 0).map_err(failed)?;
         let gate = Arc::new(Gate::new(hello));
-        // The server accepts it as a peer on the same machine.
-        let security = Security::default();
         let net = Net::start(Setup {
             limits: Limits::default(),
             listener,
-            security: &security,
+            security,
             gate,
             sink,
             spawn,
@@ -105,6 +116,10 @@ fn a_node_that_is_not_a_member_changes_nothing() {
         let snapshot = SnapshotMeta { last, membership, bytes: 1, checksum: 0 };
         let remove = AdminRequest::RemoveNode { node: node(1), force: true };
         let remove = LeaderRequest::Admin(remove);
+        // The servers trust each other without a common secret, but this process has another user.
+        let refusal = Forger::with(&Security::default(), 9, Uuid::NIL, cluster.node(1)).err();
+        let refusal = refusal.map_or(String::new(), |refusal| refusal.to_string());
+        expect(refusal.contains("refuses the forger"), || format!("no refusal: {refusal}"))?;
         for server in cluster.nodes() {
             let forger = Forger::connect(9, Uuid::from_bytes([9; 16]), server)?;
             forger.send(heartbeat(LAST_TERM))?;
