@@ -168,16 +168,14 @@ fn files_are_smaller_than_40_kb() {
 }
 
 #[test]
-fn the_systemd_unit_restarts_only_ramd_and_drops_privileges() {
-    const WANTED: [(&str, &str); 9] = [
+fn the_systemd_unit_restarts_only_ramd_and_runs_as_postgres() {
+    const WANTED: [(&str, &str); 7] = [
         ("Unit", "StartLimitIntervalSec=0"),
         ("Service", "Restart=always"),
         ("Service", "RestartSec=1"),
         ("Service", "KillMode=process"),
         ("Service", "SendSIGHUP=no"),
-        ("Service", "NoNewPrivileges=yes"),
-        ("Service", "ProtectSystem=strict"),
-        ("Service", "CapabilityBoundingSet="),
+        ("Service", "User=postgres"),
         ("Install", "WantedBy=multi-user.target"),
     ];
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("conf/ramd.service");

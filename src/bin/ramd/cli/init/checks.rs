@@ -16,6 +16,7 @@ use super::{access, files, refused, sql_failure};
 use crate::base::files::{entries, is_mount_point};
 use crate::base::settings::beside;
 use crate::cli::Failure;
+use crate::observe::sql::first_value;
 
 /// The default ports, which `pgraftctl init` does not change.
 const RAFT_PORT: u16 = 7400;
@@ -104,6 +105,19 @@ pub fn server(
         ));
     }
     Ok(())
+}
+
+/// The other servers demand TLS. pgraft turns it on, unless the administrator has turned it off.
+pub fn tls(local: &mut Connection) -> Result<(), Failure> {
+    let sql = "SELECT coalesce(sourcefile, source) FROM pg_settings \
+               WHERE (name, setting) = ('ssl', 'off') AND source <> 'default'";
+    let rows = local.query(sql).map_err(|error| sql_failure("could not examine the server", error));
+    first_value(rows?).map_or(Ok(()), |place| {
+        Err(refused(
+            format!("\"{place}\" sets ssl = off, but the servers connect to each other with TLS"),
+            "Remove the setting, and reload PostgreSQL. A server without a certificate gets one.",
+        ))
+    })
 }
 
 /// Whether the server has been a primary since `pgraftctl leave`. A promotion removes

@@ -13,7 +13,7 @@ use super::access::{as_owner_of, may_write};
 use super::cluster::{Cluster, Member};
 use super::secrets::Secrets;
 use super::server::{Facts, Method, Server};
-use super::{refused, sandbox, systemd};
+use super::{refused, systemd};
 use crate::base::error::Error;
 use crate::base::files::read;
 pub use crate::base::secrets::{PASSFILE, ROLE, SECRET, TOKEN};
@@ -79,7 +79,7 @@ pub fn changes(
         Change::file(RAMD_CONF, ramd_conf(node, server, facts), 0o600),
     ];
     if systemd::is_running() {
-        let unit = sandbox::drop_in(server, facts, &node.cluster.tablespaces);
+        let unit = systemd::drop_in(server, &node.cluster.tablespaces);
         let file = "/etc/systemd/system/ramd.service.d/pgraft.conf";
         changes.push(Change::file(file, format!("{HEADER}.\n{unit}"), 0o644));
     }

@@ -12,7 +12,7 @@
 //! - `files` — the configuration files
 //! - `access` — users, and what they may write
 //! - `service` — starts ramd, with or without systemd
-//! - `systemd`, `sandbox` — the units
+//! - `systemd` — the units
 //! - `witness`, `witness_service` — the same for `pgraft-witness init`
 
 pub(super) mod access;
@@ -22,7 +22,6 @@ mod contents;
 mod files;
 mod join_string;
 mod plan;
-mod sandbox;
 mod secrets;
 mod server;
 mod service;

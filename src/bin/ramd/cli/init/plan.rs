@@ -15,7 +15,7 @@ use super::secrets::{self, Secrets};
 use super::server::{self, Facts, Method, Server};
 use super::start::FormerSlot;
 use super::systemd::{self, FormerUnit};
-use super::{Options, access, checks, contents, host, refused, sandbox, service, sql_failure};
+use super::{Options, access, checks, contents, host, refused, service, sql_failure};
 use crate::act::new_directory::{self, OwnSettings};
 use crate::base::clock::unix_ms;
 use crate::base::error::Error;
@@ -93,6 +93,7 @@ impl Plan {
 
     fn check_machine(&mut self) -> Result<(), Failure> {
         checks::network(&self.node.network)?;
+        checks::tls(&mut self.local)?;
         if self.is_configuration_replaced() && !self.node.cluster.has_config_in_data {
             return Err(refused(
                 "the configuration of this server is in its data directory, but a copy has none",
@@ -167,7 +168,7 @@ impl Plan {
         let changes: String = directories.chain(changes.map(|change| change.show())).collect();
         let changes = secrets::show(&self.server.owner) + &changes;
         let start = match systemd::is_running() {
-            true => sandbox::warning(&self.facts),
+            true => String::new(),
             false => service::instructions()? + "\n",
         };
         let options = self

@@ -1,8 +1,9 @@
 //! Hands the server over from its own systemd unit to ramd's.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::refused;
@@ -51,6 +52,22 @@ pub fn check_unit(server: &Server) -> Result<(), Failure> {
         format!("{RAMD} cannot start: {problem}"),
         "Correct it with `systemctl edit ramd`.",
     ))
+}
+
+/// An addition to ramd's unit that waits for the server's disks. `tablespaces` are those that a
+/// copy will create.
+pub fn drop_in(server: &Server, tablespaces: &[PathBuf]) -> String {
+    let own = fs::read_dir(server.data.join("pg_tblspc")).into_iter().flatten().flatten();
+    let links = own.map(|entry| entry.path()).chain([server.data.join("pg_wal")]);
+    let targets = links.filter_map(|link| fs::read_link(link).ok());
+    let others: BTreeSet<PathBuf> = targets.chain(tablespaces.to_vec()).collect();
+    let line = |dir: &PathBuf| format!("RequiresMountsFor={}\n", quoted(dir));
+    "[Unit]\n".to_owned() + &String::from_iter([&server.data].into_iter().chain(&others).map(line))
+}
+
+fn quoted(path: &Path) -> String {
+    let text = path.display().to_string().replace('%', "%%");
+    if text.contains([' ', '"', '\'', '\\']) { format!("{text:?}") } else { text }
 }
 
 /// The systemd unit that has started the server until now. `None`: a user or another program has.
