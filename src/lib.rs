@@ -17,6 +17,7 @@ pub mod numbered;
 pub mod older_copy;
 pub mod postgresql_conf;
 pub mod primary;
+pub mod protection;
 pub mod queue;
 pub mod raft;
 pub mod random;

@@ -10,6 +10,7 @@
 //! - `function_calls` — tells these two that a statement calls certain functions
 //! - `read` — lets statements wait until this server has the last commits
 //! - `guc` — the settings in postgresql.conf
+//! - `certificate` — turns TLS on, with a certificate of its own if the server has none
 //! - `latch` — the interruptible wait of a backend
 //! - `timer` — a periodic timer of a backend
 //! - `report` — converts failures to errors with SQLSTATEs
@@ -42,6 +43,7 @@
 mod admin;
 mod archive_end;
 mod catalog_locks;
+mod certificate;
 mod command;
 mod command_limits;
 mod configuration;
@@ -107,6 +109,7 @@ pub fn init() {
     // Servers that pg_upgrade starts must not connect to the cluster. In these and in single-user
     // mode no worker could take the lease for which commits would wait.
     if !upgrading && is_server {
+        certificate::provide();
         reload_errors::install();
         fence::install();
         function_calls::install();

@@ -94,6 +94,8 @@ functions! {
     PQgetisnull(*const PgResult, c_int, c_int) -> c_int;
     PQgetvalue(*const PgResult, c_int, c_int) -> *const c_char;
     PQclear(*mut PgResult);
+    PQencryptPasswordConn(*mut PgConn, *const c_char, *const c_char, *const c_char) -> *mut c_char;
+    PQfreemem(*mut c_void);
 }
 
 /// Why libpq could not be loaded.
@@ -274,6 +276,24 @@ impl Connection {
             };
             Ok(result.rows()?.into_iter().map(record).collect())
         })
+    }
+
+    /// The SCRAM verifier of a password, for `ALTER ROLE`. Nothing is sent to the server.
+    pub fn verifier(&mut self, password: &str) -> Result<String, QueryError> {
+        let password = CString::new(password).map_err(|_| QueryError::new("invalid password"))?;
+        // SCRAM does not use the name of the role.
+        let (password, role, method) = (password.as_ptr(), c"".as_ptr(), c"scram-sha-256".as_ptr());
+        // SAFETY: the connection and the strings live; the result is copied before it is freed.
+        unsafe {
+            let made =
+                (self.libpq.PQencryptPasswordConn)(self.conn.as_ptr(), password, role, method);
+            if made.is_null() {
+                return Err(QueryError::new(self.error().trim()));
+            }
+            let verifier = text(made);
+            (self.libpq.PQfreemem)(made.cast());
+            Ok(verifier)
+        }
     }
 
     /// Sends a statement, and does not wait for its result.

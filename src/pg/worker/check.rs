@@ -105,8 +105,9 @@ fn logins(config: &Config, server: &Server) -> Vec<(&'static str, Vec<Conninfo>)
     let members = shared::get_or_raise().page().view().map(|view| view.members).unwrap_or_default();
     let own = members.iter().find(|member| member.id == config.node_id.get());
     if let Some(address) = own.and_then(|own| Address::parse(&own.pg_address).ok()) {
-        logins.push(("the login of a member", vec![at(&member, address.host())]));
-        let standby = at(&replication, address.host()).with("replication", "true");
+        let from_afar = |base| server.settings.protection.apply(at(base, address.host()));
+        logins.push(("the login of a member", vec![from_afar(&member)]));
+        let standby = from_afar(&replication).with("replication", "true");
         logins.push(("the login of a standby", vec![standby]));
     }
     logins

@@ -12,9 +12,10 @@ use crate::pg::configuration::{Files, saved};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::synchronous::{self, Reached};
 use crate::pg::{
-    configuration, damage, facts, guc, receiver, shared, slots, startup, target_timeline,
-    timelines, wait_events, wal_segment,
+    certificate, configuration, damage, facts, guc, receiver, shared, slots, startup,
+    target_timeline, timelines, wait_events, wal_segment,
 };
+use crate::protection::Protection;
 use crate::server::reconciler::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings,
     SharedFiles, Source, SynchronousReplication, WalReceiver, WalSpace,
@@ -148,6 +149,8 @@ fn settings(config: &Config) -> Settings {
         [pg_sys::PrimaryConnInfo, pg_sys::PrimarySlotName, pg_sys::recoveryRestoreCommand]
             .map(|value| facts::setting(value))
     };
+    let consensus = shared::get_or_raise().page().consensus();
+    let cluster_version = consensus.and_then(|consensus| consensus.cluster_version);
     Settings {
         primary_conninfo,
         primary_slot_name,
@@ -164,6 +167,7 @@ fn settings(config: &Config) -> Settings {
         synchronized_standby_slots: facts::setting_named(c"synchronized_standby_slots"),
         sync_replication_slots: facts::setting_named(c"sync_replication_slots") == "on",
         replication_conninfo: config.replication_conninfo.clone(),
+        protection: Protection::new(cluster_version, !certificate::is_on()),
     }
 }
 

@@ -11,6 +11,7 @@ use crate::bugs::{self, Bug};
 use crate::cluster::Address;
 use crate::cluster::site::SITE_SLOT;
 use crate::conninfo::Conninfo;
+use crate::protection;
 use crate::raft::NodeId;
 use crate::server::{DIVERGED, standby_name};
 
@@ -112,7 +113,11 @@ impl Replication {
             return;
         }
         let wanted = match parameters(server) {
-            Ok(parameters) => primary.target.clone().and(&parameters).to_string(),
+            Ok(parameters) => server
+                .settings
+                .protection
+                .apply(primary.target.clone().and(&parameters))
+                .to_string(),
             Err(why) => return to_do.blocker = why,
         };
         let is_set = server.settings.primary_conninfo == wanted;
@@ -319,7 +324,9 @@ fn remember_own_parameters(is_set: bool, server: &Server, to_do: &mut Changes) {
     let [own, configured] =
         [&server.settings.primary_conninfo, &server.settings.replication_conninfo]
             .map(|text| base(text));
-    let differs = own != configured && own.clone().without(&["dbname"]) != configured;
+    let added = protection::KEYWORDS.into_iter().chain(["dbname"]);
+    let added = Vec::from_iter(added.filter(|keyword| configured.get(keyword).is_none()));
+    let differs = own != configured && own.clone().without(&added) != configured;
     match server.saved.own_conninfo {
         None if !own.is_empty() && !configured.is_empty() && differs => {
             to_do.actions.push(Action::SaveSetting(SavedSetting::OwnConninfo, own.to_string()))

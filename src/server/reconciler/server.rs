@@ -6,6 +6,7 @@ use crate::cluster::{
     DAMAGED_WAL, Impairment, PgRole, ServerReport, SlotReport, Switch, WalPosition, WalStatus,
     WalStatusRequest,
 };
+use crate::protection::Protection;
 use crate::raft::NodeId;
 use crate::text::one_line;
 
@@ -185,6 +186,8 @@ pub struct Settings {
     pub sync_replication_slots: bool,
     /// `replication_conninfo` in pgraft.conf.
     pub replication_conninfo: String,
+    /// What connections to other servers demand beyond that.
+    pub protection: Protection,
 }
 
 /// The place where a setting is set.

@@ -8,7 +8,10 @@ use crate::raft::NodeId;
 use crate::server::SynchronousStandbys;
 
 const MS: u64 = 1_000_000;
-const OLD: &str = "host=db1 port=5432 application_name=pgraft_2 user=replicator";
+const OLD: &str = "host=db1 port=5432 application_name=pgraft_2 user=replicator \
+                   require_auth='!password' sslmode=require";
+const NEW: &str = "host=db3 port=5432 application_name=pgraft_2 user=replicator \
+                   require_auth='!password' sslmode=require";
 
 pub(super) fn node(id: i64) -> NodeId {
     NodeId::new(id).unwrap()
@@ -142,14 +145,13 @@ fn a_new_primary_changes_the_connection_and_disables_the_archive() {
     server.settings.restore_command_source = Source::AlterSystem;
     let mut reconciler = reconciler(follow("db3", 4));
     let plan = reconciler.plan(&server);
-    let new = "host=db3 port=5432 application_name=pgraft_2 user=replicator";
-    let expected = [set("restore_command", ""), set("primary_conninfo", new), AdminCommand::Reload];
+    let expected = [set("restore_command", ""), set("primary_conninfo", NEW), AdminCommand::Reload];
     assert_eq!(commands(&plan), expected);
     let saved = Action::SaveSetting(SavedSetting::RestoreCommand, "cp a b".to_owned());
     assert!(plan.actions.contains(&saved));
 
     // It is enabled again once the standby replays the timeline of the new primary.
-    server.settings.primary_conninfo = new.to_owned();
+    server.settings.primary_conninfo = NEW.to_owned();
     server.settings.restore_command.clear();
     server.saved.restore_command = Some("cp a b".to_owned());
     server.admin_worker = AdminWorker::Finished(Ok(()));
@@ -167,8 +169,7 @@ fn the_wal_receiver_of_the_former_primary_is_ended() {
     let mut reconciler = reconciler(follow("db3", 4));
     let end = Action::EndWalReceiver(50);
     assert!(!reconciler.plan(&server).actions.contains(&end), "it would start again");
-    server.settings.primary_conninfo =
-        "host=db3 port=5432 application_name=pgraft_2 user=replicator".to_owned();
+    server.settings.primary_conninfo = NEW.to_owned();
     server.admin_worker = AdminWorker::Finished(Ok(()));
     assert!(reconciler.plan(&server).actions.contains(&end));
     server.admin_worker = AdminWorker::Idle;
@@ -197,7 +198,8 @@ fn a_pause_is_confirmed_only_when_no_wal_can_arrive() {
     let plan = reconciler.plan(&server);
     let pause = [set("primary_conninfo", ""), AdminCommand::Reload, AdminCommand::AwaitReload];
     assert_eq!(commands(&plan), pause);
-    let saved = Action::SaveSetting(SavedSetting::PrimaryConninfo, "user=replicator".to_owned());
+    let parameters = OLD[OLD.find("user=").unwrap()..].to_owned();
+    let saved = Action::SaveSetting(SavedSetting::PrimaryConninfo, parameters);
     assert!(plan.actions.contains(&saved) && wal_status(&plan).is_none());
 
     // The setting is in force, but the startup process may still use the former one.
@@ -674,10 +676,9 @@ fn a_standby_ends_an_incomplete_record_before_it_follows_a_new_primary() {
     server.admin_worker = AdminWorker::Finished(Ok(()));
     let plan = reconciler.plan(&server);
     assert!(plan.actions.contains(&Action::EndRecord));
-    let new = "host=db3 port=5432 application_name=pgraft_2 user=replicator";
-    assert_eq!(commands(&plan), [set("primary_conninfo", new), AdminCommand::Reload]);
+    assert_eq!(commands(&plan), [set("primary_conninfo", NEW), AdminCommand::Reload]);
     // The record may be complete later, with WAL of the new primary.
-    server.settings.primary_conninfo = new.to_owned();
+    server.settings.primary_conninfo = NEW.to_owned();
     assert!(!reconciler.plan(&server).actions.contains(&Action::EndRecord));
 }
 

@@ -185,6 +185,13 @@ fn two_servers_and_a_witness_are_installed_without_systemd() -> Result<()> {
     let [db1, db2, db3] = [1, 2, 3].map(|id| machines.db(id));
     db2.as_owner(START_SERVER)?;
     db1.as_owner(START_SERVER)?;
+    let change = |sql| db1.sql("postgres", &format!("ALTER SYSTEM {sql}; SELECT pg_reload_conf()"));
+    change("SET ssl = off")?;
+    db1.await_true("postgres", "SELECT source <> 'default' FROM pg_settings WHERE name = 'ssl'")?;
+    db1.refuses("root", "pgraftctl init --dry-run", "sets ssl = off")?;
+    change("RESET ssl")?;
+    change("SET log_statement = 'all'")?;
+    db1.await_true("postgres", "SELECT current_setting('log_statement') = 'all'")?;
     let plan = db1.as_root("pgraftctl init --dry-run")?;
     expect(plan.contains("ramd --daemonize") && !plan.contains("/etc/systemd"), || plan.clone())?;
     db1.init()?;
@@ -219,6 +226,13 @@ fn two_servers_and_a_witness_are_installed_without_systemd() -> Result<()> {
     let output = db2.as_owner(&command)?;
     expect(output.contains("db2 is a member") && output.contains("reboot"), || output.clone())?;
     db2.await_true("postgres", IS_STREAMING)?;
+    // The log has only a verifier. Each server has a key of its own, and has to prove itself.
+    db1.as_owner(
+        r"log=$PGDATA.ramd/postgres.log; grep -F 'SCRAM-SHA-256$' $log; ! grep -F ':a\' $log",
+    )?;
+    let key = |db: &Machine| db.as_owner("cd $PGDATA; cat $(psql -XAtc 'SHOW ssl_key_file')");
+    expect(key(db1)? != key(db2)?, || "the copy has the key of the primary".to_owned())?;
+    db2.await_true("postgres", "SELECT conninfo ~ 'binding=require' FROM pg_stat_wal_receiver")?;
     equal(db2.as_owner("cat /etc/pgraft/token")?, "Zm9v/YmFy+YmF6/cXV4+Zm9vYmFy/w==".into(), "")?;
     for _ in 0..2 {
         db3.as_root(&format!("umask 077; {witness}"))?;

@@ -66,7 +66,7 @@ pub fn configure(
     if conninfo.get("dbname").is_none() && setting(daemon, dir, "wal_level") == "logical" {
         conninfo = conninfo.with("dbname", "postgres");
     }
-    let conninfo = conninfo.to(&primary.address, &name).to_string();
+    let conninfo = daemon.protection().apply(conninfo.to(&primary.address, &name)).to_string();
     let values = [(CONNINFO, conninfo), (SLOT, slot.to_owned())].into_iter().chain(more.to_vec());
     alter(dir, values.map(|(name, value)| (name, Some(value))))?;
     remove_target(daemon, dir)?;
@@ -168,7 +168,7 @@ pub struct CopySource {
 /// The copy uses the standby's connection with another `application_name`, because PostgreSQL would
 /// count the copy as a synchronous standby otherwise.
 pub fn copy_source(daemon: &Daemon, dir: &Path, address: &Address) -> Result<CopySource> {
-    let conninfo = base_conninfo(daemon, dir)?.to(address, "ramd");
+    let conninfo = daemon.protection().apply(base_conninfo(daemon, dir)?.to(address, "ramd"));
     let password = conninfo.get("password").map(str::to_owned);
     Ok(CopySource { conninfo: conninfo.without(&SECRETS).to_string(), password })
 }
@@ -176,6 +176,7 @@ pub fn copy_source(daemon: &Daemon, dir: &Path, address: &Address) -> Result<Cop
 /// `pg_rewind` uses the connection of ramd, because it needs the rights to read files.
 pub fn rewind_conninfo(daemon: &Daemon, dir: &Path, address: &Address) -> Result<String> {
     let conninfo = daemon.settings.own(base_conninfo(daemon, dir)?).to(address, "ramd");
+    let conninfo = daemon.protection().apply(conninfo);
     // pg_rewind is idle while it reads the local WAL. It turns the other timeouts off itself.
     let options = format!("{} -c idle_session_timeout=0", conninfo.get("options").unwrap_or(""));
     Ok(conninfo.with("options", options.trim()).to_string())

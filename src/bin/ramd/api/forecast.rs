@@ -495,8 +495,12 @@ pub fn log_in_as_standby(
     address: &Address,
     timeout: Duration,
 ) -> Result<(), SqlError> {
-    query(&Target::for_replication(address, standby_login(daemon)?), "IDENTIFY_SYSTEM", timeout)
-        .map(drop)
+    query(
+        &Target::for_replication(daemon, address, standby_login(daemon)?),
+        "IDENTIFY_SYSTEM",
+        timeout,
+    )
+    .map(drop)
 }
 
 /// Runs a query on another server as this node does when it copies failover slots.
@@ -506,7 +510,7 @@ pub fn query_as_standby(
     sql: &str,
     timeout: Duration,
 ) -> Result<(), SqlError> {
-    query(&Target::for_slots(address, standby_login(daemon)?), sql, timeout).map(drop)
+    query(&Target::for_slots(daemon, address, standby_login(daemon)?), sql, timeout).map(drop)
 }
 
 fn standby_login(daemon: &Daemon) -> Result<Conninfo, SqlError> {

@@ -5,7 +5,9 @@ use std::fs::File;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use pgraft::cluster::Version;
 use pgraft::config::Config;
+use pgraft::protection::Protection;
 use pgraft::server::ledger::TAKEN_BACK;
 use pgraft::shmem::StatusPage;
 
@@ -77,6 +79,12 @@ impl Daemon {
     pub fn is_strict(&self) -> bool {
         let state = self.state.get();
         self.pgraft_in_force().is_strict(state.members.len(), state.has_witness)
+    }
+
+    /// What connections to other servers demand.
+    pub fn protection(&self) -> Protection {
+        let state = self.state.get();
+        Protection::new(state.cluster_version.map(Version), state.is_ssl_off)
     }
 
     /// Locks the data directory if it exists. Must be repeated after it was replaced.

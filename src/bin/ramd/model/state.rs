@@ -26,6 +26,10 @@ pub struct State {
     pub pgraft_place: Option<(PathBuf, i32)>,
     /// The lineage of the cluster at that time.
     pub lineage: Lineage,
+    /// The number of its cluster version.
+    pub cluster_version: Option<u16>,
+    /// Whether `ssl` was off when the server last answered.
+    pub is_ssl_off: bool,
     /// Whether the cluster had a witness beside them.
     pub has_witness: bool,
     /// The keys of `pgraft.conf` that the log set then, and its last change of any setting.

@@ -222,10 +222,10 @@ impl Observer {
                 self.arrival.judge(info, previous.primary_wal.1, now_ns);
                 info.lag_bytes = lag_bytes(info, page);
             }
-            self.save_members(page);
+            self.save_members(page, server.info.as_ref());
         }
         let stand_in = Page::of_stand_in(self.daemon.stand_in_page);
-        stand_in.iter().for_each(|page| self.save_members(page));
+        stand_in.iter().for_each(|page| self.save_members(page, None));
         let any_page = page.as_ref().ok().or(stand_in.as_ref());
         if let Some(text) = self.outage.observe(any_page, now_ns, unix_ms()) {
             self.daemon.history.change(Occurrence::Writes { text });
@@ -298,7 +298,7 @@ impl Observer {
     }
 
     /// Saves what ramd needs while the status page is unknown.
-    fn save_members(&mut self, page: &Page) {
+    fn save_members(&mut self, page: &Page, server: Option<&ServerInfo>) {
         if !page.is_member() {
             return;
         }
@@ -315,6 +315,8 @@ impl Observer {
         let saved = self.daemon.state.update(|state| {
             state.pgraft_place = Some((pgraft.data_dir.clone(), pgraft.shmem_key));
             (state.members, state.lineage) = (members, Lineage(page.lineage));
+            state.cluster_version = page.cluster_version.map(|version| version.0);
+            state.is_ssl_off = server.map_or(state.is_ssl_off, |server| server.is_ssl_off);
             state.has_witness = page.members.iter().any(|member| page.is_witness(member.id));
             // An old part of the log must not end a pause.
             state.paused = page.paused || (state.paused && !page.is_current());

@@ -74,7 +74,7 @@ const SQL: &str = "\
     NOT r AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'pgraft'), \
     EXISTS (SELECT FROM pg_settings WHERE name = 'synchronous_commit' \
       AND setting ~ 'off|local' AND source IN ('configuration file', 'command line')), \
-    pg_has_role('pg_read_all_stats', 'USAGE') \
+    current_setting('ssl'), pg_has_role('pg_read_all_stats', 'USAGE') \
     FROM (SELECT current_setting('synchronous_standby_names') AS names, \
       pg_is_in_recovery() AS r, EXISTS \
       (SELECT FROM pg_stat_get_wal_receiver() WHERE status = 'streaming') AS streams) s; \
@@ -129,6 +129,7 @@ fn parse(rows: &[Row]) -> Option<ServerInfo> {
     }
     Some(ServerInfo {
         in_recovery: text(0)? == "t",
+        is_ssl_off: text(24) == Some("off"),
         timeline: text(1)?.parse().ok()?,
         version: text(2)?.parse().ok()?,
         lsn: lsn(3),

@@ -127,6 +127,7 @@ pub struct ServerStatus {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServerInfo {
     pub in_recovery: bool,
+    pub is_ssl_off: bool,
     /// The timeline that the server writes or replays.
     pub timeline: u32,
     /// `server_version_num`.

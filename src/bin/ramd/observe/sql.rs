@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use pgraft::cluster::Address;
 use pgraft::conninfo::{Conninfo, NOT_FOR_SOCKETS};
+use pgraft::protection::Protection;
 use pgraft::sys::libpq::{Connection, QueryError};
 
 use super::server::{Postmaster, Server};
@@ -69,7 +70,14 @@ pub struct Target {
 impl Target {
     /// A member's server.
     pub fn member(daemon: &Daemon, address: &Address) -> Target {
-        Target::new(daemon, vec![address.host().to_owned()], address.port())
+        let login = daemon.settings.connection(&daemon.current_pgraft_conf());
+        Target::at(address, login, daemon.protection())
+    }
+
+    fn at(address: &Address, login: Conninfo, protection: Protection) -> Target {
+        let parameters = protection.apply(login.with("host", address.host()));
+        let hosts = vec![address.host().to_owned()];
+        Target { hosts, port: address.port(), parameters, is_plain: false }
     }
 
     /// The local server.
@@ -85,12 +93,8 @@ impl Target {
             None => postmaster.hosts(&daemon.settings.data),
         };
         let port = postmaster.port.filter(|_| !hosts.is_empty())?;
-        Some(Target::new(daemon, hosts, port))
-    }
-
-    fn new(daemon: &Daemon, hosts: Vec<String>, port: u16) -> Target {
         let parameters = daemon.settings.connection(&daemon.current_pgraft_conf());
-        Target { hosts, port, parameters, is_plain: false }
+        Some(Target { hosts, port, parameters, is_plain: false })
     }
 
     pub fn with_database(self, name: &str) -> Target {
@@ -110,18 +114,14 @@ impl Target {
     }
 
     /// A replication connection with the login of a standby.
-    pub fn for_replication(address: &Address, login: Conninfo) -> Target {
-        let parameters = login.with("replication", "true");
-        let hosts = vec![address.host().to_owned()];
-        Target { hosts, port: address.port(), parameters, is_plain: false }
+    pub fn for_replication(daemon: &Daemon, address: &Address, login: Conninfo) -> Target {
+        Target::at(address, login.with("replication", "true"), daemon.protection())
     }
 
     /// The connection by which a standby with this login copies failover slots.
-    pub fn for_slots(address: &Address, login: Conninfo) -> Target {
+    pub fn for_slots(daemon: &Daemon, address: &Address, login: Conninfo) -> Target {
         let database = login.get("dbname").unwrap_or("postgres").to_owned();
-        let parameters = login.with("dbname", &database);
-        let hosts = vec![address.host().to_owned()];
-        Target { hosts, port: address.port(), parameters, is_plain: false }
+        Target::at(address, login.with("dbname", &database), daemon.protection())
     }
 
     /// A connection that only sends a [`pgraft::site_proof::question`], and never a password.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use pgraft::conninfo::Conninfo;
+use pgraft::protection::Protection;
 use pgraft::sys::libpq::{Connection, QueryError};
 use serde::Deserialize;
 
@@ -114,8 +115,8 @@ pub fn connect(join: &JoinString) -> Result<Connection, Failure> {
     let (host, port) = (join.member.host(), join.member.port().to_string());
     let server = [("host", host), ("port", &port), ("dbname", "postgres")];
     let login = [("user", ROLE), ("password", &join.secrets.password)];
-    let conninfo = server.into_iter().chain(login).fold(Conninfo::default(), with).to_string();
-    open(&conninfo).map_err(|error| {
+    let conninfo = server.into_iter().chain(login).fold(Conninfo::default(), with);
+    open(&Protection::default().apply(conninfo).to_string()).map_err(|error| {
         let hint = match error.sqlstate.as_str() {
             INVALID_PASSWORD => "The password file of that member has a wrong password.",
             _ => {

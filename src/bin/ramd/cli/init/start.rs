@@ -166,9 +166,9 @@ fn create_or_adopt(
             ));
         }
     } else if query(data, REMOVED_ID).ok().flatten().is_none() {
-        let password = literal(Some(&read_password(settings, config)?));
+        let verifier = verifier(data, &read_password(settings, config)?)?;
         // The standbys of a synchronous server may be down until they join.
-        let role = ROLE.replace("'{password}'", &password);
+        let role = ROLE.replace("'{password}'", &literal(Some(&verifier)));
         query(data, &format!("SET synchronous_commit = local; {role}"))?;
     }
     // If the first node has lost its Raft state, it must not form a second cluster.
@@ -233,6 +233,12 @@ impl FormerSlot {
 fn query(data: &Path, sql: &str) -> Result<Option<String>, Failure> {
     let rows = Server::find(Some(data))?.connect().and_then(|mut local| local.query(sql));
     rows.map(first_value).map_err(|error| sql_failure("PostgreSQL reports", error))
+}
+
+/// What the server gets instead of a password, because it may log the statement.
+fn verifier(data: &Path, password: &str) -> Result<String, Failure> {
+    let made = Server::find(Some(data))?.connect().and_then(|mut local| local.verifier(password));
+    made.map_err(|error| sql_failure("could not encrypt the password", error))
 }
 
 /// Shows what ramd does while the command waits.
