@@ -29,8 +29,8 @@ pub fn identity(file: &fs::Metadata) -> String {
 pub fn is_original(data: &Path) -> Option<bool> {
     let path = data.join(NAME);
     Some(match fs::read_to_string(&path).ok()?.strip_prefix(TEXT)? {
-        // Every start writes `postmaster.opts`, and backup programs omit it. So a directory without
-        // it was restored from a backup.
+        // The file of pgraft 1.2 has no identity. Every start writes `postmaster.opts`, and backup
+        // programs omit it. So a directory without it was restored from a backup.
         "" => data.join("postmaster.opts").exists(),
         recorded => fs::metadata(path).is_ok_and(|file| identity(&file) == recorded),
     })

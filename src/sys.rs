@@ -312,25 +312,14 @@ unsafe impl Send for Mapping {}
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    /// So many zero bytes can be read after the end of the segment.
-    pub const ZEROS_AFTER: usize = 16_384;
-
     /// Maps a segment, aligned to a page. Writing to a `read_only` mapping is a fault.
     pub fn attach(segment: SegmentId, read_only: bool) -> io::Result<Mapping> {
         let bytes = segment_stat(segment)?.bytes;
         let flags = if read_only { libc::SHM_RDONLY } else { 0 };
-        let (length, zeros) =
-            (bytes + Mapping::ZEROS_AFTER, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
         // SAFETY: with a null address the kernel chooses a free range and replaces no mapping.
-        let range =
-            unsafe { libc::mmap(std::ptr::null_mut(), length, libc::PROT_READ, zeros, -1, 0) };
-        let start = NonNull::new(range.cast()).filter(|_| range != libc::MAP_FAILED);
-        let mapping = Mapping { start: start.ok_or_else(io::Error::last_os_error)?, bytes };
-        // SAFETY: the segment replaces only the beginning of that range.
-        match unsafe { libc::shmat(segment.0, range, flags | libc::SHM_REMAP) } as isize {
-            -1 => Err(io::Error::last_os_error()),
-            _ => Ok(mapping),
-        }
+        let address = unsafe { libc::shmat(segment.0, std::ptr::null(), flags) };
+        let start = NonNull::new(address.cast()).filter(|_| address as isize != -1);
+        Ok(Mapping { start: start.ok_or_else(io::Error::last_os_error)?, bytes })
     }
 
     /// The start of the memory, which is valid while `self` exists.
@@ -346,8 +335,8 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: the range is unmapped only here. That detaches the segment, too.
-        unsafe { libc::munmap(self.start.as_ptr().cast(), self.bytes + Mapping::ZEROS_AFTER) };
+        // SAFETY: the segment is detached only here.
+        unsafe { libc::shmdt(self.start.as_ptr().cast()) };
     }
 }
 

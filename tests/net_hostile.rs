@@ -4,8 +4,8 @@
 mod net_harness;
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::io::Write;
+use std::net::{Shutdown, TcpListener};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -383,16 +383,16 @@ fn a_cluster_that_needs_a_later_version_is_refused() {
 }
 
 #[test]
-fn a_node_from_before_pgraft_1_0_gets_an_answer_that_it_understands() {
+fn a_node_before_the_last_release_is_refused_with_the_ways_to_upgrade() {
     let _turn = turn();
-    let scene = Scene::set();
-    let port = scene.node.address.port();
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream.write_all(&hello_frame(&hello(3))).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
-    assert_eq!(answer, answer_frame(&HelloAnswer::Refused(Refusal::Version)));
-    assert_eq!(log_lines("it runs a version before pgraft 1.0").len(), 1);
+    let mut scene = Scene::set();
+    let versions = Versions { oldest: Version::V1_0, newest: Version::V1_2 };
+    let old = hello_frame(&Hello { versions, ..hello(3) });
+    let told = scene.attack(|c| &c.handshakes_refused, |node| vec![caller(node, &old)]);
+    assert_eq!(told[0], answer_frame(&HelloAnswer::Refused(Refusal::Version)));
+    let line = "it runs pgraft 1.2: from a version before 1.3, upgrade to 1.3 first, or stop all \
+                nodes for the upgrade";
+    assert_eq!(log_lines(line).len(), 1);
     scene.end();
 }
 

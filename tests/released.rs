@@ -1,5 +1,5 @@
-//! Everything that released builds of pgraft have stored opens, and what they encoded is read and
-//! written in the same way. `tests/released/README.md` describes the samples.
+//! Everything that released builds of pgraft have stored opens, and the messages of the last
+//! release are read and written in the same way. `tests/released/README.md` describes the samples.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use pgraft::cluster::{Answer, ClusterState, Request, Version, WalPositions};
 use pgraft::config::Config;
 use pgraft::raft::{NodeId, Payload};
 use pgraft::storage::{FileDisk, Identity, Storage};
-use pgraft::wire::{self, Packet, ProofAnswer, Proofs, Wire};
+use pgraft::wire::{self, Hello, HelloAnswer, Packet, ProofAnswer, Proofs, Wire};
 use serde_json::{Value, json};
 
 fn samples() -> PathBuf {
@@ -220,7 +220,7 @@ fn directories_from_before_pgraft_1_0_open() {
 
 /// The samples of a folder. Those of commands have several commands, each after its length.
 fn encodings(folder: &str) -> Vec<Vec<u8>> {
-    let files = fs::read_dir(samples().join("3fbd204/encodings").join(folder)).unwrap();
+    let files = fs::read_dir(samples().join(folder)).unwrap();
     let files: Vec<_> = files.map(|file| fs::read(file.unwrap().path()).unwrap()).collect();
     assert!(!files.is_empty(), "{folder}");
     files
@@ -228,27 +228,34 @@ fn encodings(folder: &str) -> Vec<Vec<u8>> {
 
 fn encoded<T: Wire>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
-    wire::encode_for(Version::V1_0, value, &mut bytes);
+    wire::encode_for(Version::LAST_RELEASE, value, &mut bytes);
     bytes
 }
 
 /// Whether a sample is a value of this type, which is written again with the same bytes.
 fn is<T: Wire>(bytes: &[u8]) -> bool {
-    wire::decode_of::<T>(Version::V1_0, bytes).is_ok_and(|value| encoded(&value) == bytes)
+    wire::decode_of::<T>(Version::LAST_RELEASE, bytes).is_ok_and(|value| encoded(&value) == bytes)
 }
 
 #[test]
-fn commands_and_messages_have_the_encoding_of_pgraft_1_0() {
-    for bytes in encodings("packet") {
+fn messages_have_the_encoding_of_the_last_release() {
+    for bytes in encodings("0fbad0d4/encodings/packet") {
         assert!(is::<Packet>(&bytes), "{bytes:?}");
     }
-    for bytes in encodings("request") {
+    for bytes in encodings("0fbad0d4/encodings/request") {
         assert!(is::<Request>(&bytes) || is::<Answer>(&bytes), "{bytes:?}");
     }
-    for bytes in encodings("proof") {
+    for bytes in encodings("0fbad0d4/encodings/proof") {
         assert!(is::<Proofs>(&bytes) || is::<ProofAnswer>(&bytes), "{bytes:?}");
     }
-    for file in encodings("command") {
+    for bytes in encodings("0fbad0d4/encodings/handshake") {
+        assert!(is::<Hello>(&bytes) || is::<HelloAnswer>(&bytes), "{bytes:?}");
+    }
+}
+
+#[test]
+fn commands_in_the_log_have_the_encoding_of_pgraft_1_0() {
+    for file in encodings("3fbd204/encodings/command") {
         let mut rest = &file[..];
         while let Some((len, after)) = rest.split_first_chunk() {
             let (bytes, next) = after.split_at(u16::from_be_bytes(*len).into());

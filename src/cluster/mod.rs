@@ -47,7 +47,7 @@ pub use state::{Applied, ClusterState, Command, Primary, TIMELINES_MAX, Timeline
 pub use store::{Change, Item, KEY_BYTES_MAX, LimitError, RequestId, Store, VALUE_BYTES_MAX};
 pub use trial::{Rejection, Trial};
 pub use uuid::Uuid;
-pub use version::Version;
+pub use version::{UPGRADE_ADVICE, Version};
 pub use wal_position::{
     DAMAGED_WAL, FOREIGN_TIMELINE, SWITCHES_MAX, Switch, WalPosition, WalPositions,
 };

@@ -67,7 +67,7 @@ pub enum NoPrimary {
         why: String,
         servers: BTreeMap<NodeId, String>,
     },
-    /// Any other sentence, such as that of a leader before pgraft 1.2.
+    /// Any other sentence.
     Other {
         text: String,
     },

@@ -238,7 +238,7 @@ pub struct WalStatus {
 }
 
 impl WalStatus {
-    /// The time for `unreplayed_bytes`. Nodes before pgraft 1.3 do not measure it.
+    /// The time for `unreplayed_bytes`. It is estimated if the report has no measurement.
     pub fn replay_ms(&self) -> u32 {
         match self.backlog.speed {
             0 => Backlog::of(self.unreplayed_bytes, Backlog::USUAL_SPEED).ms,

@@ -25,6 +25,9 @@ impl Version {
     pub const V1_4: Version = Version::of(1, 4);
     /// The latest version that this build supports.
     pub const LATEST: Version = Version::V1_4;
+    /// The last release. Nodes that run an earlier one are refused. The cluster version may still
+    /// be earlier, because it rises only when all members are connected.
+    pub const LAST_RELEASE: Version = Version::V1_3;
 
     /// The version with this name. Older builds name later versions by the same rule.
     const fn of(major: u8, minor: u8) -> Version {
@@ -38,6 +41,10 @@ impl Version {
         Some(Version::of(major, minor.parse().ok()?))
     }
 }
+
+/// The advice for a node that is older than [`Version::LAST_RELEASE`].
+pub const UPGRADE_ADVICE: &str =
+    "from a version before 1.3, upgrade to 1.3 first, or stop all nodes for the upgrade";
 
 impl Default for Version {
     fn default() -> Version {
@@ -65,6 +72,11 @@ mod tests {
         assert_eq!(Version::parse("2.3"), Some(Version::of(2, 3)));
         assert_eq!(["", "1", "0.9", "1.x"].map(Version::parse), [None; 4]);
         assert!(Version::of(2, 0) > Version::of(1, 255));
+    }
+
+    #[test]
+    fn the_advice_names_the_last_release() {
+        assert!(UPGRADE_ADVICE.contains(&format!("upgrade to {} first", Version::LAST_RELEASE)));
     }
 
     #[test]

@@ -3,7 +3,6 @@
 #![forbid(unsafe_code)]
 
 mod exposition;
-mod former;
 
 pub use exposition::{CONTENT_TYPE, exposition};
 
@@ -100,7 +99,6 @@ pub fn metrics(view: &View, page: &StatusPage, now_ns: u64) -> Vec<Metric> {
     list.extend(histogram_metrics(page));
     let others = view.members.iter().filter(|member| member.id != view.node_id);
     list.extend(others.flat_map(|member| peer_metrics(view, member, fresh)));
-    list.extend(former::by_former_names(&list));
     list
 }
 

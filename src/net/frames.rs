@@ -100,16 +100,6 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Returns the first bytes of the peer, which remain unread.
-    pub(super) fn peek(&self, bytes: &mut [u8], deadline: Instant) -> io::Result<usize> {
-        TimedStream { stream: self.stream, deadline }.peek(bytes)
-    }
-
-    /// Writes bytes without TLS.
-    pub(super) fn write_unencrypted(&self, bytes: &[u8], deadline: Instant) -> io::Result<()> {
-        TimedStream { stream: self.stream, deadline }.write_all(bytes)
-    }
-
     /// Performs the TLS handshake. The last message of the dialler is sent with the first frame.
     pub(super) fn shake_hands(&mut self, deadline: Instant) -> Result<(), ReadError> {
         while self.tls.is_handshaking() {

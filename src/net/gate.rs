@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use super::ConnId;
 use crate::bugs::{self, Bug};
 use crate::cluster::recovery::RECOVERED_WITHOUT;
-use crate::cluster::{Address, Uuid, Version};
+use crate::cluster::{Address, UPGRADE_ADVICE, Uuid, Version};
 use crate::raft::NodeId;
 use crate::tcp::lock;
 use crate::wire::{Hello, Refusal, Versions};
@@ -119,8 +119,7 @@ impl Rules {
         {
             let systems = hello.system_identifier.zip(local.system_identifier);
             let replaces = ours.recovered_ms() > theirs.recovered_ms()
-                && systems.is_none_or(|(theirs, ours)| theirs == ours)
-                && hello.versions.newest >= Version::V1_3;
+                && systems.is_none_or(|(theirs, ours)| theirs == ours);
             return Err(match self.bindings.get(&hello.node) {
                 _ if !replaces => Refusal::ClusterUuid,
                 Some(None) => Refusal::Rejoin,
@@ -171,6 +170,9 @@ impl Drop for Pass {
 
 /// The reason why nodes with these versions cannot work together.
 pub(super) fn why_other_version(theirs: Versions, ours: Versions) -> String {
+    if theirs.newest < Version::LAST_RELEASE {
+        return format!("it runs pgraft {}: {UPGRADE_ADVICE}", theirs.newest);
+    }
     let (cluster, needed, node, found) = match theirs.newest < ours.oldest {
         true => ("this node's", ours.oldest, "that node", theirs.newest),
         false => ("its", theirs.oldest, "this node", ours.newest),
@@ -221,7 +223,8 @@ pub(super) fn why_refused_there(refusal: Refusal, local: &Hello) -> String {
     let node = local.node;
     match refusal {
         Refusal::Version => format!(
-            "one of the two nodes needs a later version of pgraft; this node supports version {}",
+            "one of the two nodes needs a later version of pgraft, and this node supports version \
+             {}: {UPGRADE_ADVICE}",
             local.versions
         ),
         Refusal::ClusterId => {
@@ -321,7 +324,7 @@ mod tests {
             ),
             (
                 Hello {
-                    versions: Versions { oldest: Version(0), newest: Version(0) },
+                    versions: Versions { oldest: Version::V1_0, newest: Version::V1_2 },
                     ..hello(2, 2)
                 },
                 Refusal::Version,

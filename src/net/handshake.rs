@@ -23,8 +23,7 @@ use crate::cluster::Address;
 use crate::raft::NodeId;
 use crate::sys::effective_uid;
 use crate::wire::{
-    self, DecodeError, FRAME_HEADER_BYTES, HANDSHAKE_BYTES_MAX, HELLO_MAGIC, Hello, HelloAnswer,
-    ProofAnswer, Refusal,
+    self, DecodeError, HANDSHAKE_BYTES_MAX, Hello, HelloAnswer, ProofAnswer, Refusal,
 };
 
 /// Why a handshake failed.
@@ -93,7 +92,6 @@ pub(super) struct Handshake<'a, 'b> {
 impl Handshake<'_, '_> {
     /// Performs the handshake as the listener.
     pub(super) fn listen(&mut self, net: &Inner) -> Result<Peer, Failed> {
-        self.refuse_former_version()?;
         let mut evidence = self.begin()?;
         let exporter = self.session.exporter()?;
         let proofs = wire::decode::<wire::Proofs>(self.read()?)?;
@@ -158,24 +156,6 @@ impl Handshake<'_, '_> {
             self.gate.enter(&hello, self.conn).map_err(|refusal| self.refuse(refusal, &hello))?;
         self.write_answer(&HelloAnswer::Accepted(own))?;
         Ok(Peer { hello, pass, evidence, proven })
-    }
-
-    /// Refuses a node from before pgraft 1.0. It sends its `Hello` without TLS, and understands an
-    /// answer without TLS.
-    fn refuse_former_version(&mut self) -> Result<(), Failed> {
-        let mut start = [0; FRAME_HEADER_BYTES + HELLO_MAGIC.len()];
-        // The TLS handshake reports errors.
-        let read = self.session.peek(&mut start, self.deadline).unwrap_or(0);
-        if read < start.len() || start[FRAME_HEADER_BYTES..] != HELLO_MAGIC {
-            return Ok(());
-        }
-        let refusal = Refusal::Version;
-        let mut answer = Vec::new();
-        wire::frame(|out| wire::encode(&HelloAnswer::Refused(refusal), out), &mut answer);
-        // As in `refuse`.
-        let _ = self.session.write_unencrypted(&answer, self.deadline);
-        let why = "it runs a version before pgraft 1.0: stop it and install this version there";
-        Err(Failed::Refused { refusal, by_us: true, node: None, why: why.to_owned(), hello: None })
     }
 
     /// Performs the TLS handshake. Returns the peer's address and certificates.

@@ -11,7 +11,7 @@ use crate::bugs::{self, Bug};
 use crate::cluster::recovery::RECOVERED_WITHOUT;
 use crate::cluster::{
     Address, Answer, ClusterState, Command, Failure, Member, Members, Primary, Runner,
-    ServerReport, StateCopy, Uuid, Version,
+    ServerReport, StateCopy, UPGRADE_ADVICE, Uuid, Version,
 };
 use crate::config::Config;
 use crate::raft::{Entry, EntryId, LogIndex, Node, NodeId, Payload, ProposeError, RoleKind, Term};
@@ -362,7 +362,11 @@ impl<E: Effects> Context<E> {
             );
         }
         if let Some((address, refusal)) = self.peers.refusals().next() {
-            return format!("{address} {REFUSED}: {}", refusal_text(refusal));
+            let text = format!("{address} {REFUSED}: {}", refusal_text(refusal));
+            return match refusal {
+                Refusal::Version => format!("{text}: {UPGRADE_ADVICE}"),
+                _ => text,
+            };
         }
         match self.state() {
             NodeState::Forming if self.has_had_cluster() => {

@@ -9,7 +9,7 @@ use super::POLL;
 use super::context::Context;
 use super::effects::Effects;
 use crate::bugs::{self, Bug};
-use crate::cluster::{PgRole, Version};
+use crate::cluster::PgRole;
 use crate::raft::NodeId;
 use crate::wire::Packet;
 
@@ -48,11 +48,8 @@ impl FreshReads {
         {
             return;
         }
-        let can_answer = |node: &NodeId| {
-            let peer = cx.peers.get(*node);
-            peer.is_some_and(|peer| peer.hello.versions.newest.min(cx.latest) >= Version::V1_3)
-        };
-        if let Some(primary) = cx.cluster.primary.map(|primary| primary.node).filter(can_answer)
+        let is_connected = |node: &NodeId| cx.peers.get(*node).is_some();
+        if let Some(primary) = cx.cluster.primary.map(|primary| primary.node).filter(is_connected)
             && let Some(asked_ns) = cx.fx.take_read_request()
         {
             let id = cx.next_request_id();

@@ -242,12 +242,6 @@ impl NodeHandle {
                 handle.stop(STOP_MAX);
                 Err(match error {
                     StartError::Storage(error) => storage_failure(&error),
-                    StartError::TooEarlyForStandIn => failure(
-                        FailureKind::WrongState,
-                        "a stand-in needs all nodes to run pgraft 1.2",
-                        "",
-                        "",
-                    ),
                     StartError::Log(error) => {
                         failure(FailureKind::Corrupt, error.to_string(), "", "")
                     }

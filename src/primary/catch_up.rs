@@ -4,7 +4,7 @@
 
 use super::observed::Observed;
 use super::pace;
-use crate::cluster::{Backlog, Impairment, Version, WalStatus};
+use crate::cluster::{Backlog, Impairment, WalStatus};
 use crate::raft::NodeId;
 
 /// Part of the reason for a cancellation if a further attempt is likely to succeed.
@@ -112,11 +112,8 @@ impl CatchUp {
         let is_received = self.first.is_some() && self.lsn.is_some_and(|it| it <= self.received.1);
         let is_late = now.now_ns >= self.until_ns;
         let gains = backlog.bytes().saturating_add(NEAR_BYTES) < self.peak;
-        // A delayed standby goes on only in its promotion, and so may one of pgraft 1.2.
-        let replays = self.has_replayed
-            || gains
-            || now.report_of(to).is_delayed
-            || now.common_version < Version::V1_3;
+        // A delayed standby goes on only in its promotion.
+        let replays = self.has_replayed || gains || now.report_of(to).is_delayed;
         if is_received && replays && !self.was_far && backlog.ms <= READY_MS {
             Next::Done
         } else if now.now_ns >= self.received.0 + SILENCE_NS_MAX && !is_received {

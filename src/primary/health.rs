@@ -9,7 +9,7 @@
 //! Time is counted in ticks, so a pause of the whole machine does not count.
 
 use super::observed::Observed;
-use crate::cluster::{Impairment, PgRole, Primary, Version};
+use crate::cluster::{Impairment, PgRole, Primary};
 
 /// Long enough for an election and a search.
 const RESIGNATION_MS: u32 = 5000;
@@ -101,14 +101,8 @@ impl Health {
             .filter(|named| awaits_promotion(now, *named) && !now.cluster.awaits_primary);
         let would_repeat =
             interrupted.is_some() && interrupted == now.primary() && !self.is_repeated;
-        let disks = (self.without_disks_ms >= now.settings.stall_timeout_ms).then_some(
-            // Earlier versions know only this failure of a disk.
-            if now.cluster.version < Version::V1_3 {
-                Impairment::WalStalled
-            } else {
-                Impairment::DiskFailed
-            },
-        );
+        let disks = (self.without_disks_ms >= now.settings.stall_timeout_ms)
+            .then_some(Impairment::DiskFailed);
         let lacks_disks = disks.is_some() && self.suspected.is_some() && self.resigned_ms == 0;
         if (is_overdue || would_repeat || lacks_disks) && may_resign(now) {
             (self.resigned_ms, self.idle_ms) = (RESIGNATION_MS, 0);
@@ -156,7 +150,7 @@ fn awaits_promotion(now: &Observed<'_>, named: Primary) -> bool {
         && report.timeline < named.timeline
 }
 
-/// Whether another server may take over. A leader before pgraft 1.1 would hand leadership back.
+/// Whether another server may take over.
 fn may_resign(now: &Observed<'_>) -> bool {
-    now.common_version >= Version::V1_1 && now.fails_over() && now.substitute().is_some()
+    now.fails_over() && now.substitute().is_some()
 }

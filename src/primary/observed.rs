@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bugs::{self, Bug};
 use crate::cluster::ranking::{self, Contender, Occasion};
-use crate::cluster::{
-    ClusterState, Demand, Impairment, PgRole, Primary, Rule, ServerReport, Version,
-};
+use crate::cluster::{ClusterState, Demand, Impairment, PgRole, Primary, Rule, ServerReport};
 use crate::raft::{NodeId, Term};
 
 /// The knowledge of one node at one moment. Times are CLOCK_BOOTTIME nanoseconds.
@@ -51,8 +49,6 @@ pub struct Observed<'a> {
     pub stand_ins: BTreeSet<NodeId>,
     /// Whether the primary is another server, whose `postgresql_integration_enabled` is off.
     pub primary_is_unfenced: bool,
-    /// The latest version that all peers support, as far as they are connected.
-    pub common_version: Version,
     /// The former leader's lease may last until then.
     pub lease_starts_ns: u64,
     /// The end of this leader's own lease; 0 if it has none.

@@ -15,8 +15,7 @@ use super::pace::merit;
 use super::search::{PATIENCE_NS, Replacement, cannot_acknowledge};
 use crate::bugs::{self, Bug};
 use crate::cluster::{
-    Backlog, DAMAGED_WAL, Impairment, NoPrimary, PgRole, Version, WalPosition, WalPositions,
-    WalStatus,
+    Backlog, DAMAGED_WAL, Impairment, NoPrimary, PgRole, WalPosition, WalPositions, WalStatus,
 };
 use crate::raft::NodeId;
 
@@ -244,7 +243,6 @@ impl LostPrimary<'_> {
         let is_replaced = self.now.report_of(source).impairment == Some(Impairment::BeingReplaced);
         let is_passed_over = self.manual.is_some() || !self.may_choose(source) || is_replaced;
         let can_fetch = (is_passed_over || self.is_slow(source, answers))
-            && self.now.common_version >= Version::V1_1
             && [has, wanted].iter().all(|status| status.pg_role == Some(PgRole::Standby))
             && has.position.compare(&wanted.position) == Some(Ordering::Less);
         // One attempt that has failed must not alternate with another.

@@ -9,7 +9,7 @@ use crate::cluster::settings::{is_auth_file, is_setting, is_valid_in_file};
 use crate::cluster::{SettingChanges, SettingValues};
 use crate::text::one_line;
 
-/// The file in the data directory. pgraft 1.2 reads only the lines of `written`.
+/// The file in the data directory.
 pub const FILE: &str = "pgraft.settings";
 /// The phrase by which ramd recognizes the sentences of [`Ledger::problems`].
 pub const TAKEN_BACK: &str = "was taken back on this server";

@@ -14,7 +14,6 @@ use super::seqlock::{Sequence, Words};
 use super::view::{
     ConsensusCells, ConsensusStatus, MemberCells, PresenceCells, StandingCells, View,
 };
-use crate::cluster::Version;
 use crate::numbered::Numbered;
 use crate::primary::{Admission, Pace};
 use crate::sys;
@@ -23,7 +22,7 @@ use crate::sys;
 pub const MAGIC: u64 = u64::from_ne_bytes(*b"PGRAFT\0\0");
 /// Increased whenever a field moves or changes its meaning.
 pub const LAYOUT_VERSION: u32 = 1;
-/// The part of the page that the C header describes. The segment of pgraft 1.0 ends there.
+/// The part of the page that the C header describes.
 pub(super) const PUBLIC_BYTES: usize = 24_000;
 /// The number of members that the page has room for. Clusters have 3 to 7 voters, and learners.
 pub const MEMBERS_MAX: usize = 32;
@@ -109,17 +108,15 @@ pub struct StatusPage {
     last_error: Words<64>,
     member_count: AtomicU64,
     members: [MemberCells; MEMBERS_MAX],
-    // Only pgraft and ramd read the rest. In the segment of pgraft 1.0 it reads as zeros.
+    // Only pgraft and ramd read the rest.
     standing_count: AtomicU64,
     standbys_needed: AtomicU64,
     standings: [StandingCells; MEMBERS_MAX],
-    // The segment of pgraft 1.1 ends here.
     presences: [PresenceCells; MEMBERS_MAX],
     problems: Encoded<512>,
     pgraft_settings: Encoded<256>,
     settings_changed_at: AtomicU64,
     site: Encoded<288>,
-    // The segment of pgraft 1.2 ends here.
     epoch: AtomicU64,
     leaving: AtomicU32,
     /// An `Admission`, valid by itself.
@@ -336,9 +333,7 @@ impl StatusPage {
         self.sequence.read(|| {
             let count: u64 = self.member_count.get();
             let standings: u64 = self.standing_count.get();
-            let needed: Option<u64> = self.standbys_needed.get();
-            let consensus: ConsensusStatus = self.consensus.get();
-            let since_1_2 = (consensus.supported_version >= Some(Version::V1_2)).then(|| View {
+            View {
                 presences: self
                     .presences
                     .iter()
@@ -366,17 +361,14 @@ impl StatusPage {
                 replay_ms: self.replay_ms.iter().take(standings as usize).map(Cell::get).collect(),
                 pgraft_settings: self.pgraft_settings.get(),
                 settings_changed_at: self.settings_changed_at.get(),
-                ..View::default()
-            });
-            View {
-                standbys_needed: needed.filter(|_| standings > 0),
+                standbys_needed: self.standbys_needed.get(),
                 standings: self
                     .standings
                     .iter()
                     .take(standings as usize)
                     .map(StandingCells::get)
                     .collect(),
-                consensus,
+                consensus: self.consensus.get(),
                 node_id: self.node_id(),
                 node_name: self.node_name.get(),
                 cluster_id: self.cluster_id.get(),
@@ -388,7 +380,6 @@ impl StatusPage {
                 replication: self.replication.get(),
                 impairment: self.impairment.get(),
                 members: self.members.iter().take(count as usize).map(MemberCells::get).collect(),
-                ..since_1_2.unwrap_or_default()
             }
         })
     }

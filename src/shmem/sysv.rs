@@ -10,7 +10,8 @@ use std::fmt;
 use std::io;
 use std::mem::size_of;
 
-use super::page::{PUBLIC_BYTES, PageHead, StatusPage};
+use super::page::{PageHead, StatusPage};
+use crate::cluster::UPGRADE_ADVICE;
 use crate::sys::{self, Mapping, SegmentId};
 
 /// The owner writes, and the server's group may read. The page has no secrets, but addresses.
@@ -42,6 +43,8 @@ pub enum SysvError {
         /// The key.
         key: i32,
     },
+    /// The segment belongs to a version of pgraft before the last release.
+    TooOld,
     /// There is no segment with this key.
     Missing {
         /// The key.
@@ -80,6 +83,7 @@ impl fmt::Display for SysvError {
                     "the shared memory segment with key {key} belongs to another version of pgraft"
                 )
             }
+            SysvError::TooOld => write!(f, "the server's pgraft is too old: {UPGRADE_ADVICE}"),
             SysvError::Missing { key } => {
                 write!(f, "there is no shared memory segment with key {key}")
             }
@@ -104,7 +108,7 @@ impl SysvError {
                 "Set another postgresql_shmem_key in pgraft.conf, or remove the segment with \
                  ipcrm(1) if no program uses it."
             }
-            SysvError::OtherVersion { .. } => {
+            SysvError::OtherVersion { .. } | SysvError::TooOld => {
                 "Use the same version of pgraft for the server and for the program that reads the \
                  segment."
             }
@@ -178,8 +182,10 @@ impl Drop for SysvPage {
     }
 }
 
-// A reader may look beyond the end of a segment of pgraft 1.0.
-const _: () = assert!(size_of::<StatusPage>() <= PUBLIC_BYTES + Mapping::ZEROS_AFTER);
+/// The size of the segment of the last release. ramd reads it until the server is restarted.
+const LAST_RELEASE_BYTES: usize = 36_928;
+// Later fields read as zeros there, as long as they are in the same page of memory.
+const _: () = assert!(size_of::<StatusPage>() <= LAST_RELEASE_BYTES.next_multiple_of(4096));
 
 /// The page of a worker, mapped read-only.
 #[derive(Debug)]
@@ -199,8 +205,10 @@ impl SysvReader {
         let head = head_of(key, segment, &mapping)?;
         if head.is_blank() {
             return Err(SysvError::Missing { key });
-        } else if !head.is_valid() || mapping.bytes() < PUBLIC_BYTES {
+        } else if !head.is_valid() {
             return Err(SysvError::OtherVersion { key });
+        } else if mapping.bytes() < LAST_RELEASE_BYTES {
+            return Err(SysvError::TooOld);
         }
         let stat = sys::segment_stat(segment);
         let stat = stat.map_err(|error| SysvError::Kernel { action: "examine", key, error })?;

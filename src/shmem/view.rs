@@ -92,7 +92,7 @@ shared_struct! {
         pub pause_ends_unix_ms: u64 => AtomicU64,
         /// The cluster version; `None` if it is not known.
         pub cluster_version: Option<Version> => AtomicU32,
-        /// The latest cluster version that this node supports; `None`: a build before pgraft 1.1.
+        /// The latest cluster version that this node supports.
         pub supported_version: Option<Version> => AtomicU32,
     }
 }
@@ -134,9 +134,9 @@ pub struct View {
     /// On how many synchronous standbys the log promises each commit; `None` if it promises
     /// nothing.
     pub standbys_needed: Option<u64>,
-    /// The standing of each member. The page of pgraft 1.0 has none.
+    /// The standing of each member.
     pub standings: Vec<Standing>,
-    /// The presence of each member. Pages before pgraft 1.2 have none.
+    /// The presence of each member.
     pub presences: Vec<Presence>,
     /// The parts of `last_error`, while consensus runs.
     pub problems: Problems,
@@ -146,7 +146,7 @@ pub struct View {
     pub settings_changed_at: u64,
     /// The role of the cluster among two sites.
     pub site: Site,
-    /// The epoch of the primary that the log names. Pages before pgraft 1.3 have 0.
+    /// The epoch of the primary that the log names.
     pub epoch: u64,
     /// [`crate::cluster::ServerReport::leaving`] of that primary.
     pub leaving: u32,

@@ -1,7 +1,6 @@
 //! Waits for a change of a word in shared memory, which may be mapped read-only. Each waiter
 //! belongs to some of 32 groups, which are the bits of a number.
 
-use std::io;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
@@ -18,12 +17,7 @@ pub fn wait(word: &AtomicU32, seen: u32, groups: u32, timeout: Duration) {
     (time.tv_sec, time.tv_nsec) = (end.as_secs() as libc::time_t, end.subsec_nanos().into());
     let operation = libc::FUTEX_WAIT_BITSET;
     // SAFETY: the kernel only reads the word and the time.
-    let result =
-        unsafe { libc::syscall(libc::SYS_futex, word, operation, seen, &time, 0usize, groups) };
-    // The zeros after the segment of an earlier version are no shared memory.
-    if result < 0 && io::Error::last_os_error().raw_os_error() == Some(libc::EFAULT) {
-        std::thread::sleep(timeout);
-    }
+    unsafe { libc::syscall(libc::SYS_futex, word, operation, seen, &time, 0usize, groups) };
 }
 
 /// Wakes all threads of these groups that wait for the word.

@@ -137,10 +137,10 @@ enums! {
         3 = TransferLeadership { node },
         4 = SetPaused { paused },
         5 = PauseUntil { unix_ms },
-        6 = SetRoles since V1_1 { node, changes },
-        7 = SetSettings since V1_2 { node, changes, dry_run },
-        8 = SetSite since V1_2 { site, node, timeline },
-        9 = Judge since V1_3 { trial, node, why },
+        6 = SetRoles { node, changes },
+        7 = SetSettings { node, changes, dry_run },
+        8 = SetSite { site, node, timeline },
+        9 = Judge { trial, node, why },
     };
     Query "kind of query" {
         1 = Get { key: valid_key },

@@ -1,6 +1,6 @@
 //! Macros that list the fields of a type once: for its encoding, its decoding and its samples.
 //!
-//! Fields are listed in the order in which they are encoded. `field since V1_1` exists from that
+//! Fields are listed in the order in which they are encoded. `field since V1_4` exists from that
 //! version on; earlier ones leave it out, and it then has its default value. `field: rule` and
 //! `check rule` name functions that refuse invalid values. `adjust` names a function that makes a
 //! random sample valid if its fields depend on each other.
@@ -38,7 +38,7 @@ macro_rules! structs {
 }
 
 /// The same for enums. The literal names the type in errors. The numbers identify the variants on
-/// the wire and on disk: never change or reuse one. `Variant since V1_1` must not be written for
+/// the wire and on disk: never change or reuse one. `Variant since V1_4` must not be written for
 /// readers of an earlier version.
 macro_rules! enums {
     ($(

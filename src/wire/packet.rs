@@ -42,7 +42,7 @@ pub enum ProofAnswer {
 /// The cluster versions with which a node can work: `oldest` to `newest`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
-    /// The version of the node's cluster. It never falls.
+    /// The version of the node's cluster, or the last release before its build if that is later.
     pub oldest: Version,
     /// The latest version that the node's build supports.
     pub newest: Version,
@@ -50,7 +50,8 @@ pub struct Versions {
 
 impl Versions {
     /// The versions that this build supports.
-    pub const SUPPORTED: Versions = Versions { oldest: Version::V1_0, newest: Version::LATEST };
+    pub const SUPPORTED: Versions =
+        Versions { oldest: Version::LAST_RELEASE, newest: Version::LATEST };
 
     /// The version in which two nodes encode their messages.
     pub fn common(&self, other: &Versions) -> Version {
@@ -166,7 +167,8 @@ pub enum Packet {
     Report {
         /// The state.
         report: ServerReport,
-        /// From the leader, why no server is the primary; empty if there is a primary.
+        /// From the leader, why no server is the primary; empty if there is a primary. pgraft 1.3
+        /// may send this without `reason`.
         no_primary: String,
         /// The last log entry that the sender has applied.
         applied: LogIndex,
@@ -257,10 +259,10 @@ structs! {
     Directories { at, directories: valid_members };
     ServerReport {
         pg_role, wal_lsn, record_lsn, timeline, fork, receiving, stopping, restoring,
-        names_in_force, names_confirmed, at_end_of_wal since V1_1, impairment since V1_1,
-        resigns_in since V1_1, is_delayed since V1_1, slots since V1_2,
-        other_generation since V1_2, unawaited_lsn since V1_3, stop_lsn since V1_3,
-        leaving since V1_3, followers since V1_3, backlog since V1_3,
+        names_in_force, names_confirmed, at_end_of_wal, impairment,
+        resigns_in, is_delayed, slots,
+        other_generation, unawaited_lsn, stop_lsn,
+        leaving, followers, backlog,
         has_own_standbys since V1_4,
     };
     Backlog { ms, speed };
@@ -278,13 +280,13 @@ structs! {
         is_copying since V1_4,
     };
     WalStatusRequest {
-        term, round, epoch, pause_replication, source since V1_1, hurries since V1_3,
+        term, round, epoch, pause_replication, source, hurries,
     };
     Problems { no_primary, of_node, of_server };
-    Demand { count, is_strict, spans_zones, loss_ms since V1_3, is_auto since V1_4 };
+    Demand { count, is_strict, spans_zones, loss_ms, is_auto since V1_4 };
     WalStatus {
         pg_role, position, system_identifier, receiving, replication_paused, unreplayed_bytes,
-        blocker: valid_name, primary_lsn, ready_slots since V1_2, backlog since V1_3,
+        blocker: valid_name, primary_lsn, ready_slots, backlog,
     };
 }
 
@@ -323,9 +325,9 @@ enums! {
     Packet "kind of packet" {
         1 = Raft(message),
         2 = Report {
-            report, no_primary, applied, synchronous since V1_1, demand since V1_1,
-            primary_wal since V1_2, reason since V1_2, positions since V1_3,
-            integration since V1_3,
+            report, no_primary, applied, synchronous, demand,
+            primary_wal, reason, positions,
+            integration,
         },
         3 = Forward { request_id, request },
         4 = Answer { request_id, index, answer },
@@ -367,7 +369,7 @@ enums! {
         13 = RequestedIsBehind { node, best, bytes },
         14 = NoCandidate { why, servers },
         15 = Other { text },
-        16 = BehindStopped since V1_3 { node, stopped, bytes },
+        16 = BehindStopped { node, stopped, bytes },
     };
     PgRole "role of a server" {
         1 = Primary,
@@ -382,11 +384,11 @@ enums! {
         6 = SettingsTooLow,
         7 = RefusesClients,
         8 = CannotReload,
-        9 = DiskFailed since V1_3,
-        10 = ReplayStalled since V1_3,
-        11 = BeingReplaced since V1_3,
-        12 = NoIntegration since V1_3,
-        13 = Overridden since V1_3,
+        9 = DiskFailed,
+        10 = ReplayStalled,
+        11 = BeingReplaced,
+        12 = NoIntegration,
+        13 = Overridden,
     };
 }
 
@@ -399,7 +401,7 @@ fn valid_members(members: &BTreeMap<NodeId, Option<Uuid>>) -> Result<(), DecodeE
 }
 
 /// The first bytes of a `Hello`.
-pub const HELLO_MAGIC: [u8; 8] = *b"PGRAFT\0\x01";
+const HELLO_MAGIC: [u8; 8] = *b"PGRAFT\0\x01";
 
 /// Magic and versions come first, so that nodes of all versions can tell each other what they
 /// support. A later version may only append to `Hello`. This one ignores what it does not know.

@@ -16,7 +16,7 @@ CREATE DATABASE first;
 \set script `sed '/^.echo/d; s/MODULE_PATHNAME/$libdir\/pgraft/; s/@extschema@/public/g' "$PG_ABS_SRCDIR/released/ab96afc/pgraft--1.0.0.sql"`
 SET client_min_messages = warning;
 :script
-SELECT state, role, reachable, worker_age_ms > 0 AS heard FROM pgraft_status();
+SELECT state FROM pgraft_status();
 SELECT count(*) FROM pgraft_get_nodes();
 CREATE VIEW status AS SELECT node_id, state, role, debug FROM pgraft_status();
 CREATE VIEW nodes AS SELECT n.*, g.wal_lsn AS again FROM pgraft_get_nodes() n, pgraft.get_nodes() g;

@@ -28,11 +28,7 @@ fn main() -> ExitCode {
         Some("pgraft-witness") => return witness::main(&cli::options::Witness::parse()),
         _ => {}
     }
-    let options = cli::options::Options::parse();
-    if let Some(command) = &options.command {
-        return cli::run(command);
-    }
-    match start::run(&options) {
+    match start::run(&cli::options::Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("ramd: {}", error.with_hint());

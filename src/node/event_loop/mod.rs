@@ -112,8 +112,6 @@ pub enum StartError {
     Storage(StorageError),
     /// The log contradicts itself.
     Log(raft::ConfigError),
-    /// A member may take a stand-in for a server that recovers, and wait for it.
-    TooEarlyForStandIn,
 }
 
 fn raft_config(config: &Config) -> raft::Config {
@@ -189,9 +187,6 @@ impl<E: Effects> EventLoop<E> {
         let recorded =
             recorded(&cluster, &recovered.entries, latest).map_err(StartError::Storage)?;
         let runner = Runner::of(pg_port, identity.system_identifier);
-        if runner == Runner::StandIn && recorded.version < Version::V1_2 {
-            return Err(StartError::TooEarlyForStandIn);
-        }
         // The number of this run makes its requests unique, so it has to be durable before the
         // first packet.
         identity.boots += 1;

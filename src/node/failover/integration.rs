@@ -17,7 +17,6 @@ use crate::raft::NodeId;
 pub struct Integration(BTreeMap<NodeId, bool>);
 
 impl Integration {
-    /// `is_enabled` is `None` in the reports of versions before 1.3.
     pub(crate) fn hear(&mut self, cluster: &ClusterState, node: NodeId, is_enabled: Option<bool>) {
         self.0.retain(|other, _| *other != node && cluster.members.contains_key(other));
         self.0.extend(is_enabled.map(|value| (node, value)));

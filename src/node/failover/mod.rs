@@ -17,7 +17,7 @@ use super::host::ticker::ticks;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
     Address, Command, Impairment, NoPrimary, PgRole, Ping, Primary, Remedy, Rule, Runner,
-    ServerReport, SlotReport, Version, WalPosition, WalPositions, WalStatus, WalStatusRequest,
+    ServerReport, SlotReport, WalPosition, WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::primary::goal::{self, Goal};
 use crate::primary::{
@@ -157,13 +157,7 @@ impl Failover {
             self.known_wal.forget_confirmed();
         }
         let (stalled, resigns_in) = self.health.update(&now);
-        let is_known = |it: &Impairment| {
-            !matches!(
-                it,
-                Impairment::ReplayStalled | Impairment::BeingReplaced | Impairment::Overridden
-            ) || now.cluster.version >= Version::V1_3
-        };
-        let impairment = stalled.or(self.observed_impairment.filter(is_known));
+        let impairment = stalled.or(self.observed_impairment);
         if (impairment, resigns_in) != (cx.report.impairment, cx.report.resigns_in) {
             if let (Some(why), Some(_), None) = (impairment, resigns_in, cx.report.resigns_in) {
                 log::warn!("this server resigns as the primary: {}", why.name());
@@ -198,8 +192,7 @@ impl Failover {
     }
 
     fn run_without_integration<E: Effects>(&mut self, cx: &mut Context<E>) {
-        let is_impaired = self.integration.only_votes(cx) && cx.cluster.version >= Version::V1_3;
-        let impairment = is_impaired.then_some(Impairment::NoIntegration);
+        let impairment = self.integration.only_votes(cx).then_some(Impairment::NoIntegration);
         self.set_report(cx, ServerReport { impairment, ..cx.report });
         if let Some(command) = self.integration.update(cx).filter(|_| !self.is_proposing(cx)) {
             self.execute(cx, Action::Propose(command));
@@ -303,11 +296,6 @@ impl Failover {
                 .filter_map(|(node, peer)| (peer.hello.runner() == Runner::StandIn).then_some(node))
                 .collect(),
             primary_is_unfenced: self.integration.is_primary_unfenced(&cx.cluster),
-            common_version: cx
-                .peers
-                .iter()
-                .map(|(_, peer)| peer.hello.versions.newest)
-                .fold(cx.latest, Version::min),
             lease_starts_ns,
             lease_ends_ns,
             fence_is_open: self.shown.is_none_or(|(fence, _)| fence.mode == FenceMode::Open),
@@ -627,16 +615,11 @@ impl Failover {
 
     /// The report on this node's server; from a leader, also the reason why there is no primary.
     pub(super) fn report_packet<E: Effects>(&self, cx: &Context<E>) -> Packet {
-        // Nodes before pgraft 1.3 cannot decode this reason, and get only its text.
-        let is_known = |reason: &&NoPrimary| {
-            cx.cluster.version >= Version::V1_3
-                || !matches!(reason, NoPrimary::BehindStopped { .. })
-        };
         Packet::Report {
             report: cx.report,
             positions: self.known_wal.positions(),
             no_primary: self.controller.no_primary(),
-            reason: self.controller.reason().filter(is_known).cloned(),
+            reason: self.controller.reason().cloned(),
             applied: cx.cluster.applied,
             synchronous: Some(mode::own(cx).is_some()),
             demand: cx.config.demand(&cx.cluster.members),

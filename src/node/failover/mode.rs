@@ -57,12 +57,8 @@ pub(super) fn problem<E: Effects>(cx: &Context<E>) -> String {
 
 /// A connected member whose configuration keeps the present mode in force.
 fn keeper<E: Effects>(cx: &Context<E>) -> Option<NodeId> {
-    // A member that has not reported yet may demand it, unless it is older than pgraft 1.1.
-    let keeps = |node: &NodeId| {
-        cx.peers.get(*node).is_some_and(|peer| {
-            peer.hello.versions.newest >= Version::V1_1 && peer.synchronous != Some(false)
-        })
-    };
+    // A member that has not reported yet may demand it.
+    let keeps = |node: &NodeId| cx.peers.get(*node).is_some_and(|it| it.synchronous != Some(false));
     let is_kept = cx.cluster.synchronous && !bugs::on(Bug::OneNodeEndsQuorum);
     cx.cluster.members.keys().copied().find(keeps).filter(|_| is_kept)
 }

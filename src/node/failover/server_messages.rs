@@ -1,6 +1,6 @@
 //! Carries the messages between the reconcilers of the members.
 
-use crate::cluster::{Claim, ServerMessage};
+use crate::cluster::{Claim, ServerMessage, Version};
 use crate::node::context::Context;
 use crate::node::effects::Effects;
 use crate::node::event::ToMain;
@@ -9,17 +9,9 @@ use crate::wire::Packet;
 
 /// Sends a message of this node's reconciler.
 pub(crate) fn send<E: Effects>(cx: &mut Context<E>, to: NodeId, message: ServerMessage) {
-    let Some(peer) = cx.peers.get(to) else { return };
-    match message {
-        _ if peer.hello.versions.newest.min(cx.latest) >= message.since() => {
-            cx.send(to, Packet::Server(message));
-        }
-        // An earlier version cannot vouch, and commits must go on during an upgrade.
-        ServerMessage::Question { mark } if peer.report.receiving => {
-            let answer = ServerMessage::Answer { mark, claim: Claim::Own };
-            cx.fx.to_main(ToMain::Heard(to, answer));
-        }
-        _ => {}
+    let knows = |newest: Version| newest.min(cx.latest) >= message.since();
+    if cx.peers.get(to).is_some_and(|peer| knows(peer.hello.versions.newest)) {
+        cx.send(to, Packet::Server(message));
     }
 }
 

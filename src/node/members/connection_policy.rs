@@ -195,7 +195,8 @@ impl ConnectionPolicy {
         let mut removed = cx.cluster.removed.clone();
         removed.retain(|node| !directories.contains_key(node));
         let own = hello(&cx.config, &cx.identity, cx.cluster_uuid(), cx.pg_port);
-        let versions = Versions { oldest: cx.cluster.version, newest: cx.latest };
+        let oldest = cx.cluster.version.max(Versions::SUPPORTED.oldest);
+        let versions = Versions { oldest, newest: cx.latest };
         let hello = Hello { versions, members_at: cx.cluster.applied, ..own };
         cx.fx.update_gate(hello, directories, removed);
     }

@@ -18,7 +18,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
 use pgrx::pg_sys;
 
-use crate::cluster::Version;
 use crate::label_file::{NAME, TEXT, identity, is_original};
 use crate::pg::{facts, guc, report, shared};
 use crate::storage::remove_file;
@@ -30,16 +29,13 @@ static IS_COUNTED: AtomicBool = AtomicBool::new(false);
 #[repr(C)]
 pub(in crate::pg) struct Label {
     is_wanted: AtomicBool,
-    /// pgraft 1.2 removes only a file that has nothing but `TEXT`.
-    has_identity: AtomicBool,
     /// The sessions that make a backup.
     backups: AtomicU32,
 }
 
 impl Label {
-    /// Prevents or allows a start without pgraft, in a cluster of this version.
-    pub(in crate::pg) fn want(&self, is_wanted: bool, version: Option<Version>) -> io::Result<()> {
-        self.has_identity.store(version >= Some(Version::V1_3), SeqCst);
+    /// Prevents or allows a start without pgraft.
+    pub(in crate::pg) fn want(&self, is_wanted: bool) -> io::Result<()> {
         self.is_wanted.store(is_wanted, SeqCst);
         self.update()
     }
@@ -47,7 +43,7 @@ impl Label {
     fn update(&self) -> io::Result<()> {
         let is_due = || self.is_wanted.load(SeqCst) && self.backups.load(SeqCst) == 0;
         if is_due() && !path().exists() {
-            write(self.has_identity.load(SeqCst))?;
+            write()?;
         }
         // A backup may have begun meanwhile.
         if !is_due() && is_original(&guc::data_directory()).is_some() {
@@ -61,12 +57,12 @@ fn path() -> PathBuf {
     guc::data_directory().join(NAME)
 }
 
-fn write(has_identity: bool) -> io::Result<()> {
+fn write() -> io::Result<()> {
     // Backups leave out files with this prefix. Several processes may write at the same time.
     let aside = guc::data_directory().join(format!("pgsql_tmp.label.{}", std::process::id()));
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(0o640).open(&aside)?;
-    let identity = if has_identity { identity(&file.metadata()?) } else { String::new() };
+    let identity = identity(&file.metadata()?);
     let written = file.write_all((TEXT.to_owned() + &identity).as_bytes());
     let renamed = written.and_then(|()| file.sync_all()).and_then(|()| fs::rename(&aside, path()));
     renamed.inspect_err(|_| drop(fs::remove_file(&aside)))?;

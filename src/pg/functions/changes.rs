@@ -69,7 +69,7 @@ fn pgraft_transfer_leadership(node_id: Option<i32>) -> bool {
     command::run(AdminRequest::TransferLeadership { node: checked_node(node_id) })
 }
 
-/// The first script of version 1.0.0 declares this function without an argument.
+/// Until `ALTER EXTENSION pgraft UPDATE`, the catalog may declare this without an argument.
 #[pg_extern(sql = false)]
 fn pgraft_pause(fcinfo: pg_sys::FunctionCallInfo) -> bool {
     shared::get_or_raise();

@@ -11,13 +11,6 @@ use pgrx::callconv::{BoxRet, FcInfo};
 use pgrx::datum::Datum;
 use pgrx::{IntoDatum, PgMemoryContexts, PgTupleDesc, pg_sys};
 
-/// Columns that the first script of version 1.0.0 declares by a former name.
-const FORMER_NAMES: [(&str, &str); 3] = [
-    ("role", "raft_role"),
-    ("reachable", "reachable_voters"),
-    ("worker_age_ms", "heartbeat_age_ms"),
-];
-
 /// A row. [`row!`] makes it.
 pub(super) struct Row(pub Vec<Column>);
 
@@ -48,9 +41,7 @@ pub(super) use row;
 impl Row {
     /// The value for a declared column; `None` is NULL.
     fn value(&self, name: &str, type_oid: pg_sys::Oid) -> Option<pg_sys::Datum> {
-        let find = |name| self.0.iter().find(|column| column.name == name);
-        let former = || FORMER_NAMES.iter().find(|(former, _)| *former == name);
-        let column = find(name).or_else(|| find(former()?.1))?;
+        let column = self.0.iter().find(|column| column.name == name)?;
         column.value.filter(|_| column.type_oid == type_oid)
     }
 }

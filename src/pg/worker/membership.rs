@@ -1,7 +1,7 @@
 //! The marker in a member's data directory, and its fence while consensus does not run. While it
 //! runs, the consensus thread opens and closes the fence.
 
-use crate::cluster::{PgRole, StateCopy, Version};
+use crate::cluster::{PgRole, StateCopy};
 use crate::config::Config;
 use crate::pg::fence::{self, Marker};
 use crate::pg::{facts, guc, shared, superseded_wal};
@@ -62,8 +62,8 @@ impl Worker {
         }
     }
 
-    /// Keeps a primary that another server may replace from starting without pgraft. Builds before
-    /// 1.1 do not remove the file. On a standby, creates the file `pgraft.standby` instead.
+    /// Keeps a primary that another server may replace from starting without pgraft. On a standby,
+    /// creates the file `pgraft.standby` instead.
     pub(super) fn label_server(&self) {
         let Some(core) = self.shared.page().consensus() else { return };
         let role = facts::role();
@@ -78,11 +78,11 @@ impl Worker {
                 return fence::mark_standby();
             }
             NodeState::Member if role != Some(PgRole::Primary) => return,
-            NodeState::Member => core.voters > 1 && core.cluster_version >= Some(Version::V1_1),
+            NodeState::Member => core.voters > 1,
             NodeState::Removed => false,
             _ => return,
         };
-        if let Err(error) = shared::worker_area().label.want(needed, core.cluster_version) {
+        if let Err(error) = shared::worker_area().label.want(needed) {
             log::debug!("could not write file \"backup_label\": {error}");
         }
     }

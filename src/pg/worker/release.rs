@@ -62,7 +62,7 @@ impl Worker {
                 || self.release.as_ref().is_some_and(|release| release.is_leaving));
         if has_left() {
             self.lift_fence("this server has left its cluster");
-            if let Err(error) = shared::worker_area().label.want(false, None) {
+            if let Err(error) = shared::worker_area().label.want(false) {
                 log::warn!("could not remove file \"backup_label\": {error}");
             }
         }

@@ -37,10 +37,9 @@ fn a_standby_keeps_up_although_the_promotion_has_dropped_an_incomplete_record() 
 fn a_primary_resigns_only_if_it_is_stalled_and_can_be_replaced() {
     assert!(resigns(|_| true));
     assert!(!resigns(|_| false), "an idle primary");
-    let reasons: [fn(&mut Cluster); 5] = [
+    let reasons: [fn(&mut Cluster); 4] = [
         |cluster| report(cluster, 1).wal_lsn += 1,
         |cluster| cluster.state.paused = true,
-        |cluster| cluster.state.version = Version::V1_0,
         |cluster| {
             report(cluster, 2).receiving = false;
             report(cluster, 3).impairment = Some(Impairment::DiskFull);

@@ -148,7 +148,6 @@ impl Cluster {
             nodes: self.nodes.clone(),
             stand_ins: self.stand_ins.clone(),
             primary_is_unfenced: false,
-            common_version: self.state.version,
             lease_starts_ns: self.lease_starts_ns,
             lease_ends_ns: u64::MAX,
             fence_is_open: false,

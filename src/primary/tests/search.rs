@@ -99,15 +99,27 @@ fn standbys_of_a_server_that_still_answers_pause_replication() {
     assert_eq!(lost(Some(1000)), [(1, false), (3, false)]);
 }
 
+/// Nodes 1 and 3 answer with these positions until node 3 has given up fetching the WAL of node 1.
+/// Returns the last actions.
+fn fetch_in_vain(cluster: &mut Cluster, mut actions: Vec<Action>, lsns: [u64; 2]) -> Vec<Action> {
+    for _ in 0..25 {
+        cluster.answer(&actions, 1, lsns[0]);
+        cluster.answer(&actions, 3, lsns[1]);
+        actions = cluster.after(100);
+        if actions.iter().any(|action| matches!(action, Action::Propose(_))) {
+            break;
+        }
+    }
+    actions
+}
+
 #[test]
 fn a_manual_failover_promotes_the_requested_server_if_it_lacks_little() {
     for (lsn, is_promoted) in [(1000, true), (999, false)] {
         let mut cluster = Cluster::with_primary(2);
         let requests = cluster.lose_primary();
         failover_to(&mut cluster, 3);
-        cluster.answer(&requests, 1, 2000);
-        cluster.answer(&requests, 3, lsn);
-        let actions = cluster.after(0);
+        let actions = fetch_in_vain(&mut cluster, requests, [2000, lsn]);
         assert_eq!(actions.contains(&names(3, 2, 2)[0]), is_promoted, "{actions:?}");
         let reason = cluster.controller.no_primary();
         assert_eq!(reason.contains("lacks 1001 bytes"), !is_promoted, "{reason}");
@@ -121,9 +133,7 @@ fn a_manual_failover_loses_no_synchronous_commit() {
     cluster.apply(Command::SetSynchronous { synchronous: true });
     let requests = cluster.lose_primary();
     failover_to(&mut cluster, 3);
-    cluster.answer(&requests, 1, 101);
-    cluster.answer(&requests, 3, 100);
-    assert!(!cluster.after(0).contains(&names(3, 2, 2)[0]));
+    assert!(!fetch_in_vain(&mut cluster, requests, [101, 100]).contains(&names(3, 2, 2)[0]));
     assert!(cluster.controller.no_primary().contains("promote node 1"));
 }
 

@@ -235,7 +235,6 @@ fn no_client_is_held_for_a_standby_whose_replay_hangs() {
     use crate::cluster::Backlog;
     for backlog in [Backlog::default(), Backlog { ms: 5000, speed: 1 << 20 }] {
         let mut cluster = Cluster::with_primary(1);
-        cluster.state.version = crate::cluster::Version::V1_3;
         cluster.start_transfer(2);
         while let actions @ [Action::FlushWal(_)] = &cluster.after(100)[..] {
             cluster.flush(actions, 100);

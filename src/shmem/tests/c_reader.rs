@@ -62,9 +62,9 @@ fn the_header_and_the_documentation_describe_the_layout() {
     }
 }
 
-/// Programs that were written for a released header, and perhaps compiled with it.
+/// A program that was compiled with the header of the last release.
 #[test]
-fn earlier_c_programs_compile_and_read_the_page() {
+fn earlier_c_programs_read_the_page() {
     let published = SysvPage::publish_at(key(10)).unwrap();
     let page = published.page();
     page.open(sys::own_pid(), 60_000_000_000);
@@ -72,17 +72,10 @@ fn earlier_c_programs_compile_and_read_the_page() {
     let key_text = key(10).to_string();
     let now = values(&run(&[&key_text]));
     let layout = values(&run(&["layout"]));
-    let releases = ["tests/released/3fbd204", "tests/released/d7f967c"];
-    let pairs = releases.into_iter().flat_map(|of| [(of, "include"), (of, of)]);
-    for (released, include) in pairs.chain([(releases[1], "tests/released/0fbad0d4")]) {
-        let name = format!("{released} with the header in {include}");
-        let program = compile("pgraft_released", &format!("{released}/read_page.c"), include);
-        let run = |arg: &str| values(&Command::new(&program).arg(arg).output().unwrap());
-        assert_eq!(run(&key_text), now, "{name}");
-        for (field, offset) in run("layout") {
-            assert_eq!(layout.get(&field), Some(&offset), "{name}: {field}");
-        }
-    }
+    let program = compile("pgraft_released", "tests/c/read_page.c", "tests/released/0fbad0d4");
+    let run = |arg: &str| values(&Command::new(&program).arg(arg).output().unwrap());
+    assert_eq!(run(&key_text), now);
+    assert_eq!(run("layout"), layout);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The SysV segment, with real processes: the test program starts itself as another server.
 
 use super::*;
+use crate::shmem::page::PUBLIC_BYTES;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -32,6 +33,21 @@ fn child_publishes_until_killed() {
             break;
         }
     }
+}
+
+#[test]
+fn the_page_of_a_version_before_the_last_release_is_refused() {
+    let key = key(12);
+    let segment = sys::segment_create(key, PUBLIC_BYTES, 0o600).unwrap();
+    let mapping = sys::Mapping::attach(segment, false).unwrap();
+    // The head: the magic, the layout version, and the size.
+    let size = PUBLIC_BYTES as u32;
+    let head = [&b"PGRAFT\0\0"[..], &1_u32.to_ne_bytes(), &size.to_ne_bytes()].concat();
+    // SAFETY: the new segment is larger, and nobody else uses it.
+    unsafe { mapping.start().as_ptr().copy_from(head.as_ptr(), head.len()) };
+    let error = SysvReader::attach(key).map(drop);
+    sys::segment_remove(segment).unwrap();
+    assert!(error.unwrap_err().to_string().contains("upgrade to 1.3 first, or stop all nodes"));
 }
 
 struct Server(Child, i32);

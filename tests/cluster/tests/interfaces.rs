@@ -1,9 +1,10 @@
-//! Programs that were written for a released version find everything that they use: routes with
+//! Programs that follow the manual of the last release find everything that it shows: routes with
 //! their fields, metrics, commands with their options, and SQL functions.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use pgraft_cluster::api::Api;
@@ -14,8 +15,17 @@ use serde_json::Value;
 /// Three servers with their ramds have to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
+const LAST_RELEASE: &str = "0fbad0d4";
+
 /// The interfaces of a release in `tests/released`.
 struct Samples(PathBuf);
+
+/// Whether the manual of the last release shows this name of a field or a metric.
+fn is_documented(name: &str) -> bool {
+    static NAMES: LazyLock<String> =
+        LazyLock::new(|| Samples::of(LAST_RELEASE).read("documented.txt").expect("the sample"));
+    NAMES.lines().any(|line| line == name)
+}
 
 impl Samples {
     fn of(commit: &str) -> Samples {
@@ -41,12 +51,14 @@ impl Samples {
     }
 }
 
-/// The fields of a JSON value with their types, such as `members[].name string`. Null fits any
-/// type.
+/// The documented fields of a JSON value with their types, such as `members[].name string`. Null
+/// fits any type.
 fn fields(value: &Value, path: &str, found: &mut BTreeSet<String>) {
     match value {
         Value::Object(object) => {
-            object.iter().for_each(|(name, value)| fields(value, &format!("{path}.{name}"), found));
+            for (name, value) in object.iter().filter(|(name, _)| is_documented(name)) {
+                fields(value, &format!("{path}.{name}"), found);
+            }
         }
         Value::Array(items) => {
             items.iter().for_each(|item| fields(item, &format!("{path}[]"), found));
@@ -58,7 +70,7 @@ fn fields(value: &Value, path: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Checks that `now` has all fields that `released` has.
+/// Checks that `now` has all documented fields that `released` has.
 fn has_fields(released: &str, now: &str, route: &str) -> Result<()> {
     let of = |text: &str| {
         let value: Value = serde_json::from_str(text)
@@ -105,17 +117,22 @@ fn metrics_of_extension(samples: &Samples, node: &Node) -> Result<()> {
     metrics(&samples.read("pgraft-metrics.txt")?, &now.body)
 }
 
-/// Checks that each metric is there with its type and its labels.
+/// Checks that each documented metric is there with its type and its labels.
 fn metrics(released: &str, now: &str) -> Result<()> {
     let of = |text: &str| {
-        let types = text.lines().filter(|line| line.starts_with("# TYPE")).map(str::to_owned);
-        let labels = text.lines().filter(|line| !line.starts_with('#')).map(|line| {
-            let (name, labels) = line.split_once('{').unwrap_or((line, ""));
-            let name = name.split(' ').next().unwrap_or_default();
-            let labels = labels.split(',').filter_map(|pair| Some(pair.split_once('=')?.0));
-            format!("{name} {}", labels.collect::<Vec<_>>().join(" "))
-        });
-        types.chain(labels).collect::<BTreeSet<String>>()
+        let (mut found, mut is_kept) = (BTreeSet::new(), false);
+        for line in text.lines() {
+            if let Some(metric) = line.strip_prefix("# TYPE ") {
+                is_kept = metric.split(' ').next().is_some_and(is_documented);
+                found.extend(is_kept.then(|| line.to_owned()));
+            } else if is_kept && !line.starts_with('#') {
+                let (name, labels) = line.split_once('{').unwrap_or((line, ""));
+                let name = name.split(' ').next().unwrap_or_default();
+                let labels = labels.split(',').filter_map(|pair| Some(pair.split_once('=')?.0));
+                found.insert(format!("{name} {}", labels.collect::<Vec<_>>().join(" ")));
+            }
+        }
+        found
     };
     let missing: Vec<String> = of(released).difference(&of(now)).cloned().collect();
     expect(missing.is_empty(), || format!("metrics are missing: {missing:#?}"))
@@ -144,10 +161,6 @@ fn commands(samples: &Samples, node: &Node) -> Result<()> {
         let command: Vec<&str> = command.split('-').filter(|word| *word != "help").collect();
         has_options(&released, node, "pgraftctl", &command)?;
     }
-    for command in [&["members"][..], &["switchover", "-c", "2", "--dry-run"]] {
-        let (status, output) = node.pgraftctl(command)?;
-        expect(status == 0, || output)?;
-    }
     Ok(())
 }
 
@@ -166,7 +179,7 @@ fn functions(samples: &Samples, node: &Node) -> Result<()> {
 }
 
 #[test]
-fn programs_for_released_versions_find_everything_that_they_use() {
+fn programs_find_everything_that_the_manual_of_the_last_release_shows() {
     let options = Options { failover: true, metrics: true, ..Options::default() };
     with(Cluster::form_with_table("interfaces", options), |cluster| {
         let _ramds = cluster.start_ramds("")?;
@@ -181,24 +194,23 @@ fn programs_for_released_versions_find_everything_that_they_use() {
         wait_for("all servers and ramds run", START_TIMEOUT, is_ready)?;
         node.change(&["switchover", "--to", "node3", "--yes"])?;
         wait_for("the standbys follow node 3", START_TIMEOUT, is_ready)?;
-        // The samples come from clusters that had former primaries: those of 1.0 from a standby,
-        // and the later ones from a primary whose ramd had executed a command and seen a setting.
+        // The samples come from a cluster that had former primaries, and from a primary whose ramd
+        // had executed a command and seen a setting.
         let primary = cluster.node(3);
         primary.change(&["config", "set", "work_mem=8MB"])?;
         primary.change(&["reload", "node3"])?;
-        let (v1_0, v1_2) = (Samples::of("3fbd204"), Samples::of("d7f967c"));
-        let v1_3 = Samples::of("0fbad0d4");
-        for (samples, asked) in [(&v1_0, node), (&v1_2, primary), (&v1_3, primary)] {
-            // Some values appear when the node has measured them.
-            wait_for("the routes have all fields", SOON, || routes(samples, asked).map(Some))?;
-            commands(samples, node)?;
-            functions(samples, primary)?;
-        }
+        let samples = Samples::of(LAST_RELEASE);
+        // Some values appear when the node has measured them.
+        wait_for("the routes have all fields", SOON, || routes(&samples, primary).map(Some))?;
+        commands(&samples, node)?;
+        functions(&samples, primary)?;
         // There are no such samples of 1.3.
-        for (samples, asked) in [(&v1_0, node), (&v1_2, primary)] {
-            wait_for("all metrics", SOON, || metrics_of_extension(samples, asked).map(Some))?;
-            has_options(&samples.read("ramd-help.txt")?, node, "ramd", &[])?;
-        }
+        let v1_2 = Samples::of("d7f967c");
+        wait_for("all metrics", SOON, || metrics_of_extension(&v1_2, primary).map(Some))?;
+        let ramd = v1_2.read("ramd-help.txt")?;
+        // The manual shows the commands only as those of `pgraftctl`.
+        let (_, ramd) = ramd.split_once("Options:").expect("a list of options");
+        has_options(ramd, node, "ramd", &[])?;
         has_options(&v1_2.read("witness-help.txt")?, node, "pgraft-witness", &[])
     });
 }

@@ -9,8 +9,7 @@ use crate::world::World;
 impl World {
     /// A standby loses its connection, and a copy of its machine takes its slot.
     pub fn copy_takes_slot(&mut self, node: u32) {
-        // Earlier versions cannot vouch.
-        let receiver = self.pg(node).receiver.filter(|_| !self.mix.upgrades);
+        let receiver = self.pg(node).receiver;
         let Some(upstream) = receiver.map(|receiver| receiver.upstream) else { return };
         if self.pg(node).settings.primary_slot_name.is_empty() || !self.pg(upstream).up {
             return;
@@ -31,7 +30,7 @@ impl World {
         let node = removed.get();
         let receiver = self.hosts.get(&node).and_then(|found| found.pg.receiver);
         let Some(stream) = receiver.map(|receiver| receiver.stream) else { return };
-        let may = !self.mix.upgrades && !self.pg(node).settings.primary_slot_name.is_empty();
+        let may = !self.pg(node).settings.primary_slot_name.is_empty();
         if let Some(sender) = self.pg_mut(host).senders.get_mut(&stream).filter(|_| may) {
             sender.is_impostor = true;
             self.auditor.removed_but_streaming.insert(removed);

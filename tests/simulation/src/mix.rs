@@ -245,7 +245,7 @@ pub struct Mix {
     pub taken_timelines_ppm: u64,
     /// The servers share a WAL archive.
     pub archives: bool,
-    /// The servers begin with pgraft 1.0. Then operators upgrade them, and undo some upgrades.
+    /// The servers begin with the last release. Operators upgrade them, and undo some upgrades.
     pub upgrades: bool,
     /// The node that is a witness.
     pub witness: Option<u32>,

@@ -450,7 +450,7 @@ impl World {
         // Operators undo some upgrades, also too late: then the node does not start.
         let (node, build) = match old(self) {
             nodes if nodes.is_empty() || self.random.below(4) == 0 => {
-                (self.victim(), Version::V1_0)
+                (self.victim(), Version::LAST_RELEASE)
             }
             nodes => (self.random.pick(&nodes), Version::LATEST),
         };

@@ -48,6 +48,13 @@ impl World {
         self.run_ms(1);
     }
 
+    /// Starts a new node with this build of pgraft.
+    pub fn boot_as(&mut self, node: u32, peers: &[u32], build: Version) {
+        self.install(node, peers);
+        self.set_build(node, build);
+        self.boot(node, peers);
+    }
+
     /// Kills a node and starts it again at once.
     pub fn restart(&mut self, node: u32) {
         self.kill(node);

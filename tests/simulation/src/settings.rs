@@ -57,13 +57,12 @@ impl World {
                 let on_trial = trials.filter(|(_, trial)| trial.changes.contains_key(&name));
                 let firsts: BTreeSet<_> = on_trial.map(|(_, trial)| trial.first).collect();
                 let own = &self.up(host).expect("a worker").consensus.cluster().settings;
-                // Before version 1.3, there are no trials. The worker may be behind its log.
-                let holds = self.mix.upgrades
-                    || (!own.common.contains_key(&name)
-                        && (firsts.contains(&id(host))
-                            || own.trial.as_ref().is_none_or(|(_, trial)| {
-                                !trial.changes.contains_key(&name) || !trial.includes(id(host))
-                            })));
+                // The worker may be behind its log.
+                let holds = !own.common.contains_key(&name)
+                    && (firsts.contains(&id(host))
+                        || own.trial.as_ref().is_none_or(|(_, trial)| {
+                            !trial.changes.contains_key(&name) || !trial.includes(id(host))
+                        }));
                 self.auditor.check(holds, "a setting that fails reaches one server", || {
                     format!("n{host} gets {name}, which {firsts:?} tries")
                 });

@@ -13,7 +13,7 @@ use pgraft::cluster::{
 use pgraft::net::{Gate, NetEvent};
 use pgraft::node::host::ticker::TICK_MS;
 use pgraft::node::{EVENTS_MAX, EVENTS_PER_BATCH, Event, Replacement};
-use pgraft::node::{EventLoop, Start, StartError, hello};
+use pgraft::node::{EventLoop, Start, hello};
 use pgraft::raft::{NodeId, RoleKind};
 use pgraft::shmem::{Fence, FenceMode, RaftRole};
 use pgraft::storage::Storage;
@@ -278,7 +278,7 @@ impl World {
         let (least_ns, spread_ns) = self.mix.sync_ns;
         let host = Host {
             node,
-            build: if self.mix.upgrades { Version::V1_0 } else { Version::LATEST },
+            build: if self.mix.upgrades { Version::LAST_RELEASE } else { Version::LATEST },
             powered: true,
             refusing: false,
             clock,
@@ -373,7 +373,6 @@ impl World {
         };
         let consensus = match EventLoop::new(start) {
             Ok(consensus) => consensus,
-            Err(StartError::TooEarlyForStandIn) => return false,
             Err(error) => {
                 assert!(latest < Version::LATEST, "a valid log: {error:?}");
                 self.upgrade(node);
@@ -751,9 +750,7 @@ impl World {
         let wants_quorum = |node: &NodeId| {
             let host = self.hosts.get(&node.get());
             host.is_some_and(|host| {
-                host.synchronous
-                    && host.build >= Version::V1_1
-                    && self.now_ns > host.synchronous_since_ns + MODE_KNOWN_NS
+                host.synchronous && self.now_ns > host.synchronous_since_ns + MODE_KNOWN_NS
             })
         };
         self.auditor.mode(cluster, wants_quorum);

@@ -133,7 +133,7 @@ fn find_primary(daemon: &Daemon, member: &Address) -> Result<Primary> {
             primary::ask(daemon, &Client::default(), other.node, other.address, Some(other.name));
         return found.map_err(|reason| Error::NoPrimary(vec![(other.node, reason)]));
     }
-    // A cluster before pgraft 1.2 has no answer, and is no standby site.
+    // Until `ALTER EXTENSION pgraft UPDATE`, the catalog may lack the function for sites.
     daemon
         .state
         .update(|state| state.site = view.map(|view| (&view.site).into()).unwrap_or_default())?;

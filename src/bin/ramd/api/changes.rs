@@ -137,7 +137,7 @@ pub fn answer(
         let (would, candidate) = (plan.text.clone() + &plan.remark, plan.candidate);
         let message = format!("this would {would}");
         let (id, destroys) = (plan.id(), plan.destroys);
-        let data = DryRun { dry_run, would, plan: Some(id), destroys, candidate, limits };
+        let data = DryRun { dry_run, would, plan: id, destroys, candidate, limits };
         return Ok(envelope::answer(200, &message, data));
     }
     change.check_losses(&plan.destroys, force)?;

@@ -6,10 +6,9 @@ use serde::Serialize;
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::Error;
 use crate::model::answer::{ApiError, Envelope, OUTCOME_UNKNOWN, Refusal};
-use crate::model::former;
 
 pub fn json(status: u16, body: impl Serialize) -> Response {
-    Response::new(status, "application/json", former::with_names(body).to_string() + "\n")
+    Response::new(status, "application/json", serde_json::json!(body).to_string() + "\n")
 }
 
 pub fn answer(code: u16, message: &str, data: impl Serialize) -> Response {

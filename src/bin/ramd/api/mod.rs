@@ -159,7 +159,7 @@ impl Api {
         for (url, answer) in self.ask_all::<Envelope<Events>>(&own, &path, peers::WAIT_MAX) {
             let node = others.iter().find(|(other, view)| *other == url && view.is_same(&own));
             let node = node.map(|(_, view)| view.reported_by.node_id).filter(|id| *id != own_id);
-            let theirs = answer.data.events.into_iter().map(|timed| timed.event.with_value());
+            let theirs = answer.data.events.into_iter().map(|timed| timed.event);
             events.extend(theirs.filter_map(|event| Some((node?, event))));
         }
         let cluster = own.merge(others);
@@ -383,8 +383,7 @@ impl Status {
         let activity = api.daemon.activity();
         let page = api.monitor.read_page();
         let stand_in = Page::of_stand_in(api.daemon.stand_in_page);
-        let keeps_vote = stand_in.is_some()
-            || page.as_ref().is_ok_and(|page| page.keeps_vote(&api.daemon.settings));
+        let keeps_vote = stand_in.is_some() || (page.is_ok() && api.daemon.settings.stand_in);
         Status {
             snapshot,
             page,

@@ -18,7 +18,6 @@ use pgraft::wal_files::{history_of, last_segment};
 use super::changes::{SQL_TIMEOUT, api_error, send_command};
 use super::operations::{Outcome, Running};
 use super::{Api, VIEW_PATH, peers};
-use crate::base::error::{RESTART_FIRST, RUNS_OLD_VERSION};
 use crate::base::threads;
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
 use crate::model::change::Command;
@@ -190,9 +189,6 @@ fn await_end_of_archive(
 fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
     let (daemon, status) = (&api.daemon, Status::now(api));
     let data = &daemon.settings.data;
-    if status.page.as_ref().is_ok_and(|page| page.is_before_1_3()) {
-        return Err(refused(RUNS_OLD_VERSION).hint(RESTART_FIRST));
-    }
     let identity = Identity::load(&daemon.current_pgraft_conf().data_dir);
     if !identity.is_ok_and(|identity| identity.is_none_or(|known| known.cluster.is_none())) {
         let why = status.page.as_ref().map_or_else(ToString::to_string, |it| it.last_error.clone());

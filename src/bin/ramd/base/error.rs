@@ -17,9 +17,6 @@ use pgraft::tls::TlsError;
 pub const NO_DATA: &str = "is not a data directory";
 /// The suffix by which the message of [`Error::NoWalDisk`] is recognized.
 pub const NO_WAL_DISK: &str = "has no WAL; its disk may not be mounted";
-/// The message and the hint for a command that requires pgraft 1.3 on a server that runs 1.2.
-pub const RUNS_OLD_VERSION: &str = "the server still runs an earlier version of pgraft";
-pub const RESTART_FIRST: &str = "Restart it with `pgraftctl restart`, and repeat the command.";
 pub const NOT_STARTED: &str = "the server did not start";
 
 pub type Result<T> = std::result::Result<T, Error>;

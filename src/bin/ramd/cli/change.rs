@@ -9,7 +9,6 @@ use super::{Exit, Failure, How, pretty, print};
 use crate::model::answer::{DryRun, OneOperation};
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
-use crate::model::former;
 use crate::model::operation::{Operation, State};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -58,15 +57,11 @@ impl How {
             if let Change::Switchover { candidate: candidate @ None, .. } = &mut change {
                 *candidate = shown.map(|id| NodeName(id.to_string()));
             }
-            // ramd 1.2 does not compare the plans itself.
-            if plan.is_none() && dry_run(client, &change)?.data::<DryRun>()?.would != would {
-                return Err(Failure::new(Exit::Refused, "the situation has changed"));
-            }
-            query.extend(plan.map(|id| format!("&plan={id}")));
+            query += &format!("&plan={plan}");
         }
         let operation = follow(client, send(client, &change, &query)?, as_json)?;
         if as_json {
-            print(&pretty(former::with_names(&operation)));
+            print(&pretty(&operation));
             return Ok(exit_of(&operation));
         }
         print(&(message_of(operation)? + "\n"));

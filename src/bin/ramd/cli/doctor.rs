@@ -43,12 +43,13 @@ pub fn run(connection: &Connection) -> Result<Exit, Failure> {
     let named = |own: &Finding| format!("{}: {}", own.node, own.problem);
     let mut of_status = cluster.findings;
     of_status.retain(|finding| found.iter().all(|own| named(own) != finding.problem));
-    of_status.iter_mut().filter(|it| it.command == DOCTOR).for_each(|it| it.command.clear());
+    for finding in of_status.iter_mut().filter(|it| it.command == DOCTOR) {
+        *finding = Finding::new(&finding.problem, "");
+    }
     let is_healthy = found.is_empty() && of_status.is_empty();
     if connection.json {
-        // ramd 1.2 gives only the command.
-        let whole = |f: &Finding| Finding::with_command(&f.problem, &f.command).on("cluster");
-        print(&pretty(Vec::from_iter(of_status.iter().map(whole).chain(found))));
+        let of_cluster = of_status.into_iter().map(|finding| finding.on("cluster"));
+        print(&pretty(Vec::from_iter(of_cluster.chain(found))));
     } else if is_healthy {
         print("No problems found.\n");
     } else {

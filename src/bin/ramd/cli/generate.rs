@@ -17,9 +17,7 @@ pub fn completions(shell: Shell) -> String {
 /// Writes a page for ramd, for the witness, for pgraftctl, and for each of its commands, such as
 /// pgraftctl-status.
 pub fn man_pages(directory: &Path) -> Result<Exit, Failure> {
-    let ramd = Options::command().disable_help_subcommand(true);
-    let ramd = ramd.mut_subcommands(|command| command.hide(true));
-    let written = clap_mangen::Man::new(ramd).generate_to(directory);
+    let written = clap_mangen::Man::new(Options::command()).generate_to(directory);
     let written = written.and_then(|_| clap_mangen::generate_to(Witness::command(), directory));
     let written = written.and_then(|()| clap_mangen::generate_to(Ctl::command(), directory));
     written.map_err(|error| {

@@ -29,7 +29,7 @@ use super::servers::POLL_INTERVAL;
 use super::{Exit, Failure, How, print};
 use crate::act::slots;
 use crate::act::standby::{alter, altered};
-use crate::base::error::{Error, RESTART_FIRST, RUNS_OLD_VERSION};
+use crate::base::error::Error;
 use crate::base::files::{read, read_json, read_text, remove, replace};
 use crate::base::lock::{LockFile, lock_data_directory};
 use crate::base::settings::Settings;
@@ -320,9 +320,6 @@ impl Options {
         let own = config.node_id.get();
         if settings.data.join(LEFT_FILE).exists() {
             return Ok(None);
-        }
-        if PageReader::new(settings, &config).read().is_ok_and(|page| page.is_before_1_3()) {
-            return Err(refused(RUNS_OLD_VERSION).hint(RESTART_FIRST));
         }
         let client = Client::new(&self.how.connection)?.with_members();
         let known = client.and_then(|client| Ok((client.cluster()?, client)));

@@ -1,5 +1,4 @@
-//! The commands of `pgraftctl`, which are also commands of `ramd` (docs/ramd-api.md). They use the
-//! API of any node.
+//! The commands of `pgraftctl` (docs/ramd-api.md). They use the API of any node.
 //!
 //! - `context` — the file with the URLs and the token
 //! - `client` — sends requests to the nodes
@@ -54,14 +53,12 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::patroni;
 use crate::base::error::Error;
 use crate::model::change::Command::{Reinit, Reload, Restart, Start, Stop};
 use crate::model::change::{Change, NodeName, Whole};
-use crate::model::cluster::Cluster;
-use crate::model::former;
 use client::Client;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,9 +149,6 @@ pub enum Command {
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=3600))]
         interval: u64,
     },
-    /// Show only the nodes. A former command, which scripts may use
-    #[command(hide = true)]
-    Members(Connection),
     /// Move the primary to another node without data loss
     Switchover {
         /// The id or name of the next primary. Default: the standby with the highest priority,
@@ -427,7 +421,7 @@ impl Connection {
     }
 }
 
-pub fn run(command: &Command) -> ExitCode {
+fn run(command: &Command) -> ExitCode {
     let exit = execute(command).unwrap_or_else(|failure| {
         notice!("pgraftctl: {failure}");
         failure.exit
@@ -442,7 +436,6 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         Command::Status { connection, interval, .. } => {
             refresh(connection, Duration::from_secs(*interval))
         }
-        Command::Members(connection) => members(connection),
         Command::Switchover { cancel: true, how, .. } => servers::cancel(how),
         Command::Switchover { to, leader, at, force, how, .. } => {
             if let Some(at) = at.filter(|_| !how.connection.json) {
@@ -511,25 +504,11 @@ fn certificate(connection: &Connection) -> Result<Exit, Failure> {
     Ok(Exit::Success)
 }
 
-fn members(connection: &Connection) -> Result<Exit, Failure> {
-    let cluster = Client::new(connection)?.cluster()?;
-    print(&if connection.json {
-        pretty(&as_patroni(&cluster)["members"])
-    } else {
-        show::members(&cluster)
-    });
-    Ok(Exit::Success)
-}
-
-/// Scripts read the output of `--json` as they read `/cluster`.
-fn as_patroni(cluster: &Cluster) -> Value {
-    former::with_names(patroni::cluster(cluster))
-}
-
 fn status_text(client: &Client, as_json: bool) -> Result<(String, Exit), Failure> {
     let cluster = client.cluster()?;
     let exit = if cluster.problems.is_empty() { Exit::Success } else { Exit::Unhealthy };
-    Ok((if as_json { pretty(as_patroni(&cluster)) } else { show::status(&cluster) }, exit))
+    // Scripts read the output of `--json` as they read `/cluster`.
+    Ok((if as_json { pretty(patroni::cluster(&cluster)) } else { show::status(&cluster) }, exit))
 }
 
 fn refresh(connection: &Connection, interval: Duration) -> Result<Exit, Failure> {

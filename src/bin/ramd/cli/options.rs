@@ -1,20 +1,17 @@
-//! The command lines of the daemons. `ramd` also runs the commands of `pgraftctl`.
+//! The command lines of the daemons.
 
 use std::path::PathBuf;
 
 use clap::Parser;
 use log::LevelFilter;
 
-use super::Command;
 use super::init::witness::Setup;
 
 /// Runs beside a PostgreSQL server with pgraft: starts the server when it is down, and makes it a
 /// standby after a failover.
 #[derive(Parser, Debug)]
-#[command(name = "ramd", version, args_conflicts_with_subcommands = true)]
+#[command(name = "ramd", version)]
 pub struct Options {
-    #[command(subcommand)]
-    pub command: Option<Command>,
     /// The configuration file.
     #[arg(short, long, value_name = "FILE", default_value = "/etc/pgraft/ramd.conf")]
     pub config: PathBuf,

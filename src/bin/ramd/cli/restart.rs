@@ -250,8 +250,8 @@ impl Restart<'_> {
         Err(Failure::new(Exit::Refused, message).hint("`pgraftctl doctor` shows the reason."))
     }
 
-    /// Whether the ramd of `node` says so several times in a row. If it does not answer this
-    /// request, as in version 1.2, the restart continues.
+    /// Whether the ramd of `node` says so several times in a row. If it does not answer, the
+    /// restart continues.
     fn cannot_connect(&self, node: &Member, to: &Member) -> bool {
         let Some(url) = &node.api_url else { return false };
         (0..LOGIN_ATTEMPTS).all(|attempt| {

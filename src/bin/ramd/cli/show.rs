@@ -102,7 +102,7 @@ fn choices(cluster: &Cluster) -> String {
 }
 
 /// A table of the members. `-` is an unknown value.
-pub fn members(cluster: &Cluster) -> String {
+fn members(cluster: &Cluster) -> String {
     const HEAD: [&str; 8] =
         ["ID", "NAME", "ROLE", "STATE", "LAG", "TIMELINE", "VERSION", "ADDRESS"];
     let mut rows = vec![HEAD.map(str::to_owned)];

@@ -36,8 +36,8 @@ pub struct Refusal {
 pub struct DryRun {
     pub dry_run: bool,
     pub would: String,
-    /// The parameter `plan` of a request that must do this or nothing. ramd 1.2 has none.
-    pub plan: Option<String>,
+    /// The parameter `plan` of a request that must do this or nothing.
+    pub plan: String,
     /// What the change would destroy. Unless this is empty, its request needs `force=true`.
     pub destroys: Vec<String>,
     /// The next primary, if it is known.

@@ -76,7 +76,7 @@ pub struct Cluster {
 }
 
 /// Tells clusters of the same name apart ([`pgraft::cluster::Uuid::lineage`]). 0 is unknown: the
-/// node is no member yet, or has pgraft 1.2.
+/// node is no member yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage(pub u64);
 

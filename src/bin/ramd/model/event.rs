@@ -30,7 +30,7 @@ pub struct Event {
     pub duration_ms: u64,
     /// How many times in a row the action failed in this way. `unix_ms` is the last time.
     pub count: u64,
-    /// The same for programs. Events of ramd 1.2 get it from [`Event::with_value`].
+    /// The same for programs. Events that ramd 1.2 has stored get it from [`Event::with_value`].
     #[serde(default)]
     pub value: Occurrence,
 }

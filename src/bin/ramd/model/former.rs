@@ -1,53 +1,18 @@
-//! What earlier versions have written, or their clients read: the names that JSON fields had
-//! before pgraft 1.0, and events that are only sentences.
+//! Reads the history that earlier versions have stored: the names that fields had before pgraft
+//! 1.0, and events that are only sentences.
 
-use serde::Serialize;
 use serde_json::Value;
 
 use super::event::{Event, Kind, NO_LOSS, Occurrence};
 
-/// The former name of `name` in events and operations.
-const WHAT: (&str, &str) = ("name", "what");
-/// The former names of other fields.
-const FIELDS: [(&str, &str); 8] = [
-    ("reported_by", "told_by"),
-    ("outdated", "stale"),
-    ("activity", "doing"),
-    ("detail", "why"),
-    ("duration_ms", "took_ms"),
-    ("count", "times"),
-    ("requester", "who"),
-    ("started_unix_ms", "began_unix_ms"),
-];
-
-/// The JSON of a value, with the former names beside the present ones.
-pub fn with_names(value: impl Serialize) -> Value {
-    let mut json = serde_json::json!(value);
-    add_names(&mut json);
-    json
-}
-
-fn add_names(json: &mut Value) {
-    match json {
-        Value::Array(items) => items.iter_mut().for_each(add_names),
-        Value::Object(fields) => {
-            fields.values_mut().for_each(add_names);
-            let has_what = fields.contains_key("detail") || fields.contains_key("requester");
-            let what = has_what.then_some(WHAT);
-            for (name, former) in FIELDS.into_iter().chain(what) {
-                if let Some(value) = fields.get(name).cloned() {
-                    fields.insert(former.to_owned(), value);
-                }
-            }
-        }
-        _ => {}
-    }
-}
+/// The present and the former names of the fields of an event.
+const FIELDS: [(&str, &str); 4] =
+    [("name", "what"), ("detail", "why"), ("duration_ms", "took_ms"), ("count", "times")];
 
 /// Gives the fields of an event their present names.
 pub fn replace_names(event: &mut Value) {
     let Value::Object(fields) = event else { return };
-    for (name, former) in FIELDS.into_iter().chain([WHAT]) {
+    for (name, former) in FIELDS {
         if let Some(value) = fields.remove(former) {
             fields.entry(name).or_insert(value);
         }
@@ -93,33 +58,4 @@ fn value_of(event: &Event) -> Option<Occurrence> {
         "site" => Occurrence::Site { text },
         _ => return None,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    /// ramds read the events of each other from the API.
-    #[test]
-    fn an_event_with_both_names_is_read() {
-        let sample = include_str!("../../../../tests/released/1.3/history.jsonl");
-        let event: Event = serde_json::from_str(sample.lines().next().unwrap()).unwrap();
-        let body = with_names(&event);
-        assert_eq!(body["what"], "postgres");
-        assert_eq!(serde_json::from_value::<Event>(body).unwrap(), event);
-    }
-
-    #[test]
-    fn events_and_the_reporter_keep_their_former_names() {
-        let mut body = json!({
-            "reported_by": { "name": "db1", "outdated": null },
-            "events": [{ "name": "stop", "detail": "requested", "duration_ms": 3, "count": 1 }],
-        });
-        add_names(&mut body);
-        assert_eq!(body["told_by"], json!({ "name": "db1", "outdated": null, "stale": null }));
-        let event = &body["events"][0];
-        assert_eq!([&event["what"], &event["why"]], ["stop", "requested"]);
-        assert_eq!([&event["took_ms"], &event["times"]], [3, 1]);
-    }
 }

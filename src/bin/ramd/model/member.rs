@@ -3,8 +3,7 @@
 use std::fmt;
 
 use pgraft::cluster::Impairment;
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 
 use super::change::optional_whole;
 use super::named_standbys::NamedStandbys;
@@ -47,11 +46,6 @@ impl fmt::Display for State {
     }
 }
 
-/// ramd 1.0 tells the others a lag of "unknown".
-fn number_or_unknown<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    Ok(Value::deserialize(from)?.as_u64())
-}
-
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
@@ -69,7 +63,6 @@ pub struct Member {
     /// Whether a changed setting needs a restart of the server.
     pub pending_restart: Option<bool>,
     /// WAL of the primary that a standby has not replayed, in bytes.
-    #[serde(deserialize_with = "number_or_unknown")]
     pub lag: Option<u64>,
     /// The age of the values that come from the server.
     pub age_ms: Option<u64>,

@@ -85,7 +85,7 @@ pub struct Pgraft {
     /// What makes the server a poor primary.
     pub impairment: Option<String>,
     /// The cluster version that this node has applied, and the latest one that it supports, such as
-    /// 1.1. Not known of pgraft 1.0.
+    /// 1.3.
     pub cluster_version: Option<String>,
     pub supported_version: Option<String>,
     /// The time of this data on `CLOCK_BOOTTIME`.

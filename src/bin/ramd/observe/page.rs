@@ -7,9 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pgraft::cluster::{Address, Impairment, PgRole, Runner, Version};
+use pgraft::cluster::{Address, Impairment, PgRole, Runner};
 use pgraft::config::Config;
-use pgraft::server::DIVERGED;
 use pgraft::shmem::{
     Fence, FenceMode, MemberView, NodeState, Replication, StatusPage, SysvReader, View,
 };
@@ -60,23 +59,13 @@ impl Page {
         self.presence(id).is_some_and(|presence| presence.runner == Some(Runner::StandIn))
     }
 
-    /// Whether the server of this member has not been restarted since the upgrade to 1.3.
-    pub fn is_before_1_3(&self) -> bool {
-        self.is_member() && self.supported_version < Some(Version::V1_3)
-    }
-
-    /// Whether this node keeps its vote while its server is down.
-    pub fn keeps_vote(&self, settings: &Settings) -> bool {
-        settings.stand_in && self.cluster_version >= Some(Version::V1_2)
-    }
-
     /// Whether a stop of this node's server ends the majority with which another server commits.
     pub fn is_needed_for_majority(&self, settings: &Settings) -> bool {
         // In a switchover, the log names the primary a moment before that leads.
         let is_heard = self.member(self.primary_id).is_some_and(|it| it.reachable == Some(true));
         let will_lead =
             is_heard && self.primary_id != self.node_id && self.reachable > self.voters / 2;
-        !self.keeps_vote(settings)
+        !settings.stand_in
             && (self.leader == self.primary_id || will_lead)
             && self.reachable <= self.voters / 2 + 1
             && !self.lacks_standbys()
@@ -137,11 +126,7 @@ impl Page {
 
     /// Whether pgraft reports that this standby cannot follow the primary.
     pub fn cannot_follow(&self) -> bool {
-        match self.supported_version {
-            Some(_) => self.replication == Some(Replication::Diverged),
-            // The library of pgraft 1.0 runs until the server is restarted after an upgrade.
-            None => self.last_error.contains(DIVERGED),
-        }
+        self.replication == Some(Replication::Diverged)
     }
 
     pub fn member(&self, id: u32) -> Option<&MemberView> {

@@ -43,7 +43,7 @@ fn read(daemon: &Daemon, server: &Address, sql: &str) -> Result<SettingValues> {
     let pair = |mut row: Row| Some((row.first_mut()?.take()?, row.pop()??));
     match query(&Target::member(daemon, server), sql, daemon.settings.probe_timeout) {
         Ok(rows) => Ok(rows.into_iter().filter_map(pair).collect()),
-        // pgraft 1.0 has no settings.
+        // Until `ALTER EXTENSION pgraft UPDATE`, the catalog may lack the function.
         Err(SqlError::Server { sqlstate, .. }) if sqlstate == UNDEFINED_FUNCTION => Ok([].into()),
         Err(error) => Err(Error::Query { server: server.to_string(), error }),
     }

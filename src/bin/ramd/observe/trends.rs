@@ -137,8 +137,7 @@ impl Trends {
 mod tests {
     use super::*;
     use crate::observe::snapshot::ServerStatus;
-    use pgraft::server::DIVERGED;
-    use pgraft::shmem::View;
+    use pgraft::shmem::{Replication, View};
 
     const SECOND: u64 = 1_000_000_000;
 
@@ -182,7 +181,7 @@ mod tests {
         assert_eq!(trends.not_following(&snapshot).as_secs(), 10);
         assert!(!trends.is_recovery_stuck(&snapshot));
         // The standby streams WAL that it cannot replay.
-        let view = View { last_error: DIVERGED.to_owned(), ..View::default() };
+        let view = View { replication: Some(Replication::Diverged), ..View::default() };
         let page = Ok(Page { view, ..Page::default() });
         let mut diverged = Snapshot { page, ..snapshot.clone() };
         observe(&mut trends, &mut diverged, 161..=161, &streaming(8));

@@ -193,7 +193,7 @@ fn check_lag(bytes: u64, bytes_max: u64) -> Result<(), Reason> {
     if bytes > bytes_max { Err(Reason::Behind { bytes }) } else { Ok(()) }
 }
 
-/// Whether the standby is in the rule for commits. In pgraft 1.0, all voters are.
+/// Whether the standby is in the rule for commits.
 pub fn is_synchronous(status: &Status, server: &ServerInfo) -> Result<(), Reason> {
     let in_rule = status.standing(status.snapshot.node_id).map(|own| own.is_synchronous);
     let may_lose = status.page().is_ok_and(|page| page.max_loss_ms > 0);

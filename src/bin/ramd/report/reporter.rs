@@ -1,6 +1,6 @@
 //! What a ramd tells the others about its own node.
 
-use pgraft::cluster::{NoPrimary, Remedy, Version};
+use pgraft::cluster::{NoPrimary, Remedy};
 use pgraft::shmem::FenceMode;
 
 use super::status::Status;
@@ -134,10 +134,6 @@ impl Postgres {
 }
 
 fn no_primary(page: &Page) -> Option<(String, Help)> {
-    // An older library runs until the server is restarted after an upgrade.
-    if page.supported_version < Some(Version::V1_2) && !page.last_error.is_empty() {
-        return Some((page.last_error.clone(), Help::Promote));
-    }
     let why = page.problems.no_primary.as_ref()?;
     let help = match why.remedy() {
         Remedy::Wait | Remedy::Decide => Help::None,

@@ -98,7 +98,7 @@ pub fn none_by_roles(cluster: &Cluster) -> Option<Finding> {
 pub fn best(cluster: &Cluster, occasion: Occasion, tolerated: Option<Obstacle>) -> Option<&Member> {
     let least = cluster.members.iter().map(obstacle).min().filter(|least| *least <= tolerated)?;
     let able = cluster.members.iter().filter(|member| obstacle(member) == least);
-    // A member of an earlier version may not tell its timeline, and a later one may be given up.
+    // The timeline of a member may be unknown, and a later one may be given up.
     let by_timeline = able.clone().all(|it| it.timeline.is_some() && it.branch_lsn.is_none());
     let contenders = able.map(|member| Contender {
         node: member.id,

@@ -107,7 +107,6 @@ fn a_cluster_that_has_chosen_no_mode_gets_auto_with_its_upgrade() {
         world.restart(node);
         world.run_ms(8000);
     };
-    (1..=3).for_each(|node| restart_as(&mut world, node, Version::V1_3));
     let auto = || AdminRequest::SetSettings {
         node: None,
         changes: [("synchronous_mode".to_owned(), Some("auto".to_owned()))].into(),

@@ -1,7 +1,7 @@
 //! Roles of members, and other rules for commits than a majority.
 
 use pgraft::cluster::RoleChange::{self, Delay, Priority, Synchronous, Zone};
-use pgraft::cluster::{AdminRequest, Source, Version};
+use pgraft::cluster::{AdminRequest, Source};
 use pgraft_simulation::{Mix, World, id};
 
 use crate::failover::{
@@ -253,14 +253,4 @@ fn the_other_zone_takes_over_when_that_of_the_primary_is_lost() {
     world.kill(2);
     kill_ahead_of(&mut world, 3);
     assert!(wait_for_any_primary(&mut world) > 3);
-}
-
-#[test]
-fn roles_are_refused_until_all_nodes_know_them() {
-    let mut world = three(7, Mix { upgrades: true, ..servers() });
-    world.set_build(2, Version::LATEST);
-    world.restart(2);
-    world.run_ms(3000);
-    let refusal = world.ask(2, change(3, Priority(0)), 3000).unwrap_err();
-    assert!(refusal.message.contains("pgraft 1.1"), "{refusal:?}");
 }

@@ -1,6 +1,6 @@
 //! Nodes that vote without a server: witnesses and stand-ins.
 
-use pgraft::cluster::{AdminRequest, Runner, Version};
+use pgraft::cluster::{AdminRequest, Runner};
 use pgraft_simulation::{Mix, World};
 
 use crate::failover::{
@@ -96,13 +96,4 @@ fn neither_a_stand_in_nor_a_witness_delays_a_failover() {
             assert!(world.now_ns - killed_ns < 500_000_000, "seed {seed}");
         }
     }
-}
-
-#[test]
-fn nobody_stands_in_while_a_member_would_misunderstand_that() {
-    let mut world = three(3, Mix { stand_ins: true, upgrades: true, ..servers() });
-    world.set_build(2, Version::LATEST);
-    world.kill(2);
-    world.run_ms(1000);
-    assert_eq!(world.runner(2), None);
 }

@@ -3,16 +3,16 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use pgraft::cluster::{Change, Command, Runner, Version};
+use pgraft::cluster::{AdminRequest, Change, Command, RoleChange, Runner, Version};
 use pgraft::raft::{AppendResult, Body, Entry, Message};
 use pgraft::shmem::NodeState;
 use pgraft::wire::Packet;
-use pgraft_simulation::{Mix, World, command_of};
+use pgraft_simulation::{Mix, World, command_of, id};
 
-use crate::failover::servers;
-use crate::{add, roles, three_with};
+use crate::failover::{servers, wait_for_any_primary, wait_for_primary};
+use crate::{add, remove, roles, three_with};
 
-/// Three nodes with pgraft 1.0 that take a snapshot after every ten entries.
+/// Three nodes with the last release that take a snapshot after every ten entries.
 fn three_old(seed: u64) -> World {
     let mix = Mix { upgrades: true, snapshot_entries: 10, keep_entries: 0, ..Mix::calm() };
     three_with(seed, Mix { lasts_ns: 100_000_000, ..mix })
@@ -60,19 +60,15 @@ fn a_cluster_is_founded_at_the_latest_version_of_its_founders() {
 
 #[test]
 fn founders_of_different_versions_agree_on_the_cluster_version() {
-    for older in [Version::V1_0, Version::V1_2] {
-        for old in 1..=3 {
-            let mut world = World::calm(old.into(), Mix::calm());
-            world.boot(old, &[1, 2, 3]);
-            world.kill(old);
-            world.set_build(old, older);
-            for node in 1..=3 {
-                world.boot(node, &[1, 2, 3]);
-            }
-            world.wait_for_leader();
-            world.run_ms(1500);
-            assert_eq!(versions(&world), [older; 3]);
+    for old in 1..=3 {
+        let mut world = World::calm(old.into(), Mix::calm());
+        for node in 1..=3 {
+            let build = if node == old { Version::LAST_RELEASE } else { Version::LATEST };
+            world.boot_as(node, &[1, 2, 3], build);
         }
+        world.wait_for_leader();
+        world.run_ms(1500);
+        assert_eq!(versions(&world), [Version::LAST_RELEASE; 3]);
     }
 }
 
@@ -83,18 +79,54 @@ fn the_cluster_version_is_raised_once_all_members_support_it() {
     for node in [one, leader] {
         restart_as(&mut world, node, Version::LATEST);
         put(&mut world, 25);
-        assert_eq!(versions(&world), [Version::V1_0; 3]);
+        assert_eq!(versions(&world), [Version::LAST_RELEASE; 3]);
     }
     // A learner counts, too, even if it has never connected.
     assert!(world.ask(one, add(4), 2000).unwrap().value);
     restart_as(&mut world, other, Version::LATEST);
-    assert_eq!(versions(&world), [Version::V1_0; 3]);
+    assert_eq!(versions(&world), [Version::LAST_RELEASE; 3]);
     world.boot(4, &[1, 2, 3]);
     world.run_ms(3000);
-    assert_eq!(versions(&world), [Version::V1_0; 3]);
+    assert_eq!(versions(&world), [Version::LAST_RELEASE; 3]);
     restart_as(&mut world, 4, Version::LATEST);
     assert_eq!(versions(&world), [Version::LATEST; 3]);
     assert_eq!(world.cluster(4).version, Version::LATEST);
+}
+
+/// Node 1 has written the log with an earlier release. Node 4 is down, so the version cannot rise.
+#[test]
+fn a_log_of_each_release_works_until_its_version_can_rise() {
+    for stored in [Version::V1_0, Version::V1_1, Version::V1_2] {
+        for other in [Version::LAST_RELEASE, Version::LATEST] {
+            let mix = Mix { stand_ins: true, snapshot_entries: 10, keep_entries: 0, ..servers() };
+            let mut world = World::calm(1, mix);
+            world.boot_as(1, &[1], stored);
+            wait_for_primary(&mut world, 1);
+            put(&mut world, 25);
+            for node in 2..=4 {
+                assert!(world.ask(1, add(node), 2000).unwrap().value);
+            }
+            restart_as(&mut world, 1, Version::LATEST);
+            world.boot_as(2, &[1], other);
+            world.boot_as(3, &[1], Version::LATEST);
+            world.run_ms(8000);
+            assert_eq!(versions(&world), [stored; 3]);
+
+            let changes = vec![RoleChange::Priority(2)];
+            let answer = world.ask(1, AdminRequest::SetRoles { node: id(3), changes }, 3000);
+            let is_refused = answer.is_err_and(|it| it.message.contains("to run pgraft 1.1"));
+            assert_eq!(is_refused, stored == Version::V1_0);
+
+            world.kill(1);
+            let primary = wait_for_any_primary(&mut world);
+            world.run_ms(1000);
+            assert_eq!(world.runner(1), Some(Runner::StandIn));
+            world.restart(1);
+            assert!(world.ask(primary, remove(4), 2000).unwrap().value);
+            world.run_ms(8000);
+            assert_eq!(versions(&world), [other; 3]);
+        }
+    }
 }
 
 #[test]
@@ -106,10 +138,10 @@ fn an_upgrade_can_be_undone_until_the_last_node_is_upgraded() {
     // The log of these nodes begins with a snapshot that they took.
     put(&mut world, 25);
     for node in [1, 2] {
-        restart_as(&mut world, node, Version::V1_0);
+        restart_as(&mut world, node, Version::LAST_RELEASE);
     }
     put(&mut world, 5);
-    assert_eq!(versions(&world), [Version::V1_0; 3]);
+    assert_eq!(versions(&world), [Version::LAST_RELEASE; 3]);
 }
 
 #[test]
@@ -121,7 +153,7 @@ fn a_node_below_the_cluster_version_does_not_start_or_join() {
     assert_eq!(versions(&world), [Version::LATEST; 3]);
     let (_, node, _) = roles(&world);
     world.kill(node);
-    world.set_build(node, Version::V1_0);
+    world.set_build(node, Version::LAST_RELEASE);
     assert!(!world.start(node), "it cannot read its log");
     // The simulated operator installs the latest version.
     world.run_ms(3000);
@@ -134,6 +166,7 @@ fn a_node_below_the_cluster_version_does_not_start_or_join() {
     let view = world.view(4);
     assert_eq!(view.state, NodeState::Error);
     assert!(view.last_error.contains("needs a later version of pgraft"), "{}", view.last_error);
+    assert!(view.last_error.contains("or stop all nodes"), "{}", view.last_error);
     restart_as(&mut world, 4, Version::LATEST);
     assert_eq!(world.view(4).state, NodeState::Member);
 }
@@ -167,7 +200,7 @@ fn a_node_stops_at_an_entry_of_a_later_version_and_continues_after_its_upgrade()
         raft.entry(raft.last().index).is_some_and(sets_version)
     };
     assert!(has_entry(&world, leader));
-    restart_as(&mut world, node, Version::V1_0);
+    restart_as(&mut world, node, Version::LAST_RELEASE);
     sent.set(Some(world.raft(leader).last().index));
     world.wait_for("the node has the entry", 5000, |world| has_entry(world, node));
     let (term, commit) = (world.raft(node).term(), world.raft(node).last().index);

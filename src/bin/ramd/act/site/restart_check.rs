@@ -54,7 +54,7 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     threads::spawn("ramd restart", run)
 }
 
-/// Why the primary of the other site would not restart. ramd 1.2 does not write the file.
+/// Why the primary of the other site would not restart.
 pub fn obstacle(primary: &Target, timeout: Duration) -> Option<String> {
     let sql = format!(
         "SELECT CASE WHEN modification < now() - interval '6 s' THEN 'its ramd does not run' \

@@ -23,7 +23,7 @@ pub fn are_held(daemon: &Daemon) -> bool {
 pub fn hold(daemon: &Daemon, servers: &[Address]) -> Result<()> {
     set(daemon, Some("on"))?;
     let deadline = Instant::now() + TIMEOUT;
-    // The library of pgraft 1.2 lacks the setting.
+    // A server without pgraft lacks the setting.
     let sql = format!("SELECT coalesce(current_setting('{HOLD_SUBSCRIPTIONS}', true), 'off')");
     for server in servers {
         let value = || query(&Target::member(daemon, server), &sql, daemon.settings.probe_timeout);

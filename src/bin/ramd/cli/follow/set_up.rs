@@ -44,9 +44,7 @@ pub fn run(files: &Files, names: &[String], connection: &Connection) -> Result<E
     let given = Connection { token_file: None, ..given };
     let client = Client::without_context(&given)?;
     let members = client.with_members()?;
-    let watch: Watch = members
-        .read("/api/v1/watch")
-        .map_err(|failure| failure.hint("All nodes need pgraft 1.3."))?;
+    let watch: Watch = members.read("/api/v1/watch")?;
     // The nodes may belong to two sites, and each knows only the members of its own.
     let (mut urls, answers) = (client.urls().to_vec(), client.answers()?);
     for url in answers.iter().flat_map(|(_, it)| &it.members).filter_map(|it| it.api_url.clone()) {

@@ -235,8 +235,8 @@ pub(super) fn writer(cluster: &Cluster) -> Option<&Member> {
     members().find(accepts).or_else(|| members().find(leads))
 }
 
-/// Whether too few standbys have received a commit that waits on `primary`. pgraft 1.2 does not
-/// report that, and no version does for the administrator's own `synchronous_standby_names`.
+/// Whether too few standbys have received a commit that waits on `primary`. pgraft does not
+/// report that for the administrator's own `synchronous_standby_names`.
 fn lack_awaited_wal(cluster: &Cluster, primary: &Member) -> bool {
     let Some(lsn) = primary.awaited_lsn else { return false };
     // The link may have broken between the commit and its confirmation.
