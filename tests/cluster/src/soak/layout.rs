@@ -220,7 +220,9 @@ impl Soak<'_> {
         let members = layout.sites[site].iter().chain(&layout.witness);
         let peers = Vec::from_iter(members.map(|id| self.node(*id).raft_address()));
         let passfile = node.write_private("passfile", &format!("*:*:*:pgraft:{PASSWORD}\n"))?;
-        let conninfo = format!("user=pgraft passfile={}", passfile.display());
+        // The servers trust each other, so they cannot prove that they know the password.
+        let conninfo =
+            format!("user=pgraft passfile={} channel_binding=disable", passfile.display());
         let mut changes = vec![("replication_conninfo", conninfo.as_str())];
         let peers = peers.join(",");
         if layout.sites.len() > 1 {
