@@ -94,7 +94,11 @@ fn run(server: &Inner, accepted: &Accepted<Turn>, from: SocketAddr) {
     let deadline = Instant::now() + server.limits.request;
     let choose = |name: Option<&str>| server.service.certificate(name).or(server.tls_config());
     let refuse_plain = |why| refuse(server, &mut Stream::plain(socket), &Bad::new(400, why));
-    let stream = match Stream::accept(socket, deadline, choose) {
+    let stream = match server.service.has_certificates() || server.tls_config().is_some() {
+        true => Stream::accept(socket, deadline, choose),
+        false => Ok(Stream::plain(socket)),
+    };
+    let stream = match stream {
         Ok(stream) if stream.is_encrypted() || server.tls_config().is_none() => stream,
         Ok(_) => return refuse_plain("this port requires HTTPS: use a URL with https://"),
         Err(NoStream::NoCertificate) => return refuse_plain("this port does not use TLS"),

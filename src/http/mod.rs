@@ -79,6 +79,11 @@ pub trait Service: Send + Sync + 'static {
     /// Returns the response to a request.
     fn answer(&self, request: &Request) -> Response;
 
+    /// Whether [`Service::certificate`] may return one.
+    fn has_certificates(&self) -> bool {
+        false
+    }
+
     /// Returns the TLS configuration for a client that asks for this name. `None`: that of the
     /// server, if it has one.
     fn certificate(&self, _server_name: Option<&str>) -> Option<Arc<ServerConfig>> {

@@ -260,6 +260,10 @@ impl Service for ApiService {
         response
     }
 
+    fn has_certificates(&self) -> bool {
+        true
+    }
+
     fn certificate(&self, server_name: Option<&str>) -> Option<Arc<ServerConfig>> {
         certificates::choose(&self.0, server_name)
     }
