@@ -330,20 +330,20 @@ demo:
 	@[ -x /usr/sbin/pgbouncer ] || .ci/need-packages pgbouncer
 	@$(WITH_PGRAFT) cargo run --quiet --locked -p pgraft-cluster --bin demo
 
-# Injects random faults into PostgreSQL servers with clients. Needs root:
-#   make chaos MINUTES=20 MODE=quorum  with that synchronous_mode; also MODE=async
+# Injects random faults into servers with clients: `make soak SHAPE=chaos` on one version of
+# PostgreSQL. Needs root:
+#   make chaos MINUTES=20 MODE=quorum  with that synchronous_mode; also MODE=auto and MODE=async
 #   make chaos SEED=17 ROUNDS=3        repeats the faults of a seed
-#   make chaos MODE=stalls             stops servers for a moment, which must not move the primary
-#   make chaos SHAPE=witness           the same as make soak SHAPE=witness; also SHAPE=sites
+#   make chaos SHAPE=stalls            stops servers for a moment, which must not move the primary
 export MODE ROUNDS SHAPE
 chaos:
 	@[ -x /usr/sbin/ip ] || [ -x /sbin/ip ] || .ci/need-packages iproute2
-	@$(if $(SHAPE),$(MAKE) soak,$(WITH_PGRAFT) cargo run --quiet --locked -p pgraft-cluster --bin chaos)
+	@$(WITH_PGRAFT) SHAPE=$(or $(SHAPE),chaos) cargo run --quiet --locked -p pgraft-cluster --bin soak
 
 # A random administrator at random clusters (docs/testing.md). Needs root:
 #   make soak MINUTES=120              new seeds, until one finds a fault
 #   make soak SEED=17 ONLY=3,12        repeats some parts of a seed
-#   make soak BUILD=d7f967c KEEP_GOING=1    counts the faults of an earlier commit
+#   make soak BUILD=0fbad0d4 KEEP_GOING=1    counts the faults of an earlier commit
 MAJORS = 17 18 19
 soak:
 	@.ci/need-test-tools

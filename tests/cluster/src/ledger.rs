@@ -110,6 +110,14 @@ impl Ledger {
         later.min_by_key(|ack| ack.acked_ns).copied()
     }
 
+    /// The longest time without an acknowledged commit, between these times.
+    pub fn longest_pause_ms(&self, since_ns: u64, until_ns: u64) -> f64 {
+        let all = self.acks().into_iter().map(|ack| ack.acked_ns);
+        let later = all.filter(|at| (since_ns..=until_ns).contains(at));
+        let times = Vec::from_iter([since_ns].into_iter().chain(later));
+        times.windows(2).map(|pair| ms_between(pair[0], pair[1])).fold(0.0, f64::max)
+    }
+
     /// The last acknowledged commit.
     pub fn last(&self) -> Option<Ack> {
         self.book().acks.last().copied()

@@ -158,29 +158,6 @@ impl Node {
         Pid::from_raw(pid).filter(|_| command.contains(&conf))
     }
 
-    /// Whether a ramd that was started by [`Node::daemonize_ramd`] runs.
-    pub(crate) fn is_ramd_running(&self) -> bool {
-        self.ramd_process().is_some()
-    }
-
-    /// Starts ramd in the background, unless it runs.
-    pub fn daemonize_ramd(&self) -> Result<()> {
-        if self.is_ramd_running() {
-            return Ok(());
-        }
-        self.configure_ramd("")?;
-        let pid_file = format!("--pid-file={}", self.ramd_pid_file().display());
-        let output = self.run_ramd(&["--daemonize", &pid_file])?;
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(Failure::new(format!(
-                "ramd of node {}: {}",
-                self.id(),
-                String::from_utf8_lossy(&output.stderr).trim()
-            ))),
-        }
-    }
-
     /// Ends the ramd in the background, and waits until it has ended.
     pub fn end_ramd(&self) -> Result<()> {
         let Some(pid) = self.ramd_process() else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! The variables of `make chaos` and `make soak`.
+//! The variables of `make soak`.
 
 use std::str::FromStr;
 

@@ -36,10 +36,12 @@ pub enum Kind {
     Prepared,
     /// A single INSERT with parameters, by the extended protocol.
     Extended,
+    /// A single INSERT in a session that a switchover does not hold while other transactions end.
+    Unheld,
 }
 
 impl Kind {
-    /// All kinds.
+    /// The kinds of applications.
     pub const ALL: [Kind; 4] = [Kind::Insert, Kind::Block, Kind::Prepared, Kind::Extended];
 }
 
@@ -216,7 +218,10 @@ impl Writer {
 
     fn connect(&self) -> Result<Session> {
         let (host, port) = (&self.host, self.port);
-        let mut session = Session::connect_within(CONNECT_AT_MOST, host, port, "postgres")?;
+        let mut session = match self.kind {
+            Kind::Unheld => Session::observe(host, port)?,
+            _ => Session::connect_within(CONNECT_AT_MOST, host, port, "postgres")?,
+        };
         // Standbys log every refused statement.
         session.run("SET log_min_messages = fatal")?;
         Ok(session)
@@ -227,7 +232,7 @@ impl Writer {
         let key = (self.client, self.next.fetch_add(1, Ordering::Relaxed));
         let sent_ns = now_ns();
         let outcome = match self.kind {
-            Kind::Insert => self.insert(session, key, sent_ns),
+            Kind::Insert | Kind::Unheld => self.insert(session, key, sent_ns),
             Kind::Block => self.block(session, key, sent_ns),
             Kind::Prepared => self.prepare(session, key, sent_ns),
             Kind::Extended => self.extended(session, key, sent_ns),

@@ -3,51 +3,39 @@
 
 use std::time::Duration;
 
-use pgraft_cluster::chaos::{Chaos, Fault, Mode, Outcome, Round, Target};
+use pgraft_cluster::chaos::{Fault, Mode};
 use pgraft_cluster::check::SOON;
-use pgraft_cluster::{Cluster, Failure, Options, Result, WalFault, with};
+use pgraft_cluster::soak::{Outcome, Round, Story, Who};
+use pgraft_cluster::{Cluster, Options, WalFault, with};
 
 /// Longer than the lease and an election.
 const LONG: Duration = Duration::from_secs(3);
 /// Longer than `failover_grace_ms`, too.
 const LONGER: Duration = Duration::from_secs(8);
 
-/// Runs a round, and checks by `struck` that the fault had its effect.
-fn play(
-    chaos: &mut Chaos,
-    fault: Fault,
-    hold: Duration,
-    struck: impl Fn(&Chaos, &Outcome) -> bool,
-) -> Result<()> {
-    let round = Round::of(fault, Target::Primary, hold);
-    let played = chaos.play(&round);
-    let outcome = played.map_err(|failure| Failure::new(format!("{round}: {failure}")))?;
-    println!("{round}\n      {outcome}");
-    let holds = struck(chaos, &outcome);
-    chaos.expect(holds, &format!("{round}: {outcome}"))
-}
+/// Whether a fault has had its effect.
+type Effect = fn(&Outcome, &Cluster) -> bool;
 
 #[test]
 fn full_and_hanging_disks_of_a_primary_lose_no_commit() {
-    let all = || -> Result<()> {
-        let mut chaos = Chaos::begin("wal-disk", 3, Mode::Quorum, false, 1)?;
-        play(&mut chaos, Fault::WalFull, LONG, |chaos, outcome| {
-            let log = chaos.cluster().node(outcome.before).log();
+    let cases: [(Fault, Duration, Effect); 4] = [
+        (Fault::WalFull, LONG, |outcome, cluster| {
+            let log = cluster.node(outcome.before).log();
             log.contains("PANIC") && log.contains("No space left on device")
-        })?;
+        }),
         // Commits wait for the disk, but not much longer than `stall_timeout_ms`.
-        play(&mut chaos, Fault::WalHangs, LONG, |_, outcome| {
-            let waited = outcome.gap_ms >= LONG.as_secs_f64() * 900.0;
+        (Fault::WalHangs, LONG, |outcome, _| {
+            let waited = outcome.pause_ms >= LONG.as_secs_f64() * 900.0;
             waited && outcome.before == outcome.after
-        })?;
-        play(&mut chaos, Fault::WalHangs, LONGER, |_, outcome| outcome.before != outcome.after)?;
+        }),
+        (Fault::WalHangs, LONGER, |outcome, _| outcome.before != outcome.after),
         // The worker fails, but PostgreSQL responds, so the failover waits for a while.
-        play(&mut chaos, Fault::DiskHangs, LONGER, |_, outcome| outcome.before != outcome.after)?;
-        chaos.end().map(drop)
-    };
-    if let Err(failure) = all() {
-        panic!("{failure}");
-    }
+        (Fault::DiskHangs, LONGER, |outcome, _| outcome.before != outcome.after),
+    ];
+    let rounds = cases.map(|(fault, hold, _)| Round::of(None, &[(fault, Who::Primary)], hold));
+    Story::of(905, Mode::Quorum, false, rounds.into())
+        .play_checking(&|index, outcome, cluster| cases[index].2(outcome, cluster))
+        .unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 #[test]

@@ -30,13 +30,24 @@ fn writing(cluster: &Cluster) -> Result<(u32, Writers)> {
     Ok((primary, writers))
 }
 
+/// Lets ramds repair the servers beside the primary, and returns its id. The ramds end afterwards.
+fn repair(cluster: &Cluster) -> Result<u32> {
+    cluster.await_primary(SOON)?;
+    let _ramds = cluster.start_ramds("")?;
+    // A late effect of a fault may change the primary.
+    wait_for("all standbys stream", 2 * REPAIRED, || {
+        let primary = cluster.await_primary(SOON)?;
+        cluster.await_streaming(primary, Duration::from_secs(5)).map(|()| Some(primary))
+    })
+}
+
 /// Repairs the cluster, and checks that no commit is lost.
 fn nothing_is_lost(cluster: &mut Cluster, writers: Writers) -> Result<()> {
-    let (primary, rejoined) = cluster.recover()?;
+    let primary = repair(cluster)?;
     writers.ledger().await_commit(primary, SOON)?;
     let ledger = writers.stop()?;
     let verdict = ledger.compare(cluster.node(primary))?;
-    println!("{verdict}; {rejoined:?}; {}", ledger.failures_in_words());
+    println!("{verdict}; {}", ledger.failures_in_words());
     expect(verdict.is_one_history() && verdict.lost.is_empty(), || verdict.to_string())
 }
 
@@ -194,7 +205,7 @@ fn a_cluster_survives_repeated_restarts_of_all_servers() {
                 })?;
             }
         }
-        let (primary, _) = cluster.recover()?;
+        let primary = repair(cluster)?;
         writers.ledger().await_commit(primary, SOON)?;
 
         let mut random = Random::new(seed());

@@ -30,14 +30,25 @@ fn wishes() -> Result<Wishes> {
     let install = |pg_config: PathBuf| {
         Ok((Install::find_at(Some(&pg_config), &Account::choose()?)?.major, pg_config))
     };
-    let shapes =
-        [("servers", Shape::Servers), ("witness", Shape::Witness), ("sites", Shape::Sites)];
+    let shapes = [
+        ("servers", Shape::Servers),
+        ("witness", Shape::Witness),
+        ("sites", Shape::Sites),
+        ("chaos", Shape::Chaos),
+        ("stalls", Shape::Stalls),
+    ];
+    let nodes = number("NODES", 3)?;
+    if !(2..=8).contains(&nodes) {
+        return Err(Failure::new("NODES must be 2 to 8"));
+    }
     Ok(Wishes {
         installs: std::env::args_os()
             .skip(1)
             .map(|it| install(it.into()))
             .collect::<Result<_>>()?,
         release: variable("RELEASE_PG_CONFIG").map(PathBuf::from),
+        nodes: Some(nodes),
+        fault: variable("FAULT").unwrap_or_default(),
         shape: choice("SHAPE", &shapes)?,
         mode: choice(
             "MODE",
@@ -60,7 +71,11 @@ fn run() -> Result<()> {
         only.transpose().map_err(|_| Failure::new("ONLY must be numbers, such as 3,12"))?;
     let (mut played, mut faults) = (0, BTreeMap::<String, Vec<u64>>::new());
     for seed in (first..).take_while(|seed| *seed == first || Instant::now() < until) {
-        let story = Story::draw(seed, &wishes);
+        let mut story = Story::draw(seed, &wishes);
+        if story.rounds.is_empty() {
+            return Err(Failure::new(format!("no fault has \"{}\" in its name", wishes.fault)));
+        }
+        story.rounds.truncate(number("ROUNDS", usize::MAX)?);
         let story = only.as_ref().map_or(story.clone(), |parts| story.only(parts));
         println!("\nsoak: SEED={seed}");
         played += 1;

@@ -15,11 +15,10 @@ use crate::process::Process;
 use crate::random::Random;
 use crate::{Cluster, Failure, Node, Result, Session, wait_for};
 
-use super::plan::Target;
 use super::strike::begin;
 
 /// A table that is created before the first round.
-pub(super) const TABLES: &str = "CREATE TABLE busy AS SELECT generate_series(1, 1000) AS a;
+pub(crate) const TABLES: &str = "CREATE TABLE busy AS SELECT generate_series(1, 1000) AS a;
                                  CREATE TABLE loaded (a int, b text)";
 /// About 60 MB of WAL, a second or two.
 const LOAD: &str = "TRUNCATE loaded;
@@ -62,25 +61,22 @@ pub struct Condition {
 
 impl Condition {
     /// Every other round has a condition. Always draws as many random numbers.
-    pub(super) fn draw(random: &mut Random, nodes: usize) -> Option<Condition> {
+    pub(crate) fn draw(random: &mut Random, nodes: usize) -> Option<Condition> {
         let activity = ACTIVITIES[random.index(ACTIVITIES.len())];
         let standby = random.index(nodes - 1);
         let standby = (random.below(2) == 0).then_some(standby);
         (random.below(2) == 0).then_some(Condition { activity, standby })
     }
 
-    /// The same condition, but for another standby than the affected one, if there is another.
-    pub(super) fn beside(self, affected: Target, nodes: usize) -> Condition {
-        match affected {
-            Target::Standby(number) => {
-                Condition { standby: Some((number + 1) % (nodes - 1)), ..self }
-            }
-            Target::Primary => self,
-        }
+    /// The ids of the standbys that it concerns.
+    pub(crate) fn standbys(self, cluster: &Cluster, primary: u32) -> Vec<u32> {
+        let standbys = cluster.nodes().iter().map(Node::id).filter(|id| *id != primary);
+        let chosen = |at: usize| self.standby.is_none_or(|standby| standby == at);
+        standbys.enumerate().filter(|(at, _)| chosen(*at)).map(|(_, id)| id).collect()
     }
 
     /// Whether standbys may lack more than the most recent WAL.
-    pub(super) fn delays_replication(self) -> bool {
+    pub(crate) fn delays_replication(self) -> bool {
         !matches!(self.activity, Activity::Query)
     }
 }
@@ -103,7 +99,7 @@ impl fmt::Display for Condition {
 
 /// A condition that must be ended after the faults.
 #[derive(Default)]
-pub(super) struct Running {
+pub(crate) struct Running {
     backups: Vec<(Child, PathBuf)>,
     queries: Vec<Session>,
     /// The primary whose `pg_hba.conf` begins with these lines.
@@ -113,10 +109,7 @@ pub(super) struct Running {
 impl Running {
     /// Begins the condition on a healthy cluster.
     pub fn begin(cluster: &mut Cluster, condition: Condition, primary: u32) -> Result<Running> {
-        let standbys = cluster.nodes().iter().map(Node::id).filter(|id| *id != primary);
-        let chosen = |at: usize| condition.standby.is_none_or(|standby| standby == at);
-        let ids: Vec<u32> =
-            standbys.enumerate().filter(|(at, _)| chosen(*at)).map(|(_, id)| id).collect();
+        let ids = condition.standbys(cluster, primary);
         let mut running = Running::default();
         match condition.activity {
             Activity::Clone => {

@@ -5,17 +5,13 @@ use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
-use serde_json::Value;
-
 use crate::account::remove_folder;
 use crate::api::Api;
 use crate::random::Random;
-use crate::{Cluster, Failure, Node, Result, wait_for};
+use crate::{Cluster, Failure, Result, wait_for};
 
 /// A copy of a small database takes a second, if the primary answers.
 const COPIED_AT_MOST: Duration = Duration::from_secs(20);
-/// ramd may have to wait for a primary, and then makes another copy.
-const REPAIRED_AT_MOST: Duration = Duration::from_secs(90);
 /// The age of restored data.
 const AGE_MS: [u64; 2] = [500, 3000];
 
@@ -24,7 +20,6 @@ const AGE_MS: [u64; 2] = [500, 3000];
 /// the new server meanwhile.
 pub(super) fn reinitialize(cluster: &Cluster, id: u32) -> Result<()> {
     let node = cluster.node(id);
-    node.daemonize_ramd()?;
     let old = node.postmaster();
     let path = format!("/api/v1/nodes/{id}/reinit?wait=false");
     wait_for("ramd accepts the request", COPIED_AT_MOST, || {
@@ -38,24 +33,9 @@ pub(super) fn reinitialize(cluster: &Cluster, id: u32) -> Result<()> {
     Ok(())
 }
 
-/// Ends the ramd of [`reinitialize`] when the data directory is complete.
-pub(super) fn end_ramd(node: &mut Node) -> Result<()> {
-    if !node.is_ramd_running() {
-        return Ok(());
-    }
-    wait_for("ramd has repaired the server", REPAIRED_AT_MOST, || {
-        let state: Value = serde_json::from_str(&node.ramd_state_file()).unwrap_or_default();
-        Ok((state["repair"] == "none" && node.is_running()).then_some(()))
-    })?;
-    node.end_ramd()?;
-    // The old server was a child of this process, but the new one is not.
-    node.reap();
-    node.old_data().iter().try_for_each(|folder| remove_folder(folder))
-}
-
 /// Restores the data from some seconds ago, as from a snapshot of the disk. `raft_data_dir` is not
 /// part of it. The server stays down.
-pub(crate) fn restore(cluster: &mut Cluster, id: u32, random: &mut Random) -> Result<()> {
+pub(super) fn restore(cluster: &mut Cluster, id: u32, random: &mut Random) -> Result<()> {
     let node = cluster.node_mut(id);
     let (data, snapshot) = (node.data(), node.place.folder.join("snapshot"));
     remove_folder(&snapshot)?;

@@ -1,6 +1,4 @@
-//! The faults, and how often they are drawn.
-
-use std::fmt;
+//! The faults, and the commands that cause them.
 
 /// A fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,54 +74,6 @@ pub enum Fault {
     Transfer,
 }
 
-/// All faults. Those that are listed twice are twice as frequent.
-pub(super) const FAULTS: [Fault; 44] = [
-    Fault::KillPostmaster,
-    Fault::KillPostmaster,
-    Fault::KillWorker,
-    Fault::KillAll,
-    Fault::KillAll,
-    Fault::PowerCut,
-    Fault::PowerCut,
-    Fault::StopPostmaster,
-    Fault::StopWorker,
-    Fault::StopBackends,
-    Fault::StopBackends,
-    Fault::StopAll,
-    Fault::StopAll,
-    Fault::PauseMachine,
-    Fault::PauseMachine,
-    Fault::Isolate,
-    Fault::Isolate,
-    Fault::CutOut,
-    Fault::CutIn,
-    Fault::CutFromOne,
-    Fault::Flap,
-    Fault::RestartStorm,
-    Fault::DiskFull,
-    Fault::DiskHangs,
-    Fault::WalFull,
-    Fault::WalHangs,
-    Fault::WalHangs,
-    Fault::FreezeDisk,
-    Fault::ReplayHangs,
-    Fault::PauseReplay,
-    Fault::ArchiveHangs,
-    Fault::StopHangs,
-    Fault::StopSmart,
-    Fault::Reinitialize,
-    Fault::Reinitialize,
-    Fault::Restore,
-    Fault::Restore,
-    Fault::ResetNames,
-    Fault::ResetAll,
-    Fault::OtherMode,
-    Fault::OtherMode,
-    Fault::ShortTimeout,
-    Fault::StopFast,
-    Fault::Transfer,
-];
-
 impl Fault {
     /// Whether the fault is a planned operation, which never loses commits.
     pub(crate) fn is_planned(self) -> bool {
@@ -136,53 +86,64 @@ impl Fault {
     }
 
     /// Whether the fault is for standbys only.
-    pub(super) fn needs_standby(self) -> bool {
+    pub(crate) fn needs_standby(self) -> bool {
         self.replaces_data()
             || matches!(self, Fault::OtherMode | Fault::ReplayHangs | Fault::PauseReplay)
     }
 
     /// Whether a standby loses WAL that it has confirmed. Only one standby may, and no primary.
-    pub(super) fn replaces_data(self) -> bool {
+    pub(crate) fn replaces_data(self) -> bool {
         matches!(self, Fault::Reinitialize | Fault::Restore)
     }
-}
 
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Fault::KillPostmaster => "kill postmaster",
-            Fault::KillWorker => "kill worker",
-            Fault::KillAll => "kill all",
-            Fault::PowerCut => "power cut, last to start is",
-            Fault::StopPostmaster => "freeze postmaster",
-            Fault::StopWorker => "freeze worker",
-            Fault::StopBackends => "freeze backends",
-            Fault::StopAll => "freeze all",
-            Fault::PauseMachine => "pause machine of",
-            Fault::Isolate => "isolate",
-            Fault::CutOut => "cut out of",
-            Fault::CutIn => "cut into",
-            Fault::CutFromOne => "cut from one",
-            Fault::Flap => "flap",
-            Fault::RestartStorm => "restart storm",
-            Fault::DiskFull => "disk full",
-            Fault::DiskHangs => "disk hangs",
-            Fault::WalFull => "WAL full",
-            Fault::WalHangs => "WAL hangs",
-            Fault::FreezeDisk => "freeze file system of",
-            Fault::ReplayHangs => "replay hangs on",
-            Fault::PauseReplay => "pause replay of",
-            Fault::ArchiveHangs => "archive hangs, also for",
-            Fault::StopHangs => "shutdown hangs on",
-            Fault::StopSmart => "stop smart",
-            Fault::Reinitialize => "reinitialize",
-            Fault::Restore => "restore old data of",
-            Fault::ResetNames => "reset synchronous standbys of",
-            Fault::ResetAll => "reset all settings of",
-            Fault::OtherMode => "switchover with other synchronous_mode to",
-            Fault::ShortTimeout => "restart with short election timeout",
-            Fault::StopFast => "stop fast",
-            Fault::Transfer => "transfer",
-        })
+    /// The command that causes the fault, for the transcript.
+    pub(crate) fn command(self) -> &'static str {
+        match self {
+            Fault::KillPostmaster => "kill -KILL $POSTMASTER",
+            Fault::KillWorker => "kill -KILL $PGRAFT_WORKER",
+            Fault::KillAll => "pkill -KILL postgres",
+            Fault::StopPostmaster => "kill -STOP $POSTMASTER",
+            Fault::StopWorker => "kill -STOP $PGRAFT_WORKER",
+            Fault::StopBackends => "kill -STOP $SOME_BACKENDS",
+            Fault::StopAll => "pkill -STOP postgres",
+            Fault::PauseMachine => "# the hypervisor pauses the machine",
+            Fault::Isolate => {
+                "iptables -A INPUT -s $NODES -j DROP; iptables -A OUTPUT -d $NODES -j DROP"
+            }
+            Fault::CutOut => "iptables -A OUTPUT -d $NODES -j DROP",
+            Fault::CutIn => "iptables -A INPUT -s $NODES -j DROP",
+            Fault::CutFromOne => {
+                "iptables -A INPUT -s $ONE -j DROP; iptables -A OUTPUT -d $ONE -j DROP"
+            }
+            Fault::Flap => "# the network fails five times for 150 ms",
+            Fault::DiskFull => "# the disk of raft_data_dir is full",
+            Fault::DiskHangs => "# the disk of raft_data_dir hangs",
+            Fault::WalFull => "# the disk of pg_wal is full",
+            Fault::WalHangs => "# the disk of pg_wal hangs",
+            Fault::ReplayHangs => "kill -STOP $STARTUP_PROCESS",
+            Fault::PauseReplay => "psql -c 'SELECT pg_wal_replay_pause()'",
+            Fault::ArchiveHangs => "# the WAL archive hangs",
+            Fault::StopHangs => "kill -STOP $AN_AUXILIARY_PROCESS; pg_ctl stop -W",
+            Fault::StopSmart => "pg_ctl stop -W -m smart",
+            Fault::StopFast => "pg_ctl stop -W",
+            Fault::ResetNames => {
+                "psql -c 'ALTER SYSTEM RESET synchronous_standby_names'; pg_ctl reload"
+            }
+            Fault::ResetAll => "psql -c 'ALTER SYSTEM RESET ALL'; pg_ctl reload",
+            Fault::FreezeDisk => {
+                "fsfreeze --freeze $OWN_FILE_SYSTEM; sleep $SOME; fsfreeze --unfreeze …"
+            }
+            Fault::RestartStorm => "repeat 4 { kill -KILL $POSTMASTER; sleep $A_MOMENT }",
+            Fault::ShortTimeout => {
+                "echo raft_election_timeout_ms = 400 >>pgraft.conf; pkill -KILL postgres"
+            }
+            Fault::OtherMode => {
+                "# pgraft.conf gets the other synchronous_mode, and a switchover leads here"
+            }
+            Fault::Transfer => "psql -c \"SELECT pgraft_transfer_leadership($ID)\"",
+            Fault::PowerCut => "# all machines lose their power, and this one boots last",
+            Fault::Reinitialize => "pgraftctl reinit $ID",
+            Fault::Restore => "# the data directory is restored from a snapshot",
+        }
     }
 }

@@ -45,7 +45,7 @@ pub(super) fn move_to_other_mode(cluster: &Cluster, id: u32, primary: u32) -> Re
 }
 
 /// Kills the server, which will start with a shorter election timeout than the other nodes have.
-pub(crate) fn shorten_timeout(node: &mut Node, random: &mut Random) -> Result<()> {
+pub(super) fn shorten_timeout(node: &mut Node, random: &mut Random) -> Result<()> {
     let timeout_ms = random.between(SHORT_TIMEOUT_MS[0], SHORT_TIMEOUT_MS[1]);
     change(node, "raft_election_timeout_ms", &timeout_ms.to_string())?;
     node.kill_all();

@@ -17,17 +17,16 @@ use super::settings;
 const FLAP: Duration = Duration::from_millis(150);
 const FLAPS: u32 = 5;
 const STORM: u32 = 4;
-/// The longest pause between the starts of two servers after a power cut.
-const START_MS: u64 = 1500;
 /// Most pauses last longer than a failover takes.
 const MACHINE_PAUSE_MS: [u64; 2] = [300, 6000];
-const POSTMASTER_AT_MOST: Duration = Duration::from_secs(5);
+/// The time in which ramd starts a server again.
+const RESTARTED_AT_MOST: Duration = Duration::from_secs(3);
 /// While this folder exists, the commands of `ARCHIVE` wait.
 const HANGING_ARCHIVE: &str = "hangs";
 /// A change of the Raft log, so that nodes write to their disks.
 const AN_ENTRY: &str = "SELECT pgraft_kv_put('chaos', 'a disk is not well')";
 
-/// Starts the fault on node `id`. `random` determines details.
+/// Starts the fault on node `id`. `random` determines details. Only ramd starts servers.
 pub(crate) fn strike(
     cluster: &mut Cluster,
     fault: Fault,
@@ -45,7 +44,7 @@ pub(crate) fn strike(
             }
         }
         Fault::KillAll => cluster.node_mut(id).kill_all(),
-        Fault::PowerCut => cut_power(cluster, others, random)?,
+        Fault::PowerCut => cluster.kill_together(&[&others[..], &[id]].concat()),
         Fault::StopPostmaster => {
             if let Some(postmaster) = cluster.node(id).postmaster() {
                 postmaster.pause();
@@ -83,7 +82,7 @@ pub(crate) fn strike(
                 let node = cluster.node_mut(id);
                 node.kill();
                 node.resume(); // stopped processes cannot end
-                node.start()?;
+                wait_for("a restart", RESTARTED_AT_MOST, || Ok(node.is_running().then_some(())))?;
                 sleep(Duration::from_millis(random.below(400)));
             }
         }
@@ -117,16 +116,11 @@ pub(crate) fn strike(
             cluster.node(id).postmaster().inspect(|postmaster| postmaster.signal(Signal::TERM));
         }
         Fault::Reinitialize => data::reinitialize(cluster, id)?,
-        Fault::Restore => {
-            data::restore(cluster, id, random).and_then(|()| begin_start(cluster.node_mut(id)))?;
-        }
+        Fault::Restore => data::restore(cluster, id, random)?,
         Fault::ResetNames => settings::reset_names(cluster.node(id), random),
         Fault::ResetAll => settings::reset_all(cluster.node(id)),
         Fault::OtherMode => settings::move_to_other_mode(cluster, id, primary)?,
-        Fault::ShortTimeout => {
-            let node = cluster.node_mut(id);
-            settings::shorten_timeout(node, random).and_then(|()| begin_start(node))?;
-        }
+        Fault::ShortTimeout => settings::shorten_timeout(cluster.node_mut(id), random)?,
         Fault::StopFast => cluster.node(id).begin_stop(crate::Stop::Fast),
         Fault::Transfer => {
             let to = if id == primary { other } else { id };
@@ -145,27 +139,6 @@ pub(crate) fn strike(
 fn pause_process(node: &Node, title: &str) {
     let found = node.processes().into_iter().find(|process| process.title().contains(title));
     found.inspect(|process| process.pause());
-}
-
-/// Ends all servers at the same moment, and starts these again.
-fn cut_power(cluster: &mut Cluster, mut ids: Vec<u32>, random: &mut Random) -> Result<()> {
-    // Stopped first, because each server would react to the end of another.
-    cluster.nodes().iter().for_each(Node::pause);
-    cluster.nodes_mut().iter_mut().for_each(Node::kill_all);
-    random.shuffle(&mut ids);
-    for id in ids {
-        sleep(Duration::from_millis(random.below(START_MS)));
-        begin_start(cluster.node_mut(id))?;
-    }
-    Ok(())
-}
-
-/// Starts a server, and waits only until it is found by its postmaster.
-fn begin_start(node: &mut Node) -> Result<()> {
-    node.spawn()?;
-    // Another fault may end the postmaster at once.
-    let _ = wait_for("a postmaster", POSTMASTER_AT_MOST, || Ok(node.is_running().then_some(())));
-    Ok(())
 }
 
 /// Runs statements one after the other and does not wait, because a fault may block them.
@@ -190,5 +163,5 @@ pub(crate) fn undo(cluster: &mut Cluster) -> Result<()> {
         }
         begin(node, &["SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery()"]);
     }
-    cluster.nodes_mut().iter_mut().try_for_each(data::end_ramd)
+    Ok(())
 }

@@ -1,8 +1,7 @@
 //! The checks after each round of faults: one primary, no forbidden loss, no crash in the logs.
 
 use super::Mode;
-use crate::clock::ms_between;
-use crate::{Cluster, Failure, Ledger, Result, Verdict};
+use crate::{Cluster, Failure, Result, Verdict};
 
 /// The default of `failover_max_lag`.
 const MAX_LAG_BYTES: u64 = 1 << 20;
@@ -56,13 +55,4 @@ pub fn check_logs(cluster: &Cluster) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// The longest time without an acknowledged commit.
-pub fn longest_gap_ms(ledger: &Ledger, since_ns: u64) -> f64 {
-    let times: Vec<u64> =
-        ledger.acks().iter().map(|ack| ack.acked_ns).skip_while(|at| *at < since_ns).collect();
-    let mut gaps = times.windows(2).map(|pair| ms_between(pair[0], pair[1])).collect::<Vec<_>>();
-    gaps.extend(times.first().map(|first| ms_between(since_ns, *first)));
-    gaps.into_iter().fold(0.0, f64::max)
 }

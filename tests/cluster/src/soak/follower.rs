@@ -20,7 +20,7 @@ impl Soak<'_> {
     /// PgBouncer leads to the primary of the healthy cluster. The first call sets it up.
     pub(super) fn check_follower(&mut self) -> Result<()> {
         let story = self.story;
-        if !story.has("pgbouncer") || !self.has_command("follow")? {
+        if !story.has("pgbouncer") {
             return Ok(());
         }
         let mut pgbouncer = match self.pgbouncer.take() {

@@ -35,18 +35,27 @@ impl Soak<'_> {
     /// Starts the machines that the story has stopped.
     pub(super) fn start_machines(&mut self) -> Result<()> {
         self.story.layout.witness.iter().try_for_each(|id| self.node(*id).start_witness())?;
-        for id in self.servers() {
-            if !self.ramds.contains_key(&id) {
-                self.ramds.insert(id, self.node(id).start_ramd()?.quiet());
-            }
+        self.servers().into_iter().try_for_each(|id| self.start_machine(id))
+    }
+
+    /// Starts the ramd of a machine, unless it runs. It starts the server.
+    pub(super) fn start_machine(&mut self, id: u32) -> Result<()> {
+        if !self.ramds.contains_key(&id) {
+            self.ramds.insert(id, self.node(id).start_ramd()?.quiet());
         }
         Ok(())
     }
 
+    /// Ends the faults, but starts no machine.
+    pub(super) fn undo_faults(&mut self) -> Result<()> {
+        strike::undo(self.cluster)?;
+        std::mem::take(&mut self.round.condition).end(self.cluster)?;
+        archive::set_refusing(self.cluster, false)
+    }
+
     pub(super) fn end_faults(&mut self) -> Result<()> {
         self.note("the faults end, and all machines run");
-        strike::undo(self.cluster)?;
-        archive::set_refusing(self.cluster, false)?;
+        self.undo_faults()?;
         self.start_machines()
     }
 

@@ -45,8 +45,11 @@ impl Soak<'_> {
         Ok(())
     }
 
-    /// Whether `status` says that commits wait for standbys.
+    /// Whether commits wait for standbys. After commands, only `status` knows that.
     pub(super) fn mode(&self) -> Result<Mode> {
+        if self.story.layout.has_only_faults() {
+            return Ok(self.story.layout.mode);
+        }
         let status = self.ask(self.primary(), "status")?.1;
         let is_off =
             status.lines().any(|it| it.starts_with("cluster ") && it.contains("asynchronous"));
@@ -130,7 +133,12 @@ impl Soak<'_> {
         verdict::check_one_history(&found)?;
         if self.round.loss != Loss::Any {
             let mode = if self.round.changes_mode { Mode::Async } else { self.round.mode };
-            verdict::check_loss(&found, mode, self.round.loss == Loss::OfCrash, true)?;
+            verdict::check_loss(
+                &found,
+                mode,
+                self.round.loss == Loss::OfCrash,
+                self.round.has_restarts,
+            )?;
             let limit_ms = 1000.0 * self.round.max_loss;
             let is_beyond = found.windows_ms.values().any(|ms| *ms > limit_ms + CLIENTS_LATE_MS);
             if limit_ms > 0.0 && is_beyond && !self.round.changes_mode {

@@ -27,6 +27,10 @@ pub struct Wishes {
     pub shape: Option<Shape>,
     /// The replication mode at the beginning.
     pub mode: Option<Mode>,
+    /// The number of servers in the shapes `Chaos` and `Stalls`; by default, three.
+    pub nodes: Option<u32>,
+    /// In the shape `Chaos`, each round has a fault whose name contains this text.
+    pub fault: String,
 }
 
 /// The kind of cluster.
@@ -38,11 +42,16 @@ pub enum Shape {
     Witness,
     /// Two clusters, of which one follows the other.
     Sites,
+    /// Servers with many writers, and only faults.
+    Chaos,
+    /// Servers that stop for a moment.
+    Stalls,
 }
 
 /// The machines.
 #[derive(Clone, Debug)]
 pub struct Layout {
+    pub(super) shape: Shape,
     /// The ids of the servers of each site.
     pub(super) sites: Vec<Vec<u32>>,
     pub(super) witness: Option<u32>,
@@ -50,12 +59,17 @@ pub struct Layout {
     pub(super) major: u32,
     pub(super) install: Option<PathBuf>,
     pub(super) release: Option<PathBuf>,
-    mode: Mode,
+    pub(super) mode: Mode,
     /// Commands of `pgraftctl`, separated by semicolons.
     pub(super) roles: &'static str,
 }
 
 impl Layout {
+    /// Whether the story has only faults, and no administrator.
+    pub(super) fn has_only_faults(&self) -> bool {
+        matches!(self.shape, Shape::Chaos | Shape::Stalls)
+    }
+
     /// The folder of this node's WAL archive.
     pub(super) fn archive_of(&self, id: u32) -> &'static str {
         if self.site_of(id) == 1 && !self.shares_archive { "archive-west" } else { "archive" }
@@ -68,6 +82,7 @@ impl Layout {
             Shape::Servers => (random.pick(&[2, 3, 3, 3, 3, 4, 5]), 0),
             Shape::Witness => (random.pick(&[2, 2, 2, 4]), 0),
             Shape::Sites => (3, random.pick(&[1, 3, 3])),
+            Shape::Chaos | Shape::Stalls => (wishes.nodes.unwrap_or(3), 0),
         };
         let mut sites = vec![Vec::from_iter(1..=own), Vec::from_iter(own + 1..=own + other)];
         sites.retain(|site| !site.is_empty());
@@ -75,6 +90,7 @@ impl Layout {
         let major = random.pick(&[17, 18, 18, 19]).min(if other > 0 { 18 } else { 19 });
         let install = wishes.installs.iter().min_by_key(|(known, _)| known.abs_diff(major));
         let roles: &[&str] = match own {
+            _ if matches!(shape, Shape::Chaos | Shape::Stalls) => &[""],
             2 => &["", "node node2 --failover-priority 2"],
             3 => &["", "", "node node3 --failover-priority 0", "node node3 --synchronous off"],
             _ => &[
@@ -86,6 +102,7 @@ impl Layout {
             ],
         };
         Layout {
+            shape,
             shares_archive: random.coin() || sites.len() == 1,
             sites,
             witness: (shape == Shape::Witness).then_some(own + 1),
@@ -179,6 +196,9 @@ impl Soak<'_> {
         cluster.node_mut(1).start()?;
         let first = cluster.node(1);
         first.session()?.run(&ROLE.replace("{password}", PASSWORD))?;
+        if story.layout.shape == Shape::Chaos {
+            first.session()?.run(chaos::condition::TABLES)?;
+        }
         for sql in story.lines("sql") {
             first.session()?.run(&sql.replace("FOLDER", &first.place.folder.to_string_lossy()))?;
         }
@@ -201,10 +221,7 @@ impl Soak<'_> {
             self.insist(second[0], &format!("site demote --follow {}", self.node(1).pg_address()))?;
         }
         let roles = story.layout.roles.split_terminator("; ");
-        let has_limits = self.has_command("follow")?;
-        let commands = story.lines("pgraftctl").into_iter();
-        // Version 1.2 has neither that command nor these settings.
-        let commands = commands.filter(|it| has_limits || !it.contains("max_loss"));
+        let commands = story.lines("pgraftctl");
         roles.chain(commands).try_for_each(|command| self.insist(1, command))?;
         self.start_writers()?;
         self.outside = Outside::start(story, self.cluster)?;

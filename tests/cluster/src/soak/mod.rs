@@ -4,6 +4,7 @@
 //! the judge compares it with what was promised.
 
 mod archive;
+mod chaos;
 mod commands;
 mod crowd;
 mod follower;
@@ -27,7 +28,9 @@ pub use habits::Habit;
 pub use layout::{Layout, Shape, Wishes};
 pub use story::{Action, Manner, Round, Step, Story, Who};
 
+use crate::chaos::condition::Running;
 use crate::chaos::{Mode, strike};
+use crate::clock::now_ns;
 use crate::writer::{Kind, Pace, Writers};
 use crate::{Cluster, Failure, Ledger, Node, Pgbouncer, Ramd, Result};
 use crowd::Crowd;
@@ -63,6 +66,9 @@ struct Happened {
     changes_mode: bool,
     /// `max_loss` in seconds at the beginning; 0 if it is off.
     max_loss: f64,
+    /// The nodes may know only the position of the primary that they have stored.
+    has_restarts: bool,
+    condition: Running,
     /// A server may need a copy.
     replaces_data: bool,
     /// A node of the site that was promoted for a drill.
@@ -81,6 +87,8 @@ impl Happened {
             mode,
             changes_mode: false,
             max_loss: 0.0,
+            has_restarts: false,
+            condition: Running::default(),
             replaces_data: false,
             drill: None,
             running: Vec::new(),
@@ -88,6 +96,20 @@ impl Happened {
         }
     }
 }
+
+/// What the clients have noticed of a round.
+#[derive(Clone, Copy, Debug)]
+pub struct Outcome {
+    /// The primary before it.
+    pub before: u32,
+    /// The primary after it.
+    pub after: u32,
+    /// The longest time without an acknowledged commit.
+    pub pause_ms: f64,
+}
+
+/// A further check after each round, which gets its index.
+type Check<'a> = &'a dyn Fn(usize, &Outcome, &Cluster) -> bool;
 
 /// A story on real servers.
 struct Soak<'a> {
@@ -114,12 +136,17 @@ struct Soak<'a> {
 impl Story {
     /// Plays the story, prints it, and keeps the logs after a fault.
     pub fn play(&self) -> Result<()> {
-        self.prepare()?.run(|cluster| Soak::new(self, cluster, Some(Instant::now())).play())
+        self.play_checking(&|_, _, _| true)
+    }
+
+    /// The same, and fails unless each round has the expected outcome.
+    pub fn play_checking(&self, check: Check<'_>) -> Result<()> {
+        self.prepare()?.run(|cluster| Soak::new(self, cluster, Some(Instant::now())).play(check))
     }
 
     /// Plays it without any output.
     pub fn play_quietly(&self) -> Result<()> {
-        Soak::new(self, &mut self.prepare()?, None).play()
+        Soak::new(self, &mut self.prepare()?, None).play(&|_, _, _| true)
     }
 }
 
@@ -141,7 +168,7 @@ impl<'a> Soak<'a> {
         }
     }
 
-    fn play(mut self) -> Result<()> {
+    fn play(mut self, check: Check<'_>) -> Result<()> {
         let story = self.story;
         self.note(&format!("{}, {}", self.cluster.install().version, story.layout));
         let habits = story.habits.iter().map(|(number, it)| format!("{number} {}", it.name()));
@@ -153,7 +180,17 @@ impl<'a> Soak<'a> {
         if story.is_restored() {
             archive::back_up(self.cluster, self.primary())?;
         }
-        story.rounds.iter().try_for_each(|round| self.play_round(round))?;
+        for (index, round) in story.rounds.iter().enumerate() {
+            let (before, began_ns) = (self.primary(), now_ns());
+            self.play_round(round)
+                .inspect_err(|_| self.note(&self.ledger().failures_in_words()))?;
+            let pause_ms = self.ledger().longest_pause_ms(began_ns, now_ns());
+            let outcome = Outcome { before, after: self.primary(), pause_ms };
+            self.note(&format!("no commit for {pause_ms:.0} ms"));
+            if !check(index, &outcome, self.cluster) {
+                return fault("the round has another outcome", format!("{outcome:?}"));
+            }
+        }
         let primary = self.primary();
         self.writers.take().map(Writers::stop).transpose()?;
         if story.is_restored() {
@@ -165,9 +202,10 @@ impl<'a> Soak<'a> {
 
     fn play_round(&mut self, round: &Round) -> Result<()> {
         self.round = Happened::nothing(self.mode()?);
+        let has_only_faults = self.story.layout.has_only_faults();
+        self.round.has_restarts = !has_only_faults;
         let max_loss = crate::check::metric(self.node(self.primary()), "pgraft_max_loss_seconds");
-        // Earlier versions lack the metric.
-        self.round.max_loss = max_loss.unwrap_or(0.0);
+        self.round.max_loss = max_loss?;
         for sql in self.story.lines("busy") {
             self.servers().into_iter().for_each(|id| strike::begin(self.node(id), &[sql]));
         }
@@ -186,11 +224,15 @@ impl<'a> Soak<'a> {
         if round.steps.iter().any(|(_, step)| !matches!(step.action, Action::Command(..))) {
             sleep(round.hold);
         }
-        if let Some((_, step)) = round.steps.first() {
+        // These checks prolong the faults.
+        if let Some((_, step)) = round.steps.first().filter(|_| !has_only_faults) {
             let servers = self.servers();
             self.check_verdict(servers[step.details as usize % servers.len()])?;
+            self.check_reads()?;
         }
-        self.check_reads()?;
+        if round.steps.iter().any(|(_, step)| matches!(step.action, Action::StopRamds)) {
+            self.await_failover(round)?;
+        }
         self.end_faults()?;
         self.heal()?;
         for sql in self.story.lines("crowd") {
@@ -215,8 +257,11 @@ impl<'a> Soak<'a> {
     }
 
     fn start_writers(&mut self) -> Result<()> {
-        let kinds = [Kind::Insert, Kind::Prepared];
-        self.writers = Some(Writers::start(self.cluster, self.node(1), &kinds, PACE)?);
+        let (kinds, pace) = match self.story.layout.shape {
+            Shape::Chaos => (&Kind::ALL[..], Pace::default()),
+            _ => (&[Kind::Insert, Kind::Prepared][..], PACE),
+        };
+        self.writers = Some(Writers::start(self.cluster, self.node(1), kinds, pace)?);
         Ok(())
     }
 

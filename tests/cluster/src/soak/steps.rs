@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::layout::shell;
 use super::story::{Action, Step, Who};
 use super::{Loss, Soak, archive, fault};
-use crate::chaos::{Fault, data, settings, strike};
+use crate::chaos::{Fault, strike};
 use crate::check::SOON;
 use crate::clock::now_ns;
 use crate::random::Random;
@@ -16,6 +16,8 @@ use crate::{Install, Result, Stop, wait_for};
 /// How long an interruption waits for a repair.
 const REPAIR_AT_MOST: Duration = Duration::from_secs(3);
 const PROMOTION_WITHIN: Duration = Duration::from_secs(5);
+/// The longest pause between the boots of two machines after a power cut.
+const BOOT_MS: u64 = 1500;
 const FAILOVER_AT_MOST: Duration = Duration::from_secs(20);
 
 /// Commands in the data directory, and whether they may lose commits in asynchronous mode.
@@ -37,46 +39,40 @@ pub(super) const DAMAGES: [&str; 4] = [
     "find pg_tblspc -type l -exec sh -c 'rm -r {}/PG_*' ';'",
 ];
 
-/// The faults of `make chaos`. A power cut, a restore and a new copy have their own steps.
-pub(super) const FAULTS: [(Fault, &str); 32] = [
-    (Fault::KillPostmaster, "kill -KILL $POSTMASTER"),
-    (Fault::KillWorker, "kill -KILL $PGRAFT_WORKER"),
-    (Fault::KillAll, "pkill -KILL postgres"),
-    (Fault::KillAll, "pkill -KILL postgres"),
-    (Fault::StopPostmaster, "kill -STOP $POSTMASTER"),
-    (Fault::StopWorker, "kill -STOP $PGRAFT_WORKER"),
-    (Fault::StopBackends, "kill -STOP $SOME_BACKENDS"),
-    (Fault::StopAll, "pkill -STOP postgres"),
-    (Fault::PauseMachine, "# the hypervisor pauses the machine"),
-    (Fault::Isolate, "iptables -A INPUT -s $NODES -j DROP; iptables -A OUTPUT -d $NODES -j DROP"),
-    (Fault::Isolate, "iptables -A INPUT -s $NODES -j DROP; iptables -A OUTPUT -d $NODES -j DROP"),
-    (Fault::CutOut, "iptables -A OUTPUT -d $NODES -j DROP"),
-    (Fault::CutIn, "iptables -A INPUT -s $NODES -j DROP"),
-    (Fault::CutFromOne, "iptables -A INPUT -s $ONE -j DROP; iptables -A OUTPUT -d $ONE -j DROP"),
-    (Fault::Flap, "# the network fails five times for 150 ms"),
-    (Fault::DiskFull, "# the disk of raft_data_dir is full"),
-    (Fault::DiskHangs, "# the disk of raft_data_dir hangs"),
-    (Fault::WalFull, "# the disk of pg_wal is full"),
-    (Fault::WalHangs, "# the disk of pg_wal hangs"),
-    (Fault::ReplayHangs, "kill -STOP $STARTUP_PROCESS"),
-    (Fault::PauseReplay, "psql -c 'SELECT pg_wal_replay_pause()'"),
-    (Fault::ArchiveHangs, "# the WAL archive hangs"),
-    (Fault::StopHangs, "kill -STOP $AN_AUXILIARY_PROCESS; pg_ctl stop -W"),
-    (Fault::StopSmart, "pg_ctl stop -W -m smart"),
-    (Fault::StopFast, "pg_ctl stop -W"),
-    (Fault::ResetNames, "psql -c 'ALTER SYSTEM RESET synchronous_standby_names'; pg_ctl reload"),
-    (Fault::ResetAll, "psql -c 'ALTER SYSTEM RESET ALL'; pg_ctl reload"),
-    (Fault::FreezeDisk, "fsfreeze --freeze $OWN_FILE_SYSTEM; sleep $SOME; fsfreeze --unfreeze …"),
-    (Fault::RestartStorm, "repeat 4 { kill -KILL $POSTMASTER; sleep $A_MOMENT }"),
-    (
-        Fault::ShortTimeout,
-        "echo raft_election_timeout_ms = 400 >>pgraft.conf; pkill -KILL postgres",
-    ),
-    (
-        Fault::OtherMode,
-        "# pgraft.conf gets the other synchronous_mode, and a switchover leads here",
-    ),
-    (Fault::Transfer, "psql -c \"SELECT pgraft_transfer_leadership($ID)\""),
+/// The faults that may hit any server at any time. Each entry makes a fault more frequent.
+pub(super) const FAULTS: [Fault; 32] = [
+    Fault::KillPostmaster,
+    Fault::KillWorker,
+    Fault::KillAll,
+    Fault::KillAll,
+    Fault::StopPostmaster,
+    Fault::StopWorker,
+    Fault::StopBackends,
+    Fault::StopAll,
+    Fault::PauseMachine,
+    Fault::Isolate,
+    Fault::Isolate,
+    Fault::CutOut,
+    Fault::CutIn,
+    Fault::CutFromOne,
+    Fault::Flap,
+    Fault::DiskFull,
+    Fault::DiskHangs,
+    Fault::WalFull,
+    Fault::WalHangs,
+    Fault::ReplayHangs,
+    Fault::PauseReplay,
+    Fault::ArchiveHangs,
+    Fault::StopHangs,
+    Fault::StopSmart,
+    Fault::StopFast,
+    Fault::ResetNames,
+    Fault::ResetAll,
+    Fault::FreezeDisk,
+    Fault::RestartStorm,
+    Fault::ShortTimeout,
+    Fault::OtherMode,
+    Fault::Transfer,
 ];
 
 /// The first of these standbys whose promotion begins. A promotion takes only milliseconds.
@@ -121,16 +117,10 @@ impl Soak<'_> {
                 let id = self.resolve(Who::Standby(random.index(12)));
                 (id != self.primary()).then(|| self.type_in_shell(id, command)).transpose()?;
             }
-            Action::Fault(fault, command) => {
-                self.say(id, command);
-                self.allow_loss(!fault.is_planned());
-                if fault == Fault::ResetAll {
-                    self.settings.retain(|(node, _), _| *node != id);
-                }
-                self.round.changes_mode |= fault == Fault::OtherMode;
-                // The processes of the fault may have ended.
-                let _ = self.strike(fault, id, random);
-            }
+            Action::Fault(fault) => self.strike(fault, id, random)?,
+            Action::Begin(condition) => self.begin_condition(condition)?,
+            Action::StopRamds => self.servers().into_iter().for_each(|id| self.kill_ramd(id)),
+            Action::Stall => self.stall(id, random)?,
             Action::RestoreSnapshot => self.restore_snapshot(random)?,
             Action::RestoreBackup => self.restore_backup(random)?,
             Action::LoseRaftDirectory => self.lose_raft_directory(random)?,
@@ -173,20 +163,44 @@ impl Soak<'_> {
         Ok(())
     }
 
-    /// Unlike in `make chaos`, ramd starts the servers.
     fn strike(&mut self, fault: Fault, id: u32, random: &mut Random) -> Result<()> {
-        let primary = self.primary();
+        self.say(id, fault.command());
+        self.allow_loss(!fault.is_planned());
+        self.round.replaces_data |= fault.replaces_data();
+        let has_only_faults = self.story.layout.has_only_faults();
         match fault {
-            Fault::ShortTimeout => settings::shorten_timeout(self.cluster.node_mut(id), random),
-            Fault::RestartStorm => (0..4).try_for_each(|_| {
-                let node = self.cluster.node_mut(id);
-                node.kill();
-                wait_for("", REPAIR_AT_MOST, || Ok(node.is_running().then_some(())))?;
-                sleep(Duration::from_millis(random.below(400)));
-                Ok(())
-            }),
-            _ => strike::strike(self.cluster, fault, id, primary, random),
+            Fault::ResetAll => self.settings.retain(|(node, _), _| *node != id),
+            Fault::OtherMode => self.round.changes_mode |= !has_only_faults,
+            Fault::PowerCut => self.ramds.clear(),
+            Fault::Restore => drop(self.ramds.remove(&id)),
+            Fault::RestartStorm | Fault::Reinitialize if has_only_faults => {
+                self.start_machine(id)?;
+            }
+            _ => {}
         }
+        let primary = self.primary();
+        match strike::strike(self.cluster, fault, id, primary, random) {
+            Err(failure) if fault.replaces_data() => return Err(failure),
+            // An earlier fault may have ended the processes of this one.
+            Err(failure) => self.note(&failure.to_string()),
+            Ok(()) => {}
+        }
+        match fault {
+            Fault::PowerCut => self.boot_others(id, random),
+            Fault::Restore | Fault::ShortTimeout if has_only_faults => self.start_machine(id),
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts the other machines after a power cut, in a random order.
+    fn boot_others(&mut self, last: u32, random: &mut Random) -> Result<()> {
+        self.round.has_restarts = true;
+        let mut others = Vec::from_iter(self.servers().into_iter().filter(|id| *id != last));
+        random.shuffle(&mut others);
+        others.into_iter().try_for_each(|id| {
+            sleep(Duration::from_millis(random.below(BOOT_MS)));
+            self.start_machine(id)
+        })
     }
 
     /// Replaces the data directory of a standby by a copy that is some seconds old.
@@ -196,10 +210,7 @@ impl Soak<'_> {
         if id == self.primary() || has_other_disks {
             return Ok(());
         }
-        self.say(id, "# the data directory is restored from a snapshot");
-        self.ramds.remove(&id);
-        self.round.replaces_data = true;
-        data::restore(self.cluster, id, random)?;
+        self.strike(Fault::Restore, id, random)?;
         self.start_machines()
     }
 
@@ -230,7 +241,7 @@ impl Soak<'_> {
         Ok(())
     }
 
-    fn allow_loss(&mut self, may_lose: bool) {
+    pub(super) fn allow_loss(&mut self, may_lose: bool) {
         self.round.loss = self.round.loss.max(if may_lose { Loss::OfCrash } else { Loss::None });
     }
 
@@ -329,9 +340,8 @@ impl Soak<'_> {
         }
         let Some(id) = await_promotion(&standbys) else { return Ok(()) };
         sleep(Duration::from_millis(random.scaled(0, 400)));
-        let (fault, command) = random.pick(&FAULTS);
-        let action =
-            random.pick(&[Action::KillMachine, Action::PowerCut, Action::Fault(fault, command)]);
+        let fault = random.pick(&FAULTS);
+        let action = random.pick(&[Action::KillMachine, Action::PowerCut, Action::Fault(fault)]);
         self.take_on(id, action, random)?;
         // Two faults may need a copy, or lose a slot.
         self.round.steps += 1;
@@ -383,9 +393,6 @@ impl Soak<'_> {
         if let Some(&at) = other.first() {
             self.kill_machines(&own);
             return self.insist(at, "site promote --force");
-        }
-        if !self.has_command("recover")? {
-            return Ok(());
         }
         let mut lost = Vec::from_iter(own.into_iter().filter(|id| *id != survivor));
         self.kill_machines(&lost);

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use super::chaos;
 use super::commands::{COMMANDS, Command};
 use super::habits::{self, Habit};
 use super::layout::{Layout, Wishes};
 use super::steps::{BEHIND_ITS_BACK, DAMAGES, FAULTS};
-use crate::chaos::Fault;
+use crate::chaos::{Condition, Fault};
 use crate::random::Random;
 
 /// A node, by its role at the time of the step.
@@ -49,8 +50,14 @@ pub enum Action {
     AlterSystem,
     /// The machine is shut down, and starts when the faults end.
     Shutdown,
-    /// A fault of `make chaos`, and the command that causes it.
-    Fault(Fault, &'static str),
+    /// A fault.
+    Fault(Fault),
+    /// A condition begins, which lasts until the faults end.
+    Begin(Condition),
+    /// All ramds end. Those of failed servers start only when there is a primary.
+    StopRamds,
+    /// A server stops for a moment.
+    Stall,
     /// The machine loses its power.
     KillMachine,
     /// The machine of the primary fails while a transaction has locked a catalog.
@@ -133,6 +140,9 @@ impl Story {
     pub fn draw(seed: u64, wishes: &Wishes) -> Story {
         let random = &mut Random::new(seed);
         let mut layout = Layout::draw(random, wishes);
+        if layout.has_only_faults() {
+            return chaos::draw(seed, random, layout, &wishes.fault);
+        }
         let mut numbers = 1..;
         let habits = habits::draw(random).into_iter().zip(numbers.by_ref());
         let mut habits = Vec::from_iter(habits.map(|(habit, number)| (number, habit)));
@@ -261,10 +271,7 @@ fn action(random: &mut Random, layout: &Layout) -> Action {
             let (command, may_lose) = random.pick(&BEHIND_ITS_BACK);
             Action::Shell(command, may_lose)
         }
-        12..=15 => {
-            let (fault, command) = random.pick(&FAULTS);
-            Action::Fault(fault, command)
-        }
+        12..=15 => Action::Fault(random.pick(&FAULTS)),
         _ => random.pick(&[
             Action::AlterSystem,
             Action::Shutdown,

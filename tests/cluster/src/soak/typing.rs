@@ -83,11 +83,6 @@ impl Soak<'_> {
         self.spawn(at, line)?.wait()
     }
 
-    /// Whether `pgraftctl` has this command. An earlier build may lack it.
-    pub(super) fn has_command(&self, name: &str) -> Result<bool> {
-        Ok(self.ask(1, &format!("{name} --help"))?.0 == 0)
-    }
-
     fn begin(&self, at: u32, line: &str, after: &str) -> Result<Typed> {
         self.say(at, &format!("pgraftctl {line}{after}"));
         self.spawn(at, line)

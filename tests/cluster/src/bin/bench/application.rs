@@ -1,18 +1,13 @@
 //! What an application notices of a switchover and of a failover, for each way to connect.
 
 use std::thread::sleep;
-use std::time::Duration;
 
 use pgraft_cluster::application::{Noticed, during, through};
 use pgraft_cluster::{Cluster, Haproxy, Options, Pgbouncer, Ramd, Result};
 
+use crate::moves::{Event, HEARTBEAT, Series, samples};
 use crate::report::Row;
-use crate::samples::Samples;
-use crate::{primary, setup};
-
-const RUNS: u32 = 5;
-/// The server that has just been repaired writes its first restartpoint.
-const REST: Duration = Duration::from_secs(1);
+use crate::setup;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Way {
@@ -21,27 +16,15 @@ enum Way {
     Pgbouncer,
 }
 
-#[derive(Clone, Copy)]
-enum Event {
-    Switchover,
-    Kill,
-    Cut,
-}
-
 /// The longest pause in seconds, and the aim in words.
 const CASES: [(Way, Event, f64, &str); 7] = [
-    (
-        Way::AllHosts,
-        Event::Switchover,
-        0.25,
-        "0.25 s; one for each connection, none that had begun",
-    ),
-    (Way::AllHosts, Event::Kill, 0.31, "0.31 s; one for each connection"),
-    (Way::Haproxy, Event::Switchover, 0.3, "0.3 s; one for each connection"),
-    (Way::Haproxy, Event::Kill, 0.5, "0.5 s; one for each connection"),
-    (Way::Pgbouncer, Event::Switchover, 0.3, "0.3 s; none"),
-    (Way::Pgbouncer, Event::Kill, 0.5, "0.5 s; only those in progress"),
-    (Way::Pgbouncer, Event::Cut, 1.5, "1.5 s; only those in progress"),
+    (Way::AllHosts, Event::Transfer, 0.25, "0.25 s; one for each connection, none that had begun"),
+    (Way::AllHosts, Event::KillNode, 0.31, "0.31 s; one for each connection"),
+    (Way::Haproxy, Event::Transfer, 0.3, "0.3 s; one for each connection"),
+    (Way::Haproxy, Event::KillNode, 0.5, "0.5 s; one for each connection"),
+    (Way::Pgbouncer, Event::Transfer, 0.3, "0.3 s; none"),
+    (Way::Pgbouncer, Event::KillNode, 0.5, "0.5 s; only those in progress"),
+    (Way::Pgbouncer, Event::Silence, 1.5, "1.5 s; only those in progress"),
 ];
 
 pub fn measure() -> Result<Vec<Row>> {
@@ -73,23 +56,30 @@ fn measure_case(
         let pool = pool.transpose()?;
         let port = haproxy.as_ref().map(|it| it.port).or(pool.as_ref().map(|it| it.port));
         let conninfo = port.map_or_else(|| cluster.conninfo(), through);
-        let count = primary::COUNT_ASKED.get().copied().unwrap_or(RUNS);
-        (0..count).map(|_| run(cluster, &mut ramds, &conninfo, event)).collect::<Result<Vec<_>>>()
+        let mut series =
+            Series { cluster, daemons: &mut ramds, event, count: 5, period: HEARTBEAT };
+        series.repeat(|series, old, pause| {
+            sleep(pause);
+            let noticed = during(&conninfo, || series.strike(old))?;
+            series.repair(old).map(|_| noticed)
+        })
     })?;
-    let of = |figure: fn(&Noticed) -> f64| Samples::new(runs.iter().map(figure).collect());
-    let (pause, failed) =
-        (of(|it| it.longest_pause.as_secs_f64()), of(|it| it.errors.len() as f64));
+    let pause = samples(&runs, |it| it.longest_pause.as_secs_f64());
+    let failed = samples(&runs, |it| it.errors.len() as f64);
     let is_harmless = |it: &Noticed| match (way, event) {
-        (Way::Pgbouncer, Event::Switchover) => it.errors.is_empty(),
-        (_, Event::Switchover) => it.most_of_one <= 1 && it.had_begun == 0,
+        (Way::Pgbouncer, Event::Transfer) => it.errors.is_empty(),
+        (_, Event::Transfer) => it.most_of_one <= 1 && it.had_begun == 0,
         (Way::Pgbouncer, _) => it.most_of_one <= 1 && it.refusals == 0,
         // A new connection may still reach the postmaster while it is being killed.
         _ => it.most_of_one <= 1,
     };
     runs.iter().filter(|it| !is_harmless(it)).for_each(|it| eprintln!("bench: {it:?}"));
     let way_name = ["all hosts", "HAProxy", "PgBouncer"][way as usize];
-    let event_name =
-        ["switchover", "whole node killed", "network of the primary cut"][event as usize];
+    let event_name = match event {
+        Event::Transfer => "switchover",
+        Event::KillNode => "whole node killed",
+        _ => "network of the primary cut",
+    };
     let lost: usize = runs.iter().map(|it| it.lost).sum();
     let measured = format!(
         "{:.2} s (at most {:.2}); {} failed (at most {}); {lost} commits lost",
@@ -100,26 +90,4 @@ fn measure_case(
     );
     let is_met = pause.median() <= seconds && lost == 0 && runs.iter().all(is_harmless);
     Ok((Row::aimed(format!("{way_name}: {event_name}"), measured, aim, is_met), pause.median()))
-}
-
-fn run(cluster: &mut Cluster, ramds: &mut [Ramd], conninfo: &str, event: Event) -> Result<Noticed> {
-    sleep(REST);
-    let old = cluster.await_primary(REST)?;
-    let ramd = &mut ramds[old as usize - 1];
-    let noticed = during(conninfo, || match event {
-        Event::Switchover => {
-            let sql = format!("SELECT pgraft_transfer_leadership({})", old % 3 + 1);
-            Ok(cluster.node(old).session()?.run(&sql)?)
-        }
-        Event::Kill => {
-            cluster.kill_node(ramd);
-            Ok(())
-        }
-        Event::Cut => cluster.silence(old),
-    })?;
-    cluster.heal()?;
-    if !ramd.is_running() {
-        *ramd = cluster.node(old).start_ramd()?.quiet();
-    }
-    cluster.node(old).await_healthy_cluster().map(|()| noticed)
 }

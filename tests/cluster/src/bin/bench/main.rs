@@ -7,6 +7,7 @@
 mod application;
 mod cold;
 mod core;
+mod daemons;
 mod etcd;
 mod failover;
 mod fence;
@@ -68,7 +69,7 @@ fn main() -> ExitCode {
     let mut wanted: Vec<String> = std::env::args().skip(1).collect();
     wanted.retain(|argument| {
         let moves = argument.strip_prefix("moves=").and_then(|count| count.parse().ok());
-        moves.is_none_or(|count| primary::COUNT_ASKED.set(count).is_err())
+        moves.is_none_or(|count| moves::COUNT_ASKED.set(count).is_err())
     });
     let is_known = |name: &String| FIGURES.iter().any(|(known, _)| known == name);
     if !wanted.iter().all(is_known) {

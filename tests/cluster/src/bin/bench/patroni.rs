@@ -11,8 +11,8 @@ use pgraft_cluster::{Cluster, Failure, Node, Result, fetch_tool, http, wait_for}
 use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, waitpid};
 use serde_json::json;
 
+use crate::daemons::Daemons;
 use crate::etcd::{DIE_WITH_PARENT, Etcd, SETPRIV};
-use crate::outages::Daemons;
 
 const READY_AT_MOST: Duration = Duration::from_secs(60);
 /// The offset of etcd's ports in a cluster's block of ports.

@@ -1,106 +1,74 @@
-//! Measures the time without commits after a crash, an isolation, or a switchover of the primary.
-//!
-//! Every node has a client that inserts rows one after another, with pauses of 2 ms.
+//! The time without commits after a crash, an isolation, or a switchover of the primary, without
+//! ramd.
 
-use std::sync::OnceLock;
-
+use pgraft_cluster::writer::Kind;
 use pgraft_cluster::{Cluster, Result};
 
-use crate::moves::{self, Cause, Moves};
+use crate::daemons::ByHand;
+use crate::moves::{self, Event, HEARTBEAT, Outage, Series, samples};
 use crate::report::Row;
-use crate::samples::Samples;
 
-/// The number of repetitions, unless `moves=N` is given.
-const COUNT: u32 = 30;
-pub static COUNT_ASKED: OnceLock<u32> = OnceLock::new();
+/// Also returns the median and the 99th percentile of a figure, and both as a text.
+fn measure(
+    cluster: &mut Cluster,
+    event: Event,
+    figure: fn(&Outage) -> f64,
+) -> Result<(Vec<Outage>, [f64; 2], String)> {
+    let mut series = Series { cluster, daemons: &mut ByHand, event, count: 30, period: HEARTBEAT };
+    let outages = series.measure(Kind::Insert, |_, _| Ok(()))?;
+    let [p50, p99] = [0.5, 0.99].map(|share| samples(&outages, figure).quantile(share));
+    Ok((outages, [p50, p99], format!("p50 {p50:.0} ms, p99 {p99:.0} ms")))
+}
 
-fn count() -> u32 {
-    COUNT_ASKED.get().copied().unwrap_or(COUNT)
+fn lost(outages: &[Outage]) -> Row {
+    let sum = |count: fn(&Outage) -> usize| outages.iter().map(count).sum::<usize>();
+    let measured = format!("{} of {} acknowledged", sum(|it| it.lost), sum(|it| it.acked));
+    Row::aimed("the same: commits lost", measured, "0", sum(|it| it.lost) == 0)
 }
 
 pub fn all_kills() -> Result<Vec<Row>> {
-    let mut rows = kills("default settings", "", Some((900.0, 1500.0)))?;
-    rows.extend(kills("election timeout 300 ms", "raft_election_timeout_ms = 300\n", None)?);
+    let mut rows = kills("default settings", "")?;
+    rows.extend(kills("election timeout 300 ms", "raft_election_timeout_ms = 300\n")?);
     Ok(rows)
 }
 
-fn kill_postmaster(cluster: &mut Cluster, id: u32) -> Result<()> {
-    cluster.node_mut(id).kill();
-    Ok(())
-}
-
-fn kill_all(cluster: &mut Cluster, id: u32) -> Result<()> {
-    cluster.node_mut(id).kill_all();
-    Ok(())
-}
-
-fn transfer(cluster: &mut Cluster, id: u32) -> Result<()> {
-    let to = cluster.nodes().iter().map(|node| node.id()).find(|other| *other != id).unwrap_or(id);
-    cluster.node(id).session()?.run(&format!("SELECT pgraft_transfer_leadership({to})"))?;
-    Ok(())
-}
-
-/// `aims`: for the median and the maximum; `None`: those of the short timeout.
-fn kills(with: &str, pgraft: &str, aims: Option<(f64, f64)>) -> Result<Vec<Row>> {
+fn kills(with: &str, pgraft: &str) -> Result<Vec<Row>> {
     moves::form("kills", pgraft, false)?.run(|cluster| {
         let mut rows = Vec::new();
-        let kinds: [(&str, Cause); 2] =
-            [("of the postmaster", kill_postmaster), ("of every process", kill_all)];
-        for (what, cause) in kinds {
-            let done = moves::measure(cluster, &format!("kill {what}"), count(), cause)?;
-            let times = Samples::new(done.elsewhere_ms.clone());
+        for (what, event) in
+            [("of the postmaster", Event::KillPostmaster), ("of every process", Event::KillNode)]
+        {
+            let (outages, [p50, p99], measured) = measure(cluster, event, |it| it.after_ms)?;
             let figure = format!(
                 "SIGKILL {what} of the primary, {with}, {} times: to the first commit elsewhere",
-                count(),
+                outages.len(),
             );
-            let (p50, most) = (times.quantile(0.5), times.quantile(0.99));
-            let measured = format!("p50 {p50:.0} ms, p99 {most:.0} ms");
-            rows.push(match aims {
-                Some((p50_aim, p99_aim)) => {
-                    let met = p50 < p50_aim && most < p99_aim;
-                    Row::aimed(figure, measured, "p50 < 900 ms, p99 < 1.5 s", met)
-                }
-                None => Row::aimed(figure, measured, "p50 < 350 ms", p50 < 350.0),
-            });
-            rows.push(lost(&done));
+            let (aim, is_met) = match pgraft.is_empty() {
+                true => ("p50 < 900 ms, p99 < 1.5 s", p50 < 900.0 && p99 < 1500.0),
+                false => ("p50 < 350 ms", p50 < 350.0),
+            };
+            rows.extend([Row::aimed(figure, measured, aim, is_met), lost(&outages)]);
         }
         Ok(rows)
     })
 }
 
-fn lost(moves: &Moves) -> Row {
-    let measured = format!("{} of {} acknowledged", moves.lost, moves.acked);
-    Row::plain("the same: commits lost, of all so far on this cluster", measured)
-}
-
 pub fn partitions() -> Result<Vec<Row>> {
     moves::form("partitions", "", true)?.run(|cluster| {
-        let done = moves::measure(cluster, "partition", count(), Cluster::isolate)?;
-        let times = Samples::new(done.elsewhere_ms.clone());
-        let (p50, p99) = (times.quantile(0.5), times.quantile(0.99));
+        let (outages, [_, p99], measured) = measure(cluster, Event::Isolate, |it| it.after_ms)?;
         let figure = format!(
             "full partition of the primary, {} times: to the first commit elsewhere",
-            count(),
+            outages.len(),
         );
-        let measured = format!("p50 {p50:.0} ms, p99 {p99:.0} ms");
-        Ok(vec![Row::aimed(figure, measured, "p99 < 3 s", p99 < 3000.0), lost(&done)])
+        Ok(vec![Row::aimed(figure, measured, "p99 < 3 s", p99 < 3000.0), lost(&outages)])
     })
 }
 
 pub fn switchovers() -> Result<Vec<Row>> {
     moves::form("switchovers", "", false)?.run(|cluster| {
-        let done = moves::measure(cluster, "switchover", count(), transfer)?;
-        let gaps = Samples::new(done.gap_ms.clone());
-        let (p50, p99) = (gaps.quantile(0.5), gaps.quantile(0.99));
-        let figure = format!("`pgraft_transfer_leadership()`, {} times: no commit for", count());
-        let measured = format!("p50 {p50:.0} ms, p99 {p99:.0} ms");
-        let mut rows = vec![Row::aimed(figure, measured, "p50 < 300 ms", p50 < 300.0)];
-        rows.push(Row::aimed(
-            "the same: commits lost",
-            format!("{} of {}", done.lost, done.acked),
-            "0",
-            done.lost == 0,
-        ));
-        Ok(rows)
+        let (outages, [p50, _], measured) = measure(cluster, Event::Transfer, |it| it.pause_ms)?;
+        let figure =
+            format!("`pgraft_transfer_leadership()`, {} times: no commit for", outages.len());
+        Ok(vec![Row::aimed(figure, measured, "p50 < 300 ms", p50 < 300.0), lost(&outages)])
     })
 }
