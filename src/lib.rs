@@ -6,6 +6,7 @@ pub mod calendar;
 pub mod client_messages;
 pub mod cluster;
 pub mod config;
+pub mod config_files;
 pub mod conninfo;
 pub mod http;
 pub mod label_file;

@@ -3,6 +3,9 @@
 
 use crate::cluster::settings::is_of_pgraft;
 
+/// The beginning of the statement in the refusal of a change that needs grants.
+pub const GRANT: &str = "GRANT ALTER SYSTEM ON PARAMETER";
+
 /// The settings of PostgreSQL that tune it, although only a superuser may set them.
 /// `*` stands for any beginning or end.
 const TUNING: &str = "\

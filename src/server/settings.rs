@@ -28,6 +28,25 @@ pub fn is_reserved(name: &str) -> bool {
     NAMES.contains(&name) || name.starts_with("recovery_target")
 }
 
+/// Whether a setting describes the machine: its addresses, files and certificates. The paths of
+/// extensions, whose names have a dot, are usually the same on all servers.
+pub fn belongs_to_machine(name: &str) -> bool {
+    const NAMES: [&str; 6] =
+        ["bonjour_name", "cluster_name", "huge_pages", "listen_addresses", "port", "ssl"];
+    const PREFIXES: [&str; 2] = ["ssl_passphrase_", "unix_socket_"];
+    const SUFFIXES: [&str; 4] = ["_dir", "_directory", "_file", "_keyfile"];
+    NAMES.contains(&name)
+        || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || (!name.contains('.') && SUFFIXES.iter().any(|suffix| name.ends_with(suffix)))
+}
+
+/// Whether a setting has an effect only on a standby.
+pub fn is_for_standbys(name: &str) -> bool {
+    const NAMES: [&str; 3] = ["archive_cleanup_command", "hot_standby_feedback", "restore_command"];
+    const PREFIXES: [&str; 3] = ["max_standby_", "recovery_", "wal_receiver_"];
+    NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// Whether pgraft could not run with this value, and so could not take it back.
 pub fn disables_pgraft(name: &str, value: &str) -> bool {
     match (name, value.to_ascii_lowercase().as_str()) {

@@ -8,6 +8,7 @@
 use pgrx::extension_sql_file;
 
 mod changes;
+mod files;
 mod is_leader;
 mod logs;
 mod nodes;

@@ -1,12 +1,14 @@
 //! `pgraft_set_config()` and `pgraft_get_config()`.
 
 use std::collections::BTreeSet;
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 use std::fs;
 use std::path::PathBuf;
 
 use pgrx::iter::SetOfIterator;
-use pgrx::{PgSqlErrorCode, ereport, pg_extern, pg_sys};
+use pgrx::pg_sys::panic::ErrorReport;
+use pgrx::spi::quote_identifier;
+use pgrx::{PgLogLevel, PgSqlErrorCode, pg_extern, pg_sys};
 
 use crate::cluster::settings::{
     AUTH_FILE_BYTES_MAX, AUTH_FILES, PERMANENT_SLOTS, SETTING_BYTES_MAX, check_version,
@@ -17,7 +19,7 @@ use crate::config::{Config, KEYS};
 use crate::pg::{command, configuration, facts, guc, report, shared, slots};
 use crate::raft::NodeId;
 use crate::server::ledger::digest;
-use crate::server::privileges::is_allowed;
+use crate::server::privileges::{GRANT, is_allowed};
 use crate::server::reconciler::SavedSetting;
 use crate::server::settings::{disables_pgraft, is_reserved};
 
@@ -42,7 +44,9 @@ fn pgraft_set_config(
     }
     let names = names.into_iter().map(|name| name.unwrap_or_default().to_lowercase());
     let changes: SettingChanges = names.zip(values).collect();
-    changes.iter().for_each(|(name, value)| check(name, value.as_deref()));
+    changes.iter().for_each(|(name, value)| check_form(name, value.as_deref()));
+    check_privileges(&changes);
+    changes.iter().for_each(|(name, value)| check_value(name, value.as_deref()));
     command::run(AdminRequest::SetSettings {
         node: node_id.map(|id| checked_node(Some(id))),
         changes,
@@ -50,12 +54,13 @@ fn pgraft_set_config(
     })
 }
 
-/// Raises an error unless the user may give this value to all servers. The leader checks the keys
-/// of pgraft.
-fn check(name: &str, value: Option<&str>) {
-    let refuse = |why: &str| {
-        report::raise_invalid(format!("cannot set \"{name}\" for the cluster"), "", why)
-    };
+fn refuse_setting(name: &str, why: &str) {
+    report::raise_invalid(format!("cannot set \"{name}\" for the cluster"), "", why)
+}
+
+/// Raises an error unless the log can hold this setting. The leader checks the keys of pgraft.
+fn check_form(name: &str, value: Option<&str>) {
+    let refuse = |why: &str| refuse_setting(name, why);
     if !is_setting(name, value.unwrap_or_default()) {
         refuse(&match is_auth_file(name) {
             true => format!("Use a text of at most {AUTH_FILE_BYTES_MAX} bytes."),
@@ -92,9 +97,13 @@ fn check(name: &str, value: Option<&str>) {
              set it.",
         );
     }
+}
+
+/// Raises an error unless all servers can have this value of a setting of PostgreSQL.
+fn check_value(name: &str, value: Option<&str>) {
+    let refuse = |why: &str| refuse_setting(name, why);
     let [c_name, c_value] =
         [name, value.unwrap_or_default()].map(|text| CString::new(text).unwrap_or_default());
-    check_privilege(name, &c_value);
     // A name that this version of PostgreSQL does not know any more can be removed.
     let Some(value) = value.filter(|_| !is_of_pgraft(name) && !is_auth_file(name)) else { return };
     // SAFETY: a backend in a transaction; the string outlives the call.
@@ -114,7 +123,7 @@ fn check(name: &str, value: Option<&str>) {
         refuse("pgraft cannot run with this value.");
     }
     let (context, source) = (pg_sys::GucContext::PGC_POSTMASTER, pg_sys::GucSource::PGC_S_FILE);
-    let (action, level) = (pg_sys::GucAction::GUC_ACTION_SET, pgrx::PgLogLevel::ERROR as i32);
+    let (action, level) = (pg_sys::GucAction::GUC_ACTION_SET, PgLogLevel::ERROR as i32);
     // SAFETY: as above. It changes nothing, and raises the error that a start would report.
     unsafe {
         pg_sys::set_config_option(
@@ -141,8 +150,26 @@ fn lacking_slots(list: &str) -> Option<usize> {
     Some(BTreeSet::from_iter(all).len()).filter(|needed| *needed > limit)
 }
 
-/// Raises an error if the change needs a grant that the user lacks.
-fn check_privilege(name: &str, value: &CStr) {
+/// Raises an error if the changes need grants that the user lacks. It names them in one statement.
+fn check_privileges(changes: &SettingChanges) {
+    let quoted = |name: &str| Vec::from_iter(name.split('.').map(quote_identifier)).join(".");
+    let lacking = changes.iter().filter_map(|(name, value)| lacking_grant(name, value.as_deref()));
+    let names = Vec::from_iter(lacking.map(quoted)).join(", ");
+    if names.is_empty() {
+        return;
+    }
+    // SAFETY: a backend in a transaction; the name is a string in its memory context.
+    let role = unsafe { facts::setting(pg_sys::GetUserNameFromId(pg_sys::GetUserId(), false)) };
+    let role = quote_identifier(role);
+    let message = format!("permission denied, because this needs: {GRANT} {names} TO {role};");
+    ErrorReport::new(PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE, message, "pgraft_set_config")
+        .set_hint("Run that statement as a superuser on the primary.")
+        .report(PgLogLevel::ERROR);
+}
+
+/// The parameter for which the user needs a grant to make this change, if the user lacks it.
+fn lacking_grant<'a>(name: &'a str, value: Option<&str>) -> Option<&'a str> {
+    let value = CString::new(value.unwrap_or_default()).unwrap_or_default();
     let file = AUTH_FILES.iter().find(|(known, _)| *known == name);
     let name = file.map_or(name, |(_, setting)| setting);
     let c_name = CString::new(name).unwrap_or_default();
@@ -162,15 +189,8 @@ fn check_privilege(name: &str, value: &CStr) {
         // Who may set it is known only once its library is loaded.
         None => name.split_once('.').is_none_or(|(prefix, _)| !is_library(prefix)),
     };
-    if right != pg_sys::AclResult::ACLCHECK_OK
-        && !is_allowed(name, is_for_users, is_switch.then_some(switch))
-    {
-        ereport!(
-            ERROR,
-            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
-            format!("permission denied: GRANT ALTER SYSTEM ON PARAMETER {name} is needed")
-        );
-    }
+    let is_granted = right == pg_sys::AclResult::ACLCHECK_OK;
+    (!is_granted && !is_allowed(name, is_for_users, is_switch.then_some(switch))).then_some(name)
 }
 
 /// Whether a library is installed whose settings would begin with this prefix.

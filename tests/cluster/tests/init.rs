@@ -2,6 +2,8 @@
 //! docs/operations/install.md and witness.md. The commands use fixed paths and ports, so each
 //! machine has its own namespaces. Needs root.
 
+mod equal_servers;
+
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

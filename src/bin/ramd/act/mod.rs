@@ -8,12 +8,13 @@
 //! - `inherited` archives what a lost primary has not
 //! - `interrupted` puts the files in order after ramd was killed in a repair
 //! - `archived_timelines` records the last timeline in the archive, so that no promotion reuses it
-//! - `join` makes a new member
+//! - `join` makes a new member; `config_copy` gives it the configuration of another one
 //! - `site` moves the writes between two sites, and watches the other site
 //! - `hooks` runs the user's programs, and `stand_in` votes while the server cannot
 
 pub mod archived_timelines;
 pub mod commands;
+pub mod config_copy;
 pub mod control;
 mod copy;
 mod debian;

@@ -16,7 +16,7 @@ use pgraft::sys::now_boottime_ns;
 use super::operations::{Outcome, Running};
 use super::{Api, after_restart, doctor, envelope, forecast, recovery, settings};
 use crate::act::control::{self, LAST_CHECKPOINT, check_pgraft_files, check_restart, check_space};
-use crate::act::{old_server, rejoin, site};
+use crate::act::{config_copy, old_server, rejoin, site};
 use crate::base::clock::{iso8601, unix_ms};
 use crate::base::error::{Error, SqlError};
 use crate::base::threads;
@@ -27,7 +27,7 @@ use crate::model::state::{self, Scheduled};
 use crate::observe::page::Page;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
-use crate::observe::{configuration, next_start};
+use crate::observe::{configuration, hidden_edits, next_start};
 use crate::report::plan::{Executor, OwnServers, Plan, runs_as_standby};
 
 /// Longer than `pgraft.command_timeout` (10 s), because pgraft's own error says more.
@@ -87,6 +87,9 @@ pub fn answer(
         } else if let Err(error) = next_start::check(&api.daemon.settings, &server) {
             plan.remark += &format!("; WARNING: {error}");
         }
+        for edit in hidden_edits::find(&api.daemon.settings) {
+            plan.remark += &format!("; WARNING: {}", edit.problem);
+        }
     }
     let stopped = match plan.executor {
         Executor::Reconciler(Command::Stop | Command::Restart | Command::Reinit) => {
@@ -127,6 +130,10 @@ pub fn answer(
                 check_extension(api).and_then(|()| check_statement(api, sql))?
             }
             (None, Executor::Reconciler(Command::Reinit)) => check_copy(api)?,
+            // Only here, because the history and the operations must not have these values.
+            (None, Executor::CopyConfig(from)) => {
+                plan.remark += &config_copy::member::plan(&api.daemon, from)?
+            }
             (None, _) => {}
         }
         // The restart waits for a running repair, and the files are checked after that.
@@ -267,6 +274,9 @@ fn execute(
         }),
         Executor::Site(change, servers) => change_site(api, change, servers, operation),
         Executor::Recover(part) => recovery::execute(api, part, requester, operation),
+        Executor::CopyConfig(from) => {
+            config_copy::member::execute(&api.daemon, from).map_err(ApiError::from)
+        }
         Executor::Cancel => update_schedule(api, |state| state.scheduled.clear()),
         Executor::CancelCopy => {
             old_server::cancel_copy(&api.daemon, COMMAND_TIMEOUT).map_err(ApiError::from)

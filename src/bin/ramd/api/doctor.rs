@@ -38,7 +38,7 @@ use crate::observe::recovery::local_value;
 use crate::observe::server::Server;
 use crate::observe::sql::{Row, Target, first_value, query};
 use crate::observe::{
-    abandoned, archive, configuration, next_start, tablespaces, unarchived, unloaded,
+    abandoned, archive, configuration, hidden_edits, next_start, tablespaces, unarchived, unloaded,
 };
 use crate::report::cluster::COMMITS_WAIT;
 use crate::report::findings::misleads_restore;
@@ -192,6 +192,7 @@ fn findings(api: &Api) -> Vec<Finding> {
         let name = &daemon.pgraft.node_name;
         Finding::new(problem, format!("Run pgraftctl reload {name}, and the doctor once more."))
     }));
+    found.extend(hidden_edits::find(&daemon.settings));
     let conflicts = own.cluster.iter().filter(|setting| setting.value.is_some());
     found.extend(conflicts.filter_map(Setting::difference));
     let pgraft = daemon.pgraft_in_force();

@@ -14,6 +14,7 @@ use crate::base::clock::unix_ms;
 use crate::base::error::SqlError;
 use crate::model::answer::ApiError;
 use crate::model::settings::{KEEPS_LIMIT, Limits, NodeSettings, Setting};
+use crate::observe::hidden_edits;
 use crate::observe::settings::{ask, in_log};
 use crate::observe::sql::{Target, first_value, query};
 use crate::report::plan::settings_statement;
@@ -71,6 +72,9 @@ pub(super) fn read(api: &Api) -> Result<NodeSettings, ApiError> {
     let failed = of_server.cluster.iter_mut().filter(|row| ledger.failed.contains_key(&row.name));
     failed.for_each(|row| row.state = None);
     of_server.notes.extend(ledger.problems());
+    of_server
+        .notes
+        .extend(hidden_edits::find(&api.daemon.settings).into_iter().map(|it| it.problem));
     let file = api.daemon.settings.data.join("postgresql.auto.conf").metadata();
     let written = file.ok().and_then(|file| file.modified().ok()?.duration_since(UNIX_EPOCH).ok());
     Ok(NodeSettings {

@@ -14,10 +14,12 @@ use pgraft::postgresql_conf;
 use pgraft::server::ledger::TAKEN_BACK;
 use serde_json::json;
 
+use super::change::{confirm, dry_run, execute};
 use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, find};
 use super::show::text;
-use super::{Connection, Exit, Failure, How, pretty, print, restart};
+use super::{Connection, Exit, Failure, How, pretty, print, restart, superuser};
+use crate::act::config_copy::member::NO_EDITS;
 use crate::base::clock::unix_ms;
 use crate::model::change::{Change, NodeName};
 use crate::model::member::{Member, Role, State};
@@ -55,6 +57,14 @@ pub enum Command {
     },
     /// Change settings in $VISUAL or $EDITOR
     Edit(Scope),
+    /// Copy the settings, pg_hba.conf and pg_ident.conf from the files of one server to the others
+    Copy {
+        /// The id or name of the node whose files are right.
+        #[arg(long, value_name = "NODE")]
+        from: String,
+        #[command(flatten)]
+        scope: Scope,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -79,6 +89,7 @@ pub fn run(command: &Command) -> Result<Exit, Failure> {
             change(scope, &names.iter().map(|name| (name.clone(), None)).collect())
         }
         Command::Edit(scope) => edit(scope),
+        Command::Copy { from, scope } => copy(from, scope),
     }
 }
 
@@ -244,13 +255,59 @@ fn show(node: Option<&str>, connection: &Connection) -> Result<Exit, Failure> {
 }
 
 fn change(Scope { node, how }: &Scope, changes: &SettingChanges) -> Result<Exit, Failure> {
-    let (node, settings) = (node.clone().map(NodeName), changes.clone());
-    let exit = how.request(Change::SetSettings { node, settings })?;
+    let exit = superuser::set_settings(how, node.as_deref(), changes).unwrap_or_else(|| {
+        let (node, settings) = (node.clone().map(NodeName), changes.clone());
+        how.request(Change::SetSettings { node, settings })
+    })?;
     if !how.mode.dry_run && !how.connection.json {
         let is_changed = |name: &str| changes.keys().any(|key| key.eq_ignore_ascii_case(name));
         print(&remarks(&applied(&Client::new(&how.connection)?)?, is_changed));
     }
     Ok(exit)
+}
+
+/// Shows the plans of all servers, and then changes one after the other, the primary last. So files
+/// with which a server does not work reach only the first one.
+fn copy(from: &str, Scope { node, how }: &Scope) -> Result<Exit, Failure> {
+    let client = Client::new(&how.connection)?;
+    let cluster = client.cluster()?;
+    let source = find(&cluster, from)?.id;
+    let only = node.as_ref().map(|node| find(&cluster, node)).transpose()?;
+    let mut members = Vec::from_iter(cluster.members.iter().filter(|it| it.id != source));
+    members.retain(|it| only.is_none_or(|only| only.id == it.id));
+    members.sort_by_key(|it| it.is_primary());
+    let (running, down): (Vec<&Member>, Vec<_>) = members.into_iter().partition(|it| it.is_up());
+    let request = Change::CopyConfig { from: NodeName(source.to_string()) };
+    let say = |text: &str| {
+        if how.connection.json { notice!("{text}") } else { _ = print(&format!("{text}\n")) }
+    };
+    let (mut differing, mut plans) = (Vec::new(), BTreeMap::new());
+    for member in running {
+        let own = client_of(&client, member)?;
+        let plan = dry_run(&own, &request)?.message();
+        say(&plan);
+        differing.extend((!plan.ends_with(NO_EDITS)).then_some((&member.name, own)));
+        plans.insert(&member.name, plan);
+    }
+    if !how.mode.dry_run && !differing.is_empty() {
+        if !how.mode.yes {
+            confirm("change these files, and reload the servers")?;
+        }
+        for (name, own) in differing {
+            let on_node =
+                |it: Failure| Failure { message: format!("{name}: {}", it.message), ..it };
+            say(&format!("{name}: {}", execute(&own, &request).map_err(on_node)?));
+        }
+        remarks(&applied(&client)?, |_| false).lines().for_each(say);
+    }
+    if how.connection.json {
+        print(&pretty(plans));
+    }
+    match &Vec::from_iter(down.iter().map(|it| it.describe_state()))[..] {
+        [] => Ok(Exit::Success),
+        states => Err(Failure::new(Exit::NoAnswer, states.join("; "))
+            .hint("Repeat this command when all servers run.")),
+    }
 }
 
 /// Requests only what the user has changed, so that other changes in the meantime stay.

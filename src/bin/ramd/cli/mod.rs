@@ -6,7 +6,7 @@
 //! - `init` — configures this machine's server, and creates a cluster or joins one
 //! - `servers` — starts, stops and restarts the servers of one or all nodes
 //! - `recover`, `leave` — after the loss of a majority; makes a server a plain one
-//! - `config` — the settings of the cluster
+//! - `config` — the settings of the cluster; `superuser` changes those that need a grant
 //! - `watcher` — learns of changes of the primary; `watch` prints them, `follow` tells PgBouncer
 //! - `site` — the second site
 //! - `show`, `logs`, `doctor` — what they print
@@ -41,6 +41,7 @@ mod roles;
 mod servers;
 mod show;
 mod site;
+mod superuser;
 mod times;
 mod watch;
 mod watcher;

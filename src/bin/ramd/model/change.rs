@@ -15,7 +15,7 @@ pub const RESTART_MS: u64 = 300_000;
 pub const DRAIN_PATH: &str = "/api/v1/drain";
 
 /// The name of each change, which is that of its variant, and its path.
-pub const ROUTES: [(&str, &str); 15] = [
+pub const ROUTES: [(&str, &str); 16] = [
     ("switchover", "/api/v1/cluster/switchover"),
     ("failover", "/api/v1/cluster/failover"),
     ("pause", "/api/v1/cluster/pause"),
@@ -31,6 +31,7 @@ pub const ROUTES: [(&str, &str); 15] = [
     ("detach_site", "/api/v1/site/detach"),
     ("cancel_copy", "/api/v1/copy/cancel"),
     ("reload", "/api/v1/config/reload"),
+    ("copy_config", "/api/v1/config/copy"),
 ];
 
 /// An earlier ramd refuses a field that it does not know, so `pgraftctl` must leave out a new one
@@ -101,6 +102,10 @@ pub enum Change {
     /// Ends the copy that a user has requested for this node.
     CancelCopy {},
     Reload {},
+    /// Gives this node's server the settings and the rules in the files of another member.
+    CopyConfig {
+        from: NodeName,
+    },
     /// A command for the server of the node that gets the request. Both are in the path.
     #[serde(skip)]
     Server {
@@ -141,7 +146,7 @@ impl Change {
             Switchover { .. } | Failover { .. } | RemoveNode { .. } | Recover { .. } => true,
             PromoteSite { .. } | DemoteSite { .. } | DetachSite {} => true,
             Pause { .. } | Resume {} | Cancel {} | CancelCopy {} | Reload {} => false,
-            AddNode { .. } | SetRoles { .. } | SetSettings { .. } => false,
+            AddNode { .. } | SetRoles { .. } | SetSettings { .. } | CopyConfig { .. } => false,
             Server { command, .. } => !matches!(command, Command::Start | Command::Reload),
         }
     }
@@ -280,6 +285,7 @@ mod tests {
                 "add_node" => r#"{"id": 4, "address": "db4:7400"}"#,
                 "recover" => r#"{"give_up": [1], "founder": 2, "primary": 3, "last_timeline": 1}"#,
                 "remove_node" => r#"{"node": 2}"#,
+                "copy_config" => r#"{"from": "db1"}"#,
                 "set_roles" => r#"{"node": 2, "zone": "a", "apply_delay_ms": 1.0}"#,
                 _ => " ",
             };

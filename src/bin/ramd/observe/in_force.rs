@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgraft::server::settings::{STANDBY_LIMITS, is_reserved};
+use pgraft::server::settings::{STANDBY_LIMITS, belongs_to_machine, is_for_standbys, is_reserved};
 
 use super::sql::{Row, Target, literal, query};
 
@@ -61,31 +61,16 @@ impl InForce {
 
 /// Whether a setting describes the machine, concerns only standbys or logs, or has its own check.
 fn is_exempt(name: &str) -> bool {
-    const NAMES: [&str; 8] = [
-        "archive_cleanup_command",
-        "archive_mode",
-        "cluster_name",
-        "default_transaction_read_only",
-        "hot_standby_feedback",
-        "listen_addresses",
-        "port",
-        "restore_command",
-    ];
-    const PREFIXES: [&str; 8] = [
-        "log_",
-        "logging_",
-        "max_standby_",
-        "pgraft.read",
-        "recovery_",
-        "syslog_",
-        "unix_socket_",
-        "wal_receiver_",
-    ];
+    const NAMES: [&str; 2] = ["archive_mode", "default_transaction_read_only"];
+    const PREFIXES: [&str; 4] = ["log_", "logging_", "pgraft.read", "syslog_"];
     const SUFFIXES: [&str; 4] = ["_dir", "_directory", "_file", "_keyfile"];
+    // Clients notice whether a server has `ssl`.
     NAMES.contains(&name)
         || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
         || STANDBY_LIMITS.contains(&name)
+        || (belongs_to_machine(name) && name != "ssl")
+        || is_for_standbys(name)
         || is_reserved(name)
 }
 

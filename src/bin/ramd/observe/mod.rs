@@ -7,6 +7,7 @@ mod arrival;
 pub mod checkpoint;
 pub mod configuration;
 pub mod control_data;
+pub mod hidden_edits;
 mod hint_bits;
 pub mod histories;
 pub mod in_force;

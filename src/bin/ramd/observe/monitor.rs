@@ -24,7 +24,7 @@ use super::settings::Seen;
 use super::snapshot::{INTERVAL_OF_CHANGES, SNAPSHOT_AGE_MAX, ServerInfo, ServerStatus, Snapshot};
 use super::sql::{Client, Target};
 use super::writes::Outage;
-use super::{tablespaces, unarchived};
+use super::{hidden_edits, tablespaces, unarchived};
 use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
@@ -156,6 +156,7 @@ fn probe_regularly(daemon: &Daemon, monitor: &Monitor, latest: &LatestProbe) {
             };
             (postmaster.pid, waiting.judge(result))
         });
+        hidden_edits::record(&daemon.settings);
         // A server that has just started is probed more often. The pauses grow, because each probe
         // that it rejects adds a line to its log.
         let interval = match &result {

@@ -119,7 +119,7 @@ fn missing_library(server: &Server, libraries: &str) -> Option<String> {
 }
 
 /// The items of a list. `ALTER SYSTEM` makes one item of a string that has commas.
-fn items(list: &str) -> Vec<String> {
+pub fn items(list: &str) -> Vec<String> {
     let mut is_quoted = false;
     let items = list.split(|c| {
         is_quoted ^= c == '"';

@@ -86,8 +86,7 @@ fn rule(reports: &[Report], name: &str) -> Option<Finding> {
         };
         Some((at + 1, values(reports, rule)?))
     })?;
-    let advice =
-        format!("Make the files equal, or run pgraftctl config set {name}=\"$(cat {name}.conf)\".");
+    let advice = "Run pgraftctl config copy --from NODE, with the node whose rules are right.";
     Some(Finding::new(format!("{name}.conf differs in rule {number}: {rules}"), advice))
 }
 

@@ -173,8 +173,8 @@ pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Fin
         add(
             Loss,
             format!("{name} differs from the primary in {}", names.join(", ")),
-            "Give all servers one value. If a difference is intended, set it with pgraftctl config \
-             set --node.",
+            "Give all servers one value, for example by pgraftctl config copy --from NODE. If a \
+             difference is intended, set it with pgraftctl config set --node.",
         );
     }
     if lacks_named(cluster, next, None) {

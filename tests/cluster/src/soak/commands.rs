@@ -116,6 +116,7 @@ pub static COMMANDS: &[Command] = &[
     line("config set max_loss=off", Any, ""),
     line("config set max_replay_lag=500ms", Any, ""),
     line("config unset effective_cache_size shared_buffers", Any, ""),
+    line("config copy --from NODE", Any, ""),
     line("config edit", Sets("jit", "off"), ""),
     line("site promote", Promotes, ""),
     line("site demote", Any, ""),

@@ -197,23 +197,27 @@ pub fn is_only_local(addresses: &str) -> bool {
 
 /// Errors in pg_hba.conf, and the lines that may keep the server from being a member.
 const FILE_ERRORS: &str = "\
-    SELECT name, setting, sourcefile LIKE '%/postgresql.auto.conf', \
+    SELECT name, setting, sourcefile LIKE '%/postgresql.auto.conf' AND name = 'listen_addresses', \
       format('line %s of %s sets %s to %L', sourceline, sourcefile, name, setting) \
-    FROM (SELECT DISTINCT ON (name) * FROM pg_file_settings ORDER BY name, seqno DESC) latest \
+    FROM (SELECT DISTINCT ON (name) * FROM pg_file_settings \
+      WHERE sourcefile NOT LIKE '%/postgresql.auto.conf' OR $keeps_data \
+      ORDER BY name, seqno DESC) latest \
     WHERE name = 'shared_preload_libraries' AND setting !~ 'pgraft' \
       OR name = 'listen_addresses' \
     UNION ALL \
     SELECT NULL, NULL, true, format('line %s of pg_hba.conf: %s', line_number, error) \
-    FROM pg_hba_file_rules WHERE error IS NOT NULL";
+    FROM pg_hba_file_rules WHERE error IS NOT NULL AND type IS NULL";
 
 /// Checks PostgreSQL's configuration files. Until the changes are written, a setting counts only if
 /// they will not override it.
 pub fn configuration(
     local: &mut Connection,
     facts: &Facts,
+    method: Method,
     are_changes_written: bool,
 ) -> Result<(), Failure> {
-    let rows = local.query(FILE_ERRORS);
+    let rows =
+        local.query(&FILE_ERRORS.replace("$keeps_data", &(method != Method::Copy).to_string()));
     let rows = rows.map_err(|error| sql_failure("could not check the configuration", error))?;
     let error = |row: Vec<Option<String>>| {
         let [name, value, overrides_all, message] = row.try_into().ok()?;
@@ -233,6 +237,23 @@ pub fn configuration(
              PostgreSQL, and run the command again.",
         )),
     }
+}
+
+/// Fails if PostgreSQL does not accept the settings in its files.
+pub fn settings(server: &Server, facts: &Facts) -> Result<(), Failure> {
+    // To show any setting, PostgreSQL reads and checks all of them.
+    let mut postgres = server.program("postgres");
+    postgres.args(["-C", "port", "-D"]).arg(&server.data);
+    let output = postgres.arg(format!("-cconfig_file={}", facts.config_file.display())).output();
+    let output = output.map_err(|error| refused(format!("could not run postgres: {error}"), ""))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    Err(refused(
+        format!("PostgreSQL does not accept the new settings:\n{}", said.trim()),
+        "Install what they need on this machine, or correct them.",
+    ))
 }
 
 #[cfg(test)]

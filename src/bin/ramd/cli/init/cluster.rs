@@ -1,6 +1,5 @@
 //! The cluster that this server joins, as one of its members describes it.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use pgraft::conninfo::Conninfo;
@@ -12,6 +11,7 @@ use super::files::ROLE;
 use super::join_string::JoinString;
 use super::server::{json, open, with};
 use super::{refused, sql_failure};
+use crate::act::config_copy::{NEEDS_UPDATE, Source};
 use crate::act::tablespaces::chosen_by_user;
 use crate::base::error::UNDEFINED_FUNCTION;
 use crate::cli::Failure;
@@ -27,8 +27,9 @@ pub struct Cluster {
     /// An id that no present or former member has had; 0 if the extension is older than pgraft 1.3.
     #[serde(skip)]
     pub unused_id: u32,
-    /// The primary's settings that a standby must at least have to replay WAL.
-    pub limits: BTreeMap<String, u32>,
+    /// The configuration of the member, for a server that joins.
+    #[serde(skip)]
+    pub configuration: Option<Source>,
     pub tablespaces: Vec<PathBuf>,
     /// Whether a copy of the data directory contains `postgresql.conf`.
     pub has_config_in_data: bool,
@@ -49,9 +50,6 @@ const SQL: &str = "\
       current_setting('synchronized_standby_slots') AS synchronized_standby_slots, \
       EXISTS (SELECT FROM pgraft_get_config() \
         WHERE (name, lower(value)) = ('synchronous_mode', 'quorum')) AS is_quorum, \
-      (SELECT json_object_agg(name, setting::int) FROM pg_settings WHERE name IN \
-        ('max_connections', 'max_worker_processes', 'max_wal_senders', \
-        'max_prepared_transactions', 'max_locks_per_transaction')) AS limits, \
       (SELECT coalesce(json_agg(path) FILTER (WHERE path LIKE '/%'), '[]') \
         FROM (SELECT pg_tablespace_location(oid) AS path FROM pg_tablespace) t) AS tablespaces \
     ) cluster";
@@ -72,6 +70,18 @@ impl Cluster {
             *location = chosen_by_user(location).to_owned();
         }
         Ok(cluster)
+    }
+
+    /// The same with the configuration of the member.
+    pub fn read_with_configuration(member: &mut Connection) -> Result<Cluster, Failure> {
+        let cluster = Cluster::read(member)?;
+        let rows = member.query(Source::SQL).map_err(|mut error| {
+            if error.sqlstate == UNDEFINED_FUNCTION {
+                error.hint = NEEDS_UPDATE.to_owned();
+            }
+            sql_failure("could not read the configuration of the cluster", error)
+        })?;
+        Ok(Cluster { configuration: Some(Source::from_rows(rows)?), ..cluster })
     }
 
     pub fn member_at(&self, address: &str) -> Option<&Member> {
@@ -112,8 +122,12 @@ impl Cluster {
 
 /// Connects to the member in the join string.
 pub fn connect(join: &JoinString) -> Result<Connection, Failure> {
+    connect_to(join, "postgres")
+}
+
+pub fn connect_to(join: &JoinString, database: &str) -> Result<Connection, Failure> {
     let (host, port) = (join.member.host(), join.member.port().to_string());
-    let server = [("host", host), ("port", &port), ("dbname", "postgres")];
+    let server = [("host", host), ("port", &port), ("dbname", database)];
     let login = [("user", ROLE), ("password", &join.secrets.password)];
     let conninfo = server.into_iter().chain(login).fold(Conninfo::default(), with);
     open(&Protection::default().apply(conninfo).to_string()).map_err(|error| {

@@ -3,17 +3,20 @@
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::net::ToSocketAddrs;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use pgraft::config::Config;
+use pgraft::config_files::{File, Syntax, Tree};
 use pgraft::postgresql_conf;
+use pgraft::server::auto_conf;
 
-use super::access::{as_owner_of, may_write};
+use super::access::{as_owner_of, check_directory, may_write};
 use super::cluster::{Cluster, Member};
 use super::secrets::Secrets;
 use super::server::{Facts, Method, Server};
 use super::{refused, systemd};
+use crate::act::config_copy::{self, Edit, Source};
 use crate::base::error::Error;
 use crate::base::files::read;
 pub use crate::base::secrets::{PASSFILE, ROLE, SECRET, TOKEN};
@@ -45,6 +48,17 @@ pub struct Node {
     pub cluster: Cluster,
 }
 
+impl Node {
+    /// The settings for which this server keeps a value of its own. A second site may have its own
+    /// archive.
+    pub fn kept_settings(&self) -> &'static [&'static str] {
+        match self.cluster.members.is_empty() {
+            true => &["archive_command", "archive_library", "restore_command"],
+            false => &[],
+        }
+    }
+}
+
 /// A new file, or a new version of one.
 pub struct Change {
     path: PathBuf,
@@ -61,6 +75,8 @@ enum Part {
     Secret,
     /// Lines, and what happens to them.
     Lines(&'static str, String),
+    /// The summary of what is copied from a member.
+    Copied(String),
 }
 
 /// All changes except for pgraft.conf.
@@ -83,13 +99,21 @@ pub fn changes(
         let file = "/etc/systemd/system/ramd.service.d/pgraft.conf";
         changes.push(Change::file(file, format!("{HEADER}.\n{unit}"), 0o644));
     }
-    changes.extend(postgresql_changes(node, facts, &server.data)?);
+    let source = node.cluster.configuration.as_ref();
+    // The lines of pgraft are added to the member's rules, but its settings apply to pgraft's, too.
+    if let Some(source) = source {
+        changes.extend(copied_rules(source, server, facts)?);
+    }
+    changes.extend(postgresql_changes(node, facts, &server.data, &changes)?);
+    if let Some(source) = source {
+        changes.extend(copied_settings(source, node, server, facts, &changes));
+    }
     if method == Method::Copy {
         // The copy replaces them.
         changes.retain(|change| !change.path.starts_with(&server.data));
     }
-    for change in &mut changes {
-        change.before = read(&change.path)?;
+    for at in 0..changes.len() {
+        changes[at].before = read_after(&changes[..at], &changes[at].path)?;
     }
     // The administrator's own secrets stay.
     changes.retain(|change| !matches!((&change.part, &change.before), (Part::Secret, Some(_))));
@@ -97,8 +121,58 @@ pub fn changes(
     Ok(changes)
 }
 
-/// The changes of PostgreSQL's own configuration.
-fn postgresql_changes(node: &Node, facts: &Facts, data: &Path) -> Result<Vec<Change>, Failure> {
+/// The contents that a file has after these changes.
+fn read_after(changes: &[Change], path: &Path) -> Result<Option<Vec<u8>>, Failure> {
+    match changes.iter().rfind(|change| change.path == path) {
+        Some(change) => Ok(Some(change.after.clone())),
+        None => Ok(read(path)?),
+    }
+}
+
+fn copied_rules(source: &Source, server: &Server, facts: &Facts) -> Result<Vec<Change>, Failure> {
+    let ident = Path::new(facts.setting("ident_file"));
+    let edits = config_copy::rules::edits(source, &facts.hba_file, ident);
+    let edits = edits.map_err(|error| refused(&error, error.hint()))?;
+    // The member chooses the names of included files, and must not get the rights of root here.
+    let folders = [facts.hba_file.parent(), ident.parent()];
+    for folder in edits.iter().filter_map(|edit| edit.path.parent()) {
+        if !folders.contains(&Some(folder)) {
+            let existing = folder.ancestors().find(|it| it.exists()).unwrap_or(folder);
+            check_directory(existing, &server.owner)?;
+        }
+    }
+    Ok(edits.into_iter().map(Change::copied).collect())
+}
+
+fn copied_settings(
+    source: &Source,
+    node: &Node,
+    server: &Server,
+    facts: &Facts,
+    earlier: &[Change],
+) -> Vec<Change> {
+    let files = [facts.config_file.clone(), server.data.join(auto_conf::FILE)];
+    let [own, altered] = files.map(|main| {
+        let mut tree = Tree::read(main, Syntax::Settings);
+        for Change { path, after, mode, .. } in earlier {
+            if tree.would_read(path) {
+                let mode = tree.files.get(path).map_or(*mode, |file| file.mode);
+                tree.files.insert(path.clone(), File { contents: after.clone(), mode });
+            }
+        }
+        tree
+    });
+    let edits = config_copy::settings::edits(source, &own, &altered, node.kept_settings());
+    edits.into_iter().map(Change::copied).collect()
+}
+
+/// The changes of PostgreSQL's own configuration that pgraft needs.
+fn postgresql_changes(
+    node: &Node,
+    facts: &Facts,
+    data: &Path,
+    earlier: &[Change],
+) -> Result<Vec<Change>, Failure> {
     let mut changes = Vec::new();
     let config = read(&facts.config_file)?.unwrap_or_default();
     let folder = facts.config_file.parent().unwrap_or(Path::new("/"));
@@ -117,7 +191,16 @@ fn postgresql_changes(node: &Node, facts: &Facts, data: &Path) -> Result<Vec<Cha
         let after = [&config[..], b"\n", settings.as_bytes()].concat();
         changes.push(Change::lines(&facts.config_file, after, "Add at the end of", settings));
     }
-    let hba = read(&facts.hba_file)?.unwrap_or_default();
+    // A value of ALTER SYSTEM would override the libraries above, which include those in it.
+    let altered = data.join(auto_conf::FILE);
+    let text = read(&altered)?.unwrap_or_default();
+    if auto_conf::get(&String::from_utf8_lossy(&text), LIBRARIES)
+        .is_some_and(|it| !it.contains("pgraft"))
+    {
+        let after = auto_conf::changed(&text, &[(LIBRARIES.to_owned(), None)].into());
+        changes.push(Change::lines(&altered, after, "Remove from", LIBRARIES.to_owned()));
+    }
+    let hba = read_after(earlier, &facts.hba_file)?.unwrap_or_default();
     let lines = hba_lines(&node.network);
     if !String::from_utf8_lossy(&hba).contains(&lines) {
         // The first line that matches a connection counts.
@@ -214,30 +297,27 @@ fn ramd_conf(node: &Node, server: &Server, facts: &Facts) -> String {
     text
 }
 
-/// The settings of conf/postgresql.conf, except for those that the administrator has chosen, and
-/// what a standby needs to replay the WAL of its primary.
+/// The settings of conf/postgresql.conf, except for those that the administrator has chosen. A
+/// server that joins gets the values of the member.
 fn settings(node: &Node, facts: &Facts) -> String {
     let mut text = format!("{HEADER}.\npgraft.config_file = '{PGRAFT_CONF}'\n");
     for recommended in ["listen_addresses = '*'"].into_iter().chain(SETTINGS.lines().skip(1)) {
         let name = recommended.split(' ').next().unwrap_or_default();
-        if name == LIBRARIES {
+        let source = node.cluster.configuration.as_ref().filter(|_| !ADDRESSES.contains(&name));
+        if let Some(source) = source {
+            text.extend(source.settings.value(name).map(|it| postgresql_conf::line(name, &it)));
+        } else if name == LIBRARIES {
             let others = facts.libraries.split(',').map(str::trim);
             let others = others.filter(|library| !library.is_empty() && *library != "pgraft");
             let all: Vec<&str> = others.chain(["pgraft"]).collect();
             text += &format!("{LIBRARIES} = '{}'\n", all.join(", "));
-        } else if !keeps(facts, name) && !node.cluster.limits.contains_key(name) {
+        } else if !keeps(facts, name) {
             text += &format!("{recommended}\n");
         }
     }
     // ramd starts the server without its present command line and environment.
     for name in facts.options.iter().filter(|name| ADDRESSES.contains(&name.as_str())) {
         text += &line(facts, name);
-    }
-    for (name, least) in &node.cluster.limits {
-        let own = facts.settings.get(name).and_then(|own| own.parse::<u32>().ok());
-        if own.is_some_and(|own| own < *least) {
-            text += &format!("{name} = {least}\n");
-        }
     }
     text
 }
@@ -292,11 +372,23 @@ impl Change {
         }
     }
 
+    fn copied(Edit { path, file, summary }: Edit) -> Change {
+        Change {
+            path,
+            before: None,
+            after: file.contents,
+            mode: file.mode,
+            part: Part::Copied(summary),
+        }
+    }
+
     pub fn show(&self) -> String {
         let (path, all) = (self.path.display(), String::from_utf8_lossy(&self.after));
         let (action, lines) = match (&self.part, &self.before) {
             (Part::Secret, _) => return format!("Create {path} with a secret\n"),
             (Part::Lines(action, lines), _) => (*action, lines.as_str()),
+            (Part::Copied(summary), None) => ("Create", summary.as_str()),
+            (Part::Copied(summary), Some(_)) => ("Change", summary.as_str()),
             (Part::All, None) => ("Create", &*all),
             (Part::All, Some(_)) => ("Replace", &*all),
         };
@@ -323,11 +415,17 @@ impl Change {
     /// Writes a text to the file, as the owner of its directory.
     fn write(&self, text: &[u8]) -> io::Result<()> {
         let folder = self.path.parent().unwrap_or(Path::new("/"));
-        fs::create_dir_all(folder)?;
-        as_owner_of(folder, || {
+        as_owner_of(folder.ancestors().find(|it| it.exists()).unwrap_or(folder), || {
+            fs::create_dir_all(folder)?;
             let mut options = OpenOptions::new();
             options.write(true).create(true).truncate(true).mode(self.mode);
             let mut file = options.open(&self.path)?;
+            // A copied secret must not get more readers.
+            if matches!(self.part, Part::Copied(_))
+                && file.metadata()?.permissions().mode() & 0o777 != self.mode
+            {
+                file.set_permissions(fs::Permissions::from_mode(self.mode))?;
+            }
             file.write_all(text)?;
             file.sync_all()
         })
@@ -435,12 +533,13 @@ mod tests {
         assert!(text.contains("shared_preload_libraries = 'pg_stat_statements, pgraft'\n"));
         assert!(text.contains("listen_addresses = '*'\n") && text.contains("wal_log_hints = on"));
         assert!(text.contains("max_worker_processes = 16") && !text.contains("wal_keep_size"));
-        let limits = [("max_connections", 100), ("max_worker_processes", 20)];
-        let limits = limits.map(|(name, least)| (name.to_owned(), least)).into();
-        let cluster = Cluster { limits, ..Cluster::default() };
+        let contents = "max_worker_processes = 20\nshared_preload_libraries = 'a,pgraft'".into();
+        let files = [("f".into(), File { contents, mode: 0 })].into();
+        let source = Source { settings: Tree { main: "f".into(), files }, ..Source::default() };
+        let cluster = Cluster { configuration: Some(source), ..Cluster::default() };
         let text = settings(&Node { cluster, ..node() }, &facts);
-        assert!(text.contains("max_worker_processes = 20\n") && !text.contains("= 16"));
-        assert!(!text.contains("max_connections"), "the standby has more than it needs");
+        assert!(text.contains("max_worker_processes = '20'\n") && text.contains("= 'a,pgraft'\n"));
+        assert!(text.contains("listen_addresses = '*'\n") && !text.contains("wal_log_hints"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! creates a cluster, or joins one (docs/operations/install.md).
 //!
 //! - `plan` — what will be done, and the part that can be undone
-//! - `checks` — the reasons to refuse a plan
+//! - `checks` — the reasons to refuse a plan; `requirements` are those of the databases to copy
 //! - `start` — the part that continues if the command is repeated
 //! - `server` — finds the server, and decides what happens to its data
 //! - `contents` — whether the server has data
@@ -22,8 +22,9 @@ mod contents;
 mod files;
 mod join_string;
 mod plan;
+mod requirements;
 mod secrets;
-mod server;
+pub(super) mod server;
 mod service;
 mod start;
 pub(super) mod systemd;

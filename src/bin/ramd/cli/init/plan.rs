@@ -11,6 +11,7 @@ use pgraft::sys::libpq::Connection;
 use super::cluster::{self, Cluster};
 use super::files::{self, Change, Node};
 use super::join_string::{JoinCode, JoinString};
+use super::requirements::Machine;
 use super::secrets::{self, Secrets};
 use super::server::{self, Facts, Method, Server};
 use super::start::FormerSlot;
@@ -31,6 +32,8 @@ pub struct Plan {
     node: Node,
     secrets: Secrets,
     join: Option<JoinString>,
+    /// Lines about what this machine may lack.
+    warnings: String,
     /// The cluster has the new node.
     is_added: bool,
     /// The place to which the empty database was moved.
@@ -53,7 +56,7 @@ impl Plan {
         let source = source.transpose()?;
         let (join, source) = (source.clone().filter(|_| options.join.is_some()), source.as_ref());
         let mut cluster = match source {
-            Some(join) => Cluster::read(&mut cluster::connect(join)?)?,
+            Some(join) => Cluster::read_with_configuration(&mut cluster::connect(join)?)?,
             None => Cluster { name: options.cluster.clone(), ..Cluster::default() },
         };
         let system = source.map(|_| cluster.system_identifier);
@@ -80,9 +83,25 @@ impl Plan {
             network: options.network.clone(),
             cluster,
         };
+        let mut warnings = String::new();
+        if let Some((join, configuration)) = source.zip(node.cluster.configuration.as_ref()) {
+            let mut machine = Machine { server: &server, facts: &facts, local: &mut local };
+            let connect = |database: &str| cluster::connect_to(join, database);
+            warnings = machine.check(configuration, node.kept_settings(), connect)?;
+        }
         let (is_added, set_aside) = (false, None);
-        let mut plan =
-            Plan { server, local, facts, method, node, secrets, join, is_added, set_aside };
+        let mut plan = Plan {
+            server,
+            local,
+            facts,
+            method,
+            node,
+            secrets,
+            join,
+            warnings,
+            is_added,
+            set_aside,
+        };
         if systemd::is_running() && !options.mode.dry_run {
             // The administrator may just have corrected the unit.
             systemd::reload()?;
@@ -112,7 +131,10 @@ impl Plan {
     /// Checks the files of PostgreSQL and systemd, before or after the changes are written.
     fn check_configuration(&mut self, is_written: bool) -> Result<(), Failure> {
         if !self.is_configuration_replaced() {
-            checks::configuration(&mut self.local, &self.facts, is_written)?;
+            checks::configuration(&mut self.local, &self.facts, self.method, is_written)?;
+            if is_written {
+                checks::settings(&self.server, &self.facts)?;
+            }
         }
         if systemd::is_running() { systemd::check_unit(&self.server) } else { Ok(()) }
     }
@@ -162,6 +184,14 @@ impl Plan {
             ),
             None => String::new(),
         };
+        let equal = match (self.method, self.is_configuration_replaced()) {
+            (Method::Create, _) => {
+                "Servers that join get its settings, pg_hba.conf and pg_ident.conf"
+            }
+            (_, true) => "The copy has the settings, pg_hba.conf and pg_ident.conf of the primary",
+            (_, false) => "It gets the settings, pg_hba.conf and pg_ident.conf of the cluster",
+        };
+        let equal = format!("{equal}, except for addresses, paths and certificates.\n");
         let directories = files::missing_directories(node).into_iter();
         let directories = directories.map(|path| format!("Create directory {}\n", path.display()));
         let changes = self.changes()?.into_iter().chain([files::pgraft_conf(node)?]);
@@ -187,8 +217,8 @@ impl Plan {
         };
         Ok(format!(
             "The PostgreSQL {} server in {data} becomes node {} of the cluster \"{}\".\n\
-             {data_is}\n{slot}{mode}\n{changes}\n{start}{options}",
-            self.facts.version, node.id, node.cluster.name,
+             {data_is}\n{equal}{slot}{mode}\n{changes}\n{start}{options}{}",
+            self.facts.version, node.id, node.cluster.name, self.warnings,
         ))
     }
 

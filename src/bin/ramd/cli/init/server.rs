@@ -76,8 +76,19 @@ impl Server {
 
     /// One of its programs, which runs as its user.
     pub fn program(&self, name: &str) -> Command {
+        self.command(&self.bin.join(name))
+    }
+
+    /// Whether the shell of its user finds a program.
+    pub fn finds_program(&self, name: &str) -> bool {
+        let mut shell = self.command(Path::new("/bin/sh"));
+        let found = shell.args(["-c", r#"PATH=$PATH:$1; command -v "$0""#, name]).arg(&self.bin);
+        found.output().is_ok_and(|output| output.status.success())
+    }
+
+    fn command(&self, program: &Path) -> Command {
         use std::os::unix::process::CommandExt;
-        let mut command = Command::new(self.bin.join(name));
+        let mut command = Command::new(program);
         if access::is_root() {
             command.uid(self.owner.uid.as_raw()).gid(self.owner.gid.as_raw());
         }

@@ -48,6 +48,8 @@ pub enum Executor {
     /// The text of the plan depends on the answers of the servers.
     Site(SiteChange, OwnServers),
     Recover(RecoveryPart),
+    /// The copy of the configuration of this server.
+    CopyConfig(Address),
     /// This ramd executes the change later.
     Schedule(Scheduled),
     Cancel,
@@ -248,6 +250,15 @@ impl Change {
             }
             Change::DetachSite {} => site(status, SiteChange::Detach),
             Change::Server { command, node } => server(status, *command, node),
+            Change::CopyConfig { from: NodeName(from) } => {
+                let source = find_member(usable_page(status)?, from)?;
+                let address = Address::parse(&source.pg_address).map_err(|_| {
+                    ApiError::new(412, "refused", format!("{} has no server", name(source)))
+                })?;
+                let (from, own) = (&source.name, &status.snapshot.node_name);
+                let text = format!("copy the configuration of {from} to {own}");
+                Ok(Plan::new(text, Executor::CopyConfig(address)))
+            }
             Change::Reload {} => {
                 check_running(status)?;
                 let executor = Executor::Reconciler(Command::Reload);

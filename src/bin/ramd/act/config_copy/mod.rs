@@ -1,0 +1,95 @@
+//! Gives this server the configuration of another one, by editing its files as an administrator
+//! would (docs/decisions/equal-servers.md). `pgraftctl init` and `pgraftctl config copy` use it.
+//!
+//! - `settings` — the edits of `postgresql.conf` and `postgresql.auto.conf`
+//! - `rules` — those of `pg_hba.conf` and `pg_ident.conf`
+//! - `member` — makes the edits on a running member, or none
+
+pub mod member;
+pub mod rules;
+pub mod settings;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
+
+use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
+use pgraft::config_files::{File, KINDS, Tree};
+
+use crate::base::error::{Error, Result};
+use crate::observe::sql::Row;
+
+/// The hint for a cluster that lacks `pgraft_get_config_files()`.
+pub const NEEDS_UPDATE: &str =
+    "Upgrade all nodes to pgraft 1.4, and run ALTER EXTENSION pgraft UPDATE on the primary.";
+
+/// The configuration of the server that is copied.
+#[derive(Clone, Debug, Default)]
+pub struct Source {
+    pub settings: Tree,
+    /// `postgresql.auto.conf`
+    pub altered: Tree,
+    pub hba: Tree,
+    pub ident: Tree,
+    /// The settings that the Raft log has for any node.
+    pub in_log: BTreeSet<String>,
+}
+
+impl Source {
+    pub const SQL: &str = "\
+        SELECT kind, path, included, mode, translate(encode(contents, 'base64'), chr(10), '') \
+        FROM pgraft_get_config_files(); \
+        SELECT name FROM pgraft_get_config() WHERE value IS NOT NULL";
+
+    /// Reads the result of [`Self::SQL`].
+    pub fn from_rows(rows: Vec<Row>) -> Result<Source> {
+        let (mut trees, mut in_log) = (<[Tree; 4]>::default(), BTreeSet::new());
+        let mut add = |row: Row| {
+            let columns = Vec::from_iter(row.into_iter().flatten());
+            let [kind, path, included, mode, contents] = &columns[..] else {
+                in_log.extend(columns);
+                return Some(());
+            };
+            let tree = &mut trees[KINDS.iter().position(|(known, _)| known == kind)?];
+            let mode = mode.parse::<u32>().ok()? & 0o644 | 0o600;
+            tree.files.insert(path.into(), File { contents: BASE64.decode(contents).ok()?, mode });
+            if included == "f" {
+                tree.main = path.into();
+            }
+            Some(())
+        };
+        let is_valid = rows.into_iter().all(|row| add(row).is_some());
+        let [settings, altered, hba, ident] = trees;
+        if !is_valid || settings.files.is_empty() || hba.files.is_empty() {
+            let why = "the other server cannot read its postgresql.conf or its pg_hba.conf";
+            return Err(Error::Refused((why, "Run `pgraftctl doctor`.").into()));
+        }
+        Ok(Source { settings, altered, hba, ident, in_log })
+    }
+
+    /// The value that the server has after its next start, unless that is the default.
+    pub fn value(&self, name: &str) -> Option<String> {
+        self.altered.value(name).or_else(|| self.settings.value(name))
+    }
+}
+
+/// A new file, or a new version of one.
+#[derive(Clone, Debug)]
+pub struct Edit {
+    pub path: PathBuf,
+    pub file: File,
+    /// What changes, without secrets: each line begins with `+` or `-`.
+    pub summary: String,
+}
+
+/// The place on this server of a file of `source`. `None` if the file is not below the directory
+/// of the main file: the other server must not choose where this one writes.
+fn own_path(path: &Path, source: &Tree, own_main: &Path) -> Option<PathBuf> {
+    if path == source.main {
+        return Some(own_main.to_owned());
+    }
+    let below = path.strip_prefix(source.main.parent()?).ok()?;
+    let is_plain = below.components().all(|part| matches!(part, Component::Normal(_)));
+    Some(own_main.parent()?.join(below)).filter(|_| is_plain)
+}
