@@ -292,8 +292,14 @@ impl Switchover {
         if self.awaits_slots(now, actions) {
             return Ok(());
         }
-        // Also for a slot that was created meanwhile.
-        self.check_slots(now)?;
+        // A slot may have been created meanwhile. While commits go on, there is time to copy it.
+        match self.check_slots(now) {
+            Err(_) if matches!(self.step, Step::Probing) && now.now_ns < self.until_ns => {
+                self.step = Step::AwaitingSlots { progress: 0 };
+                return Ok(());
+            }
+            result => result?,
+        }
         if matches!(self.step, Step::Probing) {
             self.probe(now, actions)?;
         } else if now.now_ns >= self.until_ns {

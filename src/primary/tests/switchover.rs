@@ -282,3 +282,24 @@ fn a_switchover_waits_until_the_copies_of_slots_have_the_positions_of_its_beginn
         assert!(!waits || matches!(cluster.after(1000)[..], [.., Action::FlushWal(_)]));
     }
 }
+
+#[test]
+fn a_switchover_waits_for_the_copy_of_a_slot_that_is_reported_after_its_beginning() {
+    let set = |cluster: &mut Cluster, node: u32, physical: u32| {
+        let slots = &mut cluster.nodes.get_mut(&id(node)).unwrap().report.as_mut().unwrap().slots;
+        (slots.physical, slots.is_copying) = (physical, node != 1);
+    };
+    for (copied, continues) in [(0, false), (7, true)] {
+        let mut cluster = Cluster::with_primary(1);
+        cluster.after(0);
+        cluster.start_transfer(2);
+        assert!(matches!(cluster.after(0)[..], [.., Action::FlushWal(_)]));
+        set(&mut cluster, 1, 7);
+        set(&mut cluster, 2, 0);
+        assert_eq!(cluster.after(4000), []);
+        assert!(cluster.controller.is_switching_over() && !cluster.controller.holds_commits());
+        set(&mut cluster, 2, copied);
+        cluster.after(1000);
+        assert_eq!(cluster.controller.is_switching_over(), continues);
+    }
+}

@@ -320,6 +320,8 @@ fn a_rewind_that_fails_for_a_moment_is_repeated_instead_of_a_copy() {
         session.run("REVOKE ALL ON FUNCTION pgraft_is_leader FROM pgraft")?; // as with version 1.2
         // With this slot, the server is rewound in any case.
         session.run("SELECT pg_create_physical_replication_slot('kept')")?;
+        let copies = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'kept'";
+        await_value(cluster.node(2), copies, "1")?;
         session.run("SELECT pgraft_transfer_leadership(2)")?;
         let _ramds = cluster.start_ramds("postgresql_user = pgraft")?;
         await_did(cluster.node(1), "rewind", "permission denied")?;
