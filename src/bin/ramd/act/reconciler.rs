@@ -440,7 +440,8 @@ impl Reconciler {
                 is_member: page.is_member(),
                 is_current: page.is_current(),
                 in_standby_site: page.site.follows(),
-                is_needed_for_majority: page.is_needed_for_majority(&self.daemon.settings),
+                is_needed_for_majority: page
+                    .is_needed_for_majority(&self.daemon.settings, snapshot.is_auto),
                 has_failed_disk: page.impairment == Some(Impairment::DiskFailed),
                 earlier_standbys: standbys.filter(|member| member.id < page.node_id).count() as u32,
             }
@@ -608,7 +609,8 @@ impl Reconciler {
                 .unusable_data
                 .as_deref()
                 .is_some_and(|it| BEYOND_REWIND.contains(&it)),
-            is_needed_for_majority: page.is_ok_and(|page| page.is_needed_for_majority(settings)),
+            is_needed_for_majority: page
+                .is_ok_and(|page| page.is_needed_for_majority(settings, snapshot.is_auto)),
             is_last_of_site: page.is_ok_and(Page::is_last_of_site),
             site_end: Some(self.site_end(snapshot)).filter(|_| self.server.has_data()),
             // A standby site has other WAL only after a forced promotion, or a restore.

@@ -60,7 +60,8 @@ impl Page {
     }
 
     /// Whether a stop of this node's server ends the majority with which another server commits.
-    pub fn is_needed_for_majority(&self, settings: &Settings) -> bool {
+    /// `is_auto`: commits wait for missing standbys only for a moment.
+    pub fn is_needed_for_majority(&self, settings: &Settings, is_auto: bool) -> bool {
         // In a switchover, the log names the primary a moment before that leads.
         let is_heard = self.member(self.primary_id).is_some_and(|it| it.reachable == Some(true));
         let will_lead =
@@ -68,7 +69,7 @@ impl Page {
         !settings.stand_in
             && (self.leader == self.primary_id || will_lead)
             && self.reachable <= self.voters / 2 + 1
-            && !self.lacks_standbys()
+            && (is_auto || !self.lacks_standbys())
     }
 
     /// Whether commits wait, because too few synchronous standbys receive WAL.
@@ -329,6 +330,18 @@ mod tests {
             _ => Path::new("/"),
         };
         assert!(matches!(read(foreign), Err(PageError::OtherUser { .. })));
+    }
+
+    #[test]
+    fn a_vote_is_needed_unless_commits_wait_for_good() {
+        let mut view = View { node_id: 1, standbys_needed: Some(1), ..View::default() };
+        (view.leader, view.voters, view.reachable) = (2, 3, 2);
+        let page = Page { view, fence: Fence::default(), primary_id: 2 };
+        let settings = Settings { stand_in: false, ..Settings::temporary().0 };
+        assert!(page.lacks_standbys());
+        for is_auto in [false, true] {
+            assert_eq!(page.is_needed_for_majority(&settings, is_auto), is_auto);
+        }
     }
 
     #[test]
