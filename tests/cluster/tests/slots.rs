@@ -147,6 +147,8 @@ fn slots_outlast_several_primaries_while_their_consumers_are_away() {
     with(formed("slots-away", "", "wal_level = logical\nwal_keep_size = 64MB"), |cluster| {
         let mut ramds = cluster.start_healthy("")?;
         cluster.node(3).session()?.run("SELECT pg_create_physical_replication_slot('own')")?;
+        // A slot of one server lasts only while that server remains a standby.
+        cluster.node(1).change(&["node", "1", "--failover-priority", "5", "--yes"])?;
         let (mut session, mut open) = (cluster.node(1).session()?, cluster.node(1).session()?);
         for create in [
             "logical_replication_slot('cdc', 'test_decoding')",
