@@ -23,7 +23,7 @@ NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 .PHONY: all install uninstall deb cluster cluster-status cluster-stop cluster-clean
 .PHONY: test test-all test-release test-fast test-units test-simulation test-seeds test-promises
 .PHONY: test-cluster test-versions test-sql test-packages test-pgrx test-migration test-images
-.PHONY: test-pools
+.PHONY: test-pools test-losses test-times test-turn test-bugs packages-to-test
 .PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos soak bench bench-patroni bench-drivers
 .PHONY: lint clean help
 
@@ -140,8 +140,8 @@ test: test-fast test-promises
 	@echo "The tests have passed. make test-all runs the others, too."
 
 # Needs root, and installs what the tests need.
-test-all: test-fast test-seeds test-cluster test-versions test-packages test-pgrx test-migration \
-	test-images test-pools
+test-all: test-fast test-seeds test-bugs test-cluster test-versions test-packages test-pgrx \
+	test-migration test-images test-pools
 	@echo "All tests have passed."
 
 # The same with more repetitions and larger databases, and all cluster tests on each version of
@@ -164,11 +164,12 @@ SMOKE_BUGS = VoteNotStored AckBeforeSync QuorumOffByOne NoLeaseOfVoters ChangeBe
 test-fast: test-units test-simulation
 
 # ramd looks for libpq in ../lib, and then among the libraries of the machine.
+test-units: export NEXTEST_STATUS_LEVEL ?= fail
 test-units:
 	@mkdir -p '$(TARGET)/debug'; /sbin/ldconfig -p | grep libpq.so.5 >/dev/null || \
 		ln -sfn "$$('$(DEV_PG_CONFIG)' --libdir)" '$(TARGET)/debug/lib'
 ifdef NEXTEST
-	cargo nextest run --locked -p pgraft -p pgraft-history --no-fail-fast --status-level fail
+	cargo nextest run --locked -p pgraft -p pgraft-history --no-fail-fast
 else
 	cargo test --locked -p pgraft -p pgraft-history --all-targets --quiet
 endif
@@ -184,6 +185,8 @@ test-seeds:
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,300) MINUTES= NODES=5 SUBJECT=
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),30000,3000) MINUTES= SUBJECT=repairs
 	@$(MAKE) simulate SEEDS=$(if $(PGRAFT_THOROUGH),1000,100) MINUTES= SUBJECT=recovery
+
+test-bugs:
 	@$(MAKE) simulate-bugs SEEDS=600 BUGS='$(SMOKE_BUGS)'
 
 # Runs the production code on a virtual clock, network and disk (docs/testing.md):
@@ -211,38 +214,44 @@ mutants:
 	@cargo mutants --output '$(TARGET)' $(if $(SHARD),--shard $(SHARD) --sharding round-robin) \
 		$(foreach files,$(MUTATE),--file '$(files)')
 
-# Runs tests with servers: $(call cluster_tests,OPTIONS OF CARGO,OPTIONS OF NEXTEST,NAMES OF TESTS)
+# Runs tests with servers: $(call cluster_tests,OPTIONS OF NEXTEST,NAMES OF TESTS)
 # Their files are in /dev/shm if that is large enough. IN_MEMORY= keeps them on disk.
 IN_MEMORY = 1
+HARNESS = --locked -p pgraft-cluster --lib --test servers
 ifdef NEXTEST
-cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) .ci/weighted cargo nextest run --locked -p pgraft-cluster \
-	$(1) --config-file tests/cluster/nextest.toml $(2) -- $(3)
+cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) .ci/weighted cargo nextest run $(HARNESS) \
+	--config-file tests/cluster/nextest.toml $(1) -- $(2)
 else
-cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) cargo test --locked -p pgraft-cluster $(1) \
-	--no-fail-fast -- --test-threads=3 $(3)
+cluster_tests = PGRAFT_IN_MEMORY=$(IN_MEMORY) cargo test $(HARNESS) --no-fail-fast -- \
+	--test-threads=3 $(2)
 endif
 
-# The files and the names of the tests in tests/cluster/promises.
-promises = $(shell awk '/^\t/ { print $$$(1) }' tests/cluster/promises | sort --unique)
+# The names of the tests in a list: $(call listed,promises)
+listed = $(shell awk '/^\t/ { sub("/", "::"); print $$1 "::" $$2 }' tests/cluster/$(1))
 
 test-promises: export PGRAFT_WITHOUT_ROOT = 1
 test-promises:
-	@$(WITH_PGRAFT) $(call cluster_tests,$(addprefix --test=,$(call promises,1)),,$(call promises,2))
+	@$(WITH_PGRAFT) $(call cluster_tests,,--exact $(call listed,promises))
 
 # Tests SQL functions by PostgreSQL's pg_regress. UPDATE_EXPECT=1 accepts the new output.
 export UPDATE_EXPECT
 test-sql:
-	@$(WITH_PGRAFT) $(call cluster_tests,--test=sql)
+	@$(WITH_PGRAFT) $(call cluster_tests,,sql::)
 
-# All tests with PostgreSQL servers. TESTS='binary(fence)' selects a file. Needs root.
-# SKIP_PROMISES=1 leaves out what `make test` has run.
-SKIPPED = $(if $(SKIP_PROMISES),$(addprefix --skip ,$(call promises,2)))
+# All tests with PostgreSQL servers. TESTS='test(/^fence::/)' selects a file. Needs root.
 test-cluster:
 	@.ci/need-test-tools
-	@$(WITH_PGRAFT) $(call cluster_tests,,-E '$(or $(TESTS),all())',$(SKIPPED))
+	@$(WITH_PGRAFT) $(call cluster_tests,-E '$(or $(TESTS),all())' $(PARTITION),$(NAMES))
+
+test-losses:
+	@$(MAKE) test-cluster NAMES='--exact $(call listed,losses)'
+
+TIMES = test(/^times::/)
+test-times:
+	@$(MAKE) test-cluster TESTS='$(TIMES)'
 
 # The tests of code that depends on the version of PostgreSQL, on the versions other than 18.
-OF_VERSIONS = binary(sql) | binary(fence) | binary(promotion) | binary(rejoin) | $\
+OF_VERSIONS = test(/^(sql|fence|promotion|rejoin)::/) | $\
 	test(/after_a_crash_of_the_primary|synchronous_commits_wait|a_fast_shutdown_of|$\
 	a_crash_at_the_end_of_a_segment_stops|a_standby_with_a_conflicting_query|$\
 	each_kind_of_statement_sees|a_server_that_may_be_behind|a_waiting_session_does_not|$\
@@ -250,21 +259,37 @@ OF_VERSIONS = binary(sql) | binary(fence) | binary(promotion) | binary(rejoin) |
 	neither_a_timeout_nor|paused_standbys_replay|standbys_follow_the_log|the_worker_ends_with|$\
 	a_killed_primary_becomes|a_former_primary_replaces_its_slot|a_server_is_empty|$\
 	only_a_damaged_slot/)
-test-versions:
-	@status=0; for major in 17 19; do \
-		pg_config="$$(.ci/fetch-postgres $$major)"; \
-		$(MAKE) test-cluster PG_CONFIG="$$pg_config" TESTS='$(OF_VERSIONS)' || status=$$?; \
-	done; exit $$status
+test-versions: test-on-17 test-on-19
+
+test-on-%:
+	@pg_config="$$(.ci/fetch-postgres $*)"; \
+	$(MAKE) test-cluster PG_CONFIG="$$pg_config" TESTS='$(OF_VERSIONS)'
+
+# One of the shares of the tests with servers that .ci/run does not always run.
+SHARES = 10
+test-share-%:
+	@$(MAKE) test-cluster TESTS='not $(TIMES)' PARTITION='--partition hash:$*/$(SHARES)' \
+		NAMES='--exact $(addprefix --skip ,$(call listed,promises) $(call listed,losses))'
+
+# What rarely breaks takes turns in .ci/run. The hash of the commit selects one; so does TURN=on-19.
+TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs pgrx
+TURN = $(word $(shell echo $$((0x$$(git rev-parse HEAD | cut -c -8) % $(words $(TURNS)) + 1))),$(TURNS))
+test-turn:
+	@echo "It is the turn of make test-$(TURN)."
+	@$(MAKE) test-$(TURN)
 
 # Installs the packages of a release on three Debian servers in containers by the commands of
 # docs/operations/install.md, and upgrades them. Needs root. FROM selects the commit of the release.
 FROM = 0fbad0d4
-test-packages: export DPKG_DEB_COMPRESSOR_TYPE = none
-test-packages:
-	@pg_config="$$(.ci/fetch-postgres 17)"; packages='$(TARGET)/test-packages'; \
-	$(MAKE) deb PG_CONFIG="$$pg_config" $(QUICKLY) DEB_DIR="$$packages/new"; \
-	.ci/debian/build-released $(FROM) "$$pg_config" '$(TARGET)' "$$packages/$(FROM)"; \
-	tests/packages/run "$$packages/$(FROM)" "$$packages/new"
+PACKAGES = $(TARGET)/test-packages
+test-packages: packages-to-test
+	@tests/packages/run '$(PACKAGES)/$(FROM)' '$(PACKAGES)/new'
+
+packages-to-test: export DPKG_DEB_COMPRESSOR_TYPE = none
+packages-to-test:
+	@pg_config="$$(.ci/fetch-postgres 17)"; \
+	$(MAKE) deb PG_CONFIG="$$pg_config" $(QUICKLY) DEB_DIR='$(PACKAGES)/new'; \
+	.ci/debian/build-released $(FROM) "$$pg_config" '$(TARGET)' '$(PACKAGES)/$(FROM)'
 
 # Installs pgraft as people install extensions with pgrx.
 test-pgrx:
@@ -374,8 +399,11 @@ bench-drivers:
 	@$(WITH_PGRAFT) tests/drivers/run '$(TARGET)/drivers'
 
 # The last check uses the profile of test clusters to share the PostgreSQL bindings with them.
+SHELL_SCRIPTS = .ci/run conf/pgraft-generator $(addprefix tests/packages/,run takeover.sh thorough.sh)
 lint:
 	cargo fmt --all --check
+	@command -v shellcheck >/dev/null || .ci/need-packages shellcheck
+	shellcheck --external-sources $(SHELL_SCRIPTS)
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	@.ci/need-build-tools
 	PGRX_PG_CONFIG_PATH="$$(.ci/fetch-postgres 18)" cargo clippy --profile quick --locked \
@@ -398,8 +426,12 @@ help:
 	@echo "make test-release     run all tests with long repetitions"
 	@echo "make test-fast        run the tests without PostgreSQL servers"
 	@echo "make test-promises    test the SQL functions and each promise of the README on real servers"
-	@echo "make test-seeds       simulate 300 clusters and many repairs, and look for some deliberate bugs"
-	@echo "make test-cluster     run all tests with PostgreSQL servers; TESTS='binary(fence)'"
+	@echo "make test-losses      test each kind of loss that pgraft prevents on real servers"
+	@echo "make test-times       check the order of magnitude of the README's times, on a quiet machine"
+	@echo "make test-turn        run the part of the other tests that the commit selects; TURN=on-19"
+	@echo "make test-seeds       simulate 300 clusters and many repairs"
+	@echo "make test-bugs        check that the simulator finds some deliberate bugs"
+	@echo "make test-cluster     run all tests with PostgreSQL servers; TESTS='test(/^fence::/)'"
 	@echo "make test-versions    run some of them on PostgreSQL 17 and 19"
 	@echo "make test-sql         run tests/sql by pg_regress; UPDATE_EXPECT=1 accepts new output"
 	@echo "make test-packages    install the packages on three Debian servers in containers"
@@ -419,5 +451,5 @@ help:
 	@echo "make bench            measure the figures of docs/performance.md; FIGURES='kills moves=5'"
 	@echo "make bench-patroni    measure the failovers of pgraft and Patroni in one run"
 	@echo "make bench-drivers    measure how long clients of a silent primary cannot write"
-	@echo "make lint             check the format, and run clippy with warnings denied"
+	@echo "make lint             check the format, and run shellcheck and clippy with warnings denied"
 	@echo "make clean            remove the build directory"

@@ -103,11 +103,11 @@ fn pages_that_the_code_mentions_exist() {
 }
 
 #[test]
-fn make_test_has_tests_for_promises_of_the_readme() {
+fn the_tests_of_promises_and_losses_exist() {
     let top = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |file: &str| fs::read_to_string(top.join(file)).expect(file);
     let readme = read("README.md").split_whitespace().collect::<Vec<_>>().join(" ");
-    for line in read("tests/cluster/promises").lines() {
+    for line in (read("tests/cluster/promises") + &read("tests/cluster/losses")).lines() {
         if let Some(promise) = line.strip_prefix("> ") {
             assert!(readme.contains(promise), "README.md does not say: {promise}");
         } else if let Some((file, test)) = line.strip_prefix('\t').and_then(|l| l.split_once(' ')) {

@@ -219,7 +219,8 @@ fn every_file_starts_with_a_comment() {
 
 #[test]
 fn every_file_belongs_to_a_module() {
-    let all = sources("src");
+    let mut all = sources("src");
+    all.extend(sources("tests/cluster/tests"));
     let mut declared: BTreeSet<PathBuf> = BTreeSet::new();
     for source in &all {
         let path = Path::new(&source.path);
@@ -237,7 +238,7 @@ fn every_file_belongs_to_a_module() {
         }
     }
     let orphans = all.iter().filter(|source| {
-        let root = source.is_below(&["src/lib.rs", "src/bin/ramd/main.rs"]);
+        let root = source.path == "src/lib.rs" || source.path.ends_with("/main.rs");
         !root && !declared.contains(Path::new(&source.path))
     });
     assert_none("a file belongs to no module", orphans.map(|source| source.path.clone()).collect());

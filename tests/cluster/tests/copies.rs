@@ -1,11 +1,9 @@
 //! New and repaired servers from backups (docs/operations/copies.md).
 
-mod layouts;
-
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-use layouts::{lose_slot, with_tablespace};
+use crate::layouts::{lose_slot, with_tablespace};
 use pgraft_cluster::api::Api;
 use pgraft_cluster::check::{
     SOON, await_did, await_log, await_streams, await_value, await_version, equal,

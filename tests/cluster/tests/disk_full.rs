@@ -1,7 +1,7 @@
 //! ENOSPC and EIO in a node's Raft directory: the node steps down, reports the error, and retries
 //! until the disk works again. No confirmed change is lost.
 
-mod logs;
+use crate::logs;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

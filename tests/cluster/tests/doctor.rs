@@ -11,9 +11,7 @@ use pgraft_cluster::consumers::Running;
 use pgraft_cluster::{API_TOKEN, Cluster, Failure, Node, Options, Result, wait_for, with};
 use rcgen::date_time_ymd;
 
-#[path = "../../net_harness/authority.rs"]
-mod authority;
-use authority::Authority;
+use crate::authority::Authority;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -16,9 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
-#[path = "../../net_harness/authority.rs"]
-mod authority;
-use authority::{Authority, Files};
+use crate::authority::{Authority, Files};
 
 /// Copies a PEM file to the node's folder, where ramd can read it.
 fn give(node: &Node, from: &Path, name: &str) -> Result<PathBuf> {

@@ -1,7 +1,7 @@
 //! Sends SIGKILL to workers, backends and postmasters, many times in random order, while the
 //! membership changes. No confirmed change is lost, and no term has two leaders.
 
-mod logs;
+use crate::logs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

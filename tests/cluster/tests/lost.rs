@@ -1,6 +1,6 @@
 //! The disasters of docs/operations/lost.md.
 
-mod lost_places;
+mod places;
 
 use std::fs;
 

@@ -13,9 +13,7 @@ use pgraft_cluster::{Cluster, Failure, Node, Options, Ramd, Result, Status, Stop
 use rcgen::date_time_ymd;
 use rustix::process::Signal;
 
-#[path = "../../net_harness/authority.rs"]
-mod authority;
-use authority::Authority;
+use crate::authority::Authority;
 
 /// The metrics that the documentation promises.
 const PROMISED: [&str; 24] = [

@@ -8,9 +8,7 @@ use pgraft_cluster::check::{REPAIRED, SOON, await_did, equal, expect, ready};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, wait_for, with};
 use rcgen::{DnType, SanType};
 
-#[path = "../../net_harness/authority.rs"]
-mod authority;
-use authority::Authority;
+use crate::authority::Authority;
 
 /// The role that docs/ramd.md describes, and one for replication.
 const ROLES: &str = "\

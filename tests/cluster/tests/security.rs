@@ -21,9 +21,7 @@ use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Status, wait_for, 
 use rcgen::date_time_ymd;
 use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
 
-#[path = "../../net_harness/authority.rs"]
-mod authority;
-use authority::{Authority, Files};
+use crate::authority::{Authority, Files};
 
 /// Runs the commands that a section of docs/security.md gives, in this folder.
 fn run_documented(section: &str, node: &Node, folder: &Path) -> Result<()> {

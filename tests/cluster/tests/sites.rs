@@ -1,8 +1,8 @@
 //! A cluster that follows another one (docs/operations/second-site.md).
 
-mod site_addresses;
-mod site_obstacles;
-mod site_returns;
+mod addresses;
+mod obstacles;
+mod returns;
 
 use std::time::{Duration, Instant};
 

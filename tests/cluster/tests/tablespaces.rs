@@ -1,8 +1,6 @@
 //! Clusters with a tablespace outside the data directories: failover, rewind and copy.
 
-mod layouts;
-
-use layouts::{lose_slot, with_tablespace};
+use crate::layouts::{lose_slot, with_tablespace};
 use pgraft_cluster::check::{REPAIRED, SOON, await_did, await_value, equal, expect};
 use pgraft_cluster::{Cluster, Node, Options, Result, Stop, wait_for, with};
 
