@@ -20,10 +20,10 @@ const NAMES: [&CStr; 2] = [c"ssl_cert_file", c"ssl_key_file"];
 /// Must run in the postmaster while it preloads libraries. PostgreSQL sets TLS up after that.
 pub(super) fn provide() {
     let addresses = facts::setting_named(c"listen_addresses");
-    if addresses.split(',').all(|host| is_local(host.trim_matches([' ', '"']))) || is_on() {
-        return;
-    }
-    if let Err(why) = turn_on() {
+    let is_reachable = !addresses.split(',').all(|host| is_local(host.trim_matches([' ', '"'])));
+    if (is_reachable || is_on())
+        && let Err(why) = turn_on()
+    {
         pgrx::warning!("pgraft: connections between the servers are not encrypted: {why}");
     }
 }
@@ -35,17 +35,21 @@ pub(super) fn is_on() -> bool {
 
 /// Fails instead of letting PostgreSQL end because of a file that it has not needed until now.
 fn turn_on() -> Result<(), Box<dyn Error>> {
-    if !facts::is_default(c"ssl") || facts::setting_named(c"ssl_library").is_empty() {
+    let may_turn_on = facts::is_default(c"ssl") && !facts::setting_named(c"ssl_library").is_empty();
+    if !is_on() && !may_turn_on {
         return Err("ssl is off".into());
     }
     let path = |name| guc::data_directory().join(facts::setting_named(name));
-    let others = [c"ssl_ca_file", c"ssl_crl_file", c"ssl_dh_params_file"].map(path);
-    if let Some(missing) = others.iter().find(|file| !file.exists()) {
-        return Err(format!("file {missing:?} does not exist").into());
-    }
     if NAMES.into_iter().all(|name| facts::is_default(name) && !path(name).exists()) {
         create()?;
         NAMES.into_iter().for_each(|name| set_default(name, FILE));
+    }
+    if is_on() {
+        return Ok(());
+    }
+    let others = [c"ssl_ca_file", c"ssl_crl_file", c"ssl_dh_params_file"].map(path);
+    if let Some(missing) = others.iter().find(|file| !file.exists()) {
+        return Err(format!("file {missing:?} does not exist").into());
     }
     let [cert, key] = NAMES.map(path);
     Identity::load(&cert, &key)?;

@@ -240,7 +240,9 @@ fn two_servers_and_a_witness_are_installed_without_systemd() -> Result<()> {
         db3.as_root(&format!("umask 077; {witness}"))?;
     }
 
-    // db1 shuts down, and starts again as a standby.
+    // db1 shuts down, and starts again as a standby. It also gets a certificate if `ssl` is set.
+    change("SET ssl = on")?;
+    db1.as_root("pgraftctl restart db1 --dry-run")?;
     db1.as_root(&page(INSTALL, "Without systemd", 2, ""))?;
     db2.await_true("postgres", "SELECT pg_role = 'primary' AND NOT fenced FROM pgraft_status()")?;
     db1.as_root(&page(INSTALL, "Without systemd", 1, ""))?;

@@ -140,10 +140,13 @@ fn check_tls(settings: &Settings, server: &Server) -> Result<()> {
         let path = settings.data.join(name);
         File::open(&path).and_then(|it| it.metadata()).map_err(|error| obstacle(&path, error))
     };
-    [&cert, &ca, &crl]
-        .into_iter()
-        .filter(|it| !it.is_empty())
-        .try_for_each(|it| open(it).map(drop))?;
+    [&ca, &crl].into_iter().filter(|it| !it.is_empty()).try_for_each(|it| open(it).map(drop))?;
+    // pgraft creates a certificate for a server that has none.
+    let is_absent = |name: &str, default| name == default && !settings.data.join(name).exists();
+    if is_absent(&cert, "server.crt") && is_absent(&key, "server.key") {
+        return Ok(());
+    }
+    open(&cert)?;
     let (file, key) = (open(&key)?, settings.data.join(key));
     // The rule of check_ssl_key_file_permissions().
     if file.mode() & if file.uid() == 0 { 0o037 } else { 0o077 } != 0 {
