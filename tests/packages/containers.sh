@@ -47,11 +47,12 @@ install_debian() {
 
 # Runs the test again, in namespaces, with the argument in-namespaces and the given ones.
 enter_namespaces() {
-    local status=0
-    STARTED=-$SECONDS timeout --signal=KILL 600 \
+    local status=0 limit=600
+    [ -z "${PGRAFT_THOROUGH:-}" ] || limit=1500
+    STARTED=-$SECONDS timeout --signal=KILL "$limit" \
         unshare --mount --net --pid --fork --kill-child --mount-proc "$0" in-namespaces "$@" ||
         status=$?
-    [ "$status" != 137 ] || die "the test took more than 600 seconds"
+    [ "$status" != 137 ] || die "the test took more than $limit seconds"
     exit "$status"
 }
 
@@ -115,7 +116,8 @@ network() { nsenter --target "${init[$1]}" --net ip "${@:2}"; }
 on() {
     local target=${init[$1]}
     shift
-    nsenter --target "$target" --all --root --wd -- env DEBIAN_FRONTEND=noninteractive "$@"
+    nsenter --target "$target" --all --root --wd -- \
+        env --unset=TMPDIR DEBIAN_FRONTEND=noninteractive "$@"
 }
 
 # Waits up to 60 seconds until a command succeeds: wait_until DESCRIPTION COMMAND ...
@@ -176,9 +178,11 @@ page() {
     code_block commands "$@" | grep . || die "the page has no code block $2 in section $1"
 }
 
-# Prints a new join code of db1, in its quotes: join_code PROGRAM
+# Prints a new join code of db1, in its quotes, and records it: join_code PROGRAM
 join_code() {
-    on 1 pgraftctl init | sed -n "s/^ *sudo $1 init --join //p" | tail -n 1 | grep .
+    # The command also repairs the role, which PostgreSQL lets only one session do at a time.
+    on 1 flock /root pgraftctl init | sed -n "s/^ *sudo $1 init --join //p" | tail -n 1 |
+        tee --append "$WORK/codes" | grep .
 }
 
 # Runs commands on the server dbN, and confirms what they ask: run N COMMANDS

@@ -4,19 +4,9 @@
 
 # Starts a new machine with the packages: add_machine N
 add_machine() {
-    create_server "$1" "$WORK/debian"
-    start_server "$1"
-    wait_until "PostgreSQL runs on db$1" on "$1" pg_isready
-    PAGE=install.md run_page "$1" 1 2
+    start_machines "$1"
+    install_packages new "$1"
     await_autovacuum "$1"
-}
-
-# Kills the machine dbN, and removes its files.
-lose_machine() {
-    kill -KILL "${init[$1]}"
-    wait "${nspawn[$1]}" || true
-    unset "init[$1]" "nspawn[$1]"
-    delete_server "$1"
 }
 
 # Waits until dbN has a new row of the primary: receives_changes N
@@ -36,7 +26,6 @@ by_hand() {
 call() { [ "$(sql "$1" "$(by_hand "$2" sql)")" = t ]; }
 
 members() { sql 1 "SELECT string_agg(name, ' ' ORDER BY name) FROM pgraft_get_nodes()"; }
-all_healthy() { wait_until "all servers are healthy" on 1 pgraftctl status; }
 
 write "CREATE TABLE changes (id serial)"
 PAGE=cluster.md
@@ -202,10 +191,8 @@ commands=$(page "Bring a former primary back" 1 |
     sed -e '/^pg_ctl start/d' -e 's/host=db2 user=postgres/host=db1 user=pgraft/')
 on 2 sudo -u postgres env PGPASSFILE=/etc/pgraft/passfile PGDATA=/var/lib/postgresql/17/main \
     PATH="/usr/lib/postgresql/17/bin:/usr/bin" bash -euxc "$commands"
-on 2 pg_ctlcluster 17 main start
+on 2 sudo -u postgres pg_ctlcluster 17 main start
 receives_changes 2
-# systemd has started this server. Otherwise, it would stop the next one, which ramd starts.
-on 2 pg_ctlcluster 17 main stop
 on 2 systemctl start ramd
 all_healthy
 
