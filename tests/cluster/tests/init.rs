@@ -291,7 +291,7 @@ fn secrets_go_only_to_a_machine_with_a_code_or_a_server_with_the_token() -> Resu
     };
     db3.as_root(&remote(TOKEN, "config set work_mem=7654kB"))?;
     db3.refuses("root", &remote("another-long-token", "pause"), "so it was not sent")?;
-    db3.as_root(&remote("another-long-token", "members"))?;
+    db3.as_root(&remote("another-long-token", "status | grep db2"))?;
     db1.as_root("! grep 'invalid token\\|without encryption' $PGDATA.ramd/ramd.log")?;
     wait_for("the history", TIMEOUT, || {
         db2.as_root("pgraftctl history | grep 'db1: .*work_mem'").map(Some)
@@ -314,7 +314,7 @@ fn secrets_go_only_to_a_machine_with_a_code_or_a_server_with_the_token() -> Resu
 
     // Without a token, a ramd has no TLS, like one of version 1.3.
     db2.as_root("mv /etc/pgraft/token /run")?;
-    db1.as_root("pgraftctl members --url http://db2:8008 | grep db1")?;
+    db1.as_root("pgraftctl status --url http://db2:8008 | grep db1")?;
     db1.refuses("root", "pgraftctl reload db2", "does not use TLS")
 }
 
