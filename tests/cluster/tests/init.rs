@@ -272,6 +272,8 @@ fn secrets_go_only_to_a_machine_with_a_code_or_a_server_with_the_token() -> Resu
     db3.refuses("root", &join(&witness), "this join code is for a witness")?;
     let wrong = format!("db1:5432/8008/{}", "0".repeat(40));
     db3.refuses("root", &join(&wrong), "does not know this join code")?;
+    let wrong_end = format!("{}00000000'", &code[..code.len() - 9]);
+    db2.refuses("root", &join(&wrong_end), "this join code is wrong")?;
     let key = &late.rsplit('/').next().unwrap_or_default()[..32];
     let file = format!("$(grep -l {key} $PGDATA.ramd/join-codes/*)");
     db1.as_owner(&format!("sed -i 's/_ms\":[0-9]*/_ms\":0/' {file}"))?;

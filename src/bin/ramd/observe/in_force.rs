@@ -18,6 +18,10 @@ struct Value {
     is_default: bool,
 }
 
+/// The settings that name lists of revoked certificates. Their paths may differ, but a server
+/// without one admits clients that the others refuse.
+pub const REVOCATIONS: [&str; 2] = ["ssl_crl_file", "ssl_crl_dir"];
+
 impl InForce {
     /// Empty if the server does not answer. `custom` are names that `pg_settings` may omit.
     pub fn of(target: Target, custom: &[String], timeout: Duration) -> InForce {
@@ -38,8 +42,11 @@ impl InForce {
             let columns = Vec::from_iter(row.into_iter().map(Option::unwrap_or_default));
             let [name, text, source, context, is_pending] = columns.try_into().ok()?;
             let is_configurable = context != "internal" && source != "override";
+            let revokes = REVOCATIONS.contains(&name.as_str());
+            let text = if revokes { text.is_empty().to_string() } else { text };
             let value = Value { text, is_default: source == "default" };
-            (is_configurable && is_pending == "f" && !is_exempt(&name)).then_some((name, value))
+            let counts = is_configurable && is_pending == "f" && (revokes || !is_exempt(&name));
+            counts.then_some((name, value))
         };
         InForce(rows.into_iter().filter_map(setting).collect())
     }
@@ -77,6 +84,16 @@ fn is_exempt(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_of_revoked_certificates_may_be_anywhere_but_must_not_be_missing() {
+        let server = |path| {
+            let row = ["ssl_crl_file", path, "configuration file", "sighup", "f"];
+            InForce::from_rows(vec![row.map(|it| Some(it.to_owned())).into()])
+        };
+        assert_eq!(server("/a").differences(&server("/b")), [""; 0]);
+        assert_eq!(server("/a").differences(&server("")), ["ssl_crl_file"]);
+    }
 
     #[test]
     fn differences_are_reported_except_for_exempt_derived_and_pending_settings() {

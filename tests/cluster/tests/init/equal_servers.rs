@@ -93,7 +93,15 @@ fn a_server_that_joins_is_the_same_server_and_no_edit_is_silently_without_effect
     in_etc(db1, "sed -i 's,/var/lib/more,/var/lib/own,' conf.d/pgraft.conf")?;
     in_etc(db1, "echo \"session_preload_libraries = '/var/lib/more'\" >conf.d/more.conf")?;
     db1.refuses("root", &copy, "taken back: a login")?;
-    in_etc(db1, "rm conf.d/more.conf; pg_ctl reload")?;
+    for (line, why) in
+        [("hot_standby = off", "hot_standby"), ("shared_preload_libraries = ''", "pgraft")]
+    {
+        in_etc(db1, &format!("echo \"{line}\" >conf.d/z.conf; rm -f conf.d/more.conf"))?;
+        let (_, said) = db1.run("root", &copy)?;
+        let reason = said.split_once("the copy was taken back").map(|it| it.1);
+        expect(reason.is_some_and(|it| it.contains(why)), || said.clone())?;
+    }
+    in_etc(db1, "rm conf.d/z.conf; pg_ctl reload")?;
     equal(in_etc(db2, "cat *.conf conf.d/*")?, before, "the files of db2")?;
 
     // The token alone lacks grants, and the refusal has a statement that gives all of them.

@@ -10,14 +10,14 @@ use pgraft::config_files::{File, Syntax, Tree};
 use pgraft::server::auto_conf;
 use pgraft::storage::replace_file;
 
-use super::{Edit, NEEDS_UPDATE, Source, rules, settings};
+use super::{Edit, FOR_CLIENTS, NEEDS_UPDATE, Source, rules, settings};
 use crate::act::control;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError, UNDEFINED_FUNCTION};
 use crate::base::files::{self, link_target};
+use crate::observe::configuration;
 use crate::observe::server::Server;
 use crate::observe::sql::{Target, query};
-use crate::observe::{configuration, next_start};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Ends the text of a plan without edits.
@@ -66,7 +66,13 @@ fn edits(daemon: &Daemon, from: &Address) -> Result<Vec<Edit>> {
         error => Error::query(from)(error),
     })?)?;
     let names = ["config_file", "hba_file", "ident_file"];
-    let paths = configuration::values(&daemon.settings, &Server::new(daemon), names);
+    let server = Server::new(daemon);
+    let value = |name: &str| configuration::value(&daemon.settings, &server, name);
+    if let [name, ..] = source.lacked_by(|name| value(name).is_ok_and(|it| !it.is_empty()))[..] {
+        let why = format!("this server lacks {name}, {FOR_CLIENTS}");
+        return Err(Error::Refused((why.as_str(), "Set it, and repeat the command.").into()));
+    }
+    let paths = configuration::values(&daemon.settings, &server, names);
     let [main, hba, ident] = paths.map(|path| path.map(PathBuf::from));
     let mut edits = rules::edits(&source, &hba?, &ident?)?;
     let files = [main?, daemon.settings.data.join(auto_conf::FILE)];
@@ -85,13 +91,13 @@ fn working_logins(daemon: &Daemon) -> Vec<Target> {
     all.filter(|target| query(target, "SELECT 1", TIMEOUT).is_ok()).collect()
 }
 
-/// Fails if the server would not start with its files.
+/// Fails if the server would not start as a member with its files.
 fn check_files(daemon: &Daemon, server: &Server) -> Result<()> {
     // To show any setting, PostgreSQL reads and checks all of them.
-    configuration::value(&daemon.settings, server, "port")?;
-    next_start::check(&daemon.settings, server)?;
-    let error = next_start::error_in_rules(&Target::local(daemon)?, TIMEOUT);
-    error.map_or(Ok(()), |error| Err(Error::BrokenFile(error)))
+    if configuration::value(&daemon.settings, server, "hot_standby")? == "off" {
+        return Err(Error::BrokenFile("hot_standby = off".to_owned()));
+    }
+    control::check_restart(daemon, server)
 }
 
 fn write(path: &Path, file: &File) -> Result<()> {

@@ -18,11 +18,15 @@ use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
 use pgraft::config_files::{File, KINDS, Tree};
 
 use crate::base::error::{Error, Result};
+use crate::observe::in_force::REVOCATIONS;
 use crate::observe::sql::Row;
 
 /// The hint for a cluster that lacks `pgraft_get_config_files()`.
 pub const NEEDS_UPDATE: &str =
     "Upgrade all nodes to pgraft 1.4, and run ALTER EXTENSION pgraft UPDATE on the primary.";
+
+/// Why a server needs the settings of [`Source::lacked_by`].
+pub const FOR_CLIENTS: &str = "for the certificates of clients that pg_hba.conf asks for";
 
 /// The configuration of the server that is copied.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +75,19 @@ impl Source {
     /// The value that the server has after its next start, unless that is the default.
     pub fn value(&self, name: &str) -> Option<String> {
         self.altered.value(name).or_else(|| self.settings.value(name))
+    }
+
+    /// The settings that another server must get before it can check the certificates of clients
+    /// as this one does. They name files of its machine, so a copy cannot set them.
+    pub fn lacked_by(&self, is_set: impl Fn(&str) -> bool) -> Vec<&'static str> {
+        let asks = |word: &str| word == "cert" || word.starts_with("clientcert=");
+        let mut all = self.hba.files.values().flat_map(rules::rules);
+        if !all.any(|rule| rule.split(' ').skip(4).any(asks)) {
+            return Vec::new();
+        }
+        let is_used = |name: &&str| self.value(name).is_some_and(|it| !it.is_empty());
+        let needed = REVOCATIONS.into_iter().filter(is_used).chain(["ssl_ca_file"]);
+        needed.filter(|name| !is_set(name)).collect()
     }
 }
 

@@ -141,3 +141,19 @@ fn no_file_is_written_outside_the_directory_of_the_rules() {
         }
     }
 }
+
+#[test]
+fn rules_that_ask_for_certificates_need_the_authority_and_the_revocations_of_the_source() {
+    let (cert, password) = ("hostssl all app samenet cert\n", "host all cert samenet md5\n");
+    let revokes = "ssl_crl_file = 'revoked'\n";
+    for (hba, settings, own, lacked) in [
+        (password, revokes, "", &[][..]),
+        (cert, "", "", &["ssl_ca_file"]),
+        (cert, "", "ssl_ca_file", &[]),
+        (cert, revokes, "ssl_ca_file", &["ssl_crl_file"]),
+        (cert, revokes, "ssl_ca_file ssl_crl_file", &[]),
+    ] {
+        let source = Machine::with(&[("main", settings), ("hba", hba)]).source();
+        assert_eq!(source.lacked_by(|name| own.contains(name)), lacked, "{hba}{settings}{own}");
+    }
+}

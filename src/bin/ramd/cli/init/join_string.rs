@@ -55,12 +55,19 @@ impl JoinCode {
         self.mark == mark(&self.key, secret)
     }
 
+    /// Fails if the end of the code is wrong, which the member does not see.
+    pub fn check(&self, secret: &str) -> Result<(), Failure> {
+        let wrong = || refused("this join code is wrong", "Copy the whole command again.");
+        self.belongs_to(secret).then_some(()).ok_or_else(wrong)
+    }
+
     /// Fetches the secrets of the cluster.
     pub fn redeem(&self) -> Result<JoinString, Failure> {
         let secrets: Secrets = self.ask(Step::Server)?;
         if !secrets.are_valid() {
             return Err(refused(format!("{} has sent invalid secrets", self.member), ""));
         }
+        self.check(&secrets.secret)?;
         Ok(JoinString { member: self.member.clone(), secrets })
     }
 

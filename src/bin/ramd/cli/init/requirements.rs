@@ -9,7 +9,7 @@ use pgraft::sys::libpq::{Connection, QueryError};
 
 use super::server::{Facts, Server};
 use super::{refused, sql_failure};
-use crate::act::config_copy::{Source, rules};
+use crate::act::config_copy::{FOR_CLIENTS, Source};
 use crate::cli::Failure;
 use crate::observe::next_start::items;
 use crate::observe::sql::{first_value, literal};
@@ -79,8 +79,8 @@ impl Machine<'_> {
             needs.extend(rows.filter_map(|mut row| Some((row[0].take()?, row[1].take()?))));
         }
         let mut missing = self.missing(&needs, source).map_err(failed)?;
-        if checks_certificates(source) && self.facts.setting("ssl_ca_file").is_empty() {
-            missing += "\n  ssl_ca_file, for the certificates of clients that pg_hba.conf asks for";
+        for name in source.lacked_by(|name| !self.facts.setting(name).is_empty()) {
+            missing += &format!("\n  {name}, {FOR_CLIENTS}");
         }
         if !missing.is_empty() {
             return Err(refused(
@@ -175,13 +175,6 @@ fn has_library(name: &str, search: &str, directory: &str, data: &Path) -> bool {
         plain.into_iter().flat_map(|it| search.split(':').map(move |at| format!("{at}/{it}")));
     let mut places = searched.chain([name.to_owned()]).map(|it| it.replace("$libdir", directory));
     places.any(|place| data.join(&place).is_file() || data.join(place + ".so").is_file())
-}
-
-/// Whether a rule asks for the certificate of a client.
-fn checks_certificates(source: &Source) -> bool {
-    let mut all = source.hba.files.values().flat_map(rules::rules);
-    let asks = |word: &str| word == "cert" || word.starts_with("clientcert=");
-    all.any(|rule| rule.split(' ').skip(4).any(asks))
 }
 
 #[cfg(test)]

@@ -111,6 +111,7 @@ fn init(options: &Options) -> Result<(), Failure> {
 /// The members of the cluster, and the secret of its nodes.
 fn read_cluster(code: &JoinCode) -> Result<(Cluster, String), Failure> {
     let ForWitness { secret, cluster, members } = code.ask(Step::Witness)?;
+    code.check(&secret)?;
     Ok((Cluster { name: cluster, members, ..Cluster::default() }, secret))
 }
 
