@@ -378,10 +378,12 @@ impl Effects for Hands {
 
     fn update_gate(
         &mut self,
-        hello: Hello,
+        mut hello: Hello,
         directories: BTreeMap<NodeId, Option<Uuid>>,
         removed: BTreeSet<NodeId>,
     ) {
+        // A scenario may let a build before the last release write a log. It dials only itself.
+        hello.versions.newest = hello.versions.newest.max(hello.versions.oldest);
         if self.out.borrow_mut().alive() {
             self.gate.update(hello, directories, removed);
         }

@@ -102,6 +102,7 @@ fn a_log_of_each_release_works_until_its_version_can_rise() {
             let mut world = World::calm(1, mix);
             world.boot_as(1, &[1], stored);
             wait_for_primary(&mut world, 1);
+            world.wait_for("its version", 3000, |world| world.cluster(1).version == stored);
             put(&mut world, 25);
             for node in 2..=4 {
                 assert!(world.ask(1, add(node), 2000).unwrap().value);
