@@ -333,6 +333,8 @@ impl StatusPage {
         self.sequence.read(|| {
             let count: u64 = self.member_count.get();
             let standings: u64 = self.standing_count.get();
+            // A new page has zeros, and promises nothing.
+            let needed: Option<u64> = self.standbys_needed.get();
             View {
                 presences: self
                     .presences
@@ -361,7 +363,7 @@ impl StatusPage {
                 replay_ms: self.replay_ms.iter().take(standings as usize).map(Cell::get).collect(),
                 pgraft_settings: self.pgraft_settings.get(),
                 settings_changed_at: self.settings_changed_at.get(),
-                standbys_needed: self.standbys_needed.get(),
+                standbys_needed: needed.filter(|_| standings > 0),
                 standings: self
                     .standings
                     .iter()
