@@ -189,7 +189,9 @@ fn after_a_power_cut_all_servers_start_without_a_value_that_is_not_proven() {
         ramds.iter_mut().for_each(|ramd| cluster.kill_node(ramd));
         let _ramds = cluster.start_ramds("")?;
         cluster.await_primary(SOON)?;
-        cluster.node(2).await_output(&["status"], "must be less than \"max_connections\"")?;
+        cluster
+            .node(2)
+            .await_output(&["config", "show"], "must be less than \"max_connections\"")?;
         all_have(cluster, "work_mem", "5MB")
     });
 }
