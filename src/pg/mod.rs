@@ -23,6 +23,7 @@
 //! - `target_timeline` — keeps a starting standby off timelines that lack its WAL
 //! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
 //! - `superseded_wal` — keeps a former primary from archiving WAL after the fork
+//! - `replay` — the resource manager that runs `two_phase` before a replay, and `restore` after it
 //! - `restore` — corrects the number and the parent of the timeline after a recovery
 //! - `timeline_end` — finds the end of a timeline for those who read replayed WAL again
 //! - `two_phase` — keeps a recovery from losing a prepared transaction
@@ -36,7 +37,7 @@
 //! - `lost_files` — keeps a member from running without its tables
 //! - `database_copy` — keeps a repeated replay from destroying a database that was moved
 //! - `orphaned_locks` — releases the locks of a crashed primary on standbys
-//! - `redo` — shows these two the WAL records that are replayed
+//! - `redo` — replaces PostgreSQL's functions that replay records, for the last two
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in
 //! - `admin` — a process for commands that need a database connection
 
@@ -64,6 +65,7 @@ mod receiver;
 mod recovery_commands;
 mod redo;
 mod reload_errors;
+mod replay;
 mod report;
 mod restore;
 mod segment_end;
@@ -80,6 +82,7 @@ mod target_timeline;
 mod timeline_end;
 mod timelines;
 mod timer;
+#[cfg(any(feature = "pg17", feature = "pg18"))]
 mod two_phase;
 mod wait_events;
 mod wal_on_disk;
@@ -116,11 +119,10 @@ pub fn init() {
         lost_files::install();
         orphaned_locks::install();
         recovery_commands::install();
-        restore::install();
+        replay::register();
         startup::install();
         superseded_wal::install();
         timeline_end::install();
-        two_phase::install();
         worker::register();
     }
 }

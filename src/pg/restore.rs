@@ -23,16 +23,8 @@ pub(super) fn has_replay_ended() -> bool {
     HAS_REPLAY_ENDED.load(Relaxed)
 }
 
-/// Runs in the postmaster. The startup process inherits its memory.
-pub(super) fn install() {
-    // SAFETY: the first entry is that of `RM_XLOG_ID`, which has no such function of its own.
-    unsafe {
-        (*(&raw mut pg_sys::RmgrTable).cast::<pg_sys::RmgrData>()).rm_cleanup = Some(after_replay)
-    };
-}
-
 #[pgrx::pg_guard]
-extern "C-unwind" fn after_replay() {
+pub(super) extern "C-unwind" fn after_replay() {
     HAS_REPLAY_ENDED.store(true, Relaxed);
     let has = |name| guc::data_directory().join(name).exists();
     let is_standby = has("standby.signal");

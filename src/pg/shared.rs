@@ -85,6 +85,8 @@ pub(super) struct WorkerArea {
     pub(super) label: fence::Label,
     /// The values of a request to the startup process.
     pub(super) target: TargetReset,
+    /// Whether the startup process has found a record to replay.
+    pub(super) has_replay_begun: AtomicBool,
     /// Whether the startup process has declined the latest timeline.
     pub(super) has_fixed_timeline: AtomicBool,
     /// Whether the startup process has come to the end of the archive and of `pg_wal`.

@@ -6,7 +6,7 @@ use std::fs::File;
 
 use pgrx::pg_sys;
 
-use crate::pg::{facts, fence, first_segment, guc, superseded_wal, timelines, wal_segment};
+use crate::pg::{facts, fence, first_segment, guc, replay, superseded_wal, timelines, wal_segment};
 use crate::timeline_history;
 
 unsafe extern "C-unwind" {
@@ -20,6 +20,10 @@ unsafe extern "C-unwind" {
 pub(super) fn request(timeline: u32) -> Result<(), String> {
     let (lsn, current) = facts::end_of_wal(facts::role());
     timelines::prepare_promotion(current, timeline)?;
+    if !replay::has_begun() {
+        // Otherwise the startup process does this, which can also ask the archive.
+        timelines::skip_archived(current, |_| false)?;
+    }
     first_segment::complete(facts::replayed().1);
     if let Err(error) = wal_segment::hand_over(timeline) {
         log::debug!("could not rename a WAL segment, so PostgreSQL removes it: {error}");

@@ -68,6 +68,32 @@ fn a_failover_skips_an_archived_timeline_although_the_archive_hangs() {
     });
 }
 
+/// PostgreSQL then calls no resource manager at the end of the recovery.
+#[test]
+fn a_standby_that_has_nothing_to_replay_skips_an_archived_timeline_too() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("foreign-idle", options), |cluster| {
+        cluster.node(1).session()?.run("SELECT pgraft_pause()")?;
+        cluster.node_mut(1).stop(Stop::Fast)?;
+        for id in [2, 3] {
+            cluster.node_mut(id).stop(Stop::Fast)?;
+        }
+        let standby = cluster.node(2);
+        standby.account.write_file(&standby.data().join("pgraft.archived_timeline"), "5\n")?;
+        for id in [2, 3] {
+            cluster.node_mut(id).start()?;
+        }
+        let standby = cluster.node(2);
+        wait_for("a manual failover", SOON, || {
+            Ok(Some(standby.session()?.run("SELECT pgraft_transfer_leadership(2)")?))
+        })?;
+        await_log(standby, "redo is not required")?;
+        await_value(standby, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)", "00000006")?;
+        standby.session()?.run("INSERT INTO t VALUES (1)")?;
+        await_value(cluster.node(3), "TABLE t", "1")
+    });
+}
+
 #[test]
 fn a_standby_refuses_the_files_of_another_timeline_with_the_number_of_its_own() {
     with(formed("foreign-same"), |cluster| {
