@@ -231,10 +231,19 @@ pub(super) fn client_socket() -> Option<pg_sys::pgsocket> {
     unsafe { pg_sys::MyProcPort.cast::<pg_sys::pgsocket>().as_ref().copied() }
 }
 
-/// Reads the file `pg_control`. This also works before the server has shared memory.
+/// Reads the file `pg_control`. This also works before the server has shared memory. The
+/// checkpointer may write the file meanwhile, so a wrong checksum leads to another attempt.
 pub(super) fn control_file() -> Option<pg_sys::ControlFileData> {
-    let bytes = std::fs::read(super::guc::data_directory().join("global/pg_control")).ok()?;
-    // SAFETY: PostgreSQL has written the file from this type, and has checked its version.
-    (bytes.len() >= size_of::<pg_sys::ControlFileData>())
-        .then(|| unsafe { bytes.as_ptr().cast::<pg_sys::ControlFileData>().read_unaligned() })
+    use pg_sys::ControlFileData;
+    const ATTEMPTS_MAX: usize = 100;
+    for _ in 0..ATTEMPTS_MAX {
+        let bytes = fs::read(guc::data_directory().join("global/pg_control")).ok()?;
+        let bytes = bytes.get(..size_of::<ControlFileData>())?;
+        let (data, crc) = bytes.split_at(std::mem::offset_of!(ControlFileData, crc));
+        if crc.starts_with(&crc32c::crc32c(data).to_ne_bytes()) {
+            // SAFETY: PostgreSQL has written these bytes from this type, and has checked its version.
+            return Some(unsafe { bytes.as_ptr().cast::<ControlFileData>().read_unaligned() });
+        }
+    }
+    None
 }
