@@ -23,7 +23,7 @@ NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 .PHONY: all install uninstall deb cluster cluster-status cluster-stop cluster-clean
 .PHONY: test test-all test-release test-fast test-units test-simulation test-seeds test-promises
 .PHONY: test-cluster test-versions test-sql test-packages test-pgrx test-migration test-images
-.PHONY: test-pools test-losses test-times test-turn test-bugs packages-to-test
+.PHONY: test-pools test-losses test-times test-turn test-bugs test-extensions packages-to-test
 .PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos soak bench bench-patroni bench-drivers
 .PHONY: lint clean help
 
@@ -141,7 +141,7 @@ test: test-fast test-promises
 
 # Needs root, and installs what the tests need.
 test-all: test-fast test-seeds test-bugs test-cluster test-versions test-packages test-pgrx \
-	test-migration test-images test-pools
+	test-extensions test-migration test-images test-pools
 	@echo "All tests have passed."
 
 # The same with more repetitions and larger databases, and all cluster tests on each version of
@@ -272,7 +272,7 @@ test-share-%:
 		NAMES='--exact $(addprefix --skip ,$(call listed,promises) $(call listed,losses))'
 
 # What rarely breaks takes turns in .ci/run. The hash of the commit selects one; so does TURN=on-19.
-TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs pgrx
+TURNS = $(addprefix share-,$(shell seq $(SHARES))) on-17 on-19 seeds bugs pgrx extensions
 TURN = $(word $(shell echo $$((0x$$(git rev-parse HEAD | cut -c -8) % $(words $(TURNS)) + 1))),$(TURNS))
 test-turn:
 	@echo "It is the turn of make test-$(TURN)."
@@ -284,6 +284,10 @@ FROM = 0fbad0d4
 PACKAGES = $(TARGET)/test-packages
 test-packages: packages-to-test
 	@tests/packages/run '$(PACKAGES)/$(FROM)' '$(PACKAGES)/new'
+
+# Runs five extensions from Debian beside pgraft, in the same containers.
+test-extensions: packages-to-test
+	@tests/packages/run '$(PACKAGES)/$(FROM)' '$(PACKAGES)/new' extensions
 
 packages-to-test: export DPKG_DEB_COMPRESSOR_TYPE = none
 packages-to-test:
@@ -399,7 +403,8 @@ bench-drivers:
 	@$(WITH_PGRAFT) tests/drivers/run '$(TARGET)/drivers'
 
 # The last check uses the profile of test clusters to share the PostgreSQL bindings with them.
-SHELL_SCRIPTS = .ci/run conf/pgraft-generator $(addprefix tests/packages/,run takeover.sh thorough.sh)
+SHELL_SCRIPTS = .ci/run conf/pgraft-generator \
+	$(addprefix tests/packages/,run extensions.sh takeover.sh thorough.sh)
 lint:
 	cargo fmt --all --check
 	@command -v shellcheck >/dev/null || .ci/need-packages shellcheck
@@ -435,6 +440,7 @@ help:
 	@echo "make test-versions    run some of them on PostgreSQL 17 and 19"
 	@echo "make test-sql         run tests/sql by pg_regress; UPDATE_EXPECT=1 accepts new output"
 	@echo "make test-packages    install the packages on three Debian servers in containers"
+	@echo "make test-extensions  run TimescaleDB, PostGIS, pgvector, pg_cron and pgaudit beside pgraft"
 	@echo "make test-pgrx        install pgraft by cargo pgrx"
 	@echo "make test-migration   migrate clusters from repmgr and Patroni, and run pg_upgrade"
 	@echo "make test-images      build the container image, and test a cluster of three containers"

@@ -32,8 +32,14 @@ pub(super) fn unwatch() {
 /// `pg_terminate_backend()` does: the wait ends, and the client gets no answer.
 unsafe extern "C-unwind" fn check() {
     if shared::get().is_some_and(|shared| is_lost(shared.page())) {
-        // SAFETY: a signal to this process.
-        unsafe { libc::kill(pg_sys::MyProcPid, libc::SIGTERM) };
+        // SIGTERM would not do: the workers of extensions such as pg_cron handle it themselves.
+        // SAFETY: PostgreSQL's own handler of that signal sets the same flags of this process.
+        unsafe {
+            if !pg_sys::proc_exit_inprogress {
+                (&raw mut pg_sys::ProcDiePending).write_volatile(1);
+                (&raw mut pg_sys::InterruptPending).write_volatile(1);
+            }
+        }
     }
 }
 
@@ -50,7 +56,9 @@ fn is_lost(page: &StatusPage) -> bool {
         Verdict::Wait { .. } => {
             let lost =
                 LOST_SINCE_NS.compare_exchange(0, now_ns, Ordering::Relaxed, Ordering::Relaxed);
-            lost.is_err_and(|since_ns| now_ns - since_ns >= guc::fence_wait().as_nanos() as u64)
+            // This clock goes back when the worker has accepted a step of the machine's clock.
+            let limit_ns = guc::fence_wait().as_nanos() as u64;
+            lost.is_err_and(|since_ns| now_ns.saturating_sub(since_ns) >= limit_ns)
         }
     }
 }
