@@ -149,6 +149,7 @@ pub fn examine(api: &Api) -> Examination {
         limits: limits(api),
         origins_max: origins_max(api),
         rules: rules(api),
+        revocations: configuration::revocations(&api.daemon.settings, &Server::new(&api.daemon)),
         pgraft: api.daemon.pgraft_in_force().values(),
         unix_ms: unix_ms(),
     }

@@ -95,6 +95,8 @@ pub struct Examination {
     pub origins_max: Option<(String, String)>,
     /// The rules in `pg_hba.conf` and `pg_ident.conf`, without comments and spacing.
     pub rules: BTreeMap<String, Option<Vec<String>>>,
+    /// A checksum of the lists of revoked certificates, if the server has any.
+    pub revocations: Option<u32>,
     pub pgraft: SettingValues,
     pub unix_ms: u64,
 }

@@ -1,9 +1,13 @@
 //! The settings in the server's configuration files, whether it runs or not.
 
+use std::collections::BTreeSet;
+use std::fs;
+
 use pgraft::config::Config;
 use pgraft::server::settings::{self, STANDBY_LIMITS, ServerSettings};
 
 use super::control_data;
+use super::in_force::REVOCATIONS;
 use super::server::Server;
 use crate::base::error::{Error, Result};
 use crate::base::program::{Program, Running};
@@ -42,6 +46,19 @@ pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result
 /// Whether the server will have pgraft when it starts the next time.
 pub fn loads_pgraft(settings: &Settings, server: &Server) -> Result<bool> {
     Ok(value(settings, server, "shared_preload_libraries")?.contains("pgraft"))
+}
+
+/// A checksum of the lists of revoked certificates, whatever their files are called. `None` if the
+/// server has none that can be read.
+pub fn revocations(settings: &Settings, server: &Server) -> Option<u32> {
+    let path =
+        |name: Result<String>| Some(server.data().join(name.ok().filter(|it| !it.is_empty())?));
+    let [file, directory] = values(settings, server, REVOCATIONS).map(path);
+    let listed = directory.into_iter().flat_map(fs::read_dir).flatten().flatten();
+    let files = file.into_iter().chain(listed.map(|entry| entry.path()));
+    // `openssl rehash` adds a link to each file.
+    let lists = BTreeSet::from_iter(files.filter_map(|path| fs::read(path).ok()));
+    (!lists.is_empty()).then(|| lists.iter().fold(0, |sum, it| crc32c::crc32c_append(sum, it)))
 }
 
 pub fn limits(settings: &Settings, server: &Server) -> Result<Limits> {

@@ -52,10 +52,15 @@ pub fn of(reports: &[Report]) -> Vec<Finding> {
             format!("{INTEGRATION} differs, so some servers take no part in a failover: {values}");
         Finding::new(problem, "Turn it on in each pgraft.conf, and restart those servers.")
     });
+    let checksum = |own: &Examination| Some(format!("checksum {:08x}", own.revocations?));
+    let revocations = values(reports, checksum).map(|values| {
+        let problem = format!("the lists of revoked certificates differ: {values}");
+        Finding::new(problem, "Copy the latest list to all servers, and reload them.")
+    });
     let found = (["PostgreSQL", "pgraft", "ramd"].map(version).into_iter())
         .chain(STANDBY_LIMITS.map(limit))
         .chain(SHARED_KEYS.map(key))
-        .chain([origins, integration])
+        .chain([origins, integration, revocations])
         .chain(AUTH_FILES.map(|(name, _)| rule(reports, name)));
     clocks(reports).chain(found.flatten().map(|finding| finding.on("cluster"))).collect()
 }
@@ -136,6 +141,16 @@ mod tests {
         };
         assert_eq!(of(&["true", "true"].map(report)).len(), 0);
         assert_eq!(of(&["true", "false"].map(report)).len(), 1);
+    }
+
+    #[test]
+    fn different_lists_of_revoked_certificates_are_found() {
+        let report = |revocations| {
+            let own = Examination { revocations, ..Examination::default() };
+            Report { node: "db".to_owned(), asked_unix_ms: 0, answered_unix_ms: 0, own }
+        };
+        assert_eq!(of(&[Some(1), Some(1), None].map(report)).len(), 0);
+        assert_eq!(of(&[Some(1), Some(2)].map(report)).len(), 1);
     }
 
     #[test]

@@ -85,6 +85,21 @@ fn a_server_that_joins_is_the_same_server_and_no_edit_is_silently_without_effect
     equal(&*db2.sql("postgres", "SHOW work_mem")?, "8MB", "the copied setting")?;
     await_doctor("differs", false)?;
 
+    // A list of revoked certificates belongs to its machine, but must have the same contents.
+    let revoke = |db, list: &str| {
+        let setting = "ssl_crl_dir = '/var/lib/shop/etc/revoked'";
+        in_etc(
+            db,
+            &format!(
+                "mkdir -p revoked; echo {list} >revoked/list; echo \"{setting}\" >conf.d/revoked.conf"
+            ),
+        )
+    };
+    revoke(db1, "new")?;
+    revoke(db2, "old")?;
+    await_doctor("the lists of revoked certificates differ", true)?;
+    [db1, db2].iter().try_for_each(|db| in_etc(db, "rm conf.d/revoked.conf").map(drop))?;
+
     // Files that only db1 works with are taken back.
     let before = in_etc(db2, "cat *.conf conf.d/*")?;
     db1.as_root("cp /var/lib/own.so /var/lib/more.so")?;

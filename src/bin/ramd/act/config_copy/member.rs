@@ -10,7 +10,7 @@ use pgraft::config_files::{File, Syntax, Tree};
 use pgraft::server::auto_conf;
 use pgraft::storage::replace_file;
 
-use super::{Edit, FOR_CLIENTS, NEEDS_UPDATE, Source, rules, settings};
+use super::{COPY_FILES, Edit, FOR_CLIENTS, NEEDS_UPDATE, Source, rules, settings};
 use crate::act::control;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError, UNDEFINED_FUNCTION};
@@ -69,8 +69,8 @@ fn edits(daemon: &Daemon, from: &Address) -> Result<Vec<Edit>> {
     let server = Server::new(daemon);
     let value = |name: &str| configuration::value(&daemon.settings, &server, name);
     if let [name, ..] = source.lacked_by(|name| value(name).is_ok_and(|it| !it.is_empty()))[..] {
-        let why = format!("this server lacks {name}, {FOR_CLIENTS}");
-        return Err(Error::Refused((why.as_str(), "Set it, and repeat the command.").into()));
+        let why = format!("node {} lacks {name}, {FOR_CLIENTS}", daemon.pgraft.node_id);
+        return Err(Error::Refused((why.as_str(), COPY_FILES).into()));
     }
     let paths = configuration::values(&daemon.settings, &server, names);
     let [main, hba, ident] = paths.map(|path| path.map(PathBuf::from));

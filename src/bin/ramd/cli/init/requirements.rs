@@ -9,7 +9,7 @@ use pgraft::sys::libpq::{Connection, QueryError};
 
 use super::server::{Facts, Server};
 use super::{refused, sql_failure};
-use crate::act::config_copy::{FOR_CLIENTS, Source};
+use crate::act::config_copy::{COPY_FILES, FOR_CLIENTS, Source};
 use crate::cli::Failure;
 use crate::observe::next_start::items;
 use crate::observe::sql::{first_value, literal};
@@ -78,16 +78,16 @@ impl Machine<'_> {
             let rows = database.query(NEEDS).map_err(failed)?.into_iter();
             needs.extend(rows.filter_map(|mut row| Some((row[0].take()?, row[1].take()?))));
         }
-        let mut missing = self.missing(&needs, source).map_err(failed)?;
-        for name in source.lacked_by(|name| !self.facts.setting(name).is_empty()) {
-            missing += &format!("\n  {name}, {FOR_CLIENTS}");
-        }
+        let missing = self.missing(&needs, source).map_err(failed)?;
         if !missing.is_empty() {
             return Err(refused(
                 format!("this machine lacks what the cluster uses:{missing}"),
                 "Install the same packages as on the other servers. PostgreSQL finds a new locale \
                  only after a restart.",
             ));
+        }
+        if let [name, ..] = source.lacked_by(|name| !self.facts.setting(name).is_empty())[..] {
+            return Err(refused(format!("this server lacks {name}, {FOR_CLIENTS}"), COPY_FILES));
         }
         Ok(warnings + &self.other_sort_orders(&needs, &mut member).map_err(failed)?)
     }
