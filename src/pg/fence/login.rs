@@ -2,43 +2,55 @@
 //!
 //! ramd must log in to make the standby that commits need. So what login triggers write in its
 //! sessions waits for no standby. But they may also need a lock that a waiting commit holds, so
-//! they do not run at all while standbys are missing. Any client can call itself ramd, so that
-//! needs the attribute `REPLICATION`, whose physical connections never fire these triggers.
+//! they do not run at all while standbys are missing.
+//!
+//! Any client can choose its `application_name`. So the names of pgraft's own clients count only
+//! for a role with `REPLICATION`, whose physical connections never fire these triggers anyway.
 
-use std::ffi::CStr;
-use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use pgrx::pg_sys;
 
 use super::admission::message_start;
-use crate::pg::synchronous;
+use crate::pg::{facts, synchronous};
 use crate::server::release;
 
 /// The statement timestamp during the login, if ramd is the client. Its first query gets a new one.
 static LOGIN_OF_RAMD: AtomicI64 = AtomicI64::new(i64::MIN);
+/// Whether the role of this session had `REPLICATION` at its login.
+static MAY_REPLICATE: AtomicBool = AtomicBool::new(false);
+
+/// The `application_name` of this session if its role may be that of pgraft; otherwise empty.
+pub(in crate::pg) fn trusted_name() -> String {
+    // SAFETY: variables of this process. The name is never null.
+    unsafe {
+        match pg_sys::am_walsender || MAY_REPLICATE.load(Relaxed) {
+            true => facts::setting(pg_sys::application_name),
+            false => String::new(),
+        }
+    }
+}
 
 /// Runs before the commit of a session's first transaction, which precedes that of the triggers.
 /// It also refuses other clients than ramd if they would use its reserve of connections.
 #[cold]
 #[pgrx::pg_guard]
 pub(super) extern "C-unwind" fn before_triggers() {
-    // SAFETY: variables of this process, which is in a transaction. The name is never null.
+    // SAFETY: variables of this process, which is in a transaction.
     unsafe {
-        let client = CStr::from_ptr(pg_sys::application_name);
-        if client.to_str().is_ok_and(release::is_ours) {
+        MAY_REPLICATE.store(pg_sys::has_rolreplication(pg_sys::GetSessionUserId()), Relaxed);
+        let client = trusted_name();
+        if release::is_ours(&client) {
             allow_idling();
         }
-        let is_ramd = client == c"ramd";
+        let is_ramd = client == "ramd";
         super::reserve::publish_limit(is_ramd);
         if !is_ramd {
             return super::reserve::check_login();
         }
         LOGIN_OF_RAMD.store(message_start(), Relaxed);
-        if pg_sys::MyDatabaseHasLoginEventTriggers
-            && synchronous::lacks_standbys()
-            && pg_sys::has_rolreplication(pg_sys::GetSessionUserId())
-        {
+        if pg_sys::MyDatabaseHasLoginEventTriggers && synchronous::lacks_standbys() {
             pg_sys::MyDatabaseHasLoginEventTriggers = false;
         }
     }

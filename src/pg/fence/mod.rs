@@ -58,6 +58,7 @@ pub(super) use admission::{
     exempt_session, idle_sessions, is_drained, session_bytes, set_session_area,
 };
 pub(super) use label::{Label, allow_start, before_backup};
+pub(super) use login::trusted_name;
 pub(super) use marker::{Marker, has_left, is_member_by_directory, mode_at_start};
 pub(super) use recovery::{
     forget_standby, is_marked_standby, keep_standby, mark_standby, require_wal,

@@ -4,7 +4,7 @@
 //! that setting on in each new session there. If a statement fails for this reason, the error's
 //! detail names the primary.
 
-use std::ffi::{CString, c_int, c_void};
+use std::ffi::{CStr, CString, c_int, c_void};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -84,6 +84,8 @@ extern "C-unwind" fn begin_session() {
         if pg_sys::RecoveryInProgress() {
             return;
         }
+        // A change that is made before this call would still be reported.
+        stop_reporting(c"default_transaction_read_only");
         pg_sys::SetConfigOption(
             c"default_transaction_read_only".as_ptr(),
             c"on".as_ptr(),
@@ -93,6 +95,19 @@ extern "C-unwind" fn begin_session() {
     }
     READ_ONLY.store(true, Ordering::Relaxed);
     admission::exempt_session();
+}
+
+/// Keeps this session from sending a setting of PostgreSQL to its client, and returns the record of
+/// the setting. PgBouncer would give the value to later clients, and set it on the next primary.
+/// libpq asks for a value that it has not received.
+pub(super) fn stop_reporting(name: &CStr) -> *mut pg_sys::config_generic {
+    // SAFETY: the function raises an error instead of returning null. The record is private to this
+    // process.
+    unsafe {
+        let record = pg_sys::find_option(name.as_ptr(), false, false, pg_sys::PGERROR as _);
+        (*record).flags &= !(pg_sys::GUC_REPORT as i32);
+        record
+    }
 }
 
 /// Delays the end of a login while this standby is being promoted. Otherwise its client would try

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use pgrx::pg_sys::{self, panic::ErrorReport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
-use super::{admission, subscription};
+use super::{admission, login, session, subscription};
 use crate::cluster::PgRole;
 use crate::cluster::site::SITE_SLOT;
 use crate::pg::{facts, guc, shared, slots};
@@ -173,9 +173,7 @@ pub(super) fn begin_session() {
         // SAFETY: both are boolean settings of PostgreSQL without such a hook. Their records are
         // private to this process.
         unsafe {
-            let record = pg_sys::find_option(name.as_ptr(), false, false, pg_sys::PGERROR as _);
-            // PgBouncer would repeat a reported value to later clients. Without one, libpq asks.
-            (*record).flags &= !(pg_sys::GUC_REPORT as i32);
+            let record = session::stop_reporting(name);
             #[cfg(not(feature = "pg19"))]
             let setting = record.cast::<pg_sys::config_bool>();
             #[cfg(feature = "pg19")]
@@ -198,8 +196,7 @@ extern "C-unwind" fn show_present() -> *const c_char {
 }
 
 fn show(is_on: bool) -> *const c_char {
-    // SAFETY: a setting of this process.
-    let client = unsafe { facts::setting(pg_sys::application_name) };
+    let client = login::trusted_name();
     // ramd asks for the configuration, and the other site needs the last WAL of this server.
     let is_sent_away = !["ramd", SITE_SLOT].contains(&&*client) && is_stranded();
     if is_on || is_sent_away { c"on" } else { c"off" }.as_ptr()

@@ -20,7 +20,6 @@ mod wait;
 pub(super) use setting::define;
 
 use std::cell::Cell;
-use std::ffi::CStr;
 
 use pgrx::pg_sys;
 
@@ -47,7 +46,7 @@ unsafe extern "C-unwind" {
 #[pgrx::pg_guard]
 extern "C-unwind" fn check() {
     let Some(age_ns) = setting::age_ns().filter(|_| !IS_CHECKED.get()) else { return };
-    // SAFETY: variables and settings of this process. The name is never null.
+    // SAFETY: variables and settings of this process.
     let is_needless = unsafe {
         pg_sys::MyBackendType != pg_sys::BackendType::B_BACKEND
             || pg_sys::Mode != pg_sys::ProcessingMode::NormalProcessing
@@ -56,7 +55,7 @@ extern "C-unwind" fn check() {
             || IsAbortedTransactionBlockState()
             || AWAITS_SYNC.get()
             // pgraft's own sessions look at this server as it is.
-            || [c"ramd", c"pgraft"].contains(&CStr::from_ptr(pg_sys::application_name))
+            || ["ramd", "pgraft"].contains(&&*super::fence::trusted_name())
     };
     if !is_needless {
         let outcome = wait::wait(age_ns);

@@ -27,7 +27,10 @@ pub(super) static FAILED_NS: AtomicU64 = AtomicU64::new(0);
 
 // pgrx has no bindings for utils/timeout.h, and the others set a jump buffer at each call.
 unsafe extern "C-unwind" {
+    fn get_timeout_active(id: c_int) -> bool;
+    fn get_timeout_finish_time(id: c_int) -> pg_sys::TimestampTz;
     fn disable_timeout(id: c_int, keep_indicator: bool);
+    fn enable_timeout_at(id: c_int, finish: pg_sys::TimestampTz);
     fn RecoveryInProgress() -> bool;
     fn PostmasterIsAliveInternal() -> bool;
 }
@@ -45,10 +48,15 @@ pub(super) fn wait(age_ns: u64) -> Result<(), Failure> {
     }
     // SAFETY: this is the main thread, which owns the timers and the wait event of the process.
     let outcome = unsafe {
-        IDLE_TIMEOUTS.into_iter().for_each(|id| disable_timeout(id, true));
+        // The session is not idle during the wait. But its client may stall within this message.
+        let idle = IDLE_TIMEOUTS.into_iter().find(|id| get_timeout_active(*id));
+        let idle = idle.map(|id| (id, get_timeout_finish_time(id)));
+        idle.inspect(|(id, _)| disable_timeout(*id, true));
         pg_sys::my_wait_event_info.write_volatile(wait_event());
         let outcome = go_on_waiting(page, began_ns, needed_ns);
         pg_sys::my_wait_event_info.write_volatile(0);
+        let waited_us = ((now_boottime_ns() - began_ns) / 1000) as i64;
+        idle.inspect(|(id, finish)| enable_timeout_at(*id, finish + waited_us));
         outcome
     };
     page.add(Counter::ReadWaits, 1);

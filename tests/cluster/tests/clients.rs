@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use pgraft_cluster::check::{REPAIRED, SOON, await_fenced, await_log, equal, expect, is_error};
+use pgraft_cluster::check::{REPAIRED, SOON, await_fenced, await_log, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Options, Result, wait_for, with};
 
 const PAGE: &str = include_str!("../../../docs/clients.md");
@@ -71,6 +71,10 @@ fn libpq_finds_the_primary_among_all_servers() {
             Ok(cluster.node(old).session()?.is_true(&sql)?.then_some(()))
         })?;
         equal(psql(cluster, &order, WHERE)?, format!("node{new}"), "former primary first")?;
+        // PgBouncer would give the value to its clients at the next primary.
+        let greeting = crate::wire::Wire::connect(cluster.node(old)).greeting;
+        let reports = |name| greeting.contains(name);
+        expect(reports("TimeZone") && !reports("transaction_read_only"), || greeting.clone())?;
         // Errors in such sessions name the primary.
         let mut session = cluster.node(old).session()?;
         let refused = session.error("INSERT INTO t VALUES (2)")?;
@@ -212,7 +216,10 @@ fn sessions_on_a_primary_that_is_cut_off_end_unless_they_began_there() {
         idle.run(READ).and(open.run(READ))?;
         await_log(old, "idle sessions, because another server may have become the primary")?;
         let mut repair = old.application()?;
-        is_error(&open.error(READ)?, "57P01", &["another server may have become the primary"])?;
+        // The driver may notice the end of the connection before it has read the error.
+        let error = open.error(READ)?;
+        expect(matches!(error.sqlstate.as_deref(), None | Some("57P01")), || error.to_string())?;
+        await_log(old, "terminating connection because another server may have become")?;
         expect(idle.run(READ).is_err(), || "the idle session goes on".to_owned())?;
         Ok(repair.run(READ)?)
     });

@@ -1,7 +1,6 @@
 //! `pgraft.read` (docs/reads.md).
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
@@ -10,6 +9,8 @@ use pgraft_cluster::check::{is_error, metric, others};
 use pgraft_cluster::readers::Readers;
 use pgraft_cluster::{Cluster, Failure, Node, Options, Pgbouncer, Result, Session};
 use pgraft_cluster::{repetitions, wait_for, with};
+
+use crate::wire::{Wire, encode};
 
 const COUNT: &str = "SELECT count(*) FROM t";
 const INSERT: &str = "INSERT INTO t VALUES (1)";
@@ -33,46 +34,10 @@ fn is_stale(session: &mut Session, sql: &str, why: &str) -> Result<()> {
     expect(error.detail.as_ref().is_some_and(|it| it.contains(why)), || format!("{error:?}"))
 }
 
-/// Encodes messages of the protocol. The first letter of each is its type.
-fn encode(messages: &[&str]) -> Vec<u8> {
-    let one = |text: &&str| {
-        let (kind, body) = text.as_bytes().split_at(1);
-        [kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat()
-    };
-    messages.iter().flat_map(one).collect()
-}
-
 /// The messages for a query in this portal, with a limit of one row.
 fn query(portal: &str, sql: &str) -> Vec<u8> {
     let (bind, execute) = (format!("B{portal}\0\0\0\0\0\0\0\0"), format!("E{portal}\0\0\0\0\x01"));
     encode(&[&format!("P\0{sql}\0\0\0"), &bind, &execute])
-}
-
-/// A session without a driver, for tests that choose which bytes arrive together.
-struct Wire(TcpStream);
-
-impl Wire {
-    fn connect(node: &Node) -> Wire {
-        let address = format!("{}:{}", node.place.host, node.place.pg_port);
-        let mut wire = Wire(TcpStream::connect(address).expect("a connection"));
-        wire.ask(&encode(&[" \0\x03\0\0user\0postgres\0\0"])[1..]);
-        wire
-    }
-
-    /// Returns the answers up to `ReadyForQuery`.
-    fn ask(&mut self, input: &[u8]) -> String {
-        self.0.write_all(input).expect("an open connection");
-        let (mut output, mut byte) = (Vec::new(), [0]);
-        while self.0.read_exact(&mut byte).is_ok() && !output.ends_with(b"Z\0\0\0\x05") {
-            output.extend(byte);
-        }
-        String::from_utf8_lossy(&output).into_owned()
-    }
-
-    /// The same, with a `Sync` after the input.
-    fn synchronize(&mut self, input: &[u8]) -> String {
-        self.ask(&[input, &encode(&["S"])].concat())
-    }
 }
 
 fn has(answers: String, text: &str) -> Result<()> {
@@ -82,6 +47,41 @@ fn has(answers: String, text: &str) -> Result<()> {
 /// Sends these queries at once in a new session. Returns all answers.
 fn pipeline(node: &Node, queries: &[&str]) -> String {
     Wire::connect(node).synchronize(&Vec::from_iter(queries.iter().flat_map(|sql| query("", sql))))
+}
+
+#[test]
+fn a_client_that_stalls_within_a_message_loses_its_idle_transaction() {
+    with(formed("fresh-stalls", "", false), |cluster| {
+        let mut wire = Wire::connect(cluster.node(2));
+        let begin =
+            "SET pgraft.read = latest; SET idle_in_transaction_session_timeout = '2s'; BEGIN";
+        has(wire.ask(&encode(&[&format!("Q{begin}\0")])), "BEGIN")?;
+        let message = encode(&[&format!("Q{COUNT}\0")]);
+        has(wire.ask(&message[..message.len() - 3]), "idle-in-transaction timeout")
+    });
+}
+
+#[test]
+fn a_client_does_not_become_ramd_by_taking_its_name() {
+    with(formed("fresh-name", "", false), |cluster| {
+        let (primary, standby) = (cluster.node(1), cluster.node(2));
+        primary.session()?.run("CREATE USER app")?;
+        await_value(standby, "SELECT count(*) FROM pg_roles WHERE rolname = 'app'", "1")?;
+        standby.session()?.run("SELECT pg_wal_replay_pause()")?;
+        await_value(standby, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
+        primary.session()?.run(INSERT)?;
+        let read = |user: &str| {
+            let (host, port) = (&standby.place.host, standby.place.pg_port);
+            let server = format!(
+                "host={host} port={port} dbname=postgres user={user} application_name=ramd \
+                 options='-cpgraft.read=latest -cpgraft.read_timeout=100'"
+            );
+            standby.run_program("psql", &[&server, "-c", "SELECT"])
+        };
+        read("postgres")?;
+        let is_refused = read("app").is_err_and(|it| it.to_string().contains("pgraft.read"));
+        expect(is_refused, || "an ordinary role has read old data".to_owned())
+    });
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn neither_a_split_message_nor_a_late_close_conflicts_with_the_replay() {
         writer.run(INSERT)?;
         // The first part ends within Bind.
         let (first, rest) = count.split_at(count.len() - 12);
-        wire.0.write_all(first).expect("an open connection");
+        wire.stream.write_all(first).expect("an open connection");
         let locks = "SELECT count(*) FROM pg_locks WHERE relation = 't'::regclass";
         await_value(standby, locks, "1")?;
         writer.run("ALTER TABLE t ADD young int")?;
@@ -297,8 +297,10 @@ fn neither_a_split_message_nor_a_late_close_conflicts_with_the_replay() {
         has(wire.synchronize(&[encode(&["CSs\0", "CPp\0"]), count].concat()), "2 rows")?;
 
         // Like asyncpg, this client leaves a portal suspended, and sends Parse and Bind separately.
-        wire.0.write_all(&encode(&["P\0SELECT 'next'\0\0\0", "H"])).expect("an open connection");
-        wire.0.read_exact(&mut [0; 5]).expect("ParseComplete");
+        wire.stream
+            .write_all(&encode(&["P\0SELECT 'next'\0\0\0", "H"]))
+            .expect("an open connection");
+        wire.stream.read_exact(&mut [0; 5]).expect("ParseComplete");
         writer.run("DELETE FROM t").and(writer.run("VACUUM (TRUNCATE off) t"))?;
         writer.run(INSERT)?;
         has(wire.synchronize(&encode(&["B\0\0\0\0\0\0\0\0", "E\0\0\0\0\0"])), "next")
@@ -319,8 +321,8 @@ fn the_earlier_statements_of_a_pipeline_do_not_conflict_with_the_replay() {
             [encode(&["E\0\0\0\0\0"]), query("", "SELECT count(*) || ' rows' FROM t")].concat();
         // The first pipeline turns pgraft.read on; for the second one, it is already on.
         (0..2).try_for_each(|_| {
-            wire.0.write_all(&bind).expect("an open connection");
-            wire.0.read_exact(&mut [0; 10]).expect("ParseComplete and BindComplete");
+            wire.stream.write_all(&bind).expect("an open connection");
+            wire.stream.read_exact(&mut [0; 10]).expect("ParseComplete and BindComplete");
             remove_row()?;
             has(wire.synchronize(&rest), "1 rows")
         })
@@ -362,7 +364,9 @@ fn the_end_of_waiting_sessions_does_not_crash_the_server() {
         let mut wires = Vec::from_iter((0..60).map(|_| Wire::connect(standby)));
         let input =
             encode(&["QSET pgraft.read_timeout = '1min'; SET pgraft.read = latest; TABLE t\0"]);
-        wires.iter_mut().for_each(|wire| wire.0.write_all(&input).expect("an open connection"));
+        wires
+            .iter_mut()
+            .for_each(|wire| wire.stream.write_all(&input).expect("an open connection"));
         let waiting = "FROM pg_stat_activity WHERE wait_event = 'PgraftRead'";
         await_value(standby, &format!("SELECT count(*) {waiting}"), "60")?;
         survivor.run(&format!("SELECT pg_terminate_backend(pid) {waiting}"))?;

@@ -90,5 +90,6 @@ mod votes;
 mod wal_disk;
 mod web_page;
 mod whole;
+mod wire;
 mod without_pgraft;
 mod worker;
