@@ -1,7 +1,6 @@
 //! Sends requests from a backend to the worker through a command slot and waits for the answer. The
 //! slot is freed however the wait ends.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -11,7 +10,10 @@ use crate::cluster::{Answer, Done, Failure, FailureKind, NodeRequest, Request};
 use crate::shmem::{Call, Poll, SLOTS, Shared, SubmitError};
 use crate::{sys, wire};
 
-use super::{fence, guc, latch, report, shared, snapshots};
+use super::{fence, guc, report, shared, snapshots};
+use crate::pg::wait::{self, Check, Event};
+
+static EVENT: Event = Event::named(c"PgraftCommand");
 
 /// The backend waits this much longer than the worker, because the worker's answer at the end of
 /// the timeout explains the problem better.
@@ -52,7 +54,7 @@ pub(super) fn ask(shared: &'static Shared, request: &Request) -> Answer {
     let mut call = Call::submit(slot, encode(deadline_ns, request)).map_err(not_submitted)?;
     shared::worker_area().wake_worker();
     let until_ns = deadline_ns + GRACE.as_nanos() as u64;
-    let answer = wait(&mut call, until_ns, timeout_ns).unwrap_or_else(|lost| {
+    let answer = await_answer(&mut call, until_ns, timeout_ns).unwrap_or_else(|lost| {
         Err(match lost {
             Lost::Abandoned => worker_restarted(),
             Lost::OutOfTime => out_of_time(call.slot().was_taken(), shared),
@@ -94,14 +96,14 @@ enum Lost {
     OutOfTime,
 }
 
-fn wait(call: &mut Call<'_>, mut until_ns: u64, timeout_ns: u64) -> Result<Answer, Lost> {
-    loop {
+fn await_answer(call: &mut Call<'_>, mut until_ns: u64, timeout_ns: u64) -> Result<Answer, Lost> {
+    wait::until(EVENT.number(), || {
         match call.poll() {
             Poll::Answered(bytes) => {
                 let answer = wire::decode::<Answer>(&bytes);
-                return Ok(answer.unwrap_or_else(|_| Err(unreadable_answer())));
+                return Check::Done(Ok(answer.unwrap_or_else(|_| Err(unreadable_answer()))));
             }
-            Poll::Abandoned => return Err(Lost::Abandoned),
+            Poll::Abandoned => return Check::Done(Err(Lost::Abandoned)),
             Poll::Moved => {
                 if call.slot().was_taken() {
                     // The answer has arrived: the timeout now applies to each of its parts.
@@ -111,19 +113,11 @@ fn wait(call: &mut Call<'_>, mut until_ns: u64, timeout_ns: u64) -> Result<Answe
             }
             Poll::Waiting => {}
         }
-        let now_ns = sys::now_boottime_ns();
-        if now_ns >= until_ns {
-            return Err(Lost::OutOfTime);
+        match until_ns.saturating_sub(sys::now_boottime_ns()) {
+            0 => Check::Done(Err(Lost::OutOfTime)),
+            ns => Check::AgainAfterNs(ns),
         }
-        latch::wait(until_ns - now_ns, wait_event());
-    }
-}
-
-/// The wait event in pg_stat_activity: Extension / PgraftCommand.
-fn wait_event() -> u32 {
-    static EVENT: OnceLock<u32> = OnceLock::new();
-    // SAFETY: the main thread of a backend; the name is copied.
-    *EVENT.get_or_init(|| unsafe { pg_sys::WaitEventExtensionNew(c"PgraftCommand".as_ptr()) })
+    })
 }
 
 /// Frees the slots when the backend exits, because a terminated backend does not unwind.

@@ -4,9 +4,10 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::{facts, guc, latch, wal_on_disk, wal_segment};
+use super::{facts, guc, wal_on_disk, wal_segment};
 use crate::cluster::PgRole;
 use crate::lsn::Lsn;
+use crate::pg::wait::{self, Check};
 use crate::storage::replace_data_file;
 
 /// In the data directory. Backups leave it out. [`crate::cluster::DAMAGED_WAL`] names it.
@@ -31,9 +32,9 @@ pub(super) fn find() -> Result<Option<Lsn>, String> {
 /// In the startup process after its replay. The server was chosen for all WAL that it has received,
 /// and only an exit cancels a promotion.
 pub(super) fn before_promotion() {
-    loop {
+    wait::until(pgrx::pg_sys::PG_WAIT_EXTENSION, || {
         match find() {
-            Ok(None) => return,
+            Ok(None) => return Check::Done(()),
             Ok(Some(lsn)) => {
                 pgrx::FATAL!("pgraft: ending this promotion, because the WAL at {lsn} is damaged");
             }
@@ -42,8 +43,8 @@ pub(super) fn before_promotion() {
             }
             Err(error) => pgrx::warning!("pgraft: this promotion waits: {error}"),
         }
-        latch::wait(RETRY_NS, pgrx::pg_sys::PG_WAIT_EXTENSION);
-    }
+        Check::AgainAfterNs(RETRY_NS)
+    });
 }
 
 /// The end of the WAL that this standby had, until it has that again or follows a later timeline.

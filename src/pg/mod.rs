@@ -11,7 +11,7 @@
 //! - `read` — lets statements wait until this server has the last commits
 //! - `guc` — the settings in postgresql.conf
 //! - `certificate` — turns TLS on, with a certificate of its own if the server has none
-//! - `latch` — the interruptible wait of a backend
+//! - `wait` — the loop in which a backend waits
 //! - `timer` — a periodic timer of a backend
 //! - `report` — converts failures to errors with SQLSTATEs
 //! - `facts` — the state of this PostgreSQL server; `receiver`, `slots`, `synchronous`,
@@ -56,7 +56,6 @@ mod first_segment;
 mod function_calls;
 mod functions;
 mod guc;
-mod latch;
 mod lost_files;
 mod memory;
 mod orphaned_locks;
@@ -84,6 +83,7 @@ mod timelines;
 mod timer;
 #[cfg(any(feature = "pg17", feature = "pg18"))]
 mod two_phase;
+mod wait;
 mod wait_events;
 mod wal_on_disk;
 mod wal_reader;

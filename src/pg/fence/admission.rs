@@ -6,7 +6,6 @@
 
 use std::ffi::c_int;
 use std::ptr;
-use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicPtr, AtomicU8};
 
@@ -14,10 +13,13 @@ use pgrx::pg_sys::{self, panic::ErrorReport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use super::{login, refusal, stranded};
-use crate::pg::{guc, latch, read, sender, shared, wait_events};
+use crate::pg::wait::{self, Check, Event};
+use crate::pg::{guc, read, sender, shared, wait_events};
 use crate::primary::Admission;
 use crate::shmem::Shared;
 use crate::sys;
+
+static EVENT: Event = Event::named(c"PgraftDrain");
 
 /// The pause between two checks.
 const PAUSE_NS: u64 = 10_000_000;
@@ -185,12 +187,15 @@ fn admission(shared: &Shared, state: &AtomicU8) -> Admission {
 extern "C-unwind" fn admit() {
     let (Some(shared), Some(state)) = (shared::get(), own_state()) else { return };
     let deadline_ns = sys::now_boottime_ns() + HOLD_NS_MAX;
-    while admission(shared, state) == Admission::Hold && sys::now_boottime_ns() < deadline_ns {
+    wait::until(EVENT.number(), || {
+        if admission(shared, state) != Admission::Hold || sys::now_boottime_ns() >= deadline_ns {
+            return Check::Done(());
+        }
         // In a pipeline, the client may not have the result of its last COMMIT yet.
         sender::flush_output();
         state.store(HELD, SeqCst);
-        latch::wait(PAUSE_NS, wait_event());
-    }
+        Check::AgainAfterNs(PAUSE_NS)
+    });
     let _ = state.compare_exchange(HELD, ORDINARY, SeqCst, SeqCst);
     if admission(shared, state) == Admission::End {
         let (reason, detail) = refusal::primary(shared);
@@ -200,13 +205,6 @@ extern "C-unwind" fn admit() {
             .set_hint("Connect again, and repeat it.")
             .report(PgLogLevel::FATAL);
     }
-}
-
-/// The wait event Extension / PgraftDrain in pg_stat_activity.
-fn wait_event() -> u32 {
-    static EVENT: OnceLock<u32> = OnceLock::new();
-    // SAFETY: this is the main thread of a backend. PostgreSQL copies the name.
-    *EVENT.get_or_init(|| unsafe { pg_sys::WaitEventExtensionNew(c"PgraftDrain".as_ptr()) })
 }
 
 /// A session that is neither held nor exempt.

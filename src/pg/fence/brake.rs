@@ -2,15 +2,17 @@
 //! proportion to the WAL that its process has written. Those that wait share the speed equally, so
 //! a small commit is not held up by a large one.
 
-use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use pgrx::pg_sys;
 
-use crate::pg::{latch, shared};
+use crate::pg::shared;
+use crate::pg::wait::{self, Check, Event};
 use crate::shmem::{Counter, StatusPage};
 use crate::sys;
+
+static EVENT: Event = Event::named(c"PgraftBrake");
 
 /// The shortest wait of a commit. A shorter one is added to the wait of the next commit.
 const PAUSE_NS_MIN: u64 = 1_000_000;
@@ -30,32 +32,35 @@ pub(super) fn before_commit(page: &StatusPage) {
     let written = unsafe { pg_sys::pgWalUsage.wal_bytes };
     let left = match page.brake() {
         0 => 0,
-        _ => wait(page, written.saturating_sub(SETTLED_BYTES.load(Relaxed))),
+        _ => hold(page, written.saturating_sub(SETTLED_BYTES.load(Relaxed))),
     };
     SETTLED_BYTES.store(written - left, Relaxed);
 }
 
 /// Returns the bytes that are left for the next commit.
 #[cold]
-fn wait(page: &StatusPage, mut bytes: u64) -> u64 {
+fn hold(page: &StatusPage, mut bytes: u64) -> u64 {
     let (waiting, began_ns) = (&shared::worker_area().braked, sys::now_boottime_ns());
     waiting.fetch_add(1, Relaxed);
     IS_COUNTED.store(true, Relaxed);
-    let mut now_ns = began_ns;
-    let left = loop {
+    let (mut now_ns, mut last_ns_per_byte) = (began_ns, None::<f64>);
+    let left = wait::until(EVENT.number(), || {
+        if let Some(ns_per_byte) = last_ns_per_byte {
+            let before_ns = std::mem::replace(&mut now_ns, sys::now_boottime_ns());
+            let settled = (now_ns - before_ns) as f64 / ns_per_byte;
+            bytes = bytes.saturating_sub(settled.ceil() as u64);
+        }
         let speed = page.brake();
         if speed == 0 || !page.is_fresh(now_ns) || now_ns >= began_ns + WAIT_NS_MAX {
-            break 0;
+            return Check::Done(0);
         }
         let ns_per_byte = 1e9 * f64::from(waiting.load(Relaxed)) / speed as f64;
-        let ns = (bytes as f64 * ns_per_byte) as u64;
-        if ns < PAUSE_NS_MIN {
-            break bytes;
+        last_ns_per_byte = Some(ns_per_byte);
+        match (bytes as f64 * ns_per_byte) as u64 {
+            ..PAUSE_NS_MIN => Check::Done(bytes),
+            ns => Check::AgainAfterNs(ns.min(PAUSE_NS_MAX)),
         }
-        latch::wait(ns.min(PAUSE_NS_MAX), wait_event());
-        let before_ns = std::mem::replace(&mut now_ns, sys::now_boottime_ns());
-        bytes = bytes.saturating_sub(((now_ns - before_ns) as f64 / ns_per_byte).ceil() as u64);
-    };
+    });
     page.add(Counter::BrakeNs, now_ns - began_ns);
     end_wait();
     left
@@ -66,11 +71,4 @@ pub(super) fn end_wait() {
     if IS_COUNTED.swap(false, Relaxed) {
         shared::worker_area().braked.fetch_sub(1, Relaxed);
     }
-}
-
-/// The wait event Extension / PgraftBrake in pg_stat_activity.
-fn wait_event() -> u32 {
-    static EVENT: OnceLock<u32> = OnceLock::new();
-    // SAFETY: this is the main thread of a backend. PostgreSQL copies the name.
-    *EVENT.get_or_init(|| unsafe { pg_sys::WaitEventExtensionNew(c"PgraftBrake".as_ptr()) })
 }

@@ -8,11 +8,12 @@ use pgrx::pg_sys;
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
+use crate::pg::wait::{self, Check};
 use crate::pg::{facts, guc, shared};
 use crate::shmem::{StatusPage, Verdict};
 
 use super::standbys::{self, Record};
-use super::{brake, lost_lease, wait};
+use super::{brake, closed, lost_lease};
 
 /// Whether the status page counts a commit of this process.
 static COUNTED_IN: AtomicBool = AtomicBool::new(false);
@@ -35,7 +36,7 @@ pub(super) fn begin() {
     brake::before_commit(shared.page());
     match check(shared.page()) {
         Verdict::Pass { from_ns, until_ns } => pass(from_ns, until_ns),
-        verdict => wait::wait_to_pass(shared, verdict),
+        verdict => closed::wait_to_pass(shared, verdict),
     }
 }
 
@@ -98,20 +99,23 @@ fn await_confirmation(page: &StatusPage, record: Record) -> bool {
     let from_ns = FROM_NS.load(Ordering::Relaxed);
     let passed = Verdict::Pass { from_ns, until_ns: UNTIL_NS.load(Ordering::Relaxed) };
     let may_be_lost = standbys::restore_own_wait();
-    loop {
+    // An event of its own might have to be created, which could raise an error.
+    let outcome = wait::after_commit(pg_sys::PG_WAIT_EXTENSION, || {
         standbys::wait(page, record, may_be_lost);
         // The clock must be read before the page: a lease that the page shows later was valid at
         // that time, too.
         let now_ns = shared::lease_time_ns();
         let fence = page.fence();
         if from_ns == FENCE_OFF || fence.still_passes(now_ns, passed) {
-            return true;
+            return Check::Done(true);
         }
         let since_ns = now_ns.saturating_sub(guc::fence_wait().as_nanos() as u64);
-        if !fence.may_be_renewed(since_ns, passed) || !wait::pause_after_commit() {
-            return false;
+        match fence.may_be_renewed(since_ns, passed) {
+            true => Check::AgainAfterNs(closed::PAUSE_NS),
+            false => Check::Done(false),
         }
-    }
+    });
+    outcome == Ok(true)
 }
 
 /// Closes the connection instead of confirming the commit, so that the client treats the outcome as

@@ -21,7 +21,7 @@
 //! - `brake` — slower commits while standbys are behind
 //! - `commit` — the commit that this process executes
 //! - `lost_lease` — the end of a wait for standbys on a primary that is cut off
-//! - `wait` — the wait of a commit that may not pass yet
+//! - `closed` — the wait of a commit that may not pass yet
 //! - `refusal` — errors, details and hints
 //! - `utility` — the hook for utility statements
 //! - `session` — read-only sessions on a former primary
@@ -37,6 +37,7 @@
 
 mod admission;
 mod brake;
+mod closed;
 mod commit;
 mod foreign;
 mod label;
@@ -52,7 +53,6 @@ mod standbys;
 mod stranded;
 mod subscription;
 mod utility;
-mod wait;
 
 pub(super) use admission::{
     exempt_session, idle_sessions, is_drained, session_bytes, set_session_area,

@@ -19,13 +19,14 @@ use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use crate::pg::synchronous::{self, Reached};
+use crate::pg::wait::{self, Check, Interrupt};
 use crate::pg::{facts, shared};
 use crate::shmem::{FenceMode, StatusPage};
 
 use super::{commit, login, names, subscription};
 
 /// The pause between two checks of the standbys.
-const PAUSE_MS: i64 = 5;
+const PAUSE_NS: u64 = 5_000_000;
 
 /// The kind of the WAL record that this backend has just written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -121,39 +122,23 @@ fn requested(record: Record) -> Option<Reached> {
 /// acknowledge the commit nor raise an error, so it ends the session without an answer.
 #[cold]
 fn go_on_waiting(page: &StatusPage, is_done: impl Fn() -> bool) {
-    let events = pg_sys::WL_LATCH_SET | pg_sys::WL_TIMEOUT | pg_sys::WL_POSTMASTER_DEATH;
     // If another node may lead, the caller closes the client's connection without an answer.
     let gone = || matches!(page.fence().mode, FenceMode::Closed | FenceMode::Yielded);
-    while !is_done() && !gone() {
-        // SAFETY: the main thread of a backend, with interrupts held, and its own variables.
-        unsafe {
-            if pg_sys::ProcDiePending != 0 {
-                // PostgreSQL's own wait does not set it if the postmaster has died.
-                pg_sys::InterruptPending = 1;
-                return end_session(
-                    "canceling the wait for synchronous replication and terminating connection \
-                     due to administrator command",
-                );
-            }
-            if pg_sys::QueryCancelPending != 0 || is_timed_out() {
-                pg_sys::QueryCancelPending = 0;
-                pg_sys::ProcDiePending = 1;
-                pg_sys::InterruptPending = 1;
-                return end_session(
-                    "canceling the wait for synchronous replication and terminating connection \
-                     due to user request or statement timeout",
-                );
-            }
-            let event = pg_sys::WaitEventIPC::WAIT_EVENT_SYNC_REP;
-            let woken = pg_sys::WaitLatch(pg_sys::MyLatch, events as i32, PAUSE_MS, event);
-            pg_sys::ResetLatch(pg_sys::MyLatch);
-            if woken as u32 & pg_sys::WL_POSTMASTER_DEATH != 0 {
-                pg_sys::ProcDiePending = 1;
-                pg_sys::InterruptPending = 1;
-                pg_sys::whereToSendOutput = pg_sys::CommandDest::DestNone;
-                return;
-            }
+    let outcome = wait::after_commit(pg_sys::WaitEventIPC::WAIT_EVENT_SYNC_REP, || match () {
+        () if is_done() || gone() => Check::Done(Ok(())),
+        () if is_timed_out() => Check::Done(Err(Interrupt::Cancellation)),
+        () => Check::AgainAfterNs(PAUSE_NS),
+    });
+    let Err(interrupt) = outcome.flatten() else { return };
+    // SAFETY: the main thread of a backend, with interrupts held, and its own variables.
+    unsafe {
+        (pg_sys::QueryCancelPending, pg_sys::ProcDiePending, pg_sys::InterruptPending) = (0, 1, 1);
+        match interrupt {
+            Interrupt::Termination => warn("administrator command"),
+            Interrupt::Cancellation => warn("user request or statement timeout"),
+            Interrupt::DeathOfPostmaster => {}
         }
+        pg_sys::whereToSendOutput = pg_sys::CommandDest::DestNone;
     }
 }
 
@@ -168,19 +153,18 @@ fn is_timed_out() -> bool {
     unsafe { get_timeout_indicator(STATEMENT_TIMEOUT, true) }
 }
 
-/// Has PostgreSQL end the session after the commit. The client gets a warning, but no answer.
-fn end_session(message: &'static str) {
+/// Warns the client that its session ends without an answer.
+fn warn(cause: &str) {
     // SAFETY: a variable of this process. PostgreSQL may have canceled its own wait already.
-    unsafe {
-        if pg_sys::whereToSendOutput == pg_sys::CommandDest::DestNone {
-            return;
-        }
+    if unsafe { pg_sys::whereToSendOutput } == pg_sys::CommandDest::DestNone {
+        return;
     }
+    let message = format!(
+        "canceling the wait for synchronous replication and terminating connection due to {cause}"
+    );
     let detail = "The transaction has already committed locally, but might not have been \
                   replicated to the standby.";
     ErrorReport::new(PgSqlErrorCode::ERRCODE_ADMIN_SHUTDOWN, message, "pgraft")
         .set_detail(detail)
         .report(PgLogLevel::WARNING);
-    // SAFETY: as above.
-    unsafe { pg_sys::whereToSendOutput = pg_sys::CommandDest::DestNone };
 }

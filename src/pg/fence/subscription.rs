@@ -18,7 +18,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use pgrx::pg_sys;
 
 use crate::pg::synchronous::Reached;
-use crate::pg::{facts, guc, latch, shared, slots};
+use crate::pg::wait::{self, Check};
+use crate::pg::{facts, guc, shared, slots};
 use crate::server::reconciler::slot_owner;
 use crate::shmem::{FenceMode, Standing, Verdict};
 
@@ -150,7 +151,7 @@ extern "C-unwind" fn before_report(lsn: u64) {
 fn await_standbys() {
     let (shared, end) = (shared::get_or_raise(), facts::flushed().0);
     let (mut pause_ns, mut any) = (PAUSE_NS_MIN, AnyStandby::default());
-    loop {
+    wait::until(pg_sys::WaitEventIPC::WAIT_EVENT_SYNC_REP, || {
         // The fence is checked last: a switchover that begins after that takes this WAL along.
         let has_standbys = match shared::worker_area().needs_standbys() {
             true => shared::worker_area().has_standbys(end, Reached::Flushed),
@@ -159,13 +160,13 @@ fn await_standbys() {
         match shared.page().may_commit(shared::lease_time_ns()) {
             Verdict::Refuse if guc::fence() => refusal::raise_not_primary(shared),
             Verdict::Wait { .. } if guc::fence() => {}
-            _ if has_standbys => return,
+            _ if has_standbys => return Check::Done(()),
             _ => {}
         }
         stranded::end_worker();
-        latch::wait(pause_ns, pg_sys::WaitEventIPC::WAIT_EVENT_SYNC_REP);
-        pause_ns = PAUSE_NS_MAX.min(2 * pause_ns);
-    }
+        let next_ns = PAUSE_NS_MAX.min(2 * pause_ns);
+        Check::AgainAfterNs(std::mem::replace(&mut pause_ns, next_ns))
+    });
 }
 
 /// The wait for the most advanced standby.

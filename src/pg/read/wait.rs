@@ -2,16 +2,18 @@
 //! nothing here may raise an error.
 
 use std::ffi::c_int;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use pgrx::pg_sys;
 
 use super::{Failure, setting};
+use crate::pg::wait::Event;
 use crate::pg::{catalog_locks, facts, shared, snapshots, wait_events};
 use crate::shmem::{Counter, StatusPage, Verdict};
 use crate::sys::now_boottime_ns;
+
+static EVENT: Event = Event::named(c"PgraftRead");
 
 /// The interval at which a request is repeated, and the reasons to give up are checked.
 const PAUSE_NS: u64 = 20_000_000;
@@ -52,7 +54,7 @@ pub(super) fn wait(age_ns: u64) -> Result<(), Failure> {
         let idle = IDLE_TIMEOUTS.into_iter().find(|id| get_timeout_active(*id));
         let idle = idle.map(|id| (id, get_timeout_finish_time(id)));
         idle.inspect(|(id, _)| disable_timeout(*id, true));
-        pg_sys::my_wait_event_info.write_volatile(wait_event());
+        pg_sys::my_wait_event_info.write_volatile(EVENT.number());
         let outcome = go_on_waiting(page, began_ns, needed_ns);
         pg_sys::my_wait_event_info.write_volatile(0);
         let waited_us = ((now_boottime_ns() - began_ns) / 1000) as i64;
@@ -197,11 +199,4 @@ fn may_hold_up_replay() -> bool {
         };
         is_direct || wait_events::of_backends().any(|(process, _)| waits_for_own_lock(process))
     })
-}
-
-/// The wait event Extension / PgraftRead in pg_stat_activity.
-fn wait_event() -> u32 {
-    static EVENT: OnceLock<u32> = OnceLock::new();
-    // SAFETY: this is the main thread of a backend. PostgreSQL copies the name.
-    *EVENT.get_or_init(|| unsafe { pg_sys::WaitEventExtensionNew(c"PgraftRead".as_ptr()) })
 }

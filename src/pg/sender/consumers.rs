@@ -17,7 +17,8 @@ use pgrx::pg_sys;
 use super::starts;
 use crate::cluster::{PgRole, Switch};
 use crate::lsn::Lsn;
-use crate::pg::{facts, guc, latch, report, shared, slots, synchronous, timelines};
+use crate::pg::wait::{self, Check};
+use crate::pg::{facts, guc, report, shared, slots, synchronous, timelines};
 use crate::shmem::{FenceMode, Verdict};
 use crate::storage::{StorageError, replace_file};
 use crate::{sys, timeline_history};
@@ -131,15 +132,18 @@ pub(super) extern "C-unwind" fn start() {
 /// primary does not know yet that a consumer may come with a position of another timeline.
 fn await_lease() {
     let until_ns = sys::now_boottime_ns() + guc::fence_wait().as_nanos() as u64;
-    while guc::fence() && facts::role() == Some(PgRole::Primary) {
+    wait::until(pg_sys::PG_WAIT_EXTENSION, || {
+        if !guc::fence() || facts::role() != Some(PgRole::Primary) {
+            return Check::Done(());
+        }
         match shared::get_or_raise().page().may_commit(shared::lease_time_ns()) {
-            Verdict::Pass { .. } => return,
+            Verdict::Pass { .. } => Check::Done(()),
             Verdict::Wait { .. } if sys::now_boottime_ns() < until_ns => {
-                latch::wait(PAUSE_NS, pg_sys::PG_WAIT_EXTENSION);
+                Check::AgainAfterNs(PAUSE_NS)
             }
             _ => report::raise_consumer_without_lease(),
         }
-    }
+    });
 }
 
 /// The position in `START_REPLICATION SLOT name LOGICAL 0/15D68C50 …`. A name has no slash.
@@ -192,18 +196,19 @@ pub(super) fn before_row() {
 #[pgrx::pg_guard]
 extern "C-unwind" fn await_members(lsn: u64, limit_ns: u64) {
     let mut until_ns = None;
-    loop {
+    wait::until(pg_sys::WaitEventClient::WAIT_EVENT_WAIT_FOR_STANDBY_CONFIRMATION, || {
         // SAFETY: reads a flag in shared memory.
         if unsafe { pg_sys::RecoveryInProgress() }
             || shared::get_or_raise().page().fence().mode == FenceMode::Off
         {
-            return;
+            return Check::Done(());
         }
         let flushed = shared::worker_area().senders.awaited().map(synchronous::flushed_by);
         match flushed.min() {
-            None => return,
+            None => return Check::Done(()),
             Some(safe_lsn) if safe_lsn >= lsn => {
-                return SAFE_LSN.store(safe_lsn, Ordering::Relaxed);
+                SAFE_LSN.store(safe_lsn, Ordering::Relaxed);
+                return Check::Done(());
             }
             Some(_) => {}
         }
@@ -213,6 +218,6 @@ extern "C-unwind" fn await_members(lsn: u64, limit_ns: u64) {
         {
             report::raise_not_on_members();
         }
-        latch::wait(PAUSE_NS, pg_sys::WaitEventClient::WAIT_EVENT_WAIT_FOR_STANDBY_CONFIRMATION);
-    }
+        Check::AgainAfterNs(PAUSE_NS)
+    });
 }

@@ -4,11 +4,13 @@
 //! waits thousands of times a second.
 
 use std::os::fd::RawFd;
-use std::sync::OnceLock;
 
 use pgrx::pg_sys;
 
+use crate::pg::wait::Event;
 use crate::sys;
+
+static EVENT: Event = Event::named(c"PgraftMain");
 
 /// The events that wake the worker's main thread.
 pub(super) struct Events(*mut pg_sys::WaitEventSet);
@@ -39,15 +41,9 @@ impl Events {
         // SAFETY: the main thread, with a set that lives as long as the process. The latch is reset
         // before the worker checks anything, so no wake-up is lost.
         unsafe {
-            pg_sys::WaitEventSetWait(self.0, ms, &mut event, 1, wait_event());
+            pg_sys::WaitEventSetWait(self.0, ms, &mut event, 1, EVENT.number());
             pg_sys::ResetLatch(pg_sys::MyLatch);
         }
         event.events != pg_sys::WL_POSTMASTER_DEATH
     }
-}
-
-fn wait_event() -> u32 {
-    static EVENT: OnceLock<u32> = OnceLock::new();
-    // SAFETY: the worker's main thread; the name is copied.
-    *EVENT.get_or_init(|| unsafe { pg_sys::WaitEventExtensionNew(c"PgraftMain".as_ptr()) })
 }
