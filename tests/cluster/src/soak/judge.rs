@@ -30,7 +30,9 @@ impl Soak<'_> {
              find -L PG_VERSION {files} -type f -exec cksum {{}} + | sort"
         );
         let list = shell(self.node(id), &list).unwrap_or_else(|failure| failure.to_string());
-        list.lines().filter(|line| !line.contains("PG_VERSION")).flat_map(|it| [it, "\n"]).collect()
+        // Each start makes a new pgraft.pem.
+        let is_own = |line: &&str| !line.contains("PG_VERSION") && !line.ends_with("/pgraft.pem");
+        list.lines().filter(is_own).flat_map(|it| [it, "\n"]).collect()
     }
 
     /// Takes note of what has to stay as it is.
