@@ -241,7 +241,7 @@ pub(super) fn control_file() -> Option<pg_sys::ControlFileData> {
         let bytes = bytes.get(..size_of::<ControlFileData>())?;
         let (data, crc) = bytes.split_at(std::mem::offset_of!(ControlFileData, crc));
         if crc.starts_with(&crc32c::crc32c(data).to_ne_bytes()) {
-            // SAFETY: PostgreSQL has written these bytes from this type, and has checked its version.
+            // SAFETY: PostgreSQL has written the bytes from this type, and checked its version.
             return Some(unsafe { bytes.as_ptr().cast::<ControlFileData>().read_unaligned() });
         }
     }

@@ -88,12 +88,8 @@ fn a_server_that_joins_is_the_same_server_and_no_edit_is_silently_without_effect
     // A list of revoked certificates belongs to its machine, but must have the same contents.
     let revoke = |db, list: &str| {
         let setting = "ssl_crl_dir = '/var/lib/shop/etc/revoked'";
-        in_etc(
-            db,
-            &format!(
-                "mkdir -p revoked; echo {list} >revoked/list; echo \"{setting}\" >conf.d/revoked.conf"
-            ),
-        )
+        in_etc(db, &format!("mkdir revoked; echo {list} >revoked/list"))?;
+        in_etc(db, &format!("echo \"{setting}\" >conf.d/revoked.conf"))
     };
     revoke(db1, "new")?;
     revoke(db2, "old")?;
