@@ -37,7 +37,7 @@
 //! - `lost_files` — keeps a member from running without its tables
 //! - `database_copy` — keeps a repeated replay from destroying a database that was moved
 //! - `orphaned_locks` — releases the locks of a crashed primary on standbys
-//! - `redo` — replaces PostgreSQL's functions that replay records, for the last two
+//! - `redo` — replaces PostgreSQL's replay functions for `database_copy` and `orphaned_locks`
 //! - `memory` — the global allocator: a failed allocation ends only the process that it happens in
 //! - `admin` — a process for commands that need a database connection
 

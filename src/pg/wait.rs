@@ -1,5 +1,5 @@
 //! The loop in which a process of PostgreSQL waits for pgraft: for the fence, the standbys or the
-//! worker. Only `pgraft.read` waits differently, because it does so inside `recv()`.
+//! worker. `pgraft.read` and a login during a promotion have loops of their own.
 
 use std::ffi::CStr;
 use std::sync::OnceLock;
@@ -36,8 +36,8 @@ impl Event {
     }
 }
 
-/// Waits until `check` is done. Raises an error if the query is canceled or the process has to end.
-/// `pg_stat_activity` shows `event` meanwhile.
+/// Calls `check` until it returns [`Check::Done`]. Raises an error if the query is canceled or the
+/// process has to end. `pg_stat_activity` shows `event` meanwhile.
 pub(super) fn until<T>(event: u32, check: impl FnMut() -> Check<T>) -> T {
     repeat(event, pg_sys::WL_EXIT_ON_PM_DEATH, check, |_| {
         check_for_interrupts!();
@@ -45,8 +45,8 @@ pub(super) fn until<T>(event: u32, check: impl FnMut() -> Check<T>) -> T {
     })
 }
 
-/// The same after the record of a commit is written, when an error would become a PANIC. The
-/// interrupt stays pending.
+/// Like [`until`], but returns an interrupt instead of raising an error, and leaves the interrupt
+/// pending. This is for a commit whose record is written, where an error would become a PANIC.
 pub(super) fn after_commit<T>(
     event: u32,
     mut check: impl FnMut() -> Check<T>,

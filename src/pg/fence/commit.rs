@@ -99,7 +99,7 @@ fn await_confirmation(page: &StatusPage, record: Record) -> bool {
     let from_ns = FROM_NS.load(Ordering::Relaxed);
     let passed = Verdict::Pass { from_ns, until_ns: UNTIL_NS.load(Ordering::Relaxed) };
     let may_be_lost = standbys::restore_own_wait();
-    // An event of its own might have to be created, which could raise an error.
+    // This uses the general wait event, because creating a named one could raise an error.
     let outcome = wait::after_commit(pg_sys::PG_WAIT_EXTENSION, || {
         standbys::wait(page, record, may_be_lost);
         // The clock must be read before the page: a lease that the page shows later was valid at

@@ -84,7 +84,7 @@ extern "C-unwind" fn begin_session() {
         if pg_sys::RecoveryInProgress() {
             return;
         }
-        // A change that is made before this call would still be reported.
+        // In the other order, PostgreSQL would already have queued the new value for the client.
         stop_reporting(c"default_transaction_read_only");
         pg_sys::SetConfigOption(
             c"default_transaction_read_only".as_ptr(),

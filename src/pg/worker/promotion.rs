@@ -21,7 +21,7 @@ pub(super) fn request(timeline: u32) -> Result<(), String> {
     let (lsn, current) = facts::end_of_wal(facts::role());
     timelines::prepare_promotion(current, timeline)?;
     if !replay::has_begun() {
-        // Otherwise the startup process does this, which can also ask the archive.
+        // With nothing to replay, PostgreSQL does not call `restore::after_replay`.
         timelines::skip_archived(current, |_| false)?;
     }
     first_segment::complete(facts::replayed().1);

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use pgraft_cluster::Node;
 use pgraft_cluster::check::SOON;
 
-/// Encodes messages of the protocol. The first letter of each is its type.
+/// Encodes messages. The first character of each string is the type of the message.
 pub fn encode(messages: &[&str]) -> Vec<u8> {
     let one = |text: &&str| {
         let (kind, body) = text.as_bytes().split_at(1);
@@ -42,7 +42,7 @@ impl Wire {
         String::from_utf8_lossy(&output).into_owned()
     }
 
-    /// The same, with a `Sync` after the input.
+    /// Sends the input and a `Sync` message, and returns the answers.
     pub fn synchronize(&mut self, input: &[u8]) -> String {
         self.ask(&[input, &encode(&["S"])].concat())
     }

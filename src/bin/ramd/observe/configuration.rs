@@ -56,7 +56,7 @@ pub fn revocations(settings: &Settings, server: &Server) -> Option<u32> {
     let [file, directory] = values(settings, server, REVOCATIONS).map(path);
     let listed = directory.into_iter().flat_map(fs::read_dir).flatten().flatten();
     let files = file.into_iter().chain(listed.map(|entry| entry.path()));
-    // `openssl rehash` adds a link to each file.
+    // Each list counts once, although `openssl rehash` adds a link to it.
     let lists = BTreeSet::from_iter(files.filter_map(|path| fs::read(path).ok()));
     (!lists.is_empty()).then(|| lists.iter().fold(0, |sum, it| crc32c::crc32c_append(sum, it)))
 }

@@ -27,7 +27,7 @@ pub const NEEDS_UPDATE: &str =
 
 /// Why a server needs the settings of [`Source::lacked_by`].
 pub const FOR_CLIENTS: &str = "for the certificates of clients that pg_hba.conf asks for";
-/// The hint for such a setting.
+/// The hint for a server that lacks one of these settings.
 pub const COPY_FILES: &str =
     "Copy the file of that setting from the other server, set it, reload, and repeat the command.";
 
