@@ -50,12 +50,12 @@ run_page 4 "Add a node" 1
 all_healthy
 receives_changes 4
 
-step "using Debian's files and an existing WAL archive on db4"
+step "using Debian's files on db4, and the cluster's settings instead of its own"
 [ "$(sql 4 "SHOW work_mem")" = 7MB ]
 on 4 grep -q "pgraft: consensus starts" /var/log/postgresql/postgresql-17-main.log
-segment=$(sql 1 "SELECT pg_walfile_name(pg_switch_wal())")
-receives_changes 4
-wait_until "db4 archives" on 4 grep -x "of db4" "/srv/archive/$segment"
+[ "$(sql 4 "SHOW archive_command")" = "$(sql 1 "SHOW archive_command")" ]
+sql 4 "COPY (SELECT) TO PROGRAM 'cat >/dev/null; echo \$ARCHIVED >/srv/archive/file'"
+on 4 grep -x "of db4" /srv/archive/file
 
 step "shutting down the machine db4"
 kill -RTMIN+4 "${init[4]}"

@@ -57,6 +57,8 @@ fn a_server_that_joins_is_the_same_server_and_no_edit_is_silently_without_effect
     db2.refuses("root", &command, lacks)?;
     equal(db1.sql("postgres", LOG_INDEX)?, index, "the Raft log after the refusal")?;
     db2.as_root(INSTALL_OWN)?;
+    // `sudo tee` makes such a file, and the join has to edit it.
+    db2.as_root("echo 'max_connections = 120' >/var/lib/shop/etc/conf.d/of_root.conf")?;
     in_etc(db2, "pg_ctl -D $PWD restart --log=/var/lib/shop/log")?;
     let plan = db2.as_root(&command)?;
     for line in ["+ timezone = 'Asia/Tokyo'", "+ archive_command = ...", "+ staff ann app"] {

@@ -10,6 +10,7 @@ use pgraft::config::Config;
 use pgraft::config_files::{File, Syntax, Tree};
 use pgraft::postgresql_conf;
 use pgraft::server::auto_conf;
+use pgraft::storage::replace_file;
 
 use super::access::{as_owner_of, check_directory, may_write};
 use super::cluster::{Cluster, Member};
@@ -399,13 +400,23 @@ impl Change {
     /// Fails if the file could not be written.
     pub fn check(&self) -> Result<(), Failure> {
         let result = match self.path.parent().filter(|folder| folder.exists()) {
-            Some(folder) => as_owner_of(folder, || may_write(&self.path)),
+            Some(folder) => as_owner_of(folder, || {
+                may_write(&self.path).or_else(|error| {
+                    if self.is_replaceable() { may_write(folder) } else { Err(error) }
+                })
+            }),
             None => may_write(&self.path),
         };
         result.map_err(|error| {
             let message = format!("cannot write \"{}\": {error}", self.path.display());
             refused(message, "The owner of its directory must be allowed to write it.")
         })
+    }
+
+    /// Whether a new file may take the place of one that cannot be written, such as one that
+    /// `sudo tee` has made in `conf.d`. `pgraftctl config copy` does the same.
+    fn is_replaceable(&self) -> bool {
+        matches!(self.part, Part::Copied(_)) && !self.path.is_symlink()
     }
 
     pub fn apply(&self) -> Result<(), Failure> {
@@ -417,6 +428,9 @@ impl Change {
         let folder = self.path.parent().unwrap_or(Path::new("/"));
         as_owner_of(folder.ancestors().find(|it| it.exists()).unwrap_or(folder), || {
             fs::create_dir_all(folder)?;
+            if self.is_replaceable() && may_write(&self.path).is_err() {
+                return replace_file(&self.path, text, self.mode).map_err(io::Error::other);
+            }
             let mut options = OpenOptions::new();
             options.write(true).create(true).truncate(true).mode(self.mode);
             let mut file = options.open(&self.path)?;
