@@ -396,7 +396,7 @@ bench-patroni:
 	@$(MAKE) bench FIGURES='patroni moves=5'
 
 # Measures how long clients with different drivers cannot write after the primary has lost its
-# network (docs/clients.md). Needs root.
+# network (docs/performance.md). Needs root.
 bench-drivers:
 	@[ -x /usr/sbin/ip ] || [ -x /sbin/ip ] || .ci/need-packages iproute2
 	@[ -x /usr/sbin/haproxy ] || .ci/need-packages haproxy

@@ -1,5 +1,5 @@
 # Runs the commands of cluster.md, haproxy.md, pgbouncer.md, failover.md, troubleshooting.md and
-# lost.md on the cluster of tests/packages/run. Before and after this, the members are db1, the
+# security.md on the cluster of tests/packages/run. Before and after this, the members are db1, the
 # primary, db2 and db3.
 
 # Starts a new machine with the packages: add_machine N
@@ -221,7 +221,7 @@ all_healthy
 [ "$(members)" = "db1 db2 db3" ]
 
 step "changing the token and the password"
-PAGE=lost.md
+PAGE=../security.md
 secrets="NEW_TOKEN=a-new-token-of-the-api NEW_PASSWORD=a-new-password"
 old=$(on 1 cat /etc/pgraft/token)
 for block in 1 2; do

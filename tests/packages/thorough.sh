@@ -92,4 +92,4 @@ write "INSERT INTO orders VALUES (5)"
 on 3 apt-get purge --yes pgraft-witness
 on 3 sh -c "! systemctl is-active pgraft-witness@7400 && [ ! -e /var/lib/pgraft-witness ]"
 
-check_all_tried tests/packages/run ../failover.md ../troubleshooting.md
+check_all_tried tests/packages/run ../failover.md ../security.md ../troubleshooting.md

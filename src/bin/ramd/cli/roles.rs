@@ -26,7 +26,7 @@ pub struct Options {
     #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new())]
     #[arg(hide_possible_values = true)]
     load_balance: Option<bool>,
-    /// The site or zone of the node, for synchronous_zones.
+    /// The zone of the node, for synchronous_zones.
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
     /// Replay commits so much later, such as 1h. 0: at once.

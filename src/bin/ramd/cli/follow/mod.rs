@@ -33,7 +33,7 @@ use follower::Follower;
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Point PgBouncer to the primary after each change, and pause its clients meanwhile
+    /// Point PgBouncer to the primary after each change, and hold its clients meanwhile
     Pgbouncer(Options),
 }
 
