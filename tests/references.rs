@@ -1,0 +1,208 @@
+//! Generates the reference pages of the manual, and fails if they are stale. Everything below the
+//! marker of a page is generated; `UPDATE_EXPECT=1 cargo test --test references` rewrites it.
+#![cfg(feature = "ramd")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
+
+use pgraft::cluster::PgRole;
+use pgraft::shmem::{Counter, MemberView, PeerCounters, Standing, StatusPage, View};
+
+fn check(page: &str, source: &str, generated: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    let text = fs::read_to_string(&path).expect(page);
+    let marker = format!("<!-- generated from {source} by tests/references.rs -->\n");
+    let (introduction, present) = text.split_once(&marker).expect(&marker);
+    if env::var_os("UPDATE_EXPECT").is_some() {
+        fs::write(&path, format!("{introduction}{marker}{generated}")).expect(page);
+    } else {
+        let hint = "UPDATE_EXPECT=1 cargo test --test references";
+        assert!(present == generated, "{page} is stale; run {hint}");
+    }
+}
+
+/// A table in Markdown, or nothing if there are no rows.
+fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    let line = |row: [String; N]| row.map(|cell| cell.replace('|', "\\|")).join(" | ");
+    let rows: String = rows.into_iter().map(|row| format!("| {} |\n", line(row))).collect();
+    match rows.is_empty() {
+        true => rows,
+        false => format!("\n| {} |\n{}|\n{rows}", head.join(" | "), "|---".repeat(N)),
+    }
+}
+
+/// Plain text as Markdown. Options and names with an underscore become code, and pages links.
+fn markdown(text: &str) -> String {
+    let word = |word: &str| {
+        let name = word.trim_start_matches('(').trim_end_matches(['.', ',', ':', ';', ']']);
+        let name = name.strip_suffix(')').filter(|it| !it.contains('(')).unwrap_or(name);
+        if let Some(page) = name.strip_prefix("docs/") {
+            word.replace(name, &format!("[{page}]({page})"))
+        } else if name.starts_with("--") || name.contains(['_', '=', '$']) || name.contains("://") {
+            word.replace(name, &format!("`{name}`"))
+        } else {
+            word.to_owned()
+        }
+    };
+    // Every other part is code already.
+    let parts = text.split('`').enumerate().map(|(at, part)| match at % 2 {
+        0 => part.split(' ').map(word).collect::<Vec<_>>().join(" "),
+        _ => part.to_owned(),
+    });
+    parts.collect::<Vec<_>>().join("`")
+}
+
+/// The keys of a sample file, by section. Unit tests compare the samples with the code.
+fn settings(sample: &str) -> String {
+    let mut sections: Vec<(String, Vec<[String; 3]>)> = Vec::new();
+    for paragraph in sample.split("\n\n").skip(1) {
+        let (comments, keys): (Vec<_>, Vec<_>) =
+            paragraph.lines().partition(|line| line.starts_with("# "));
+        let comment = comments.iter().map(|line| &line[2..]).collect::<Vec<_>>().join(" ");
+        if keys.is_empty() {
+            // A heading is one line; a longer comment repeats what the manual says elsewhere.
+            let heading = comment.split(" (").next().unwrap_or_default().to_owned();
+            sections.extend((comments.len() == 1).then_some((heading, Vec::new())));
+            continue;
+        }
+        let cells = |line: &&str| {
+            let (key, value) = line.trim_start_matches('#').split_once('=').expect(line);
+            // If the comment names the default, the value is only an example.
+            let default = match value.trim() {
+                _ if comment.contains("Required.") => "required".to_owned(),
+                _ if comment.contains("Default:") => "see meaning".to_owned(),
+                "" => "none".to_owned(),
+                value => format!("`{value}`"),
+            };
+            (format!("`{}`", key.trim()), default)
+        };
+        let (keys, defaults): (Vec<_>, Vec<_>) = keys.iter().map(cells).unzip();
+        let meaning = markdown(&comment.replace(" Required.", ""));
+        let (_, rows) = sections.last_mut().expect("a heading");
+        rows.push([keys.join("<br>"), defaults.join("<br>"), meaning]);
+    }
+    let section =
+        |(name, rows)| format!("\n### {name}\n") + &table(["key", "default", "meaning"], rows);
+    sections.into_iter().map(section).collect()
+}
+
+#[test]
+fn the_keys_of_both_configuration_files_are_documented() {
+    let pgraft = settings(include_str!("../conf/pgraft.conf"));
+    check("docs/configuration.md", "conf/pgraft.conf", &pgraft);
+    check("docs/ramd.md", "conf/ramd.conf", &settings(include_str!("../conf/ramd.conf")));
+}
+
+/// The output of `--help` for one command.
+struct Help(String);
+
+impl Help {
+    fn of(command: &[&str]) -> Help {
+        let mut program = Command::new(env!("CARGO_BIN_EXE_ramd"));
+        let output = program.arg0("pgraftctl").args(command).arg("--help").output().expect("ramd");
+        assert!(output.status.success(), "{command:?}: {output:?}");
+        Help(String::from_utf8(output.stdout).expect("UTF-8"))
+    }
+
+    /// The names and descriptions below a heading such as `Options:`. A description follows its
+    /// name on the same line, or on further lines with a deeper indentation.
+    fn entries(&self, heading: &str) -> Vec<[String; 2]> {
+        let lines = self.0.lines().skip_while(|line| *line != heading).skip(1);
+        let lines = lines.filter(|line| !line.trim().is_empty());
+        let mut entries: Vec<[String; 2]> = Vec::new();
+        for line in lines.take_while(|line| line.starts_with(' ')) {
+            let (is_continued, line) = (line.starts_with("        "), line.trim());
+            let (name, text) = line.split_once("  ").unwrap_or((line, ""));
+            match entries.last_mut() {
+                Some([_, description]) if is_continued => *description += &format!(" {line}"),
+                _ => entries.push([name.to_owned(), text.to_owned()]),
+            }
+        }
+        entries.retain(|[name, _]| name != "help" && name != "-h, --help");
+        entries.into_iter().map(|[name, text]| [name, without_values(text.trim())]).collect()
+    }
+}
+
+/// clap shows the present value of an environment variable.
+fn without_values(description: &str) -> String {
+    let Some((before, rest)) = description.split_once("[env: ") else { return description.into() };
+    let (variable, rest) = rest.split_once('=').expect("a value");
+    format!("{before}[env: {variable} ]{}", rest.split_once(']').expect("an end").1)
+}
+
+fn options(entries: impl IntoIterator<Item = [String; 2]>) -> String {
+    let row = |[name, text]: [String; 2]| {
+        [
+            format!("`{name}`"),
+            markdown(&text).replace(" ]", "]").replace('[', "(").replace(']', ")"),
+        ]
+    };
+    table(["option", "meaning"], entries.into_iter().map(row))
+}
+
+/// A section for this command, or for each of its subcommands.
+fn commands(command: &[&str], common: &[[String; 2]]) -> String {
+    let help = Help::of(command);
+    let subcommands = help.entries("Commands:");
+    if !subcommands.is_empty() {
+        let section = |[name, _]: &[String; 2]| commands(&[command, &[name]].concat(), common);
+        return subcommands.iter().map(section).collect();
+    }
+    let (about, rest) = help.0.split_once("\n\nUsage: ").expect("the usage");
+    let about = markdown(&about.replace("\n\n", ". ").replace("..", "."));
+    let usage = rest.lines().next().unwrap_or_default();
+    let own = [help.entries("Arguments:"), help.entries("Options:")].concat().into_iter();
+    let own = options(own.filter(|entry| !entry[1].is_empty() && !common.contains(entry)));
+    format!("\n## {}\n\n{}.\n\n    {usage}\n{own}", command.join(" "), about.trim_end_matches('.'))
+}
+
+#[test]
+fn the_commands_of_pgraftctl_are_documented() {
+    // This command has no options of its own.
+    let common = Help::of(&["join"]).entries("Options:");
+    let head = "\n## Common options\n\nMost commands have these options.\n";
+    let text = head.to_owned() + &options(common.clone()) + &commands(&[], &common);
+    check("docs/pgraftctl.md", "pgraftctl --help", &text);
+}
+
+#[test]
+fn the_metrics_of_pgraft_are_documented() {
+    // A primary with a certificate and a synchronous standby has all optional metrics.
+    let standby = MemberView {
+        id: 2,
+        wal_lsn: 1,
+        reachable: Some(true),
+        matched: Some(1),
+        counters: PeerCounters { round_trip_us: 1, ..PeerCounters::default() },
+        ..MemberView::default()
+    };
+    let view = View {
+        node_id: 1,
+        pg_role: Some(PgRole::Primary),
+        members: vec![standby],
+        standbys_needed: Some(1),
+        standings: vec![Standing::default()],
+        ..View::default()
+    };
+    let page = StatusPage::private();
+    page.open(1, 1);
+    page.beat(1);
+    page.add(Counter::CertificateNotAfter, 1);
+
+    let mut rows = BTreeMap::new();
+    for metric in pgraft::metrics::metrics(&view, page, 1) {
+        let labels = metric.labels.iter().map(|(name, _)| name.as_str()).filter(|it| *it != "le");
+        let labels = format!("{{{}}}", labels.collect::<Vec<_>>().join(",")).replace("{}", "");
+        let name = format!("`{}{labels}`", metric.family());
+        rows.insert(metric.name, [name, metric.kind.to_owned(), markdown(metric.help)]);
+    }
+    let code = include_str!("../src/metrics/mod.rs").split("#[cfg(test)]").next().unwrap();
+    let names = code.split('"').filter(|it| it.starts_with("pgraft_") && !it.contains(' '));
+    let missing: Vec<&str> = names.filter(|name| !rows.contains_key(name)).collect();
+    assert!(missing.is_empty(), "the node of this test lacks {missing:?}");
+    let rows = BTreeSet::from_iter(rows.into_values());
+    check("docs/metrics.md", "src/metrics", &table(["metric", "type", "meaning"], rows));
+}
