@@ -104,6 +104,7 @@ install-for: $(LIBRARY) $(RAMD)
 	@install -C -m 755 '$(RAMD)' '$(BINDIR)/ramd'
 	@ln -f '$(BINDIR)/ramd' '$(BINDIR)/pgraftctl'
 	@ln -f '$(BINDIR)/ramd' '$(BINDIR)/pgraft-witness'
+	@ln -f '$(BINDIR)/ramd' '$(BINDIR)/pgraft-archive'
 	@echo "pgraft is installed for $$('$(PG_CONFIG)' --version) in $(PKGLIBDIR)"
 
 deb-for: $(LIBRARY) $(RAMD)
@@ -113,7 +114,7 @@ endif
 uninstall:
 	rm -f "$(DESTDIR)$$('$(PG_CONFIG)' --pkglibdir)/pgraft.so" \
 		"$(DESTDIR)$$('$(PG_CONFIG)' --includedir)/pgraft_shmem.h" \
-		"$(DESTDIR)$$('$(PG_CONFIG)' --bindir)"/{ramd,pgraftctl,pgraft-witness} \
+		"$(DESTDIR)$$('$(PG_CONFIG)' --bindir)"/{ramd,pgraftctl,pgraft-witness,pgraft-archive} \
 		"$(DESTDIR)$$('$(PG_CONFIG)' --sharedir)"/{pgraft,ramd}.conf.sample \
 		"$(DESTDIR)$$('$(PG_CONFIG)' --sharedir)"/extension/pgraft{.control,--*.sql}
 

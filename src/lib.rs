@@ -1,5 +1,6 @@
 //! pgraft: Raft consensus inside PostgreSQL. ARCHITECTURE.md has the map.
 
+pub mod archive;
 pub mod backoff;
 pub mod bugs;
 pub mod calendar;
@@ -11,6 +12,7 @@ pub mod conninfo;
 pub mod http;
 pub mod label_file;
 pub mod lsn;
+pub mod member_files;
 pub mod metrics;
 pub mod net;
 pub mod node;

@@ -169,6 +169,16 @@ pub fn children(pid: i32) -> Vec<i32> {
     found.into_iter().filter(|child| parent(*child) == Some(pid)).collect()
 }
 
+/// Kills a process and its descendants. Each is stopped first, so that it starts no further one.
+pub fn kill_tree(pid: i32) {
+    // SAFETY: sends a signal. A positive pid is not a group.
+    let send = |signal| pid > 0 && unsafe { libc::kill(pid, signal) } == 0;
+    if send(libc::SIGSTOP) {
+        children(pid).into_iter().for_each(kill_tree);
+        send(libc::SIGKILL);
+    }
+}
+
 /// Whether the process with this pid and start time is running.
 pub fn process_lives(pid: i32, start_time: u64) -> bool {
     process_start_time(pid) == Some(start_time)

@@ -1,11 +1,13 @@
 //! The files in `pg_wal`: names and pages of segments, and timeline histories.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use crate::cluster::{Switch, WalPosition};
-use crate::timeline_history;
+use crate::timeline_history::{self, HISTORY_BYTES_MAX};
 
 /// The suffix in `archive_status` of a segment that a former primary has completed after the fork.
 pub const WITHHELD: &str = ".withheld";
@@ -17,6 +19,17 @@ const PAGE_HEADER_BYTES: usize = 16;
 pub fn is_segment_name(name: &str) -> bool {
     let is_hex = |b: u8| b.is_ascii_digit() || (b'A'..=b'F').contains(&b);
     name.len() == 24 && name.bytes().all(is_hex)
+}
+
+/// The timeline in the name of a segment.
+pub fn timeline_of(name: &str) -> Option<u32> {
+    u32::from_str_radix(is_segment_name(name).then(|| &name[..8])?, 16).ok()
+}
+
+/// The timelines of which this directory has segments.
+pub fn timelines(wal: &Path) -> BTreeSet<u32> {
+    let files = fs::read_dir(wal).into_iter().flatten().flatten();
+    files.filter_map(|file| timeline_of(file.file_name().to_str()?)).collect()
 }
 
 /// The last 16 digits of the name of the segment that contains an LSN.
@@ -66,11 +79,19 @@ pub fn used_segments(wal: &Path) -> impl Iterator<Item = (String, u64)> {
 
 /// The history of a timeline in a data directory; empty if it has none that can be read.
 pub fn history_of(data: &Path, timeline: u32) -> Vec<Switch> {
-    let bytes = fs::read(data.join("pg_wal").join(timeline_history::file_name(timeline)));
-    bytes
-        .ok()
-        .and_then(|bytes| timeline_history::parse(&String::from_utf8_lossy(&bytes)))
-        .unwrap_or_default()
+    let text = read_history(&data.join("pg_wal").join(timeline_history::file_name(timeline)));
+    text.ok().and_then(|text| timeline_history::parse(&text)).unwrap_or_default()
+}
+
+/// The text of a history file.
+pub fn read_history(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(HISTORY_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > HISTORY_BYTES_MAX {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    // The reasons in the file may have any encoding; the numbers are ASCII.
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// The segments in this directory that are marked as [`WITHHELD`].

@@ -21,7 +21,7 @@
 //! - `site_generation` — tells a site that cannot log in of a promotion
 //! - `startup` — requests to the startup process; prevents a manual promotion
 //! - `target_timeline` — keeps a starting standby off timelines that lack its WAL
-//! - `recovery_commands` — keeps a faulty WAL archive from ending a standby
+//! - `archive_gate` — makes the commands for the WAL archive pass `pgraft-archive`
 //! - `superseded_wal` — keeps a former primary from archiving WAL after the fork
 //! - `replay` — the resource manager that runs `two_phase` before a replay, and `restore` after it
 //! - `restore` — corrects the number and the parent of the timeline after a recovery
@@ -42,11 +42,10 @@
 //! - `admin` — a process for commands that need a database connection
 
 mod admin;
-mod archive_end;
+mod archive_gate;
 mod catalog_locks;
 mod certificate;
 mod command;
-mod command_limits;
 mod configuration;
 mod damage;
 mod database_copy;
@@ -61,7 +60,6 @@ mod memory;
 mod orphaned_locks;
 mod read;
 mod receiver;
-mod recovery_commands;
 mod redo;
 mod reload_errors;
 mod replay;
@@ -112,13 +110,13 @@ pub fn init() {
     // Servers that pg_upgrade starts must not connect to the cluster. In these and in single-user
     // mode no worker could take the lease for which commits would wait.
     if !upgrading && is_server {
+        archive_gate::install();
         certificate::provide();
         reload_errors::install();
         fence::install();
         function_calls::install();
         lost_files::install();
         orphaned_locks::install();
-        recovery_commands::install();
         replay::register();
         startup::install();
         superseded_wal::install();

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pgrx::pg_sys;
 
 use super::segment_end::SegmentEnd;
-use super::{damage, facts, shared, startup, wait_events, wal_on_disk, wal_segment};
+use super::{archive_gate, damage, facts, startup, wait_events, wal_on_disk, wal_segment};
 use crate::wal_files::segment_start;
 
 /// Whether the WAL receiver runs or is about to start, so that more WAL may arrive.
@@ -63,10 +63,16 @@ pub(super) fn reach_end_of_wal() -> bool {
     let reached = REACHED.load(Ordering::Relaxed)
         || was_requested()
         || startup_waits_for_wal()
-        || shared::worker_area().has_exhausted_archive.load(Ordering::Relaxed)
+        || has_exhausted_archive()
         || (startup::is_delaying() && wal_on_disk::end().map(set_received).is_some());
     REACHED.store(reached, Ordering::Relaxed);
     reached
+}
+
+fn has_exhausted_archive() -> bool {
+    // The position must not have changed since the gate has seen it.
+    let (before, state) = (facts::replayed().0, archive_gate::state());
+    state.has_no_wal_after(before) && facts::replayed().0 == before
 }
 
 /// Makes WAL count as received, so that WAL senders send it to other standbys. The startup process

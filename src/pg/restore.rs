@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use pgrx::pg_sys::{self, RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_NUMERIC};
 
-use super::{command, damage, facts, fence, guc, recovery_commands, shared, timelines};
+use super::{archive_gate, command, damage, facts, fence, guc, shared, timelines};
+use crate::archive::Field;
 use crate::cluster::NodeRequest;
 use crate::shmem::FenceMode;
 
@@ -26,6 +27,7 @@ pub(super) fn has_replay_ended() -> bool {
 #[pgrx::pg_guard]
 pub(super) extern "C-unwind" fn after_replay() {
     HAS_REPLAY_ENDED.store(true, Relaxed);
+    quit_after_crash();
     let has = |name| guc::data_directory().join(name).exists();
     let is_standby = has("standby.signal");
     if !(is_standby || has("recovery.signal")) || fence::mode_at_start() == FenceMode::Off {
@@ -34,6 +36,21 @@ pub(super) extern "C-unwind" fn after_replay() {
     damage::before_promotion();
     if let Err(error) = prepare_timeline(is_standby) {
         pgrx::warning!("pgraft: could not skip the timelines that the cluster has used: {error}");
+    }
+}
+
+/// `system()` ignores SIGQUIT. If this process outlived a crash and completed its recovery, the
+/// postmaster would go on without resetting shared memory.
+fn quit_after_crash() {
+    unsafe extern "C-unwind" {
+        /// storage/pmsignal.h: 0 unless the postmaster has sent SIGQUIT to its children.
+        fn GetQuitSignalReason() -> std::ffi::c_int;
+    }
+    // SAFETY: reads a flag in shared memory, and sends a signal to this process.
+    unsafe {
+        if GetQuitSignalReason() != 0 {
+            libc::raise(libc::SIGQUIT);
+        }
     }
 }
 
@@ -59,8 +76,9 @@ fn prepare_timeline(is_standby: bool) -> Result<(), String> {
 
 /// Whether `restore_command` has run, and has reported that the history file does not exist.
 fn is_gone(timeline: u32) -> bool {
-    let before = recovery_commands::missing_files();
-    !is_archived(timeline) && recovery_commands::missing_files() > before
+    let state = archive_gate::state();
+    state.set(Field::WasMissing, 0);
+    !is_archived(timeline) && state.get(Field::WasMissing) != 0
 }
 
 fn is_archived(timeline: u32) -> bool {

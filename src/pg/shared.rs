@@ -16,7 +16,8 @@ use super::sender::MemberSenders;
 use super::startup::{PromotionGuard, TargetReset};
 use super::synchronous::{self, Reached};
 use super::{
-    database_copy, fence, first_segment, guc, lost_files, report, target_timeline, timelines,
+    archive_gate, database_copy, fence, first_segment, guc, lost_files, report, target_timeline,
+    timelines,
 };
 
 /// Room for one or two sentences.
@@ -89,8 +90,6 @@ pub(super) struct WorkerArea {
     pub(super) has_replay_begun: AtomicBool,
     /// Whether the startup process has declined the latest timeline.
     pub(super) has_fixed_timeline: AtomicBool,
-    /// Whether the startup process has come to the end of the archive and of `pg_wal`.
-    pub(super) has_exhausted_archive: AtomicBool,
     /// On a former primary, where the history of the present one leaves its timeline; otherwise 0.
     pub(super) superseded_lsn: AtomicU64,
     /// Whether the startup process ignores a manual promotion.
@@ -196,6 +195,7 @@ unsafe extern "C-unwind" fn create_areas() {
     // PostgreSQL creates shared memory before each recovery, also after a crash.
     fence::allow_start();
     fence::keep_standby();
+    archive_gate::prepare();
     target_timeline::drop_if_passed();
     lost_files::check_start();
     database_copy::prepare();

@@ -10,9 +10,8 @@ use pgrx::pg_sys::RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_LATEST;
 use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_RESTORE_COMMAND};
 
 use super::{facts, shared, wait_events};
-use crate::sys;
 
-/// The request to follow the latest timeline. A positive value is the pid of a child to end.
+/// The request to follow the latest timeline.
 const FOLLOW_LATEST: i32 = 0;
 /// The request to install `guard_promotion` as the handler of SIGUSR2, which starts a promotion.
 const GUARD_PROMOTION: i32 = -1;
@@ -113,12 +112,6 @@ extern "C" fn handle(_: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
                 action.sa_sigaction = guard_promotion as *const () as usize;
                 libc::sigaction(libc::SIGUSR2, &action, ptr::null_mut());
             }
-            // PostgreSQL shuts down if the command was terminated by a signal. Reaping the child
-            // here hides that: PostgreSQL gets the status -1, which is an ordinary failure.
-            child if child > 0 && libc::waitpid(child, ptr::null_mut(), libc::WNOHANG) == 0 => {
-                libc::kill(child, libc::SIGKILL);
-                libc::waitpid(child, ptr::null_mut(), 0);
-            }
             _ => {}
         }
         *libc::__errno_location() = errno;
@@ -170,32 +163,7 @@ pub(super) fn is_delaying() -> bool {
         .is_some()
 }
 
-/// The startup process, while it waits for `restore_command`.
-pub(super) fn restoring_pid() -> Option<i32> {
-    pids(|event| event == WAIT_EVENT_RESTORE_COMMAND).next()
-}
-
-/// Ends `restore_command` with all its processes, which could write the file later otherwise.
-pub(super) fn end_restore_command() {
-    let Some(startup) = restoring_pid() else { return };
-    // Until its child has become the shell, the startup process waits with all signals blocked. It
-    // would never go on if that child were stopped.
-    let name = |pid: i32| std::fs::read(format!("/proc/{pid}/comm")).ok();
-    for shell in sys::children(startup).into_iter().filter(|child| name(*child) != name(startup)) {
-        log::warn!("ending restore_command, because it takes too long");
-        kill_descendants(shell);
-        send(startup, shell);
-    }
-}
-
-/// Leaves the process itself stopped, so that it does not see the end of its children.
-pub(super) fn kill_descendants(pid: i32) {
-    // SAFETY: signals to processes that the server has started.
-    unsafe {
-        libc::kill(pid, libc::SIGSTOP);
-        for child in sys::children(pid) {
-            kill_descendants(child);
-            libc::kill(child, libc::SIGKILL);
-        }
-    }
+/// Whether the startup process waits for `restore_command`.
+pub(super) fn is_restoring() -> bool {
+    pids(|event| event == WAIT_EVENT_RESTORE_COMMAND).next().is_some()
 }

@@ -1,13 +1,14 @@
 //! The timeline history files in `pg_wal` (see `timeline_history`).
 
 use std::cell::RefCell;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind::NotFound, Read};
+use std::fs;
+use std::io::{self, ErrorKind::NotFound};
 use std::path::{Path, PathBuf};
 
 use crate::cluster::{PgRole, Switch};
 use crate::storage::replace_data_file;
-use crate::timeline_history::{self, HISTORY_BYTES_MAX};
+use crate::timeline_history;
+use crate::wal_files::read_history as read;
 
 use super::{facts, guc};
 
@@ -134,14 +135,4 @@ fn files(folder: &Path) -> io::Result<Vec<(u32, bool)>> {
         }
     }
     Ok(found)
-}
-
-pub(super) fn read(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(HISTORY_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > HISTORY_BYTES_MAX {
-        return Err(io::ErrorKind::InvalidData.into());
-    }
-    // The reasons in the file may have any encoding; the numbers are ASCII.
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

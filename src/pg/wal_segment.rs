@@ -10,7 +10,7 @@ use pgrx::pg_sys;
 
 use super::{facts, guc};
 use crate::sys;
-use crate::wal_files::{is_segment_name, segment_of};
+use crate::wal_files::{self, segment_of};
 
 /// The length of a segment.
 pub(super) fn bytes() -> u64 {
@@ -29,10 +29,7 @@ pub(super) fn path(timeline: u32, lsn: u64) -> PathBuf {
 
 /// The timelines of which there are segments.
 pub(super) fn timelines() -> BTreeSet<u32> {
-    let files = folder().read_dir().into_iter().flatten().flatten();
-    let names = files.filter_map(|file| file.file_name().into_string().ok());
-    let segments = names.filter(|name| is_segment_name(name));
-    segments.filter_map(|name| u32::from_str_radix(name.get(..8)?, 16).ok()).collect()
+    wal_files::timelines(&folder())
 }
 
 /// Whether the two segments that a promotion may create do not fit.

@@ -15,7 +15,7 @@ use crate::cluster::{Impairment, PgRole, Primary};
 const RESIGNATION_MS: u32 = 5000;
 
 /// For so long, `recovery_end_command` counts as progress: a little longer than its limit in
-/// `pg/command_limits.rs`. The next standby would run the same command.
+/// `archive/limits.rs`. The next standby would run the same command.
 const END_COMMAND_MS: u32 = 16_000;
 
 /// What a process of the server may wait for.

@@ -32,7 +32,7 @@ pub const DIVERGED: &str = "this server has WAL that is not in the primary's his
 /// A primary's warning begins with this if the WAL archive may have a later timeline than its own.
 pub const RESTORE_MAY_LOSE: &str = "a restore may lose commits";
 
-/// The `application_name` of a startup process that has found no more WAL in the archive. The
+/// With pgraft 1.3, the `application_name` of a startup process that has found no more WAL. The
 /// replay position follows, because the name remains if the server goes on by streaming.
 pub const END_OF_ARCHIVE: &str = "end of archive at byte";
 

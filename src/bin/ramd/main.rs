@@ -1,7 +1,7 @@
 //! ramd, the daemon beside a PostgreSQL server with pgraft (docs/ramd.md). The Raft log decides
 //! which node is the primary. ramd does on its own server what the server cannot do itself: it
-//! starts the server and makes it a standby of the primary. `pgraftctl` and `pgraft-witness` are
-//! the same program under other names.
+//! starts the server and makes it a standby of the primary. `pgraftctl`, `pgraft-witness` and
+//! `pgraft-archive` are the same program under other names.
 //!
 //! ARCHITECTURE.md has the folders, the threads, and the way of a command and of a repair.
 
@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     match Path::new(&name).file_name().and_then(|name| name.to_str()) {
         Some("pgraftctl") => return cli::Ctl::parse().run(),
         Some("pgraft-witness") => return witness::main(&cli::options::Witness::parse()),
+        Some(pgraft::archive::PROGRAM) => return pgraft::archive::main(),
         _ => {}
     }
     match start::run(&cli::options::Options::parse()) {

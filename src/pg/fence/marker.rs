@@ -9,6 +9,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use crate::config::Config;
+use crate::member_files::{self, has_joined};
 use crate::pg::guc;
 use crate::server::release::LEFT_FILE;
 use crate::shmem::FenceMode;
@@ -22,7 +23,7 @@ pub(in crate::pg) struct Marker {
 impl Marker {
     /// The marker of this server.
     pub(in crate::pg) fn of_server() -> Marker {
-        Marker { path: guc::data_directory().join("pgraft.member") }
+        Marker { path: guc::data_directory().join(member_files::MARKER) }
     }
 
     /// Whether the file exists, or cannot be looked up.
@@ -65,7 +66,7 @@ pub(in crate::pg) fn has_left() -> bool {
 
 /// The mode of the fence from the start of the server until its worker runs.
 pub(in crate::pg) fn mode_at_start() -> FenceMode {
-    if !has_left() && (Marker::of_server().exists() || is_member_by_directory()) {
+    if member_files::is_member(&guc::data_directory(), &guc::config_file()) {
         FenceMode::Paused
     } else {
         FenceMode::Off
@@ -75,18 +76,11 @@ pub(in crate::pg) fn mode_at_start() -> FenceMode {
 /// Whether the directory in pgraft.conf belongs to a member; the marker may be lost. An identity
 /// file that cannot be read may belong to one.
 pub(in crate::pg) fn is_member_by_directory() -> bool {
-    Config::load(&guc::config_file()).is_ok_and(|it| it.integration_enabled && has_joined(&it))
+    member_files::is_member_by_directory(&guc::config_file())
 }
 
 /// Whether the server is that of a member, with or without the integration.
 pub(super) fn belongs_to_cluster() -> bool {
     let has_identity = || Config::load(&guc::config_file()).is_ok_and(|it| has_joined(&it));
     Marker::of_server().exists() || (!has_left() && has_identity())
-}
-
-fn has_joined(config: &Config) -> bool {
-    match Identity::load(&config.data_dir) {
-        Ok(identity) => identity.is_some_and(|identity| identity.cluster.is_some()),
-        Err(_) => true,
-    }
 }

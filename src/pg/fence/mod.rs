@@ -59,10 +59,8 @@ pub(super) use admission::{
 };
 pub(super) use label::{Label, allow_start, before_backup};
 pub(super) use login::trusted_name;
-pub(super) use marker::{Marker, has_left, is_member_by_directory, mode_at_start};
-pub(super) use recovery::{
-    forget_standby, is_marked_standby, keep_standby, mark_standby, require_wal,
-};
+pub(super) use marker::{Marker, has_left, mode_at_start};
+pub(super) use recovery::{forget_standby, keep_standby, mark_standby, require_wal};
 pub(super) use reserve::Reserve;
 pub(super) use stranded::Stranding;
 

@@ -13,12 +13,12 @@ use super::marker::{Marker, has_left, is_member_by_directory};
 use crate::cluster::{PgRole, StateCopy, WalPositions};
 use crate::config::Config;
 use crate::lsn::Lsn;
+use crate::member_files::STANDBY_MARK as MARK;
 use crate::older_copy::WalFiles;
 use crate::pg::{facts, guc, report};
 use crate::storage::{Owner, StorageError, remove_file, replace_data_file, replace_file};
 
 const SIGNAL: &str = "standby.signal";
-const MARK: &str = "pgraft.standby";
 const AS_STANDBY: &str =
     "The server starts as a standby. To go back to an earlier state, use \"recovery.signal\".";
 
@@ -151,11 +151,6 @@ pub(in crate::pg) fn mark_standby() {
     {
         log::debug!("{error}");
     }
-}
-
-/// Whether `pgraft.standby` exists.
-pub(in crate::pg) fn is_marked_standby() -> bool {
-    has(MARK)
 }
 
 /// Removes `pgraft.standby`.

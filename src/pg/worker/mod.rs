@@ -192,6 +192,7 @@ struct Worker {
     idle_sessions: IdleSessions,
     stranding: Stranding,
     reserve: Reserve,
+    archive: super::archive_gate::Informer,
     /// The HTTP server for metrics.
     endpoint: Endpoint,
     /// The data directory has the marker of a member, or needs none.
@@ -237,6 +238,7 @@ impl Worker {
             idle_sessions: IdleSessions::default(),
             stranding: Stranding::default(),
             reserve: Reserve::default(),
+            archive: Default::default(),
             endpoint: Endpoint::new(shared.page()),
             marked: false,
             broken: false,
@@ -269,6 +271,7 @@ impl Worker {
         self.stop_if_overdue();
         self.start_if_due();
         self.start_if_mounted();
+        self.archive.run(self.reconciliation.awaited_promotion());
         self.reconcile();
         self.release.take_if(|release| release.run());
         self.idle_sessions.end_some();
@@ -373,6 +376,7 @@ impl Worker {
             self.idle_sessions.due_ns(),
             self.stranding.due_ns(),
             self.reserve.due_ns(),
+            self.archive.due_ns(),
             self.endpoint.due_ns(),
             self.expiry.due_ns(),
         ];

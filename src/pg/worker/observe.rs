@@ -12,7 +12,7 @@ use crate::pg::configuration::{Files, saved};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::synchronous::{self, Reached};
 use crate::pg::{
-    certificate, configuration, damage, facts, guc, receiver, shared, slots, startup,
+    archive_gate, certificate, configuration, damage, facts, guc, receiver, shared, slots, startup,
     target_timeline, timelines, wait_events, wal_segment,
 };
 use crate::protection::Protection;
@@ -127,7 +127,7 @@ fn recovery(
         low_setting: is_paused.then(configuration::low_setting).flatten(),
         has_target: facts::has_recovery_target(),
         has_fixed_timeline: target_timeline::is_fixed(),
-        is_restoring_file: startup::restoring_pid().is_some(),
+        is_restoring_file: startup::is_restoring(),
         is_replaying: wait_events::is_replaying(),
         has_conflict: wait_events::conflict().is_some(),
         is_delaying: startup::is_delaying(),
@@ -145,16 +145,15 @@ fn recovery(
 
 fn settings(config: &Config) -> Settings {
     // SAFETY: the strings of settings, which only this thread's own reload replaces.
-    let [primary_conninfo, primary_slot_name, restore_command] = unsafe {
-        [pg_sys::PrimaryConnInfo, pg_sys::PrimarySlotName, pg_sys::recoveryRestoreCommand]
-            .map(|value| facts::setting(value))
+    let [primary_conninfo, primary_slot_name] = unsafe {
+        [pg_sys::PrimaryConnInfo, pg_sys::PrimarySlotName].map(|value| facts::setting(value))
     };
     let consensus = shared::get_or_raise().page().consensus();
     let cluster_version = consensus.and_then(|consensus| consensus.cluster_version);
     Settings {
         primary_conninfo,
         primary_slot_name,
-        restore_command,
+        restore_command: archive_gate::restore_command(),
         restore_command_source: source(c"restore_command"),
         // SAFETY: as above.
         apply_delay_ms: unsafe { pg_sys::recovery_min_apply_delay } as u32,

@@ -14,7 +14,7 @@ use crate::pg::{
     synchronous, timeline_end, timelines, wait_events, wal_on_disk,
 };
 use crate::raft::NodeId;
-use crate::server::reconciler::{Action, AdminWorker, Reconciler, Server};
+use crate::server::reconciler::{Action, AdminWorker, AwaitedPromotion, Reconciler, Server};
 use crate::server::settings::warnings;
 use crate::server::{DesiredRole, DesiredState};
 use crate::storage::replace_data_file;
@@ -96,6 +96,10 @@ impl Reconciliation {
     pub(super) fn wants_primary(&self) -> bool {
         let role = self.reconciler.desired_state().map(|desired| &desired.role);
         matches!(role, Some(DesiredRole::Primary { .. }))
+    }
+
+    pub(super) fn awaited_promotion(&self) -> Option<AwaitedPromotion> {
+        self.reconciler.awaited_promotion()
     }
 
     /// When to call `run` next.
@@ -241,7 +245,6 @@ impl Reconciliation {
             // SAFETY: the work of pg_log_standby_snapshot(), on a primary, as in the background
             // writer.
             Action::LogRunningTransactions => _ = unsafe { pg_sys::LogStandbySnapshot() },
-            Action::EndRestoreCommand => startup::end_restore_command(),
             Action::FollowLatestTimeline => startup::follow_latest_timeline(),
             Action::CompleteHistory { archive } => promotion::complete_history(archive),
             Action::EndWalReceiver(pid) => receiver::end(pid),

@@ -70,8 +70,6 @@ pub enum Action {
     CancelConflictingQueries,
     /// Do what `pg_wal_replay_resume()` does.
     ResumeReplay,
-    /// End the running `restore_command`, as if the archive did not have the file.
-    EndRestoreCommand,
     /// Let recovery go on to later timelines, whatever `recovery_target_timeline` says.
     FollowLatestTimeline,
     /// Let recovery give up a target timeline that is lower than the given one of the primary.

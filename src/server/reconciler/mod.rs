@@ -9,7 +9,6 @@
 //! - `server`: what is observed
 //! - `action`: the steps of a plan
 //! - `replication`: where a standby receives WAL from, and the pause of replication
-//! - `archive`: the limit for `restore_command`
 //! - `shutdown`: the limit for a smart shutdown
 //! - `synchronous`: the standbys for which commits wait
 //! - `backlog`: how far the replay or these standbys are behind
@@ -22,7 +21,6 @@
 //! - `command`: changes that need a database connection
 
 mod action;
-mod archive;
 mod backlog;
 mod command;
 mod confirmers;
@@ -143,6 +141,15 @@ struct Promotion {
     requested_ns: u64,
 }
 
+/// A promotion for which the cluster waits, so that the WAL archive gets little time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AwaitedPromotion {
+    /// The timeline that the log has assigned.
+    pub timeline: u32,
+    /// The former primary has made sure that this server has all its WAL.
+    pub has_all_wal: bool,
+}
+
 /// Plans what a node does to its server.
 #[derive(Debug, Default)]
 pub struct Reconciler {
@@ -190,7 +197,8 @@ pub struct Reconciler {
     reported_ns: u64,
     reported_blocker: Blocker,
     check_now_since_ns: Option<u64>,
-    restore_limit: archive::RestoreLimit,
+    /// The epoch of a primary that waits in a switchover until this server has all its WAL.
+    switchover_epoch: Option<u64>,
 }
 
 impl Reconciler {
@@ -208,6 +216,8 @@ impl Reconciler {
         if self.desired.as_ref().is_some_and(|old| old.role != desired.role) {
             self.shared.forget_streams();
         }
+        self.switchover_epoch
+            .take_if(|epoch| desired.epoch > *epoch && desired.role.receives_wal());
         self.senders.retain(&desired);
         self.desired = Some(desired);
     }
@@ -235,6 +245,14 @@ impl Reconciler {
         self.desired.as_ref()
     }
 
+    /// The promotion that the log demands, if the server is still a standby.
+    pub fn awaited_promotion(&self) -> Option<AwaitedPromotion> {
+        let desired = self.desired.as_ref().filter(|_| !self.is_promoted)?;
+        let DesiredRole::Primary { timeline } = desired.role else { return None };
+        let has_all_wal = self.switchover_epoch.is_some_and(|epoch| epoch + 1 == desired.epoch);
+        Some(AwaitedPromotion { timeline, has_all_wal })
+    }
+
     /// Takes the state of the slots on the primary.
     pub fn set_primary_slots(&mut self, slots: SlotReport) {
         self.primary_slots = slots;
@@ -251,6 +269,7 @@ impl Reconciler {
             self.is_pause_requested = true;
             self.forget_attempts();
         }
+        self.switchover_epoch = request.hurries.then_some(request.epoch);
         self.request = Some((request, false));
     }
 
@@ -496,14 +515,10 @@ impl Reconciler {
             DesiredRole::Unchanged if is_standby => Some(Retention::KeepNothing),
             DesiredRole::Unchanged => Some(Retention::KeepWal),
         };
-        if self.restore_limit.is_over(role, server) {
-            to_do.actions.push(Action::EndRestoreCommand);
-        }
         if self.request.is_some_and(|(_, is_answered)| !is_answered) {
             self.shutdown_limit.asked_ns = Some(server.now_ns);
         }
         to_do.actions.extend(self.shutdown_limit.plan(role, &desired, server));
-        to_do.check_again |= self.restore_limit.expects_next(server);
         if let Some(ms) = desired.delay_ms {
             replication::delay(ms, server, to_do);
         }

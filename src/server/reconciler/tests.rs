@@ -273,18 +273,31 @@ fn a_standby_is_promoted_once_it_can_be() {
 }
 
 #[test]
-fn a_promotion_does_not_wait_for_one_slow_restore_command_after_another() {
-    let mut server = standby();
-    let mut reconciler = reconciler(desired(DesiredRole::Primary { timeline: 60 }));
-    let (began_ns, mut ended) = (server.now_ns, 0);
-    while ended < 57 {
-        // The next command has not begun at every other check.
-        server.recovery.is_restoring_file ^= true;
-        let plan = reconciler.plan(&server);
-        ended += u32::from(plan.actions.contains(&Action::EndRestoreCommand));
-        server.now_ns = plan.check_at_ns + 20 * MS;
-    }
-    assert!(server.now_ns - began_ns < 5000 * MS, "{} ms", (server.now_ns - began_ns) / MS);
+fn only_the_successor_in_a_switchover_is_known_to_have_all_wal() {
+    let has_all_wal = |requests: &[(u64, bool)], between: Option<DesiredRole>| {
+        let mut reconciler = Reconciler::default();
+        for &(epoch, hurries) in requests {
+            let (term, pause_replication) = (crate::raft::Term(1), false);
+            let request = WalStatusRequest {
+                term,
+                round: 1,
+                epoch,
+                pause_replication,
+                source: None,
+                hurries,
+            };
+            reconciler.request_wal_status(request);
+        }
+        between.into_iter().for_each(|role| reconciler.set_desired_state(desired(role)));
+        assert_eq!(reconciler.awaited_promotion(), None);
+        reconciler.set_desired_state(desired(DesiredRole::Primary { timeline: 6 }));
+        reconciler.awaited_promotion().expect("a promotion").has_all_wal
+    };
+    assert!(has_all_wal(&[(4, true)], None));
+    assert!(!has_all_wal(&[(4, true), (4, false)], None), "a failover has followed");
+    assert!(!has_all_wal(&[(3, true)], None), "an earlier switchover");
+    let leads_site = DesiredRole::SiteLeader { servers: Vec::new(), needs_primary: true };
+    assert!(!has_all_wal(&[(4, true)], Some(leads_site)), "the promotion of a site");
 }
 
 #[test]

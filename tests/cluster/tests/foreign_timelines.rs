@@ -163,3 +163,24 @@ fn ramd_gives_up_a_partial_segment_that_another_server_has_archived() {
         wait_for("ramd gives up", SOON, || Ok((!kept.join(NAME).exists()).then_some(())))
     });
 }
+
+/// pgBackRest exits with 103 if it cannot read its repository.
+#[test]
+fn an_archived_timeline_is_skipped_although_the_archive_fails() {
+    let postgresql = "restore_command = 'test ! -e ../../away || \
+                      { echo %f >>../failed; exit 103; }; cp ../../archive/%f %p'";
+    let options = Options { failover: true, postgresql: postgresql.into(), ..Options::default() };
+    with(Cluster::form_with_table("foreign-error", options), |cluster| {
+        let history = cluster.make_folder("archive")?.join(HISTORY);
+        cluster.node(1).account.write_file(&history, OF_TEST)?;
+        let mut ramds = cluster.start_healthy("")?;
+        let all_have = |name| [2, 3].iter().all(|id| cluster.node(*id).data().join(name).exists());
+        wait_for("a search", SOON, || Ok(all_have("pgraft.archived_timeline").then_some(())))?;
+        cluster.make_folder("away")?;
+        wait_for("a search that fails", SOON, || Ok(all_have("../failed").then_some(())))?;
+        cluster.node(2).await_output(&["doctor"], "restore_command fails with status 103")?;
+        cluster.kill_node(&mut ramds[0]);
+        let next = cluster.node(cluster.primary_after_within(1, SOON)?);
+        await_value(next, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)", "00000003")
+    });
+}

@@ -8,6 +8,7 @@ mod amnesia;
 mod answers;
 mod applications;
 mod archive;
+mod archive_gate;
 mod backup;
 mod busy;
 mod chaos;

@@ -210,9 +210,7 @@ impl World {
             // A simulated standby has no target timeline.
             Action::ResetTargetTimeline(_) | Action::DiscardDamagedWal => {}
             Action::ResumeReplay => self.pg_mut(host).is_recovery_paused = false,
-            Action::EndRestoreCommand | Action::FollowLatestTimeline => {
-                unreachable!("the simulated archive never hangs, and no timeline is fixed")
-            }
+            Action::FollowLatestTimeline => unreachable!("no simulated timeline is fixed"),
             Action::StopFast { .. } => unreachable!("no simulated shutdown is smart"),
             // The simulated standby has no queries, and its WAL ends with a record. Its backends
             // wait for standbys once.

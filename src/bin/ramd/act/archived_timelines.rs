@@ -2,40 +2,65 @@
 //! restore. A failover does not wait for a slow archive, but must not use such a number again.
 
 use std::thread::sleep;
+use std::time::{Duration, Instant};
 
+use pgraft::archive::{Field, State};
 use pgraft::cluster::PgRole;
+use pgraft::sys::now_boottime_ns;
 use pgraft::timeline_history::ARCHIVED_FILE;
 
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::base::{files, threads};
-use crate::observe::archive;
+use crate::observe::archive::{self, Search};
 use crate::observe::monitor::Monitor;
 use crate::observe::server::Server;
+
+/// An archive that takes so long is not asked again in a promotion, if the last search is recent.
+const SLOW: Duration = Duration::from_millis(250);
+const RECENT_NS: u64 = 30_000_000_000;
 
 pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let (daemon, monitor) = (daemon.clone(), monitor.clone());
     threads::spawn("ramd histories", move || {
+        let mut last: Option<(u32, Instant)> = None;
         while !daemon.is_exiting() {
-            sleep(daemon.settings.retry_interval * 20);
-            if let Err(error) = update(&daemon, &monitor) {
-                log::warn!("{error}");
+            let interval = daemon.settings.retry_interval;
+            sleep(interval);
+            let Some(timeline) = followed_timeline(&monitor) else { continue };
+            if last.is_none_or(|(of, when)| of != timeline || when.elapsed() >= interval * 20) {
+                if let Err(error) = update(&daemon, &monitor, timeline) {
+                    log::warn!("{error}");
+                }
+                last = Some((timeline, Instant::now()));
             }
         }
     })
 }
 
-fn update(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
-    let Some(timeline) = followed_timeline(monitor) else { return Ok(()) };
-    let last = archive::search_last_timeline(daemon, &Server::new(daemon), timeline);
-    let Some(last) = last else { return Ok(()) };
-    let text = (last > timeline).then(|| format!("{last}\n"));
-    let file = daemon.settings.data.join(ARCHIVED_FILE);
+fn update(daemon: &Daemon, monitor: &Monitor, timeline: u32) -> Result<()> {
+    let began_ns = now_boottime_ns();
+    let Search { last, missing_after } =
+        archive::search_last_timeline(daemon, &Server::new(daemon), timeline);
     // A repair may have begun meanwhile.
-    if followed_timeline(monitor).is_none() || text == files::read_text(&file)? {
+    if followed_timeline(monitor).is_none() {
         return Ok(());
     }
-    text.map_or_else(|| files::remove(&file), |text| files::replace(&file, text))
+    let state = State::open(&daemon.settings.data);
+    state.set(Field::FreeUntilNs, 0);
+    if missing_after >= Some(SLOW) {
+        state.set(Field::FreeTimeline, u64::from(last) + 1);
+        state.set(Field::FreeUntilNs, began_ns + RECENT_NS);
+    }
+    let file = daemon.settings.data.join(ARCHIVED_FILE);
+    let noted = files::read_text(&file)?.and_then(|text| text.trim().parse::<u32>().ok());
+    let found = Some(last).filter(|last| *last > timeline);
+    // An archive that fails still has the timelines that it had.
+    match if missing_after.is_some() { found } else { found.max(noted) } {
+        wanted if wanted == noted => Ok(()),
+        Some(last) => files::replace(&file, format!("{last}\n")),
+        None => files::remove(&file),
+    }
 }
 
 /// The timeline of the primary, if this server runs as its standby.

@@ -253,11 +253,16 @@ fn findings(api: &Api) -> Vec<Finding> {
     found.extend(later_timeline(api, &status));
     found.extend(removed_wal(api, &status).unwrap_or_default());
     found.extend(immutable_settings(&daemon.settings.data));
-    if archive::is_broken(daemon, &server) {
-        let problem =
-            "restore_command cannot be executed, so this server gets no WAL from the archive";
-        found.push(Finding::new(problem, "Install its program, or correct the setting."));
-    }
+    found.extend(archive::failure(daemon, &server).map(|status| match status.code() {
+        Some(code @ ..126) => Finding::new(
+            format!("restore_command fails with status {code}, so the archive may be unreadable"),
+            "Check the archive. For a file that it does not have, the command should exit with 1.",
+        ),
+        _ => Finding::new(
+            "restore_command cannot be executed, so this server gets no WAL from the archive",
+            "Install its program, or correct the setting.",
+        ),
+    }));
     if archive::lacks_end_program(daemon, &server) {
         let problem = "recovery_end_command cannot be executed";
         found.push(Finding::new(problem, "Install its program, or correct the setting."));

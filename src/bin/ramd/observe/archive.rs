@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::ExitStatus;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use pgraft::archive::Answer;
 use pgraft::cluster::{Survivor, Switch, WalPosition};
 use pgraft::timeline_history;
 use pgraft::wal_files::{history_of, is_complete, segment_of};
@@ -105,25 +106,37 @@ fn has_segment(daemon: &Daemon, command: &str, timeline: u32, number: &str) -> O
     is_found(restore(daemon, command, &name, RECOVERY_TIMEOUT, |_| ())?.0)
 }
 
-/// What the exit status of `restore_command` says about the file. `None`: the command has failed.
+/// What PostgreSQL concludes from the exit status of `restore_command`. `None`: the command has
+/// failed. A missing file may be an error, too, unless the archive returns other files.
 fn is_found(status: ExitStatus) -> Option<bool> {
     status.code().filter(|code| *code <= 125).map(|code| code == 0)
 }
 
-/// The last timeline in the archive, or `timeline` if there is no later one. `None` if the archive
-/// does not answer. Only one thread may call this.
-pub fn search_last_timeline(daemon: &Daemon, server: &Server, timeline: u32) -> Option<u32> {
-    let Some(command) = own_restore_command(daemon, server) else { return Some(timeline) };
+/// The result of [`search_last_timeline`].
+pub struct Search {
+    /// The last timeline that the archive has returned, or the one after which the search began.
+    pub last: u32,
+    /// If the archive has said that the next timeline is missing, the time that this answer took.
+    pub missing_after: Option<Duration>,
+}
+
+/// Searches the archive for the timelines after `timeline`. Only one thread may call this.
+pub fn search_last_timeline(daemon: &Daemon, server: &Server, timeline: u32) -> Search {
+    let Some(command) = own_restore_command(daemon, server) else {
+        return Search { last: timeline, missing_after: Some(Duration::ZERO) };
+    };
     let path = daemon.settings.state.join("searched.history");
     for next in (timeline + 1..).take(TIMELINES_MAX) {
-        let name = timeline_history::file_name(next);
-        if !(is_found(restore_to(daemon, &command, &name, &path, SEARCH_TIMEOUT)?)?
-            && path.exists())
-        {
-            return Some(next - 1);
-        }
+        let (name, began) = (timeline_history::file_name(next), Instant::now());
+        let missing_after =
+            match restore_to(daemon, &command, &name, &path, SEARCH_TIMEOUT).map(Answer::of) {
+                Some(Answer::Found) if path.exists() => continue,
+                Some(Answer::Found | Answer::Missing) => Some(began.elapsed()),
+                Some(Answer::Failed) | None => None,
+            };
+        return Search { last: next - 1, missing_after };
     }
-    None
+    Search { last: timeline, missing_after: None }
 }
 
 /// Whether the archive has a placeholder or another timeline under the number of this one.
@@ -158,13 +171,12 @@ pub fn own_restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
     })
 }
 
-/// Whether `restore_command` fails in a way that does not mean a missing file, as it does without
-/// its program. A standby that streams runs it only when its primary is lost.
-pub fn is_broken(daemon: &Daemon, server: &Server) -> bool {
-    let outcome = restore_command(daemon, server).and_then(|it| {
-        restore(daemon, &it, &timeline_history::file_name(u32::MAX), RESTORE_TIMEOUT, |_| ())
-    });
-    outcome.is_some_and(|(status, _)| is_found(status).is_none())
+/// The status of a `restore_command` that fails in a way that does not mean a missing file. A
+/// standby that streams runs the command only when its primary is lost.
+pub fn failure(daemon: &Daemon, server: &Server) -> Option<ExitStatus> {
+    let (command, name) = (restore_command(daemon, server)?, timeline_history::file_name(u32::MAX));
+    let (status, ()) = restore(daemon, &command, &name, RESTORE_TIMEOUT, |_| ())?;
+    (Answer::of(status) == Answer::Failed).then_some(status)
 }
 
 /// Whether the archive works, and has no more segments of a timeline that is `replayed` from its

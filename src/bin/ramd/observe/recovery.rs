@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use pgraft::archive::{Field, State};
 use pgraft::lsn::Lsn;
 use pgraft::server::END_OF_ARCHIVE;
 use pgraft::server::settings::STANDBY_LIMITS;
@@ -19,10 +20,12 @@ use crate::base::error::{Error, Result};
 /// Whether a server that accepts connections has found no more WAL in `pg_wal`, in the archive, and
 /// on the primary. That is false while `recovery_min_apply_delay` or a query delays the replay.
 pub fn waits_for_wal(daemon: &Daemon) -> Result<bool> {
+    let end = State::open(&daemon.settings.data).get(Field::EndOfWal);
     let sql = format!(
         "SELECT wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval') \
          OR wait_event = 'RestoreCommand' \
-         AND application_name = concat('{END_OF_ARCHIVE} ', pg_last_wal_replay_lsn() - '0/0') \
+         AND (pg_last_wal_replay_lsn() - '0/0' = {end} \
+         OR application_name = concat('{END_OF_ARCHIVE} ', pg_last_wal_replay_lsn() - '0/0')) \
          FROM pg_stat_activity WHERE backend_type = 'startup'"
     );
     Ok(local_value(daemon, &sql)? == "t")
