@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 
 use pgrx::pg_sys;
 
-use super::{facts, guc, shared};
+use super::{facts, guc, setting_hooks, shared, startup};
 use crate::archive::{self, Field, Majority, PROGRAM, Setting, State, WalFormat};
 use crate::cluster::PgRole;
 use crate::server::reconciler::AwaitedPromotion;
@@ -31,18 +31,10 @@ pub(super) fn install() {
         [Some(assign::<0>), Some(assign::<1>), Some(assign::<2>)];
     for (setting, hook) in Setting::ALL.into_iter().zip(hooks) {
         let (name, n) = (setting.name(), setting as usize);
-        let c_name = CString::new(name).expect("a constant");
-        // SAFETY: this is the postmaster's only thread. The record of a string setting lives as
-        // long as the process, and PostgreSQL reaches its value only through `variable`.
+        // SAFETY: this is the postmaster's only thread. PostgreSQL reaches the value of a setting
+        // only through `variable`.
         unsafe {
-            let record = pg_sys::find_option(c_name.as_ptr(), false, false, pg_sys::PGERROR as _);
-            #[cfg(not(feature = "pg19"))]
-            let record = &mut *record.cast::<pg_sys::config_string>();
-            #[cfg(feature = "pg19")]
-            let record = &mut (*record).__bindgen_anon_1._string;
-            if record.check_hook.is_some() || record.assign_hook.is_some() {
-                pgrx::FATAL!("pgraft: another library has a hook for \"{name}\"");
-            }
+            let record = setting_hooks::claim(name);
             (GATED[n], VALUES[n]) = (record.variable, record.variable.replace(null_mut()));
             record.variable = &raw mut VALUES[n];
             record.check_hook = Some(check);
@@ -113,6 +105,8 @@ unsafe extern "C-unwind" fn assign<const N: usize>(command: *const c_char, _extr
             state().set(Field::Command, State::checksum(command));
         }
     }
+    // A standby that follows only the archive may have no `primary_conninfo`.
+    startup::after_reload();
 }
 
 fn format() -> WalFormat {

@@ -67,6 +67,7 @@ mod report;
 mod restore;
 mod segment_end;
 mod sender;
+mod setting_hooks;
 mod shared;
 mod site_generation;
 mod slot_copies;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use pgrx::pg_sys;
 
-use super::{restore, shared};
+use super::{restore, shared, startup};
 
 /// Far from the numbers that extensions have reserved in PostgreSQL's wiki, which begin at 129.
 const ID: u8 = 254;
@@ -33,6 +33,7 @@ pub(super) fn has_begun() -> bool {
 #[pgrx::pg_guard]
 extern "C-unwind" fn begin() {
     shared::worker_area().has_replay_begun.store(true, SeqCst);
+    startup::install_guard();
     #[cfg(any(feature = "pg17", feature = "pg18"))]
     super::two_phase::remove_future_files();
 }

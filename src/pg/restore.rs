@@ -60,7 +60,7 @@ fn prepare_timeline(is_standby: bool) -> Result<(), String> {
     let replayed = facts::replayed().1;
     // SAFETY: variables of this process, which from now on decide only about the new timeline.
     unsafe {
-        // A late `startup::TargetReset` must not change the parent.
+        // A late request of the worker must not change the parent.
         pg_sys::recoveryTargetTimeLineGoal = RECOVERY_TARGET_TIMELINE_NUMERIC;
         if replayed < pg_sys::recoveryTargetTLI {
             timelines::skip(replayed, pg_sys::recoveryTargetTLI, is_archived)?;

@@ -13,7 +13,7 @@ use crate::shmem::{Fence, Freshness, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
 use super::sender::MemberSenders;
-use super::startup::{PromotionGuard, TargetReset};
+use super::startup::{PromotionGuard, TargetRequests};
 use super::synchronous::{self, Reached};
 use super::{
     archive_gate, database_copy, fence, first_segment, guc, lost_files, report, target_timeline,
@@ -84,8 +84,8 @@ pub(super) struct WorkerArea {
     pub(super) senders: MemberSenders,
     /// Whether the server may start without pgraft.
     pub(super) label: fence::Label,
-    /// The values of a request to the startup process.
-    pub(super) target: TargetReset,
+    /// Requests to the startup process.
+    pub(super) target: TargetRequests,
     /// Whether the startup process has found a record to replay.
     pub(super) has_replay_begun: AtomicBool,
     /// Whether the startup process has declined the latest timeline.

@@ -1,22 +1,20 @@
 //! Requests to the startup process for which PostgreSQL has no interface
-//! (docs/decisions/startup-signal.md). The process inherits a signal handler from the postmaster,
-//! and the worker sends the signal with the request as its value.
+//! (docs/decisions/startup-requests.md). The worker leaves a request in shared memory. The startup
+//! process carries it out when it reloads its configuration, in the hook of a setting.
 
-use std::ffi::{c_int, c_void};
+use std::cell::Cell;
+use std::ffi::{c_char, c_int, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::SeqCst};
+use std::time::{Duration, Instant};
 
 use pgrx::pg_sys::RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_LATEST;
 use pgrx::pg_sys::{self, WaitEventIPC::WAIT_EVENT_RESTORE_COMMAND};
 
-use super::{facts, shared, wait_events};
+use super::{facts, setting_hooks, shared, wait_events};
 
-/// The request to follow the latest timeline.
-const FOLLOW_LATEST: i32 = 0;
-/// The request to install `guard_promotion` as the handler of SIGUSR2, which starts a promotion.
-const GUARD_PROMOTION: i32 = -1;
-/// The request to give up an outdated target timeline. Its values are in [`TargetReset`].
-const RESET_TARGET: i32 = -2;
+/// The least time between two reloads that the worker causes.
+const PROMPT_EVERY: Duration = Duration::from_millis(100);
 
 /// In the startup process, PostgreSQL's own handler of SIGUSR2.
 static PROMOTE: AtomicUsize = AtomicUsize::new(0);
@@ -31,13 +29,13 @@ pub(super) struct PromotionGuard {
 }
 
 impl PromotionGuard {
-    /// Forbids or allows promotions. The worker repeats this, because the startup process may not
-    /// exist yet.
+    /// Forbids or allows promotions. The worker repeats this, because a startup process without a
+    /// record to replay has yet to install the guard.
     pub(super) fn set(&self, forbids: bool) {
         self.forbids.store(forbids, SeqCst);
         // SAFETY: reads a flag in shared memory.
         if forbids && !self.is_installed.load(SeqCst) && unsafe { pg_sys::RecoveryInProgress() } {
-            pids(|_| true).for_each(|pid| send(pid, GUARD_PROMOTION));
+            prompt();
         }
         if self.has_ignored.swap(false, SeqCst) {
             log::warn!(
@@ -48,73 +46,81 @@ impl PromotionGuard {
     }
 }
 
-/// Lets a standby leave a target timeline that it has not reached. If the primary of that timeline
-/// is lost at once, the next one may not descend from it, and PostgreSQL would refuse to follow.
+/// The requests that concern the timeline which the recovery follows.
 #[repr(C)]
-pub(super) struct TargetReset {
-    replayed: AtomicU32,
-    wanted: AtomicU32,
+pub(super) struct TargetRequests {
+    wants_latest: AtomicBool,
+    follows_latest: AtomicBool,
+    /// The timeline of the primary; 0 without a request.
+    reset_below: AtomicU32,
 }
 
-impl TargetReset {
-    /// Asks the startup process to give up a target that is lower than the `wanted` timeline.
-    pub(super) fn request(&self, wanted: u32) {
-        self.replayed.store(facts::replayed().1, SeqCst);
-        self.wanted.store(wanted, SeqCst);
-        pids(|_| true).for_each(|pid| send(pid, RESET_TARGET));
+impl TargetRequests {
+    /// Lets recovery go on to later timelines.
+    pub(super) fn follow_latest(&self) {
+        self.wants_latest.store(true, SeqCst);
+        if !self.follows_latest.load(SeqCst) {
+            prompt();
+        }
     }
 
-    /// Runs in the startup process, and sets its target to the timeline that is being replayed.
-    /// PostgreSQL then chooses the latest timeline again when it runs out of WAL.
+    /// Lets a standby leave a target that it has not reached, if that is lower than the `wanted`
+    /// timeline. If the primary of the target is lost at once, the next one may not descend from
+    /// it, and PostgreSQL would refuse to follow.
+    pub(super) fn reset(&self, wanted: u32) {
+        self.reset_below.store(wanted, SeqCst);
+        prompt();
+    }
+
+    /// Runs in the startup process. With the replayed timeline as its target, PostgreSQL chooses
+    /// the latest one again when it runs out of WAL.
     fn apply(&self) {
+        let (wanted, replayed) = (self.reset_below.swap(0, SeqCst), facts::replayed().1);
         // SAFETY: variables of this process. The replay goes by the history that it has read.
         unsafe {
+            if self.wants_latest.load(SeqCst) && !self.follows_latest.swap(true, SeqCst) {
+                pg_sys::recoveryTargetTimeLineGoal = RECOVERY_TARGET_TIMELINE_LATEST;
+            }
             if pg_sys::recoveryTargetTimeLineGoal == RECOVERY_TARGET_TIMELINE_LATEST
-                && pg_sys::recoveryTargetTLI < self.wanted.load(SeqCst)
+                && pg_sys::recoveryTargetTLI < wanted
             {
-                pg_sys::recoveryTargetTLI = self.replayed.load(SeqCst);
+                pg_sys::recoveryTargetTLI = replayed;
             }
         }
     }
 }
 
-/// PostgreSQL uses no real-time signals.
-fn signal() -> c_int {
-    libc::SIGRTMIN() + 7
+/// Must run while PostgreSQL preloads libraries.
+pub(super) fn install() {
+    extern "C-unwind" fn assign(_conninfo: *const c_char, _extra: *mut c_void) {
+        after_reload();
+    }
+    // SAFETY: nothing else claims this setting. The hook stays loaded.
+    unsafe { setting_hooks::claim("primary_conninfo") }.assign_hook = Some(assign);
 }
 
-/// Installs the handler in the postmaster.
-pub(super) fn install() {
+/// Runs in each process that applies a setting for standbys, even if its value is unchanged.
+pub(super) fn after_reload() {
+    // SAFETY: a variable of this process.
+    if unsafe { pg_sys::MyBackendType } == pg_sys::BackendType::B_STARTUP {
+        shared::worker_area().target.apply();
+        install_guard();
+    }
+}
+
+/// Runs in the startup process, and makes [`guard_promotion`] its handler of SIGUSR2, which starts
+/// a promotion.
+pub(super) fn install_guard() {
+    if shared::worker_area().promotion.is_installed.swap(true, SeqCst) {
+        return;
+    }
     // SAFETY: zero bytes are a valid `sigaction`, and the handler stays loaded.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
-        action.sa_sigaction = handle as *const () as usize;
-        action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
-        libc::sigaction(signal(), &action, ptr::null_mut());
-    }
-}
-
-extern "C" fn handle(_: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
-    // SAFETY: the kernel passes a valid `info`. All calls are async-signal-safe, and the startup
-    // process has one thread, which reads the goal anew each time that it runs out of WAL.
-    unsafe {
-        if pg_sys::MyBackendType != pg_sys::BackendType::B_STARTUP {
-            return;
-        }
-        let errno = *libc::__errno_location();
-        match (*info).si_value().sival_ptr as i32 {
-            FOLLOW_LATEST => pg_sys::recoveryTargetTimeLineGoal = RECOVERY_TARGET_TIMELINE_LATEST,
-            RESET_TARGET => shared::worker_area().target.apply(),
-            GUARD_PROMOTION if !shared::worker_area().promotion.is_installed.swap(true, SeqCst) => {
-                let mut action: libc::sigaction = std::mem::zeroed();
-                libc::sigaction(libc::SIGUSR2, ptr::null(), &mut action);
-                PROMOTE.store(action.sa_sigaction, SeqCst);
-                action.sa_sigaction = guard_promotion as *const () as usize;
-                libc::sigaction(libc::SIGUSR2, &action, ptr::null_mut());
-            }
-            _ => {}
-        }
-        *libc::__errno_location() = errno;
+        libc::sigaction(libc::SIGUSR2, ptr::null(), &mut action);
+        PROMOTE.store(action.sa_sigaction, SeqCst);
+        action.sa_sigaction = guard_promotion as *const () as usize;
+        libc::sigaction(libc::SIGUSR2, &action, ptr::null_mut());
     }
 }
 
@@ -137,10 +143,22 @@ extern "C" fn guard_promotion(signal: c_int, info: *mut libc::siginfo_t, context
     }
 }
 
-fn send(pid: i32, request: i32) {
-    let value = libc::sigval { sival_ptr: request as usize as *mut c_void };
-    // SAFETY: a signal to a process of this server, all of which have the handler.
-    unsafe { libc::sigqueue(pid, signal(), value) };
+/// Has the startup process reload its configuration if it waits for WAL. Until then, no request
+/// matters, and the worker repeats them.
+fn prompt() {
+    const WAITS: [u32; 3] = [
+        pg_sys::WaitEventActivity::WAIT_EVENT_RECOVERY_WAL_STREAM,
+        pg_sys::WaitEventTimeout::WAIT_EVENT_RECOVERY_RETRIEVE_RETRY_INTERVAL,
+        WAIT_EVENT_RESTORE_COMMAND,
+    ];
+    thread_local!(static LAST: Cell<Option<Instant>> = const { Cell::new(None) });
+    if LAST.get().is_none_or(|last| last.elapsed() >= PROMPT_EVERY)
+        && let Some(pid @ 1..) = pids(|event| WAITS.contains(&event)).next()
+    {
+        LAST.set(Some(Instant::now()));
+        // SAFETY: a signal to a process of this server.
+        unsafe { libc::kill(pid, libc::SIGHUP) };
+    }
 }
 
 /// The auxiliary processes with such a wait event.
@@ -148,12 +166,6 @@ fn pids(waits: impl Fn(u32) -> bool) -> impl Iterator<Item = i32> {
     let found = wait_events::of_auxiliary_processes().filter(move |(_, event)| waits(*event));
     // SAFETY: the entry stays in shared memory.
     found.map(|(process, _)| unsafe { (&raw const (*process).pid).read_volatile() })
-}
-
-/// Lets recovery go on to later timelines. Shared memory does not say which of the auxiliary
-/// processes is the startup process.
-pub(super) fn follow_latest_timeline() {
-    pids(|_| true).for_each(|pid| send(pid, FOLLOW_LATEST));
 }
 
 /// Whether replay waits for `recovery_min_apply_delay`.

@@ -10,7 +10,7 @@ use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::segment_end::SegmentEnd;
 use crate::pg::{
-    configuration, facts, receiver, sender, shared, slot_copies, slots, startup, superseded_wal,
+    configuration, facts, receiver, sender, shared, slot_copies, slots, superseded_wal,
     synchronous, timeline_end, timelines, wait_events, wal_on_disk,
 };
 use crate::raft::NodeId;
@@ -245,10 +245,10 @@ impl Reconciliation {
             // SAFETY: the work of pg_log_standby_snapshot(), on a primary, as in the background
             // writer.
             Action::LogRunningTransactions => _ = unsafe { pg_sys::LogStandbySnapshot() },
-            Action::FollowLatestTimeline => startup::follow_latest_timeline(),
+            Action::FollowLatestTimeline => shared::worker_area().target.follow_latest(),
             Action::CompleteHistory { archive } => promotion::complete_history(archive),
             Action::EndWalReceiver(pid) => receiver::end(pid),
-            Action::ResetTargetTimeline(wanted) => shared::worker_area().target.request(wanted),
+            Action::ResetTargetTimeline(wanted) => shared::worker_area().target.reset(wanted),
             Action::DiscardDamagedWal => receiver::discard_damaged_wal(),
             Action::WakeStartupProcess => {
                 timeline_end::wake_summarizer();
