@@ -8,19 +8,17 @@ use std::path::{Path, PathBuf};
 
 use pgrx::pg_sys;
 
-use super::{facts, fence, report};
+use super::{facts, fence, patch, report};
 use crate::cluster::PgRole;
 use crate::node::host::tables::lost_directories;
 use crate::server::LOST_FILES;
 use crate::shmem::FenceMode;
-use crate::sys::imports;
 
 /// Must run in the postmaster, whose children inherit the wrapper.
 pub(super) fn install() {
-    // SAFETY: the function has the signature of the original. PostgreSQL unloads no library.
-    if let Err(error) = unsafe { imports::replace(c"mkdir", create_directory as *const ()) } {
-        pgrx::log!("pgraft: recovery will not notice a lost tablespace: {error}");
-    }
+    let risk = "a recovery may hide a lost tablespace";
+    // SAFETY: the function has the signature of the original.
+    unsafe { patch::wrap(&[c"mkdir"], create_directory as *const (), risk) };
 }
 
 unsafe extern "C-unwind" fn create_directory(path: *const c_char, mode: libc::mode_t) -> c_int {

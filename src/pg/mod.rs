@@ -58,6 +58,7 @@ mod guc;
 mod lost_files;
 mod memory;
 mod orphaned_locks;
+mod patch;
 mod read;
 mod receiver;
 mod redo;

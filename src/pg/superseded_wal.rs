@@ -11,10 +11,9 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 
-use super::{facts, shared, timelines, wal_segment};
+use super::{facts, patch, shared, timelines, wal_segment};
 use crate::cluster::WalPosition;
 use crate::lsn::Lsn;
-use crate::sys::imports;
 use crate::wal_files::{WITHHELD, is_in_history, last_lsn, withheld};
 
 /// The value for [`set_fork`] that withholds all WAL of this server from the archive.
@@ -24,10 +23,9 @@ const STATUS: &str = "pg_wal/archive_status/";
 
 /// Must run in the postmaster, whose children inherit the wrapper.
 pub(super) fn install() {
-    // SAFETY: the function has the signature of the original. PostgreSQL unloads no library.
-    if let Err(error) = unsafe { imports::replace(c"fopen", fopen as *const ()) } {
-        pgrx::log!("pgraft: a former primary may archive WAL of an abandoned timeline: {error}");
-    }
+    let risk = "a former primary may archive WAL of an abandoned timeline";
+    // SAFETY: the function has the signature of the original.
+    unsafe { patch::wrap(&[c"fopen", c"fopen64"], fopen as *const (), risk) };
 }
 
 /// Sets where the history of the primary leaves the timeline of this server.

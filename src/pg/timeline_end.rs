@@ -19,18 +19,17 @@ use std::path::{Path, PathBuf};
 
 use pgrx::pg_sys::{self, BackendType};
 
-use super::{facts, receiver, restore, target_timeline, timelines, wait_events, wal_segment};
+use super::{
+    facts, patch, receiver, restore, target_timeline, timelines, wait_events, wal_segment,
+};
 use crate::cluster::PgRole;
-use crate::sys::imports;
 use crate::wal_files::{is_complete, is_segment_name};
 
 /// Must run in the postmaster, whose children inherit the wrapper.
 pub(super) fn install() {
-    // SAFETY: on Linux, the optional argument is passed like any other. PostgreSQL unloads no
-    // library.
-    if let Err(error) = unsafe { imports::replace(c"open", open as *const ()) } {
-        pgrx::log!("pgraft: WAL at the end of a timeline may not be found: {error}");
-    }
+    let risk = "a standby may skip confirmed commits, or confirm WAL that it cannot replay";
+    // SAFETY: on Linux, the optional argument is passed like any other.
+    unsafe { patch::wrap(&[c"open", c"open64"], open as *const (), risk) };
 }
 
 /// With an archive, a promotion waits for the summarizer, which may sleep for 30 s.

@@ -6,6 +6,9 @@ use std::{io, ptr, slice};
 
 use libc::{Elf64_Phdr, Elf64_Sym};
 
+/// Whether [`replace`] knows the relocations of this processor.
+pub const IS_SUPPORTED: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
+
 const DT_PLTRELSZ: usize = 2;
 const DT_STRTAB: usize = 5;
 const DT_SYMTAB: usize = 6;
@@ -70,7 +73,7 @@ unsafe extern "C" fn first(object: *mut libc::dl_phdr_info, _: usize, found: *mu
 
 /// The addresses at which the loader stores the address of the function.
 fn places((base, segments): Program, name: &CStr) -> Option<Vec<usize>> {
-    if !cfg!(any(target_arch = "x86_64", target_arch = "aarch64")) {
+    if !IS_SUPPORTED {
         return None;
     }
     let dynamic = segments.iter().find(|it| it.p_type == libc::PT_DYNAMIC)?;
