@@ -10,20 +10,12 @@ use pgrx::{PgMemoryContexts, pg_sys};
 use super::{facts, guc};
 use crate::cluster::settings::AUTH_FILES;
 use crate::cluster::{SettingChanges, SettingValues};
+use crate::pg::internals::symbols::ProcessConfigFileInternal;
 use crate::server::reconciler::SavedSetting;
 use crate::server::settings::STANDBY_LIMITS;
 use crate::server::{auto_conf, ledger};
 use crate::setting_files::SettingFiles;
 use crate::storage::replace_data_file;
-
-unsafe extern "C-unwind" {
-    /// guc_internal.h, the same in 17 to 19.
-    fn ProcessConfigFileInternal(
-        context: pg_sys::GucContext::Type,
-        apply: bool,
-        level: c_int,
-    ) -> *mut pg_sys::ConfigVariable;
-}
 
 /// The configuration files, as `pg_file_settings` shows them.
 #[derive(Debug, Default)]

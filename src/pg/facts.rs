@@ -8,19 +8,15 @@ use std::sync::OnceLock;
 use pgrx::pg_sys;
 
 use crate::cluster::PgRole;
+use crate::pg::internals::symbols::{GetFlushRecPtr, GetXLogReplayRecPtr};
 use crate::server::settings::ServerSettings;
 
-use super::{guc, timelines};
+use super::guc;
+use super::wal::timelines;
 
 /// The line of postmaster.pid with the postmaster's status, counted from 0
 /// (src/include/miscadmin.h, LOCK_FILE_LINE_PM_STATUS).
 const STATUS_LINE: usize = 7;
-
-// These raise no error. The bindings of pgrx set a jump buffer, and refuse other threads.
-unsafe extern "C-unwind" {
-    fn GetFlushRecPtr(timeline: *mut u32) -> u64;
-    fn GetXLogReplayRecPtr(timeline: *mut u32) -> u64;
-}
 
 /// The role; `None` while PostgreSQL recovers from a crash, when the role is not known yet.
 pub(super) fn role() -> Option<PgRole> {

@@ -7,12 +7,14 @@
 //! does.
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::ffi::{CStr, c_char, c_int};
+use std::ffi::{CStr, c_int};
 use std::os::fd::RawFd;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicI32, AtomicPtr, AtomicUsize, Ordering};
 
 use pgrx::pg_sys;
+
+use crate::pg::internals::symbols::{errcode, errdetail, errfinish, errmsg, errstart};
 
 /// Memory that the worker reserves for its own shutdown.
 const RESERVE: Layout = match Layout::from_size_align(1 << 20, 16) {
@@ -27,15 +29,6 @@ static RESERVED: AtomicPtr<u8> = AtomicPtr::new(null_mut());
 static FAILED_BYTES: AtomicUsize = AtomicUsize::new(0);
 /// The file descriptor that wakes the worker's main thread when a byte is written to it.
 static WAKE: AtomicI32 = AtomicI32::new(-1);
-
-unsafe extern "C-unwind" {
-    // utils/elog.h; pgrx has no bindings for functions with a variable number of arguments.
-    fn errstart(level: c_int, domain: *const c_char) -> bool;
-    fn errcode(sqlstate: c_int) -> c_int;
-    fn errmsg(format: *const c_char, ...) -> c_int;
-    fn errdetail(format: *const c_char, ...) -> c_int;
-    fn errfinish(file: *const c_char, line: c_int, function: *const c_char);
-}
 
 struct Allocator;
 

@@ -9,16 +9,16 @@ use std::sync::atomic::{
 use pgrx::pg_sys;
 
 use crate::config::Config;
+use crate::pg::internals::symbols::SetLatch;
 use crate::shmem::{Fence, Freshness, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
+use super::internals::startup::{PromotionGuard, TargetRequests};
+use super::internals::{archive_gate, database_copy, lost_files, target_timeline};
 use super::sender::MemberSenders;
-use super::startup::{PromotionGuard, TargetRequests};
 use super::synchronous::{self, Reached};
-use super::{
-    archive_gate, database_copy, fence, first_segment, guc, lost_files, report, target_timeline,
-    timelines,
-};
+use super::wal::{first_segment, timelines};
+use super::{fence, guc, report};
 
 /// Room for one or two sentences.
 const NOTE_BYTES_MAX: usize = 512;
@@ -260,12 +260,6 @@ impl WorkerArea {
     pub(super) fn wake_worker(&self) {
         set_latch(self.procno.load(Ordering::Acquire));
     }
-}
-
-unsafe extern "C-unwind" {
-    /// storage/latch.h; the binding of pgrx works only on the main thread. It reads and writes the
-    /// latch with memory barriers, may send a signal, and raises no error.
-    fn SetLatch(latch: *mut pg_sys::Latch);
 }
 
 /// Wakes the process with this index in the PGPROC array. Invalid indexes are ignored. If another

@@ -13,7 +13,8 @@ use pgrx::pg_sys::ReplicationSlotInvalidationCause::RS_INVAL_NONE;
 use pgrx::pg_sys::ReplicationSlotPersistency::{RS_PERSISTENT, RS_TEMPORARY};
 use pgrx::pg_sys::{self, ReplicationSlotPersistentData};
 
-use super::{facts, guc, slots, timelines, wal_segment};
+use super::wal::{timelines, wal_segment};
+use super::{facts, guc, slots};
 use crate::cluster::SlotStart;
 use crate::server::reconciler::{LOCAL_FILE, SHARED_FILE, Scope};
 use crate::server::release::is_ours;

@@ -98,10 +98,7 @@ pub(super) fn ordinary() -> impl Iterator<Item = pg_sys::ReplicationSlotPersiste
 fn can_decode() -> bool {
     #[cfg(feature = "pg19")]
     {
-        unsafe extern "C-unwind" {
-            /// replication/logicalctl.h. The first logical slot turns it on.
-            fn IsLogicalDecodingEnabled() -> bool;
-        }
+        use crate::pg::internals::symbols::IsLogicalDecodingEnabled;
         // SAFETY: reads a flag in shared memory under its lock.
         if unsafe { IsLogicalDecodingEnabled() } {
             return true;

@@ -12,6 +12,7 @@ use pgrx::pg_sys::panic::CaughtError;
 use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{Lane, login};
+use crate::pg::internals::symbols::{disable_timeout, enable_timeout_after};
 use crate::pg::{facts, fence, guc, shared, slot_copies, slots};
 use crate::server::auto_conf;
 use crate::server::reconciler::{AdminCommand, SYNCHRONOUS_STANDBY_NAMES, Scope, decode};
@@ -25,11 +26,6 @@ const ERROR_BYTES_MAX: usize = 200;
 const AWAIT_RELOAD_MS_MAX: c_int = 300;
 /// utils/timeout.h, the same in 17 to 19; pgrx has no binding.
 const STATEMENT_TIMEOUT: c_int = 3;
-
-unsafe extern "C-unwind" {
-    fn enable_timeout_after(id: c_int, delay_ms: c_int);
-    fn disable_timeout(id: c_int, keep_indicator: bool);
-}
 
 /// The entry point of the process.
 #[pgrx::pg_guard]

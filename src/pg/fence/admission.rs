@@ -13,6 +13,9 @@ use pgrx::pg_sys::{self, panic::ErrorReport};
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
 use super::{login, refusal, stranded};
+use crate::pg::internals::symbols::{
+    GetCurrentStatementStartTimestamp, IsTransactionState, standard_ExecutorStart,
+};
 use crate::pg::wait::{self, Check, Event};
 use crate::pg::{guc, read, sender, shared, wait_events};
 use crate::primary::Admission;
@@ -42,13 +45,6 @@ static IS_ADMITTED: AtomicBool = AtomicBool::new(false);
 static LAST_MESSAGE: AtomicI64 = AtomicI64::new(0);
 
 static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
-
-// pgrx's bindings set a jump buffer at each call, and convert each ERROR to a panic and back.
-unsafe extern "C-unwind" {
-    fn standard_ExecutorStart(query: *mut pg_sys::QueryDesc, flags: c_int);
-    fn IsTransactionState() -> bool;
-    fn GetCurrentStatementStartTimestamp() -> i64;
-}
 
 /// Installs the hook. Must run while PostgreSQL preloads libraries.
 pub(super) fn install() {

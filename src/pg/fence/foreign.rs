@@ -10,12 +10,9 @@ use std::ptr;
 
 use pgrx::pg_sys;
 
-static mut PREVIOUS: pg_sys::ExecutorEnd_hook_type = None;
+use crate::pg::internals::symbols::standard_ExecutorEnd;
 
-// pgrx's binding converts each ERROR to a panic and back.
-unsafe extern "C-unwind" {
-    fn standard_ExecutorEnd(query: *mut pg_sys::QueryDesc);
-}
+static mut PREVIOUS: pg_sys::ExecutorEnd_hook_type = None;
 
 /// Installs the hook. Must run while PostgreSQL preloads libraries.
 pub(super) fn install() {

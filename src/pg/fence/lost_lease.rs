@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use pgrx::pg_sys;
 
-use crate::pg::timer::Timer;
+use crate::pg::backend::timer::Timer;
 use crate::pg::{guc, shared, synchronous};
 use crate::shmem::{StatusPage, Verdict};
 

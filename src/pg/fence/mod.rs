@@ -71,10 +71,7 @@ use pgrx::pg_sys;
 
 use standbys::Record;
 
-// pgrx's binding sets a jump buffer at each call. This function raises no ERROR and needs none.
-unsafe extern "C-unwind" {
-    fn GetTopTransactionIdIfAny() -> u32;
-}
+use crate::pg::internals::symbols::GetTopTransactionIdIfAny;
 
 /// Installs the callback and the hooks, which all processes of the server inherit. Must run while
 /// PostgreSQL preloads libraries.

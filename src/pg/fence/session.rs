@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys};
 
+use crate::pg::internals::symbols::{
+    AuthenticationHook, ClientAuthentication_hook, PromoteIsTriggered,
+};
 use crate::pg::{sender, shared};
 use crate::shmem::FenceMode;
 
@@ -21,16 +24,6 @@ const ERROR: c_int = PgLogLevel::ERROR as c_int;
 /// Longer than a promotion without a backlog, and shorter than the `connect_timeout` of clients.
 const PROMOTION_MAX: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(5);
-
-type AuthenticationHook = Option<unsafe extern "C-unwind" fn(*mut c_void, c_int)>;
-
-unsafe extern "C-unwind" {
-    /// From libpq/auth.h; pgrx has no binding. PostgreSQL calls it after the authentication and
-    /// before it reports the settings of the session to the client.
-    static mut ClientAuthentication_hook: AuthenticationHook;
-    /// From access/xlogrecovery.h.
-    fn PromoteIsTriggered() -> bool;
-}
 
 static mut PREVIOUS_AUTHENTICATION: AuthenticationHook = None;
 static mut PREVIOUS_LOG: pg_sys::emit_log_hook_type = None;
@@ -151,7 +144,7 @@ unsafe extern "C-unwind" fn on_log(edata: *mut pg_sys::ErrorData) {
         if ours && (*edata).detail.is_null() && (*edata).hint.is_null() {
             add_detail(&mut *edata);
         }
-        crate::pg::site_generation::on_log(&mut *edata);
+        crate::pg::backend::site_generation::on_log(&mut *edata);
         if let Some(previous) = PREVIOUS_LOG {
             previous(edata);
         }

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use pgrx::pg_sys;
 
+use crate::pg::internals::symbols::IsLogicalWorker;
 use crate::pg::synchronous::Reached;
 use crate::pg::wait::{self, Check};
 use crate::pg::{facts, guc, shared, slots};
@@ -38,11 +39,6 @@ static mut WRAPPED: *const pg_sys::WalReceiverFunctionsType = ptr::null();
 static REPORTED_LSN: AtomicU64 = AtomicU64::new(0);
 /// The position at which the standbys stood still when this process last gave up waiting for them.
 static STALLED_LSN: AtomicU64 = AtomicU64::new(u64::MAX);
-
-// replication/logicalworker.h
-unsafe extern "C-unwind" {
-    fn IsLogicalWorker() -> bool;
-}
 
 /// Whether this process works for a subscription.
 #[inline]

@@ -6,24 +6,10 @@ use std::ffi::c_char;
 use pgrx::pg_sys;
 
 use super::{admission, commit, foreign, names};
+use crate::pg::internals::symbols::standard_ProcessUtility;
 use crate::pg::{admin, read};
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
-
-// pgrx's binding converts each ERROR to a panic and back, and loses the position in the statement,
-// the context and the names of constraints.
-unsafe extern "C-unwind" {
-    fn standard_ProcessUtility(
-        pstmt: *mut pg_sys::PlannedStmt,
-        query: *const c_char,
-        read_only_tree: bool,
-        context: pg_sys::ProcessUtilityContext::Type,
-        params: pg_sys::ParamListInfo,
-        environment: *mut pg_sys::QueryEnvironment,
-        dest: *mut pg_sys::DestReceiver,
-        completion: *mut pg_sys::QueryCompletion,
-    );
-}
 
 /// Installs the hook. Must run while PostgreSQL preloads libraries.
 pub(super) fn install() {

@@ -4,7 +4,8 @@ use pgrx::datum::TimestampWithTimeZone;
 use pgrx::{pg_extern, pg_getarg, pg_sys};
 
 use crate::cluster::{Address, AdminRequest, NodeRequest, Recovery, Request};
-use crate::pg::{command, report, shared};
+use crate::pg::backend::command;
+use crate::pg::{report, shared};
 use crate::raft::NodeId;
 use crate::sys;
 

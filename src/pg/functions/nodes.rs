@@ -5,7 +5,8 @@ use pgrx::iter::SetOfIterator;
 use pgrx::pg_extern;
 
 use crate::cluster::{NodeRequest, PgRole};
-use crate::pg::{command, facts, shared};
+use crate::pg::backend::command;
+use crate::pg::{facts, shared};
 use crate::security::Proof;
 use crate::shmem::{MemberView, View};
 use crate::site_proof;

@@ -6,7 +6,8 @@ use pgrx::pg_extern;
 
 use crate::cluster::roles::{ZONE_BYTES_MAX, is_zone};
 use crate::cluster::{AdminRequest, RoleChange, Source};
-use crate::pg::{command, report, shared};
+use crate::pg::backend::command;
+use crate::pg::{report, shared};
 
 use super::changes::checked_node;
 use super::nodes::known;

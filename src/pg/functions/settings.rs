@@ -16,7 +16,8 @@ use crate::cluster::settings::{
 };
 use crate::cluster::{AdminRequest, Found, NodeRequest, SettingChanges};
 use crate::config::{Config, KEYS};
-use crate::pg::{command, configuration, facts, guc, report, shared, slots};
+use crate::pg::backend::command;
+use crate::pg::{configuration, facts, guc, report, shared, slots};
 use crate::raft::NodeId;
 use crate::server::ledger::digest;
 use crate::server::privileges::{GRANT, is_allowed};

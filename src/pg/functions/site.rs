@@ -9,7 +9,8 @@ use super::row::{Row, row};
 use crate::cluster::site::{NO_WAL, SERVERS_MAX};
 use crate::cluster::{Address, AdminRequest, NodeRequest, Site, SiteRole};
 use crate::numbered::Numbered;
-use crate::pg::{command, facts, report, shared};
+use crate::pg::backend::command;
+use crate::pg::{facts, report, shared};
 
 /// Each timeline that a promotion skips needs a file.
 const SKIPPED_MAX: u32 = 1000;

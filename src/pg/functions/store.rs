@@ -8,7 +8,8 @@ use pgrx::pg_extern;
 
 use crate::cluster::{Change, Found, KEY_BYTES_MAX, LimitError, Query, Read, VALUE_BYTES_MAX};
 use crate::node::failures::beyond_limit;
-use crate::pg::{command, report, shared};
+use crate::pg::backend::command;
+use crate::pg::{report, shared};
 
 use super::row::{Row, row};
 use super::types::{StoreText, stored};

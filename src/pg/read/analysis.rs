@@ -6,16 +6,11 @@ use std::sync::OnceLock;
 
 use pgrx::pg_sys;
 
-use crate::pg::timer::Timer;
+use crate::pg::backend::timer::Timer;
+use crate::pg::internals::symbols::{AnalyzeHook, post_parse_analyze_hook};
 
-type Hook = unsafe extern "C-unwind" fn(*mut c_void, *mut pg_sys::Query, *mut c_void);
-static PREVIOUS_HOOK: OnceLock<Option<Hook>> = OnceLock::new();
+static PREVIOUS_HOOK: OnceLock<Option<AnalyzeHook>> = OnceLock::new();
 static TIMER: Timer = Timer::every_ms(20, cancel_lock_wait);
-
-// parser/analyze.h
-unsafe extern "C-unwind" {
-    static mut post_parse_analyze_hook: Option<Hook>;
-}
 
 /// Called after a failed wait. Other sessions need neither the hook nor the timer.
 pub(super) fn watch() {

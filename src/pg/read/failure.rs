@@ -1,12 +1,16 @@
 //! The errors of `pgraft.read`. pgrx knows only PostgreSQL's own SQLSTATEs, so these use the
 //! functions of utils/elog.h. An error jumps over the callers: nothing may need to be dropped.
 
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pgrx::{PgLogLevel, pg_sys};
 
+use crate::pg::internals::symbols::{
+    ActiveSnapshotSet, errcode, errdetail_internal, errfinish, errhint, errmsg_internal, errstart,
+    geterrcode,
+};
 use crate::pg::shared;
 use crate::shmem::Counter;
 
@@ -19,17 +23,6 @@ pub(super) enum Failure {
     FormerPrimary,
     Conflict,
     Canceled,
-}
-
-unsafe extern "C-unwind" {
-    fn ActiveSnapshotSet() -> bool;
-    fn errstart(level: c_int, domain: *const c_char) -> bool;
-    fn errcode(code: c_int) -> c_int;
-    fn geterrcode() -> c_int;
-    fn errmsg_internal(format: *const c_char, ...) -> c_int;
-    fn errdetail_internal(format: *const c_char, ...) -> c_int;
-    fn errhint(format: *const c_char, ...) -> c_int;
-    fn errfinish(file: *const c_char, line: c_int, function: *const c_char);
 }
 
 /// `MAKE_SQLSTATE`

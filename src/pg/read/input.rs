@@ -11,6 +11,7 @@ use pgrx::pg_sys;
 
 use super::{IS_CHECKED, check, setting};
 use crate::client_messages::{self, Position};
+use crate::pg::internals::symbols::pq_buffer_remaining_data;
 use crate::pg::{facts, sender};
 use crate::sys::imports;
 
@@ -38,11 +39,6 @@ thread_local! {
 
 type SslRead = unsafe extern "C-unwind" fn(*mut c_void, *mut c_void, c_int) -> c_int;
 static SSL_READ: OnceLock<SslRead> = OnceLock::new();
-
-// libpq/libpq.h; pgrx has no binding.
-unsafe extern "C-unwind" {
-    fn pq_buffer_remaining_data() -> isize;
-}
 
 /// Returns whether this process notices its input.
 pub(super) fn install() -> bool {

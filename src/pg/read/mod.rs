@@ -23,7 +23,10 @@ use std::cell::Cell;
 
 use pgrx::pg_sys;
 
-use super::snapshots;
+use super::backend::snapshots;
+use crate::pg::internals::symbols::{
+    IsAbortedTransactionBlockState, IsTransactionBlock, IsTransactionState,
+};
 use failure::Failure;
 
 thread_local! {
@@ -33,13 +36,6 @@ thread_local! {
     static AWAITS_SYNC: Cell<bool> = const { Cell::new(false) };
     /// Why the last wait has failed.
     static FAILURE: Cell<Option<Failure>> = const { Cell::new(None) };
-}
-
-// They raise no error, and the bindings of pgrx set a jump buffer at each call.
-unsafe extern "C-unwind" {
-    fn IsAbortedTransactionBlockState() -> bool;
-    fn IsTransactionBlock() -> bool;
-    fn IsTransactionState() -> bool;
 }
 
 /// Waits unless that was done, or the transaction keeps the snapshot that it has.

@@ -8,8 +8,13 @@ use std::time::Duration;
 use pgrx::pg_sys;
 
 use super::{Failure, setting};
+use crate::pg::backend::{catalog_locks, snapshots};
+use crate::pg::internals::symbols::{
+    PostmasterIsAliveInternal, RecoveryInProgress, disable_timeout, enable_timeout_at,
+    get_timeout_active, get_timeout_finish_time,
+};
 use crate::pg::wait::Event;
-use crate::pg::{catalog_locks, facts, shared, snapshots, wait_events};
+use crate::pg::{facts, shared, wait_events};
 use crate::shmem::{Counter, StatusPage, Verdict};
 use crate::sys::now_boottime_ns;
 
@@ -26,16 +31,6 @@ const IDLE_TIMEOUTS: [c_int; 2] = [7, 9];
 
 /// When the last wait has reached its limit or was canceled, unless the client has got the error.
 pub(super) static FAILED_NS: AtomicU64 = AtomicU64::new(0);
-
-// pgrx has no bindings for utils/timeout.h, and the others set a jump buffer at each call.
-unsafe extern "C-unwind" {
-    fn get_timeout_active(id: c_int) -> bool;
-    fn get_timeout_finish_time(id: c_int) -> pg_sys::TimestampTz;
-    fn disable_timeout(id: c_int, keep_indicator: bool);
-    fn enable_timeout_at(id: c_int, finish: pg_sys::TimestampTz);
-    fn RecoveryInProgress() -> bool;
-    fn PostmasterIsAliveInternal() -> bool;
-}
 
 pub(super) fn wait(age_ns: u64) -> Result<(), Failure> {
     let Some(page) = shared::get().map(|shared| shared.page()) else { return Ok(()) };

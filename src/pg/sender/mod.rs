@@ -18,28 +18,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::pg_sys;
 
+use crate::pg::internals::symbols::{Methods, PqCommMethods};
+
 /// Types of messages (libpq/protocol.h).
 const COPY_BOTH_RESPONSE: u8 = b'W';
 const COPY_DATA: u8 = b'd';
 const COPY_DONE: u8 = b'c';
 const DATA_ROW: u8 = b'D';
 const ERROR_RESPONSE: u8 = b'E';
-
-/// `PQcommMethods` in libpq/libpq.h, the same in 17 to 19; pgrx has no binding.
-#[repr(C)]
-#[derive(Clone, Copy)]
-struct Methods {
-    comm_reset: unsafe extern "C-unwind" fn(),
-    flush: unsafe extern "C-unwind" fn() -> c_int,
-    flush_if_writable: unsafe extern "C-unwind" fn() -> c_int,
-    is_send_pending: unsafe extern "C-unwind" fn() -> bool,
-    putmessage: unsafe extern "C-unwind" fn(c_char, *const c_char, usize) -> c_int,
-    putmessage_noblock: unsafe extern "C-unwind" fn(c_char, *const c_char, usize),
-}
-
-unsafe extern "C-unwind" {
-    static mut PqCommMethods: *const Methods;
-}
 
 /// The functions that this process had before; null until they are wrapped.
 static mut WRAPPED: *const Methods = ptr::null();
@@ -117,7 +103,7 @@ unsafe extern "C-unwind" fn putmessage_noblock(kind: c_char, data: *const c_char
         match (kind as u8, is_slot_logical()) {
             (COPY_DATA, Some(true)) => consumers::before_message(message()),
             (COPY_DATA, _) => {
-                super::damage::before_sending(message());
+                super::wal::damage::before_sending(message());
                 members::mark_message(message());
             }
             (COPY_DONE, _) => members::end(),

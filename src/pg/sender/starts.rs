@@ -7,7 +7,11 @@ use std::{ptr, slice};
 
 use pgrx::pg_sys;
 
-use crate::pg::{synchronous, wal_segment};
+use crate::pg::internals::symbols::{
+    read_local_xlog_page_no_wait, wal_segment_close, wal_segment_open,
+};
+use crate::pg::synchronous;
+use crate::pg::wal::wal_segment;
 
 /// The beginning of the data of such a record, which PostgreSQL ignores. The timeline follows.
 fn prefix(slot: &str) -> String {
@@ -25,9 +29,9 @@ pub(super) fn record(slot: &str, timeline: u32) {
 pub(super) fn last_between(slot: &str, begin: u64, end: u64) -> Option<u32> {
     let (prefix, mut last) = (prefix(slot), None);
     let mut routine = pg_sys::XLogReaderRoutine {
-        page_read: Some(read_page),
-        segment_open: Some(open_segment),
-        segment_close: Some(close_segment),
+        page_read: Some(read_local_xlog_page_no_wait),
+        segment_open: Some(wal_segment_open),
+        segment_close: Some(wal_segment_close),
     };
     let bytes = wal_segment::bytes() as c_int;
     // SAFETY: the slot of this process keeps the WAL. A record is valid until the next one is read.
@@ -54,19 +58,4 @@ pub(super) fn last_between(slot: &str, begin: u64, end: u64) -> Option<u32> {
         pg_sys::XLogReaderFree(reader);
     }
     last
-}
-
-unsafe extern "C-unwind" {
-    #[link_name = "read_local_xlog_page_no_wait"]
-    fn read_page(
-        reader: *mut pg_sys::XLogReaderState,
-        page_lsn: u64,
-        least_bytes: c_int,
-        record_lsn: u64,
-        page: *mut std::ffi::c_char,
-    ) -> c_int;
-    #[link_name = "wal_segment_open"]
-    fn open_segment(reader: *mut pg_sys::XLogReaderState, segment: u64, timeline: *mut u32);
-    #[link_name = "wal_segment_close"]
-    fn close_segment(reader: *mut pg_sys::XLogReaderState);
 }

@@ -1,22 +1,12 @@
 //! Flushes all commits of this primary to disk.
 
-use std::ffi::{CStr, c_char};
+use std::ffi::CStr;
 
 use pgrx::pg_sys;
 
 use crate::cluster::PgRole;
+use crate::pg::internals::symbols::LogLogicalMessage;
 use crate::pg::{facts, shared};
-
-unsafe extern "C-unwind" {
-    /// replication/message.h; pgrx has no binding.
-    fn LogLogicalMessage(
-        prefix: *const c_char,
-        message: *const c_char,
-        size: usize,
-        transactional: bool,
-        flush: bool,
-    ) -> u64;
-}
 
 const PREFIX: &CStr = c"pgraft";
 

@@ -4,7 +4,8 @@
 use crate::cluster::{PgRole, StateCopy};
 use crate::config::Config;
 use crate::pg::fence::{self, Marker};
-use crate::pg::{facts, guc, shared, superseded_wal};
+use crate::pg::internals::superseded_wal;
+use crate::pg::{facts, guc, shared};
 use crate::shmem::{Fence, FenceMode, NodeState};
 use crate::storage::Identity;
 

@@ -48,6 +48,9 @@ use crate::node::host::logger::{Logger, Record};
 use crate::node::host::real::TO_MAIN_MAX;
 use crate::node::host::wake::{self, WakeSource};
 use crate::node::{MainQueue, NodeHandle, STOP_MAX, ToMain};
+use crate::pg::internals::symbols::{
+    SignalHandlerForConfigReload, SignalHandlerForShutdownRequest, pqsignal,
+};
 use crate::shmem::{FenceMode, Limiter, RequestServer, Shared};
 use crate::storage::Claim;
 use crate::sys;
@@ -115,19 +118,6 @@ pub extern "C-unwind" fn pgraft_worker_main(_arg: pg_sys::Datum) {
     unsafe { pg_sys::proc_exit(EXIT_AND_RESTART) };
 }
 
-/// A signal handler of PostgreSQL. Only PostgreSQL calls it, with arguments that differ between
-/// versions.
-type SignalHandler = unsafe extern "C-unwind" fn();
-
-// The bindings of pgrx are Rust functions around the handlers, which cannot be signal handlers.
-unsafe extern "C-unwind" {
-    fn SignalHandlerForConfigReload();
-    fn SignalHandlerForShutdownRequest();
-    /// port.h; a macro gives it another name since PostgreSQL 18.
-    #[cfg_attr(not(feature = "pg17"), link_name = "pqsignal_be")]
-    fn pqsignal(signal: i32, handler: SignalHandler);
-}
-
 /// Installs PostgreSQL's own handlers for SIGHUP and SIGTERM, which set a flag and the latch. They
 /// run on this thread only: all others are started with every signal blocked.
 fn handle_signals() {
@@ -192,7 +182,7 @@ struct Worker {
     idle_sessions: IdleSessions,
     stranding: Stranding,
     reserve: Reserve,
-    archive: super::archive_gate::Informer,
+    archive: super::internals::archive_gate::Informer,
     /// The HTTP server for metrics.
     endpoint: Endpoint,
     /// The data directory has the marker of a member, or needs none.
@@ -314,7 +304,7 @@ impl Worker {
                 }
             }
             ToMain::FlushLastCommit => flush::flush_last_commit(),
-            ToMain::LostTables => super::lost_files::stop_standby(),
+            ToMain::LostTables => super::internals::lost_files::stop_standby(),
             ToMain::RequireWal(lsn) => super::fence::require_wal(lsn),
             ToMain::EndSessions => self.idle_sessions = IdleSessions::find(),
             ToMain::DesiredState(desired) => self.reconciliation.set_desired_state(*desired),

@@ -9,12 +9,12 @@ use crate::cluster::PgRole;
 use crate::cluster::site::GENERATION_FILE;
 use crate::config::Config;
 use crate::pg::configuration::{Files, saved};
-use crate::pg::segment_end::SegmentEnd;
+use crate::pg::internals::{archive_gate, startup, target_timeline};
+use crate::pg::postmaster::certificate;
 use crate::pg::synchronous::{self, Reached};
-use crate::pg::{
-    archive_gate, certificate, configuration, damage, facts, guc, receiver, shared, slots, startup,
-    target_timeline, timelines, wait_events, wal_segment,
-};
+use crate::pg::wal::segment_end::SegmentEnd;
+use crate::pg::wal::{damage, receiver, timelines, wal_segment};
+use crate::pg::{configuration, facts, guc, shared, slots, wait_events};
 use crate::protection::Protection;
 use crate::server::reconciler::{
     AdminWorker, REPLACED_FILE, Recovery, SavedSetting, SavedSettings, Server, Settings,

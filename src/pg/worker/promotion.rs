@@ -1,20 +1,17 @@
 //! Promotes a standby as `pg_ctl promote` does, by a file and a signal, and archives what belongs
 //! to the new timeline.
 
-use std::ffi::{CString, c_char};
+use std::ffi::CString;
 use std::fs::File;
 
 use pgrx::pg_sys;
 
-use crate::pg::{facts, fence, first_segment, guc, replay, superseded_wal, timelines, wal_segment};
+use crate::pg::internals::superseded_wal;
+use crate::pg::internals::symbols::{XLogArchiveIsReadyOrDone, XLogArchiveNotify};
+use crate::pg::recovery::replay;
+use crate::pg::wal::{first_segment, timelines, wal_segment};
+use crate::pg::{facts, fence, guc};
 use crate::timeline_history;
-
-unsafe extern "C-unwind" {
-    /// access/xlogarchive.h; pgrx has no binding. Logs errors and raises none.
-    fn XLogArchiveNotify(xlog: *const c_char);
-    /// As above.
-    fn XLogArchiveIsReadyOrDone(xlog: *const c_char) -> bool;
-}
 
 /// Requests the promotion of this standby to `timeline`.
 pub(super) fn request(timeline: u32) -> Result<(), String> {

@@ -8,10 +8,11 @@ use crate::cluster::{ServerMessage, ServerReport, SlotReport, WalStatusRequest};
 use crate::config::Config;
 use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
-use crate::pg::segment_end::SegmentEnd;
+use crate::pg::internals::{superseded_wal, timeline_end};
+use crate::pg::wal::segment_end::SegmentEnd;
+use crate::pg::wal::{receiver, timelines, wal_on_disk};
 use crate::pg::{
-    configuration, facts, receiver, sender, shared, slot_copies, slots, superseded_wal,
-    synchronous, timeline_end, timelines, wait_events, wal_on_disk,
+    configuration, facts, sender, shared, slot_copies, slots, synchronous, wait_events,
 };
 use crate::raft::NodeId;
 use crate::server::reconciler::{Action, AdminWorker, AwaitedPromotion, Reconciler, Server};

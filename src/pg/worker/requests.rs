@@ -7,7 +7,8 @@ use crate::cluster::{
     Answer, Done, Failure, FailureKind, Found, NodeRequest, Query, Read, Request,
 };
 use crate::node::failures::failure;
-use crate::pg::{command, shared};
+use crate::pg::backend::command;
+use crate::pg::shared;
 use crate::shmem::{Counter, PART_BYTES_MAX, SlotId};
 use crate::{sys, wire};
 

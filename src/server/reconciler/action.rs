@@ -59,7 +59,7 @@ pub enum Action {
     PromptStandbys,
     /// Switch PostgreSQL's wait for standbys on or off, as the checkpointer does after a reload.
     SwitchWait(bool),
-    /// End the record that the received WAL has begun (`src/pg/segment_end.rs`).
+    /// End the record that the received WAL has begun (`src/pg/wal/segment_end.rs`).
     EndRecord,
     /// Promote the standby to exactly this timeline.
     Promote {

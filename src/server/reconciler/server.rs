@@ -133,9 +133,9 @@ pub struct Recovery {
     pub unreplayed_bytes: u64,
     /// The server has replayed WAL that is not in the history of the timeline that it receives.
     pub has_diverged: bool,
-    /// The end of WAL that the server has received, but cannot read (`src/pg/damage.rs`).
+    /// The end of WAL that the server has received, but cannot read (`src/pg/wal/damage.rs`).
     pub lost_end: Option<u64>,
-    /// The received WAL ends with a segment, within a record (`src/pg/segment_end.rs`).
+    /// The received WAL ends with a segment, within a record (`src/pg/wal/segment_end.rs`).
     pub ends_within_record: bool,
 }
 

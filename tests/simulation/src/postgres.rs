@@ -396,7 +396,7 @@ impl Postgres {
         self.history_files.iter().map(|(timeline, placeholder)| (*timeline, *placeholder)).collect()
     }
 
-    /// Prepares a promotion to `timeline`, as `src/pg/timelines.rs` does.
+    /// Prepares a promotion to `timeline`, as `src/pg/wal/timelines.rs` does.
     pub fn prepare_promotion(&mut self, timeline: u32) {
         let files = self.history_files();
         for stray in timeline_history::placeholders_from(&files, timeline) {

@@ -1,0 +1,7 @@
+//! The code that runs in the postmaster, apart from `shared`.
+//!
+//! - `certificate` — turns TLS on, with a certificate of its own if the server has none
+//! - `reload_errors` — the errors that the postmaster logs during a reload
+
+pub(super) mod certificate;
+pub(super) mod reload_errors;

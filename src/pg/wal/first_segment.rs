@@ -1,0 +1,57 @@
+//! The first WAL segment of a timeline, which repeats the WAL of its parent up to the branch.
+//!
+//! A standby receives this segment from its beginning, into a file of zeros. PostgreSQL prefers
+//! that file to the one of the parent. So if the transfer is interrupted, the next recovery or
+//! promotion does not find WAL that the standby has already confirmed.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+
+use super::{timelines, wal_segment};
+use crate::cluster::Switch;
+
+const PAGE_BYTES: usize = pgrx::pg_sys::XLOG_BLCKSZ as usize;
+
+/// Completes the first segment of the latest timeline above `replayed` from that of its parent.
+pub(in crate::pg) fn complete(replayed: u32) {
+    let with_branch = |timeline: &u32| Some((*timeline, *timelines::history(*timeline)?.last()?));
+    let latest = wal_segment::timelines().range(replayed + 1..).rev().find_map(with_branch);
+    let Some((timeline, branch)) = latest else { return };
+    let what = format!("the first WAL segment of timeline {timeline}");
+    match fill_zeros(timeline, branch) {
+        Ok(true) => pgrx::log!("pgraft: completed {what} from timeline {}", branch.timeline),
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            pgrx::log!("pgraft: could not complete {what}: {error}");
+        }
+        _ => {}
+    }
+}
+
+/// Returns whether anything was missing. A WAL receiver may write the same bytes meanwhile.
+fn fill_zeros(timeline: u32, branch: Switch) -> io::Result<bool> {
+    let parent = File::open(wal_segment::path(branch.timeline, branch.ends))?;
+    let path = wal_segment::path(timeline, branch.ends);
+    let first = File::options().read(true).write(true).open(path)?;
+    let (end, mut is_changed) = (branch.ends % wal_segment::bytes(), false);
+    for offset in (0..end).step_by(PAGE_BYTES) {
+        let read = |file: &File| {
+            let mut page = vec![0; PAGE_BYTES.min((end - offset) as usize)];
+            file.read_exact_at(&mut page, offset).map(|()| page)
+        };
+        let (has, wanted) = (read(&first)?, read(&parent)?);
+        if has == wanted {
+            continue;
+        }
+        // The file of the parent is the incomplete one if the other came from an archive.
+        if has.iter().zip(&wanted).any(|(has, wanted)| has != wanted && *has != 0) {
+            break;
+        }
+        first.write_all_at(&wanted, offset)?;
+        is_changed = true;
+    }
+    if is_changed {
+        first.sync_data()?;
+    }
+    Ok(is_changed)
+}

@@ -1,0 +1,17 @@
+//! The WAL of this server. The postmaster, the worker and the processes of recovery use this code.
+//!
+//! - `wal_segment`, `timelines` — the files of segments, and the timeline history files
+//! - `wal_on_disk`, `wal_reader` — the WAL that a standby has not replayed
+//! - `receiver` — the state of the WAL receiver
+//! - `damage` — received WAL that a standby cannot read
+//! - `first_segment` — completes the first segment of a timeline that was received in part
+//! - `segment_end` — received WAL that ends with a segment, within a record
+
+pub(super) mod damage;
+pub(super) mod first_segment;
+pub(super) mod receiver;
+pub(super) mod segment_end;
+pub(super) mod timelines;
+pub(super) mod wal_on_disk;
+mod wal_reader;
+pub(super) mod wal_segment;
