@@ -17,7 +17,7 @@ DEV_PG_CONFIG = $(PG_CONFIG)
 endif
 
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
-SOURCES := Cargo.toml Cargo.lock $(shell find src -name '*.rs')
+SOURCES := Cargo.toml Cargo.lock build.rs $(shell find src -name '*.rs')
 NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 
 .PHONY: all install uninstall deb cluster cluster-status cluster-stop cluster-clean

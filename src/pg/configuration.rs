@@ -10,6 +10,7 @@ use pgrx::{PgMemoryContexts, pg_sys};
 use super::{facts, guc};
 use crate::cluster::settings::AUTH_FILES;
 use crate::cluster::{SettingChanges, SettingValues};
+use crate::pg::internals::numbers::AUTO_FILE_LOCK;
 use crate::pg::internals::symbols::ProcessConfigFileInternal;
 use crate::server::reconciler::SavedSetting;
 use crate::server::settings::STANDBY_LIMITS;
@@ -134,11 +135,9 @@ pub(super) fn append(name: &str, value: Option<&str>) -> Result<(), String> {
 
 /// Runs `write`, which must raise no error, with the lock of ALTER SYSTEM.
 fn with_lock<T>(write: impl FnOnce() -> T) -> Result<T, String> {
-    /// `AutoFileLock` in storage/lwlocklist.h, the same in 17 to 19.
-    const AUTO_FILE_LOCK: usize = 35;
     // SAFETY: the main thread of a process with a PGPROC.
     unsafe {
-        let lock = &raw mut (*pg_sys::MainLWLockArray.add(AUTO_FILE_LOCK)).lock;
+        let lock = &raw mut (*pg_sys::MainLWLockArray.add(AUTO_FILE_LOCK as usize)).lock;
         let has_lock = (0..100).any(|_| {
             pg_sys::LWLockConditionalAcquire(lock, pg_sys::LWLockMode::LW_EXCLUSIVE) || {
                 std::thread::sleep(std::time::Duration::from_millis(2));

@@ -12,11 +12,8 @@ use crate::pg::internals::symbols::{GetFlushRecPtr, GetXLogReplayRecPtr};
 use crate::server::settings::ServerSettings;
 
 use super::guc;
+use super::internals::numbers::LOCK_FILE_LINE_PM_STATUS;
 use super::wal::timelines;
-
-/// The line of postmaster.pid with the postmaster's status, counted from 0
-/// (src/include/miscadmin.h, LOCK_FILE_LINE_PM_STATUS).
-const STATUS_LINE: usize = 7;
 
 /// The role; `None` while PostgreSQL recovers from a crash, when the role is not known yet.
 pub(super) fn role() -> Option<PgRole> {
@@ -78,7 +75,7 @@ pub(super) fn lacks_snapshot() -> bool {
 /// Whether the postmaster is shutting down.
 pub(super) fn is_stopping() -> bool {
     let file = fs::read_to_string(guc::data_directory().join("postmaster.pid"));
-    let line = file.as_deref().unwrap_or_default().lines().nth(STATUS_LINE);
+    let line = file.as_deref().unwrap_or_default().lines().nth(LOCK_FILE_LINE_PM_STATUS - 1);
     line.unwrap_or_default().trim() == "stopping"
 }
 

@@ -9,10 +9,7 @@ use pgrx::pg_sys::{self, BuiltinTrancheIds, PG_WAIT_LWLOCK, PGPROC, WaitEventIO}
 use pgrx::pg_sys::{WaitEventActivity, WaitEventIPC, WaitEventTimeout};
 
 use crate::node::Wait;
-
-/// `WALBufMappingLock` and `WALWriteLock` (storage/lwlocklist.h), the same in 17 to 19.
-const WAL_BUF_MAPPING_LOCK: u32 = 7;
-const WAL_WRITE_LOCK: u32 = 8;
+use crate::pg::internals::numbers::{WAL_BUF_MAPPING_LOCK, WAL_WRITE_LOCK};
 
 /// A process writes WAL, or waits for one that does.
 const WRITING_WAL: [u32; 7] = [

@@ -12,6 +12,7 @@ use pgrx::pg_sys::panic::CaughtError;
 use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{Lane, login};
+use crate::pg::internals::numbers::STATEMENT_TIMEOUT;
 use crate::pg::internals::symbols::{disable_timeout, enable_timeout_after};
 use crate::pg::{facts, fence, guc, shared, slot_copies, slots};
 use crate::server::auto_conf;
@@ -24,8 +25,6 @@ const ERROR_BYTES_MAX: usize = 200;
 /// The limit for `AwaitReload`. The startup process applies a reload within a millisecond, unless
 /// the replay of a single WAL record takes longer. PostgreSQL also waits for all other processes.
 const AWAIT_RELOAD_MS_MAX: c_int = 300;
-/// utils/timeout.h, the same in 17 to 19; pgrx has no binding.
-const STATEMENT_TIMEOUT: c_int = 3;
 
 /// The entry point of the process.
 #[pgrx::pg_guard]

@@ -18,6 +18,7 @@ use pgrx::pg_sys::BackendType::B_AUTOVAC_WORKER;
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode};
 
+use crate::pg::internals::numbers::STATEMENT_TIMEOUT;
 use crate::pg::internals::symbols::get_timeout_indicator;
 use crate::pg::synchronous::{self, Reached};
 use crate::pg::wait::{self, Check, Interrupt};
@@ -145,7 +146,6 @@ fn go_on_waiting(page: &StatusPage, is_done: impl Fn() -> bool) {
 
 /// Whether statement_timeout has canceled PostgreSQL's own wait.
 fn is_timed_out() -> bool {
-    const STATEMENT_TIMEOUT: c_int = 3;
     // SAFETY: reads and resets a flag of this process on its main thread.
     unsafe { get_timeout_indicator(STATEMENT_TIMEOUT, true) }
 }

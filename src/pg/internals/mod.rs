@@ -17,6 +17,7 @@
 pub(super) mod archive_gate;
 pub(super) mod database_copy;
 pub(super) mod lost_files;
+pub(super) mod numbers;
 pub(super) mod orphaned_locks;
 mod patch;
 mod redo;

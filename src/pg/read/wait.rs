@@ -9,6 +9,7 @@ use pgrx::pg_sys;
 
 use super::{Failure, setting};
 use crate::pg::backend::{catalog_locks, snapshots};
+use crate::pg::internals::numbers::{IDLE_IN_TRANSACTION_SESSION_TIMEOUT, IDLE_SESSION_TIMEOUT};
 use crate::pg::internals::symbols::{
     PostmasterIsAliveInternal, RecoveryInProgress, disable_timeout, enable_timeout_at,
     get_timeout_active, get_timeout_finish_time,
@@ -26,8 +27,7 @@ const PAUSE_NS: u64 = 20_000_000;
 const CONFLICT_NS_MAX: u64 = 100_000_000;
 /// A message that arrives within this time after a failed wait gets no new timeout.
 const CONTINUES_NS: u64 = 200_000_000;
-/// `IDLE_IN_TRANSACTION_SESSION_TIMEOUT` and `IDLE_SESSION_TIMEOUT`, the same in 17 to 19.
-const IDLE_TIMEOUTS: [c_int; 2] = [7, 9];
+const IDLE_TIMEOUTS: [c_int; 2] = [IDLE_IN_TRANSACTION_SESSION_TIMEOUT, IDLE_SESSION_TIMEOUT];
 
 /// When the last wait has reached its limit or was canceled, unless the client has got the error.
 pub(super) static FAILED_NS: AtomicU64 = AtomicU64::new(0);

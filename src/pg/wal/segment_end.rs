@@ -25,10 +25,8 @@ use super::{receiver, timelines, wal_segment};
 use crate::cluster::Switch;
 use crate::pg::facts;
 
-/// The length of XLogLongPageHeaderData, with which each segment begins (access/xlog_internal.h).
-const HEADER_BYTES: usize = 40;
-/// The only flag of the new header that is set.
-const XLP_LONG_HEADER: u16 = 0x0002;
+/// Each segment begins with this header.
+const HEADER_BYTES: usize = size_of::<pg_sys::XLogLongPageHeaderData>();
 
 /// The end of the received WAL, where a next segment must end the last record.
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +76,7 @@ impl SegmentEnd {
         let make = || -> io::Result<()> {
             let last = wal_segment::path(self.record_timeline, self.lsn - 1);
             let mut header = read_header(&File::open(last)?)?;
-            header[2..4].copy_from_slice(&XLP_LONG_HEADER.to_ne_bytes());
+            header[2..4].copy_from_slice(&(pg_sys::XLP_LONG_HEADER as u16).to_ne_bytes());
             header[4..8].copy_from_slice(&self.timeline.to_ne_bytes());
             header[8..16].copy_from_slice(&self.lsn.to_ne_bytes());
             // xlp_rem_len: no record continues in this segment.
