@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::cluster::{Switch, WalPosition};
 use crate::timeline_history::{self, HISTORY_BYTES_MAX};
@@ -115,8 +115,13 @@ pub fn is_in_history(name: &str, segment_bytes: u64, target: &WalPosition) -> bo
 
 /// Whether a segment was restored or received to its end, which gives it an archive status.
 pub fn is_complete(path: &Path) -> bool {
-    let status = path.with_file_name("archive_status").join(path.file_name().unwrap_or_default());
-    ["ready", "done"].iter().any(|suffix| status.with_extension(suffix).exists())
+    ["ready", "done"].iter().any(|status| status_file(path, status).exists())
+}
+
+/// The file in `archive_status` that gives a segment this status.
+pub fn status_file(segment: &Path, status: &str) -> PathBuf {
+    let name = segment.file_name().unwrap_or_default();
+    segment.with_file_name("archive_status").join(name).with_extension(status)
 }
 
 #[cfg(test)]

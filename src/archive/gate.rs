@@ -13,7 +13,8 @@ use std::path::Path;
 use std::process::{ExitCode, ExitStatus};
 
 use super::state::Unanswered;
-use super::{Answer, Field, Majority, PROGRAM, Request, Setting, State, limits, segment};
+use super::{Answer, Field, Majority, OwnWal, PROGRAM, Request, Setting, State};
+use super::{limits, segment};
 use crate::cluster::Switch;
 use crate::sys::now_boottime_ns;
 use crate::wal_files::{self, history_of, is_segment_name};
@@ -104,10 +105,7 @@ impl Gate {
         };
         let fault = match judge(status) {
             Answer::Found if request.is_segment() => self.fault_of_segment(request),
-            // A full disk leaves such a file. The next timeline would inherit the damage.
-            Answer::Found if timeline.is_some() && read_history(&request.path).is_none() => {
-                Some("restore_command has returned an incomplete history file".to_owned())
-            }
+            Answer::Found => timeline.and_then(|it| self.fault_of_history(request, it)),
             answer => return answer,
         };
         fault.inspect(|fault| report(fault)).map_or(Answer::Found, |_| Answer::Failed)
@@ -150,6 +148,17 @@ impl Gate {
             && self.state.get(Field::Promotion) == 0
             && self.state.get(Field::Command) == command
             && parent_id() == self.server
+    }
+
+    fn fault_of_history(&self, request: &Request, timeline: u32) -> Option<String> {
+        let Some(text) = read_history(&request.path) else {
+            // A full disk leaves such a file. The next timeline would inherit the damage.
+            return Some("restore_command has returned an incomplete history file".to_owned());
+        };
+        let own = OwnWal::announced(&self.state).filter(|own| timeline > own.approved)?;
+        let history = timeline_history::parse(&text).unwrap_or_default();
+        (!own.is_in(&history, Path::new("."), request.format))
+            .then(|| format!("timeline {timeline} in the archive lacks WAL of this standby"))
     }
 
     fn fault_of_segment(&self, request: &Request) -> Option<String> {

@@ -7,6 +7,7 @@
 //! - here: the arguments of the program, and the meaning of an exit status
 //! - `gate`: the program
 //! - `limits`: how long a command may run
+//! - `own_wal`: which timelines a standby may follow when it starts
 //! - `segment`: whether a restored segment would replace valid WAL
 //! - `state`: the file by which the server, the program and ramd inform each other
 //!
@@ -15,10 +16,12 @@
 
 mod gate;
 mod limits;
+mod own_wal;
 mod segment;
 mod state;
 
 pub use gate::main;
+pub use own_wal::OwnWal;
 pub use segment::WalFormat;
 pub use state::{Field, Majority, State};
 

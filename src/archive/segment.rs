@@ -12,6 +12,7 @@ use std::path::Path;
 
 use byteorder::{ByteOrder, NativeEndian};
 
+use crate::cluster::Switch;
 use crate::wal_files::{self, first_lsn, segment_of, segment_start};
 
 /// The header of a page, and that of the first page of a segment.
@@ -83,6 +84,15 @@ pub(super) fn lacks_wal(restored: &Path, wal: &Path, name: &str, format: WalForm
         Some(reader.is_valid(first?, begin + offset))
     };
     compare().unwrap_or(false)
+}
+
+/// Whether the directory `wal` has a valid record of a timeline after the point where it ends.
+pub(super) fn has_wal_after(wal: &Path, end: Switch, format: WalFormat) -> bool {
+    let (timeline, bytes) = (end.timeline, format.segment_bytes);
+    let (begin, next) = (end.ends - end.ends % bytes, end.ends - end.ends % bytes + bytes);
+    let mut reader = Reader { wal, timeline, own: begin, format, page: None };
+    first_lsn(&wal.join(format!("{timeline:08X}{}", segment_of(next, bytes)))) == Some(next)
+        || reader.first_record(begin).is_some_and(|first| reader.is_valid(first, end.ends))
 }
 
 /// The first offset from `from` on at which the files differ. `None` stands for a file of zeros.
@@ -303,6 +313,26 @@ mod tests {
                 assert!(!keeps(&damaged(&wal, at), 0, &wal), "pg_wal damaged at {at}");
             }
         }
+    }
+
+    #[test]
+    fn wal_after_a_fork_is_noticed_unless_it_is_incomplete() {
+        let has_more = |own: &[u8], ends: usize| {
+            let dir = tempfile::tempdir().unwrap();
+            for (n, segment) in own.chunks(SEGMENT).enumerate() {
+                let segment = [segment, &vec![0; SEGMENT - segment.len()]].concat();
+                std::fs::write(dir.path().join(format!("0000000100000000{n:08X}")), segment)
+                    .unwrap();
+            }
+            has_wal_after(dir.path(), Switch { timeline: 1, ends: ends as u64 }, FORMAT)
+        };
+        let lengths = [200, 240, 40, 104, 32, 400, 40];
+        for count in 1..lengths.len() {
+            let (shared, more) = (wal(&lengths[..count]), wal(&lengths[..=count]));
+            assert!(!has_more(&shared, shared.len()), "{count} records");
+            assert!(has_more(&more, shared.len()), "one more than {count} records");
+        }
+        assert!(!has_more(&wal(&[200, 104])[..300], wal(&[200]).len()));
     }
 
     #[test]

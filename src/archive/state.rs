@@ -52,6 +52,12 @@ pub enum Field {
     SlowNs = 16,
     /// For the gate, one for each setting: how many of its commands were ended until then.
     Endings = 20,
+    /// From the postmaster, as the next two: the [`super::OwnWal`] of a standby; 0 without one.
+    StartTimeline = 24,
+    /// See `StartTimeline`.
+    StartLsn = 25,
+    /// See `StartTimeline`.
+    Approved = 26,
     /// For the gate: the last of the `Requests`, with four numbers each.
     FirstRequest = 64,
 }

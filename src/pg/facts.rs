@@ -224,6 +224,11 @@ pub(super) fn client_socket() -> Option<pg_sys::pgsocket> {
     unsafe { pg_sys::MyProcPort.cast::<pg_sys::pgsocket>().as_ref().copied() }
 }
 
+/// Whether the data directory asks for a standby or a restore.
+pub(super) fn is_to_recover() -> bool {
+    ["standby.signal", "recovery.signal"].iter().any(|it| guc::data_directory().join(it).exists())
+}
+
 /// Reads the file `pg_control`. This also works before the server has shared memory. The
 /// checkpointer may write the file meanwhile, so a wrong checksum leads to another attempt.
 pub(super) fn control_file() -> Option<pg_sys::ControlFileData> {

@@ -81,7 +81,7 @@ pub fn init() {
         recovery::replay::register();
         internals::startup::install();
         internals::superseded_wal::install();
-        internals::timeline_end::install();
+        internals::streaming::install();
         worker::register();
     }
 }

@@ -17,8 +17,8 @@ use super::internals::startup::{PromotionGuard, TargetRequests};
 use super::internals::{archive_gate, database_copy, lost_files, target_timeline};
 use super::sender::MemberSenders;
 use super::synchronous::{self, Reached};
-use super::wal::{first_segment, timelines};
-use super::{fence, guc, report};
+use super::wal::{first_segment, timeline_end, timelines, wal_segment};
+use super::{facts, fence, guc, report};
 
 /// Room for one or two sentences.
 const NOTE_BYTES_MAX: usize = 512;
@@ -88,8 +88,6 @@ pub(super) struct WorkerArea {
     pub(super) target: TargetRequests,
     /// Whether the startup process has found a record to replay.
     pub(super) has_replay_begun: AtomicBool,
-    /// Whether the startup process has declined the latest timeline.
-    pub(super) has_fixed_timeline: AtomicBool,
     /// On a former primary, where the history of the present one leaves its timeline; otherwise 0.
     pub(super) superseded_lsn: AtomicU64,
     /// Whether the startup process ignores a manual promotion.
@@ -196,13 +194,18 @@ unsafe extern "C-unwind" fn create_areas() {
     fence::allow_start();
     fence::keep_standby();
     archive_gate::prepare();
-    target_timeline::drop_if_passed();
     lost_files::check_start();
     database_copy::prepare();
     if let Err(text) = timelines::remove_stray() {
         pgrx::log!("pgraft: {text}");
     }
     first_segment::complete(0);
+    target_timeline::choose();
+    if facts::is_to_recover() {
+        let first = facts::control_file().map_or(0, |it| it.checkPointCopy.ThisTimeLineID);
+        let later = wal_segment::timelines().into_iter();
+        later.for_each(|timeline| timeline_end::for_prepared_transactions(first, timeline));
+    }
 }
 
 /// The memory with this name, and whether it is new.

@@ -14,6 +14,7 @@ use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys};
 use crate::pg::internals::symbols::{
     AuthenticationHook, ClientAuthentication_hook, PromoteIsTriggered,
 };
+use crate::pg::wal::timeline_end;
 use crate::pg::{sender, shared};
 use crate::shmem::FenceMode;
 
@@ -64,6 +65,7 @@ extern "C-unwind" fn begin_session() {
     // SAFETY: set when the process read its startup packet.
     if unsafe { pg_sys::am_walsender } {
         sender::wrap_output();
+        timeline_end::for_sender();
     }
     let closed = |shared: &&crate::shmem::Shared| shared.page().fence().mode == FenceMode::Closed;
     if shared::get().filter(closed).is_none() {

@@ -110,7 +110,7 @@ unsafe extern "C-unwind" fn assign<const N: usize>(command: *const c_char, _extr
     startup::after_reload();
 }
 
-fn format() -> WalFormat {
+pub(super) fn format() -> WalFormat {
     static FORMAT: OnceLock<WalFormat> = OnceLock::new();
     *FORMAT.get_or_init(|| WalFormat {
         magic: pg_sys::XLOG_PAGE_MAGIC.into(),

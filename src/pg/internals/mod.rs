@@ -23,7 +23,7 @@ mod patch;
 mod redo;
 mod setting_hooks;
 pub(super) mod startup;
+pub(super) mod streaming;
 pub(super) mod superseded_wal;
 pub(super) mod symbols;
 pub(super) mod target_timeline;
-pub(super) mod timeline_end;

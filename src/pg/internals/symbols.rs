@@ -25,10 +25,8 @@ pub struct Methods {
 
 // pgrx has no bindings for these.
 unsafe extern "C-unwind" {
-    // access/timeline.h. They also ask the archive. The last one keeps the file in `pg_wal`.
+    /// access/timeline.h. It also asks the archive.
     pub fn existsTimeLineHistory(timeline: u32) -> bool;
-    pub fn findNewestTimeLine(start: u32) -> u32;
-    pub fn readTimeLineHistory(timeline: u32) -> *mut pg_sys::List;
 
     // access/xlogarchive.h. They log errors, and raise none.
     pub fn XLogArchiveNotify(xlog: *const c_char);

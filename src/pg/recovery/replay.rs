@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use pgrx::pg_sys;
 
 use super::restore;
-use crate::pg::internals::startup;
+use crate::archive::OwnWal;
+use crate::pg::internals::{archive_gate, startup};
 use crate::pg::shared;
 
 /// Far from the numbers that extensions have reserved in PostgreSQL's wiki, which begin at 129.
@@ -35,6 +36,7 @@ pub(in crate::pg) fn has_begun() -> bool {
 #[pgrx::pg_guard]
 extern "C-unwind" fn begin() {
     shared::worker_area().has_replay_begun.store(true, SeqCst);
+    OwnWal::withdraw(&archive_gate::state());
     startup::install_guard();
     #[cfg(any(feature = "pg17", feature = "pg18"))]
     super::two_phase::remove_future_files();

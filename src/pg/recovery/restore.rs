@@ -1,7 +1,6 @@
 //! Corrects the timeline that a member begins at the end of a recovery: its number and its parent
 //! (docs/decisions/timeline-numbers.md). Keeps it from beginning at a damaged record.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ use crate::cluster::NodeRequest;
 use crate::pg::backend::command;
 use crate::pg::internals::archive_gate;
 use crate::pg::internals::symbols::{GetQuitSignalReason, existsTimeLineHistory};
-use crate::pg::wal::{damage, timelines};
+use crate::pg::wal::{damage, timeline_end, timelines};
 use crate::pg::{facts, fence, guc, shared};
 use crate::shmem::FenceMode;
 
@@ -21,17 +20,13 @@ use crate::shmem::FenceMode;
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-static HAS_REPLAY_ENDED: AtomicBool = AtomicBool::new(false);
-
-/// In the startup process, whether the last record has been applied.
-pub(in crate::pg) fn has_replay_ended() -> bool {
-    HAS_REPLAY_ENDED.load(Relaxed)
-}
-
 #[pgrx::pg_guard]
 pub(in crate::pg) extern "C-unwind" fn after_replay() {
-    HAS_REPLAY_ENDED.store(true, Relaxed);
     quit_after_crash();
+    // SAFETY: a variable of this process.
+    timeline_end::for_prepared_transactions(facts::replayed().1, unsafe {
+        pg_sys::recoveryTargetTLI
+    });
     let has = |name| guc::data_directory().join(name).exists();
     let is_standby = has("standby.signal");
     if !(is_standby || has("recovery.signal")) || fence::mode_at_start() == FenceMode::Off {

@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pgrx::pg_sys;
 
 use super::segment_end::SegmentEnd;
-use super::{damage, wal_on_disk, wal_segment};
+use super::{damage, wal_on_disk};
 use crate::pg::internals::{archive_gate, startup};
 use crate::pg::{facts, wait_events};
-use crate::wal_files::segment_start;
 
 /// Whether the WAL receiver runs or is about to start, so that more WAL may arrive.
 pub(in crate::pg) fn is_running() -> bool {
@@ -91,10 +90,11 @@ fn set_received((lsn, timeline): (u64, u32)) {
     }
 }
 
-/// Runs in a WAL receiver before it opens the segment `name`. Terminates the receiver if the
-/// segment does not continue the local WAL. Otherwise, the standby would confirm commits that it
+/// Runs in a WAL receiver before it writes a stream that begins at `lsn`. Terminates the receiver if
+/// the stream does not continue the local WAL. Otherwise, the standby would confirm commits that it
 /// does not have, and its recovery could fail with a PANIC.
-pub(in crate::pg) fn before_writing(name: &str) {
+#[pgrx::pg_guard]
+pub(in crate::pg) extern "C-unwind" fn before_writing(lsn: u64) {
     let (_, timeline) = facts::received();
     if facts::has_diverged() {
         // Give the worker time to see this connection, so that it reports the need for a rewind.
@@ -103,9 +103,7 @@ pub(in crate::pg) fn before_writing(name: &str) {
             "pgraft: this standby has replayed WAL that timeline {timeline} does not have"
         );
     }
-    if let Some(lsn) = segment_start(&name[8..], wal_segment::bytes())
-        && let Some(end) = SegmentEnd::at((lsn, timeline)).filter(|end| end.is_only_requested())
-    {
+    if let Some(end) = SegmentEnd::at((lsn, timeline)).filter(|end| end.is_only_requested()) {
         if let Err(error) = end.end_record() {
             pgrx::warning!("pgraft: {error}");
         }

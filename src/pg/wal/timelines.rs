@@ -29,6 +29,11 @@ pub(in crate::pg) fn history(timeline: u32) -> Option<Vec<Switch>> {
     }
 }
 
+/// The timelines that have a history file.
+pub(in crate::pg) fn with_history() -> Vec<u32> {
+    files(&folder()).into_iter().flatten().map(|(timeline, _)| timeline).collect()
+}
+
 /// Writes the history file of this server's timeline again if it was removed since the last call,
 /// as by a job that deletes old files. A failover and the next recovery need it.
 pub(in crate::pg) fn keep_own() {

@@ -29,13 +29,6 @@ pub(in crate::pg) fn end() -> Option<(u64, u32)> {
     (again.last_key_value() == segments.last_key_value()).then_some((lsn, *timeline))
 }
 
-/// Whether this timeline has WAL after the record that ends at `lsn`.
-pub(in crate::pg) fn has_wal_after(timeline: u32, lsn: u64) -> bool {
-    let begin = lsn - lsn % wal_segment::bytes();
-    has_segment(timeline, begin + wal_segment::bytes())
-        || wal(&[(begin, timeline)].into(), u64::MAX).end_after(lsn).is_some()
-}
-
 fn has_segment(timeline: u32, begin: u64) -> bool {
     wal_segment::address(&wal_segment::path(timeline, begin)).is_ok_and(|at| at == begin)
 }

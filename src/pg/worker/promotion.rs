@@ -10,7 +10,7 @@ use crate::pg::internals::superseded_wal;
 use crate::pg::internals::symbols::{XLogArchiveIsReadyOrDone, XLogArchiveNotify};
 use crate::pg::recovery::replay;
 use crate::pg::wal::{first_segment, timelines, wal_segment};
-use crate::pg::{facts, fence, guc};
+use crate::pg::{facts, fence, guc, wait_events};
 use crate::timeline_history;
 
 /// Requests the promotion of this standby to `timeline`.
@@ -34,6 +34,15 @@ pub(super) fn request(timeline: u32) -> Result<(), String> {
         log::debug!("could not allocate a WAL segment, so PostgreSQL creates it: {error}");
     }
     Ok(())
+}
+
+/// With an archive, a promotion waits for the WAL summarizer, which may sleep for 30 s.
+pub(super) fn wake_summarizer() {
+    let sleeps = pg_sys::WaitEventActivity::WAIT_EVENT_WAL_SUMMARIZER_WAL;
+    for (process, _) in wait_events::of_auxiliary_processes().filter(|it| it.1 == sleeps) {
+        // SAFETY: the latch stays in shared memory.
+        unsafe { pg_sys::SetLatch(&raw mut (*process).procLatch) };
+    }
 }
 
 /// Completes the history files of this primary's timeline. `archive`: also archives placeholders,

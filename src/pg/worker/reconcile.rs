@@ -8,7 +8,7 @@ use crate::cluster::{ServerMessage, ServerReport, SlotReport, WalStatusRequest};
 use crate::config::Config;
 use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
-use crate::pg::internals::{superseded_wal, timeline_end};
+use crate::pg::internals::superseded_wal;
 use crate::pg::wal::segment_end::SegmentEnd;
 use crate::pg::wal::{receiver, timelines, wal_on_disk};
 use crate::pg::{
@@ -252,7 +252,7 @@ impl Reconciliation {
             Action::ResetTargetTimeline(wanted) => shared::worker_area().target.reset(wanted),
             Action::DiscardDamagedWal => receiver::discard_damaged_wal(),
             Action::WakeStartupProcess => {
-                timeline_end::wake_summarizer();
+                promotion::wake_summarizer();
                 // SAFETY: sets a latch in shared memory.
                 unsafe { pg_sys::WakeupRecovery() };
             }

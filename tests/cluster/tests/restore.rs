@@ -370,7 +370,7 @@ fn a_restore_skips_the_timelines_that_the_archive_lacks() {
 }
 
 /// The archive has the end of timeline 1 only in the first segment of timeline 2. PostgreSQL reads
-/// the transaction `p` again at a restartpoint, and `q` at the end of the recovery.
+/// both transactions again at the end of the recovery.
 #[test]
 fn a_restore_finds_a_prepared_transaction_at_the_end_of_a_timeline() {
     let postgresql = format!("max_prepared_transactions = 2\n{ARCHIVE}");
@@ -399,7 +399,6 @@ fn a_restore_finds_a_prepared_transaction_at_the_end_of_a_timeline() {
         restore(cluster, backup, &noon, "latest")?;
         node.change(&["start", "node1"])?;
         await_value(node, "SELECT pg_get_wal_replay_pause_state()", "paused")?;
-        node.session()?.run("CHECKPOINT")?;
         node.session()?.run("SELECT pg_wal_replay_resume()")?;
         // Resume before the node has reported the end of its recovery.
         await_value(node, "SELECT pg_is_in_recovery()", "f")?;
