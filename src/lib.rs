@@ -56,3 +56,11 @@ pgrx::pg_module_magic!();
 pub extern "C-unwind" fn _PG_init() {
     pg::init();
 }
+
+/// Called by the archiver of Postgres.
+#[cfg(feature = "postgres")]
+#[unsafe(no_mangle)]
+#[allow(non_snake_case, reason = "the name that Postgres looks for")]
+pub extern "C-unwind" fn _PG_archive_module_init() -> *const std::ffi::c_void {
+    pg::archive_module()
+}

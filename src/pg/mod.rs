@@ -51,6 +51,8 @@ mod worker;
 
 use pgrx::pg_sys;
 
+pub use internals::archiver::callbacks as archive_module;
+
 /// The work of `_PG_init`. If the library is not preloaded, this does nothing, because `LOAD` and
 /// `CREATE FUNCTION` must succeed. Each function then raises an error when it is called.
 pub fn init() {
@@ -80,7 +82,7 @@ pub fn init() {
         internals::orphaned_locks::install();
         recovery::replay::register();
         internals::startup::install();
-        internals::superseded_wal::install();
+        internals::archiver::install();
         internals::streaming::install();
         worker::register();
     }

@@ -15,6 +15,7 @@
 //!   - `orphaned_locks` — releases the locks of a crashed primary on standbys
 
 pub(super) mod archive_gate;
+pub(super) mod archiver;
 pub(super) mod database_copy;
 pub(super) mod lost_files;
 pub(super) mod numbers;
@@ -24,6 +25,5 @@ mod redo;
 mod setting_hooks;
 pub(super) mod startup;
 pub(super) mod streaming;
-pub(super) mod superseded_wal;
 pub(super) mod symbols;
 pub(super) mod target_timeline;

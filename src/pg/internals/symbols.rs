@@ -23,6 +23,18 @@ pub struct Methods {
     pub putmessage_noblock: unsafe extern "C-unwind" fn(c_char, *const c_char, usize),
 }
 
+/// `ArchiveModuleCallbacks` in archive/archive_module.h. The first argument is the module's state.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct ArchiveModule {
+    pub startup: Option<unsafe extern "C-unwind" fn(*mut c_void)>,
+    pub is_configured: Option<unsafe extern "C-unwind" fn(*mut c_void) -> bool>,
+    pub archive_file:
+        Option<unsafe extern "C-unwind" fn(*mut c_void, *const c_char, *const c_char) -> bool>,
+    pub shutdown: Option<unsafe extern "C-unwind" fn(*mut c_void)>,
+}
+pub type ArchiveModuleInit = unsafe extern "C-unwind" fn() -> *const ArchiveModule;
+
 // pgrx has no bindings for these.
 unsafe extern "C-unwind" {
     /// access/timeline.h. It also asks the archive.
@@ -35,6 +47,11 @@ unsafe extern "C-unwind" {
     // access/xlogrecovery.h
     pub static StandbyMode: bool;
     pub static reachedConsistency: bool;
+
+    // archive/archive_module.h, archive/shell_archive.h
+    pub static mut XLogArchiveLibrary: *mut c_char;
+    pub static mut arch_module_check_errdetail_string: *mut c_char;
+    pub fn shell_archive_init() -> *const ArchiveModule;
 
     /// libpq/auth.h. PostgreSQL calls it after the authentication, and before it reports the
     /// settings of the session to the client.
@@ -134,6 +151,14 @@ unsafe extern "C-unwind" {
     // executor/executor.h
     pub fn standard_ExecutorStart(query: *mut QueryDesc, flags: c_int);
     pub fn standard_ExecutorEnd(query: *mut QueryDesc);
+
+    /// fmgr.h
+    pub fn load_external_function(
+        file: *const c_char,
+        name: *const c_char,
+        must_exist: bool,
+        handle: *mut *mut c_void,
+    ) -> *mut c_void;
 
     /// storage/standby.h
     pub fn StandbyReleaseOldLocks(oldest: u32);

@@ -6,12 +6,14 @@
 //! - `damage` — received WAL that a standby cannot read
 //! - `first_segment` — completes the first segment of a timeline that was received in part
 //! - `segment_end` — received WAL that ends with a segment, within a record
+//! - `superseded` — keeps a former primary from archiving WAL after the fork
 //! - `timeline_end` — supplies the segment in which a timeline ends
 
 pub(super) mod damage;
 pub(super) mod first_segment;
 pub(super) mod receiver;
 pub(super) mod segment_end;
+pub(super) mod superseded;
 pub(super) mod timeline_end;
 pub(super) mod timelines;
 pub(super) mod wal_on_disk;

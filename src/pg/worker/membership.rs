@@ -4,7 +4,7 @@
 use crate::cluster::{PgRole, StateCopy};
 use crate::config::Config;
 use crate::pg::fence::{self, Marker};
-use crate::pg::internals::superseded_wal;
+use crate::pg::wal::superseded;
 use crate::pg::{facts, guc, shared};
 use crate::shmem::{Fence, FenceMode, NodeState};
 use crate::storage::Identity;
@@ -27,9 +27,9 @@ impl Worker {
         });
         // Nothing updates these any more.
         shared::worker_area().need_standbys(0);
-        superseded_wal::set_fork(None);
+        superseded::set_fork(None);
         if facts::role() == Some(PgRole::Primary) {
-            superseded_wal::release(super::promotion::archive_once);
+            superseded::release(super::promotion::archive_once);
         }
         let page = self.shared.page();
         if removed || page.fence().mode != FenceMode::Off {

@@ -6,10 +6,9 @@ use std::fs::File;
 
 use pgrx::pg_sys;
 
-use crate::pg::internals::superseded_wal;
 use crate::pg::internals::symbols::{XLogArchiveIsReadyOrDone, XLogArchiveNotify};
 use crate::pg::recovery::replay;
-use crate::pg::wal::{first_segment, timelines, wal_segment};
+use crate::pg::wal::{first_segment, superseded, timelines, wal_segment};
 use crate::pg::{facts, fence, guc, wait_events};
 use crate::timeline_history;
 
@@ -70,7 +69,7 @@ fn archive_complete_segments() {
     let earlier = (0..lsn / bytes).rev().map(|number| wal_segment::path(timeline, number * bytes));
     for path in earlier.take_while(|path| path.exists()) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if !superseded_wal::is_withheld(&name) {
+        if !superseded::is_withheld(&name) {
             archive_once(&name);
         }
     }

@@ -8,9 +8,8 @@ use crate::cluster::{ServerMessage, ServerReport, SlotReport, WalStatusRequest};
 use crate::config::Config;
 use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
-use crate::pg::internals::superseded_wal;
 use crate::pg::wal::segment_end::SegmentEnd;
-use crate::pg::wal::{receiver, timelines, wal_on_disk};
+use crate::pg::wal::{receiver, superseded, timelines, wal_on_disk};
 use crate::pg::{
     configuration, facts, sender, shared, slot_copies, slots, synchronous, wait_events,
 };
@@ -38,7 +37,7 @@ pub(super) struct Reconciliation {
     /// Settings that would make a failover fail are reported once. A server without standbys does
     /// not need them.
     has_warned: bool,
-    /// Whether [`superseded_wal::release`] has run since this server became the primary.
+    /// Whether [`superseded::release`] has run since this server became the primary.
     has_released_wal: bool,
     /// When to observe the server; 0: now.
     due_ns: u64,
@@ -164,14 +163,14 @@ impl Reconciliation {
         let Some(desired) = desired.filter(|_| server.is_primary()) else { return };
         let is_copy = desired.timeline_of_other == Some(server.timeline);
         let fork = if is_copy {
-            Some(superseded_wal::ALL_WAL)
+            Some(superseded::ALL_WAL)
         } else {
             desired.branch_lsns.get(&server.timeline).copied()
         };
-        superseded_wal::set_fork(fork.filter(|_| server.archives_wal));
+        superseded::set_fork(fork.filter(|_| server.archives_wal));
         let serves = self.wants_primary() && fork.is_none();
         if !std::mem::replace(&mut self.has_released_wal, serves) && serves {
-            superseded_wal::release(promotion::archive_once);
+            superseded::release(promotion::archive_once);
         }
     }
 

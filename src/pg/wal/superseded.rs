@@ -2,19 +2,17 @@
 //!
 //! Its shutdown, or `archive_timeout`, completes the segment in which the next timeline begins.
 //! PostgreSQL looks for a later timeline only when it runs out of WAL, so a standby that restores
-//! this segment replays past the fork, and cannot follow any more. So pgraft wraps `fopen()`, and
-//! marks such a segment as `.withheld` instead of `.ready`. It is archived after all if a later
-//! primary descends from it: by this server, or by ramd before a repair.
+//! this segment replays past the fork, and cannot follow any more. So the archiver marks
+//! such a segment as `.withheld` instead of `.ready`. It is archived after all if a later primary
+//! descends from it: by this server, or by ramd before a repair.
 
-use std::ffi::{CStr, CString, c_char};
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 
-use super::patch;
+use super::{timelines, wal_segment};
 use crate::cluster::WalPosition;
 use crate::lsn::Lsn;
-use crate::pg::wal::{timelines, wal_segment};
 use crate::pg::{facts, shared};
 use crate::wal_files::{WITHHELD, is_in_history, last_lsn, withheld};
 
@@ -22,13 +20,6 @@ use crate::wal_files::{WITHHELD, is_in_history, last_lsn, withheld};
 pub(in crate::pg) const ALL_WAL: u64 = 1;
 
 const STATUS: &str = "pg_wal/archive_status/";
-
-/// Must run in the postmaster, whose children inherit the wrapper.
-pub(in crate::pg) fn install() {
-    let risk = "a former primary may archive WAL of an abandoned timeline";
-    // SAFETY: the function has the signature of the original.
-    unsafe { patch::wrap(&[c"fopen", c"fopen64"], fopen as *const (), risk) };
-}
 
 /// Sets where the history of the primary leaves the timeline of this server.
 pub(in crate::pg) fn set_fork(fork: Option<u64>) {
@@ -67,19 +58,22 @@ fn mark(name: &str) -> String {
     format!("{STATUS}{name}{WITHHELD}")
 }
 
-/// PostgreSQL also calls this wrapper in critical sections, so it must not raise an error.
-unsafe extern "C-unwind" fn fopen(path: *const c_char, mode: *const c_char) -> *mut libc::FILE {
-    // SAFETY: all strings are null-terminated.
-    unsafe {
-        let other = if path.is_null() { None } else { substitute(CStr::from_ptr(path)) };
-        libc::fopen(other.as_deref().map_or(path, CStr::as_ptr), mode)
+/// Runs in the archiver before each file. Withholds the superseded segments that are ready, and
+/// returns whether there were any.
+pub(in crate::pg) fn withhold() -> bool {
+    let fork = shared::worker_area().superseded_lsn.load(SeqCst);
+    if fork == 0 {
+        return false;
     }
-}
-
-/// The mark to create instead of `path`.
-fn substitute(path: &CStr) -> Option<CString> {
-    let name = path.to_str().ok()?.strip_prefix(STATUS)?.strip_suffix(".ready")?;
-    let fork = shared::get().map(|_| shared::worker_area().superseded_lsn.load(SeqCst))?;
-    let is_superseded = fork != 0 && fork <= last_lsn(name, wal_segment::bytes())?;
-    is_superseded.then(|| CString::new(mark(name)).ok())?
+    let mut has_found = false;
+    for ready in fs::read_dir(STATUS).into_iter().flatten().flatten() {
+        let file = ready.file_name();
+        let Some(name) = file.to_str().and_then(|it| it.strip_suffix(".ready")) else { continue };
+        if last_lsn(name, wal_segment::bytes()).is_some_and(|last| fork <= last) {
+            has_found = true;
+            // If this fails, the next call finds the segment again.
+            let _ = fs::rename(ready.path(), mark(name));
+        }
+    }
+    has_found
 }
