@@ -159,7 +159,7 @@ fn postgresql_is_changed_only_in_the_known_places() {
         }
     }
     // `id` stands for the two resource managers of rows in database_copy.rs.
-    let known = "RM_DBASE_ID RM_STANDBY_ID RM_XLOG_ID SSL_read id mkdir recv";
+    let known = "RM_DBASE_ID RM_STANDBY_ID RM_XLOG_ID SSL_read id recv";
     assert_eq!(Vec::from_iter(wrapped).join(" "), known, "the functions that pgraft wraps");
 }
 

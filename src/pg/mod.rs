@@ -78,7 +78,6 @@ pub fn init() {
         postmaster::reload_errors::install();
         fence::install();
         backend::function_calls::install();
-        internals::lost_files::install();
         internals::orphaned_locks::install();
         recovery::replay::register();
         internals::startup::install();

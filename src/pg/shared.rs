@@ -14,7 +14,8 @@ use crate::shmem::{Fence, Freshness, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
 use super::internals::startup::{PromotionGuard, TargetRequests};
-use super::internals::{archive_gate, database_copy, lost_files, target_timeline};
+use super::internals::{archive_gate, database_copy, target_timeline};
+use super::postmaster::lost_files;
 use super::sender::MemberSenders;
 use super::synchronous::{self, Reached};
 use super::wal::{first_segment, timeline_end, timelines, wal_segment};

@@ -7,7 +7,7 @@ use std::{io, ptr, slice};
 use libc::{Elf64_Phdr, Elf64_Sym};
 
 /// Whether [`replace`] knows the relocations of this processor.
-pub const IS_SUPPORTED: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
+const IS_SUPPORTED: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
 
 const DT_PLTRELSZ: usize = 2;
 const DT_STRTAB: usize = 5;

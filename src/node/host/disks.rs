@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ pub struct Disks {
     /// The last check has failed, or has not ended.
     is_in_doubt: AtomicBool,
     has_passed: AtomicBool,
+    births: Mutex<tables::Births>,
 }
 
 /// Direct I/O needs aligned memory.
@@ -43,7 +45,15 @@ impl Disks {
     /// thread hangs is not read, because the caller would hang, too.
     pub(in crate::node) fn have_lost_tables(&self) -> bool {
         let due_ns = self.checked_ns.load(Relaxed) + 2 * INTERVAL.as_nanos() as u64;
-        now_boottime_ns() < due_ns && self.data.as_deref().is_some_and(tables::has_lost_directory)
+        now_boottime_ns() < due_ns && self.data.as_deref().is_some_and(|it| self.compare_tables(it))
+    }
+
+    fn compare_tables(&self, data: &Path) -> bool {
+        // If the other thread has the lock, it is doing the same.
+        if let Ok(mut births) = self.births.try_lock() {
+            births.compare(data);
+        }
+        tables::has_lost_directory(data)
     }
 
     /// Whether the disks have failed or hung since the last call.
@@ -54,11 +64,11 @@ impl Disks {
     /// Checks the disks until `stop` is closed.
     pub(in crate::node) fn watch(&self, main: &MainQueue, stop: &Receiver<()>) {
         let Some(data) = &self.data else { return };
-        let mut was_lost = false;
+        let mut was_lost = self.compare_tables(data);
         while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
             self.is_in_doubt.store(true, Relaxed);
             tables::record(data);
-            let is_lost = tables::has_lost_directory(data);
+            let is_lost = self.compare_tables(data);
             // `DROP TABLESPACE` empties the directory a moment before it removes the link.
             if std::mem::replace(&mut was_lost, is_lost) && is_lost {
                 main.push(ToMain::LostTables);

@@ -2,17 +2,23 @@
 //!
 //! A tablespace for temporary files may be empty after each reboot, which does no harm. So the file
 //! `pgraft.tablespaces` lists the OIDs of those that have had tables.
+//!
+//! The replay creates the directories that the WAL names, so a lost tablespace need not stay empty.
+//! Its directory then has another time of birth, which [`Births`] notes in a second file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, DirEntry};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use crate::storage::replace_file;
 
 const LIST: &str = "pgraft.tablespaces";
+/// The births of the directories that stand in for lost ones. Backups leave the file out.
+const STAND_INS: &str = "pgsql_tmp.pgraft_lost";
 
 /// Whether any directory is lost.
 pub fn has_lost_directory(data: &Path) -> bool {
@@ -25,8 +31,47 @@ pub fn lost_directories(data: &Path) -> impl Iterator<Item = PathBuf> {
     let is_database =
         |entry: &DirEntry| !fs::metadata(entry.path().join("PG_VERSION")).is_err_and(is_gone);
     let base = Some(data.join("base")).filter(|base| lacks(base, is_database));
+    let stand_ins = fs::read_to_string(data.join(STAND_INS)).unwrap_or_default();
+    let is_stand_in = move |directory: &Path| {
+        let mut births = stand_ins.lines().filter_map(|it| it.parse().ok());
+        births.any(|it| versions(directory).any(|version| birth(&version) == Some(it)))
+    };
     let tablespaces = with_tables(data).into_iter().map(|oid| tablespace(data, oid));
-    base.into_iter().chain(tablespaces.filter(|it| lacks(it, is_of_version)))
+    base.into_iter()
+        .chain(tablespaces.filter(move |it| lacks(it, is_of_version) || is_stand_in(it)))
+}
+
+/// The births of the directories in the tablespaces, as a running server has first seen them.
+#[derive(Debug, Default)]
+pub(super) struct Births(BTreeMap<PathBuf, Option<u128>>);
+
+impl Births {
+    /// Notes the directories that have replaced one with tables.
+    pub(super) fn compare(&mut self, data: &Path) {
+        let all = with_tables(data).into_iter().flat_map(|oid| versions(&tablespace(data, oid)));
+        // A server of another major version may use the same location.
+        let major = fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
+        let prefix = format!("PG_{}_", major.trim());
+        let own = all.filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
+        let stand_ins = own.filter_map(|it| {
+            let now = birth(&it);
+            let first = *self.0.entry(it.path()).or_insert(now);
+            now.filter(|_| now != first)
+        });
+        let text: String = stand_ins.map(|birth| format!("{birth}\n")).collect();
+        if !text.is_empty() {
+            write(data, STAND_INS, text);
+        }
+    }
+}
+
+/// `None` if the file system does not say.
+fn birth(entry: &DirEntry) -> Option<u128> {
+    Some(entry.metadata().ok()?.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos())
+}
+
+fn versions(tablespace: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    entries(tablespace.to_owned()).filter(is_of_version)
 }
 
 /// The tablespaces that exist and have had tables.
@@ -34,23 +79,27 @@ pub fn with_tables(data: &Path) -> BTreeSet<u32> {
     &listed(data) & &tablespaces(data).collect()
 }
 
-/// Updates the list. If that fails, the next call tries again.
+/// Updates the list.
 pub(super) fn record(data: &Path) {
     let before = listed(data);
     let has_tables = |oid: &u32| {
-        let versions = entries(tablespace(data, *oid)).filter(is_of_version);
-        let databases =
-            versions.flat_map(|it| entries(it.path())).filter(|it| oid_of(it).is_some());
+        let databases = versions(&tablespace(data, *oid))
+            .flat_map(|it| entries(it.path()))
+            .filter(|it| oid_of(it).is_some());
         // The names of temporary tables begin with a letter.
         databases.flat_map(|it| entries(it.path())).any(|it| oid_of(&it).is_some())
     };
     let now =
         BTreeSet::from_iter(tablespaces(data).filter(|it| before.contains(it) || has_tables(it)));
-    if !now.is_subset(&before)
-        && let Ok(model) = fs::metadata(data.join("PG_VERSION"))
-    {
-        let text: String = now.iter().map(|oid| format!("{oid}\n")).collect();
-        let _ = replace_file(&data.join(LIST), text, model.mode() & 0o777);
+    if !now.is_subset(&before) {
+        write(data, LIST, now.iter().map(|oid| format!("{oid}\n")).collect());
+    }
+}
+
+/// If this fails, the next check tries again.
+fn write(data: &Path, name: &str, text: String) {
+    if let Ok(model) = fs::metadata(data.join("PG_VERSION")) {
+        let _ = replace_file(&data.join(name), text, model.mode() & 0o777);
     }
 }
 
@@ -101,6 +150,34 @@ fn oid_of(entry: &DirEntry) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_that_the_replay_has_created_again_is_lost_until_the_disk_is_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, path) = (dir.path(), |name: &str| dir.path().join(name));
+        let create = |name| {
+            fs::create_dir_all(path(name).parent().unwrap()).unwrap();
+            fs::write(path(name), "18\n").unwrap();
+        };
+        ["PG_VERSION", "base/1/PG_VERSION", "pg_tblspc/9/PG_18_1/5/16400"]
+            .into_iter()
+            .for_each(create);
+        let mut births = Births::default();
+        record(data);
+        births.compare(data);
+        assert!(!has_lost_directory(data));
+        fs::rename(path("pg_tblspc/9"), path("disk")).unwrap();
+        // The clock of a file system advances only with each tick of the kernel.
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        create("pg_tblspc/9/PG_18_1/5/16401");
+        births.compare(data);
+        assert!(has_lost_directory(data));
+        Births::default().compare(data);
+        assert!(has_lost_directory(data), "after a restart");
+        fs::remove_dir_all(path("pg_tblspc/9")).unwrap();
+        fs::rename(path("disk"), path("pg_tblspc/9")).unwrap();
+        assert!(!has_lost_directory(data));
+    }
 
     #[test]
     fn an_empty_tablespace_is_lost_only_if_it_has_had_tables() {

@@ -17,10 +17,8 @@
 pub(super) mod archive_gate;
 pub(super) mod archiver;
 pub(super) mod database_copy;
-pub(super) mod lost_files;
 pub(super) mod numbers;
 pub(super) mod orphaned_locks;
-mod patch;
 mod redo;
 mod setting_hooks;
 pub(super) mod startup;

@@ -304,7 +304,7 @@ impl Worker {
                 }
             }
             ToMain::FlushLastCommit => flush::flush_last_commit(),
-            ToMain::LostTables => super::internals::lost_files::stop_standby(),
+            ToMain::LostTables => super::postmaster::lost_files::stop_standby(),
             ToMain::RequireWal(lsn) => super::fence::require_wal(lsn),
             ToMain::EndSessions => self.idle_sessions = IdleSessions::find(),
             ToMain::DesiredState(desired) => self.reconciliation.set_desired_state(*desired),
