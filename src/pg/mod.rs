@@ -70,6 +70,7 @@ pub fn init() {
     read::define();
     guc::define();
     shared::install_hooks();
+    recovery::replay::register();
     // Servers that pg_upgrade starts must not connect to the cluster. In these and in single-user
     // mode no worker could take the lease for which commits would wait.
     if !upgrading && is_server {
@@ -78,8 +79,6 @@ pub fn init() {
         postmaster::reload_errors::install();
         fence::install();
         backend::function_calls::install();
-        internals::orphaned_locks::install();
-        recovery::replay::register();
         internals::startup::install();
         internals::archiver::install();
         internals::streaming::install();

@@ -147,11 +147,14 @@ pub(super) fn fail_with_lost_files(directory: &Path) {
     report.set_hint(hint).report(PgLogLevel::FATAL);
 }
 
-/// FATAL: the files of a database may be outdated or missing after a rewind or a backup.
-pub(super) fn fail_with_copied_database() {
-    let hint = "Replace the data by a new copy. ramd does that by itself.";
+/// FATAL: the replay would leave the database with this OID with outdated or missing files.
+pub(super) fn fail_with_copied_database(database: &str) {
+    let detail = format!("The replay would damage the database with OID {database}.");
+    let hint = "Replace the data by a new copy. ramd does that by itself. If no other server has \
+                the data, see docs/decisions/lost-tables.md.";
     let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
-    ErrorReport::new(code, COPIED_DATABASE, "pgraft").set_hint(hint).report(PgLogLevel::FATAL);
+    let report = ErrorReport::new(code, COPIED_DATABASE, "pgraft").set_detail(detail);
+    report.set_hint(hint).report(PgLogLevel::FATAL);
 }
 
 /// WARNING with a detail.

@@ -14,8 +14,9 @@ use crate::shmem::{Fence, Freshness, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
 use super::internals::startup::{PromotionGuard, TargetRequests};
-use super::internals::{archive_gate, database_copy, target_timeline};
+use super::internals::{archive_gate, target_timeline};
 use super::postmaster::lost_files;
+use super::recovery::database_copy;
 use super::sender::MemberSenders;
 use super::synchronous::{self, Reached};
 use super::wal::{first_segment, timeline_end, timelines, wal_segment};
@@ -89,6 +90,8 @@ pub(super) struct WorkerArea {
     pub(super) target: TargetRequests,
     /// Whether the startup process has found a record to replay.
     pub(super) has_replay_begun: AtomicBool,
+    /// What the worker must search for the copy of a database.
+    pub(super) copy_search: database_copy::Rest,
     /// On a former primary, where the history of the present one leaves its timeline; otherwise 0.
     pub(super) superseded_lsn: AtomicU64,
     /// Whether the startup process ignores a manual promotion.
@@ -196,7 +199,7 @@ unsafe extern "C-unwind" fn create_areas() {
     fence::keep_standby();
     archive_gate::prepare();
     lost_files::check_start();
-    database_copy::prepare();
+    database_copy::check_start();
     if let Err(text) = timelines::remove_stray() {
         pgrx::log!("pgraft: {text}");
     }

@@ -42,9 +42,8 @@ pub const OWN_WAL: &str = "this standby has written WAL of its own";
 /// Why a server refuses to start, or ends its recovery. ramd copies it, too.
 pub const LOST_FILES: &str = "this server has lost a directory with tables";
 
-/// Why a server is not rewound, or ends the recovery after a rewind or a backup. ramd copies it.
-pub const COPIED_DATABASE: &str =
-    "a database was moved or cloned while this server did not follow the primary";
+/// Why a server is not rewound, or ends a recovery. ramd copies it.
+pub const COPIED_DATABASE: &str = "this server cannot replay that a database was moved or cloned";
 
 /// The name of a standby on its primary: of its replication slot, and its `application_name`.
 pub fn standby_name(node: NodeId) -> String {

@@ -16,10 +16,7 @@
 
 pub(super) mod archive_gate;
 pub(super) mod archiver;
-pub(super) mod database_copy;
 pub(super) mod numbers;
-pub(super) mod orphaned_locks;
-mod redo;
 mod setting_hooks;
 pub(super) mod startup;
 pub(super) mod streaming;

@@ -44,10 +44,6 @@ unsafe extern "C-unwind" {
     pub fn XLogArchiveNotify(xlog: *const c_char);
     pub fn XLogArchiveIsReadyOrDone(xlog: *const c_char) -> bool;
 
-    // access/xlogrecovery.h
-    pub static StandbyMode: bool;
-    pub static reachedConsistency: bool;
-
     // archive/archive_module.h, archive/shell_archive.h
     pub static mut XLogArchiveLibrary: *mut c_char;
     pub static mut arch_module_check_errdetail_string: *mut c_char;
@@ -159,9 +155,6 @@ unsafe extern "C-unwind" {
         must_exist: bool,
         handle: *mut *mut c_void,
     ) -> *mut c_void;
-
-    /// storage/standby.h
-    pub fn StandbyReleaseOldLocks(oldest: u32);
 
     /// tcop/utility.h
     pub fn standard_ProcessUtility(

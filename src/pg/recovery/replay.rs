@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use pgrx::pg_sys;
 
-use super::restore;
+use super::{database_copy, restore};
 use crate::archive::OwnWal;
 use crate::pg::internals::{archive_gate, startup};
 use crate::pg::shared;
@@ -35,9 +35,13 @@ pub(in crate::pg) fn has_begun() -> bool {
 
 #[pgrx::pg_guard]
 extern "C-unwind" fn begin() {
+    database_copy::check_replay();
     shared::worker_area().has_replay_begun.store(true, SeqCst);
     OwnWal::withdraw(&archive_gate::state());
-    startup::install_guard();
+    // SAFETY: set when the process starts.
+    if unsafe { pg_sys::IsUnderPostmaster } {
+        startup::install_guard();
+    }
     #[cfg(any(feature = "pg17", feature = "pg18"))]
     super::two_phase::remove_future_files();
 }

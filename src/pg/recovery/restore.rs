@@ -22,6 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[pgrx::pg_guard]
 pub(in crate::pg) extern "C-unwind" fn after_replay() {
+    // SAFETY: set when the process starts. Single-user mode has no worker.
+    if !unsafe { pg_sys::IsUnderPostmaster } {
+        return;
+    }
     quit_after_crash();
     // SAFETY: a variable of this process.
     timeline_end::for_prepared_transactions(facts::replayed().1, unsafe {

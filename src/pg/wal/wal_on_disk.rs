@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::c_int;
+use std::ops::Range;
 
 use pgrx::pg_sys;
 
@@ -27,6 +28,14 @@ pub(in crate::pg) fn end() -> Option<(u64, u32)> {
     // A segment is missing for a moment while `restore_command` replaces it.
     let again = unreplayed(&wal_segment::timelines());
     (again.last_key_value() == segments.last_key_value()).then_some((lsn, *timeline))
+}
+
+/// A part of the WAL of a timeline and its ancestors.
+pub(in crate::pg) fn of_timeline(timeline: u32, part: Range<u64>) -> Wal {
+    let earlier = timelines::history(timeline).into_iter().flatten().map(|it| it.timeline);
+    let all = earlier.chain([timeline]).collect();
+    let segments = segments_from((part.start, 0), &all).take_while(|(begin, _)| *begin < part.end);
+    wal(&segments.collect(), part.end)
 }
 
 fn has_segment(timeline: u32, begin: u64) -> bool {
@@ -88,13 +97,20 @@ pub(in crate::pg) fn keep_commits_of_site() {
     }
 }
 
-/// The segments from that of the replayed position on. Like PostgreSQL, this takes each one from
-/// the latest of these timelines that has it.
 fn unreplayed(timelines: &BTreeSet<u32>) -> Segments {
-    let ((lsn, mut timeline), bytes) = (facts::replayed(), wal_segment::bytes());
-    let find = |begin: u64| {
+    segments_from(facts::replayed(), timelines).collect()
+}
+
+/// The segments from that of a position on. Like PostgreSQL, this takes each one from the latest of
+/// these timelines that has it.
+fn segments_from(
+    (lsn, mut timeline): (u64, u32),
+    timelines: &BTreeSet<u32>,
+) -> impl Iterator<Item = (u64, u32)> {
+    let bytes = wal_segment::bytes();
+    let find = move |begin: u64| {
         timeline = *timelines.range(timeline..).rfind(|it| has_segment(**it, begin))?;
         Some((begin, timeline))
     };
-    (lsn / bytes..).map(|number| number * bytes).map_while(find).collect()
+    (lsn / bytes..).map(move |number| number * bytes).map_while(find)
 }

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int};
 use std::fs::File;
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::{ptr, slice};
@@ -41,6 +42,23 @@ impl Wal {
             }
             end
         })?
+    }
+
+    /// Passes each record to `take`, from the one at `lsn` on, until that breaks or the WAL ends.
+    pub(in crate::pg) fn try_for_each<T>(
+        &self,
+        lsn: u64,
+        mut take: impl FnMut(&pg_sys::DecodedXLogRecord) -> ControlFlow<T>,
+    ) -> ControlFlow<T> {
+        // SAFETY: as above. The decoded record is valid until the next one is read.
+        let flow = self.read(|reader| unsafe {
+            pg_sys::XLogBeginRead(reader, lsn);
+            while !pg_sys::XLogReadRecord(reader, &mut ptr::null_mut()).is_null() {
+                take(&*reader.record)?;
+            }
+            ControlFlow::Continue(())
+        });
+        flow.unwrap_or(ControlFlow::Continue(()))
     }
 
     /// Whether the record after one that ends at `lsn` is invalid, and not just incomplete.

@@ -183,6 +183,7 @@ struct Worker {
     stranding: Stranding,
     reserve: Reserve,
     archive: super::internals::archive_gate::Informer,
+    copy_search: super::recovery::database_copy::Follower,
     /// The HTTP server for metrics.
     endpoint: Endpoint,
     /// The data directory has the marker of a member, or needs none.
@@ -229,6 +230,7 @@ impl Worker {
             stranding: Stranding::default(),
             reserve: Reserve::default(),
             archive: Default::default(),
+            copy_search: Default::default(),
             endpoint: Endpoint::new(shared.page()),
             marked: false,
             broken: false,
@@ -261,6 +263,7 @@ impl Worker {
         self.stop_if_overdue();
         self.start_if_due();
         self.start_if_mounted();
+        self.copy_search.run();
         self.archive.run(self.reconciliation.awaited_promotion());
         self.reconcile();
         self.release.take_if(|release| release.run());
@@ -367,6 +370,7 @@ impl Worker {
             self.stranding.due_ns(),
             self.reserve.due_ns(),
             self.archive.due_ns(),
+            self.copy_search.due_ns(),
             self.endpoint.due_ns(),
             self.expiry.due_ns(),
         ];

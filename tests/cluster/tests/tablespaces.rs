@@ -1,7 +1,7 @@
 //! Clusters with a tablespace outside the data directories: failover, rewind and copy.
 
 use crate::layouts::{lose_slot, with_tablespace};
-use pgraft_cluster::check::{REPAIRED, SOON, await_did, await_value, equal, expect};
+use pgraft_cluster::check::{REPAIRED, SOON, await_did, await_log, await_value, equal, expect};
 use pgraft_cluster::{Cluster, Node, Options, Result, Stop, wait_for, with};
 
 fn write(node: &Node, rows: u32) -> Result<()> {
@@ -224,14 +224,17 @@ fn a_database_that_was_moved_or_copied_survives_a_crash_of_a_standby_and_a_rewin
         run("shop", "DROP TABLE t; CREATE TABLE t AS SELECT 2 a")?;
         write(primary, 1).and_then(|()| await_rows(cluster, 2, 1))?;
         cluster.node_mut(2).kill_all();
-        cluster.node_mut(2).start()?;
+        cluster.node_mut(2).spawn()?;
+        await_log(cluster.node(2), "The replay would damage the database")?;
+        let mut ramds = cluster.start_healthy("")?;
         await_rows(cluster, 2, 1)?;
         let has = |node: &Node, database, row| {
             equal(psql(node, database, "TABLE t")?.trim(), row, database)
         };
         has(cluster.node(2), "copy", "1").and(has(cluster.node(2), "shop", "2"))?;
+        // The third server must not have to replay these commands again.
+        cluster.node(3).session()?.run("CHECKPOINT")?;
 
-        let mut ramds = cluster.start_healthy("")?;
         // The database in which the second command runs, and whether that makes a copy necessary.
         for (command, changed, is_copied) in [
             ("CREATE DATABASE a TEMPLATE shop STRATEGY file_copy", "a", false),
@@ -250,6 +253,35 @@ fn a_database_that_was_moved_or_copied_survives_a_crash_of_a_standby_and_a_rewin
             equal(cluster.node(old).ramd_did("clone", "\"ok") > copies, is_copied, command)?;
         }
         cluster.nodes().iter().try_for_each(|node| has(node, "a", "3").and(has(node, "b", "2")))
+    });
+}
+
+/// The backup has no WAL of its own, so the standby gets the command only during its replay.
+#[test]
+fn a_backup_during_which_a_database_was_moved_does_not_become_a_standby() {
+    let postgresql = "allow_in_place_tablespaces = on".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::calm() };
+    with(Cluster::form_with_table("moved-in-backup", options), |cluster| {
+        cluster.node_mut(2).stop(Stop::Fast)?;
+        let (primary, standby) = (cluster.node(1), cluster.node(2));
+        let mut session = primary.session()?;
+        session.run("CREATE TABLESPACE space LOCATION ''")?;
+        session.run("CREATE DATABASE shop")?;
+        psql(primary, "shop", "CREATE TABLE t AS SELECT 1 a")?;
+        session.run("SELECT pg_backup_start('test', true)")?;
+        let shell = |script: &str| {
+            let data = [primary, standby].map(|it| it.data().to_string_lossy().into_owned());
+            primary.account.run("/bin/sh", &["-c", script, &data[0], &data[1]])
+        };
+        shell(r#"cp "$0"/global/pg_control "$1"/global && cp "$0"/pg_wal/0* "$1"/pg_wal"#)?;
+        session.run("ALTER DATABASE shop SET TABLESPACE space")?;
+        shell(r#"cd "$1" && rm -r base pg_tblspc && cp -r "$0"/base "$0"/pg_tblspc ."#)?;
+        let label = session.value("SELECT labelfile FROM pg_backup_stop()")?.unwrap_or_default();
+        standby.account.write_file(&standby.data().join("backup_label"), &label)?;
+        cluster.node_mut(2).spawn()?;
+        await_log(cluster.node(2), "a database was moved or cloned, so it stops")?;
+        let _ramds = cluster.start_healthy("")?;
+        equal(psql(cluster.node(2), "shop", "TABLE t")?.trim(), "1", "the row")
     });
 }
 

@@ -193,42 +193,6 @@ fn a_locked_standby_with_wal_that_the_primary_lacks_is_rewound() {
 }
 
 #[test]
-fn standbys_keep_only_the_prepared_locks_of_a_crashed_primary() {
-    const LOCKED: &str = "SELECT coalesce(string_agg(relation::regclass::text, ',' \
-        ORDER BY relation), 'none') FROM pg_locks WHERE mode = 'AccessExclusiveLock'";
-    let postgresql = "max_prepared_transactions = 2".to_owned();
-    let options = Options { failover: true, postgresql, ..Options::default() };
-    with(Cluster::form_with_table("locked-prepared", options), |cluster| {
-        let lock = |primary: &Node| -> Result<_> {
-            let mut session = primary.session()?;
-            let sql = "BEGIN; LOCK u; SELECT pg_logical_emit_message(false, 'test', '', true)";
-            session.run(sql)?;
-            Ok(session)
-        };
-        let mut ramds = cluster.start_healthy("")?;
-        let mut session = cluster.node(1).session()?;
-        session.run("CREATE TABLE u ()")?;
-        session.run("BEGIN; PREPARE TRANSACTION 'old'")?;
-        session.run("BEGIN; SAVEPOINT a; LOCK t; PREPARE TRANSACTION 'locking'")?;
-        cluster.node(1).change(&["node", "3", "--failover-priority", "0"])?;
-        let _lock = lock(cluster.node(1))?;
-        [2, 3].into_iter().try_for_each(|id| await_value(cluster.node(id), LOCKED, "t,u"))?;
-        cluster.kill_node(&mut ramds[0]);
-        await_value(cluster.node(3), LOCKED, "t")?;
-
-        // The same without a promotion, and without a prepared lock.
-        let primary = cluster.node(2);
-        primary.await_output(&["status"], "Writes OK on node2")?;
-        primary.session()?.run("COMMIT PREPARED 'locking'")?;
-        let mut session = lock(primary)?;
-        await_value(cluster.node(3), LOCKED, "u")?;
-        assert!(session.run("COPY (SELECT) TO PROGRAM 'kill -9 $PPID'").is_err());
-        await_value(primary, "SELECT (pg_log_standby_snapshot() IS NOT NULL)::text", "true")?;
-        await_value(cluster.node(3), LOCKED, "none")
-    });
-}
-
-#[test]
 fn a_manual_failover_reports_a_crash_in_its_promotion() {
     let postgresql = "recovery_end_command = 'mkdir crashed && kill -9 $PPID'".to_owned();
     let options = Options { failover: true, postgresql, ..Options::default() };
