@@ -135,32 +135,15 @@ fn unsafe_code_is_only_in_pg_shmem_and_sys() {
     assert_none("unsafe code outside src/pg, src/shmem and src/sys", found);
 }
 
-/// docs/decisions/internals.md has the reason for each exception. The lists may only shrink.
+/// docs/decisions/internals.md has the reasons.
 #[test]
-fn postgresql_is_changed_only_in_the_known_places() {
-    const RULES: [(&[&str], &[&str]); 4] = [
-        (&["imports"], &["src/pg/internals/patch.rs", "src/pg/read/input.rs"]),
-        (&["RmgrTable"], &["src/pg/internals/redo.rs"]),
-        (&["sigaction"], &["src/pg/internals/startup.rs"]),
-        (&["SIGRTMIN", "sigqueue", "libc::signal", "libc::system"], &[]),
-    ];
-    let mut found = Vec::new();
-    for (words, allowed) in RULES {
-        found.extend(places(words, |it| it.is_below(&["src/pg/"]) && !it.is_below(allowed)));
-    }
-    assert_none("PostgreSQL is changed in a new place", found);
-
-    let mut wrapped = BTreeSet::new();
-    for source in sources("src/pg") {
-        for call in ["patch::wrap(&[", "imports::replace(c", "redo::wrap("] {
-            let arguments = source.text.split(call).skip(1);
-            let first = |it: &str| it.split([',', ']']).next().map(|it| it.replace("c\"", "\""));
-            wrapped.extend(arguments.filter_map(first).map(|it| it.replace('"', "")));
-        }
-    }
-    // `id` stands for the two resource managers of rows in database_copy.rs.
-    let known = "RM_DBASE_ID RM_STANDBY_ID RM_XLOG_ID SSL_read id recv";
-    assert_eq!(Vec::from_iter(wrapped).join(" "), known, "the functions that pgraft wraps");
+fn the_running_postgresql_is_patched_only_for_fresh_reads() {
+    const PATCHES: [&str; 6] =
+        ["RmgrTable", "sigaction", "SIGRTMIN", "sigqueue", "libc::signal", "libc::system"];
+    let mut found = places(&PATCHES, |it| it.is_below(&["src/pg/"]));
+    let others = |it: &Source| it.is_below(&["src/pg/"]) && it.path != "src/pg/read/input.rs";
+    found.extend(places(&["imports"], others));
+    assert_none("the running PostgreSQL is patched", found);
 }
 
 #[test]

@@ -138,6 +138,14 @@ pub(super) fn fail_as_copy((message, hint): (String, String)) {
     report.set_detail("A copy of that server needs another port.").report(PgLogLevel::FATAL);
 }
 
+/// ERROR or FATAL: somebody has tried to promote a standby of the cluster.
+pub(super) fn refuse_promotion(level: PgLogLevel) {
+    let message = "cannot promote this server, because the cluster chooses its primary";
+    let hint = "Use \"pgraftctl switchover\", \"failover\" or \"site promote\".";
+    let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
+    ErrorReport::new(code, message, "pgraft").set_hint(hint).report(level);
+}
+
 /// FATAL: a directory has lost its contents.
 pub(super) fn fail_with_lost_files(directory: &Path) {
     let message = format!("{LOST_FILES}: \"{}\" is empty", directory.display());

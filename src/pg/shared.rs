@@ -13,10 +13,10 @@ use crate::pg::internals::symbols::SetLatch;
 use crate::shmem::{Fence, Freshness, SHMEM_BYTES_DEFAULT, Shared, StopDetector};
 
 use super::admin::AdminArea;
-use super::internals::startup::{PromotionGuard, TargetRequests};
+use super::internals::startup::TargetRequests;
 use super::internals::{archive_gate, target_timeline};
 use super::postmaster::lost_files;
-use super::recovery::database_copy;
+use super::recovery::{database_copy, manual_promotion};
 use super::sender::MemberSenders;
 use super::synchronous::{self, Reached};
 use super::wal::{first_segment, timeline_end, timelines, wal_segment};
@@ -94,8 +94,8 @@ pub(super) struct WorkerArea {
     pub(super) copy_search: database_copy::Rest,
     /// On a former primary, where the history of the present one leaves its timeline; otherwise 0.
     pub(super) superseded_lsn: AtomicU64,
-    /// Whether the startup process ignores a manual promotion.
-    pub(super) promotion: PromotionGuard,
+    /// Whether this standby may be promoted.
+    pub(super) promotion: manual_promotion::Permission,
     /// Notices that the machine was stopped.
     pub(super) stop_detector: StopDetector,
     /// The commands and the outcome of the admin worker in each lane.

@@ -4,6 +4,7 @@ use std::ffi::{c_int, c_void};
 
 use pgrx::pg_sys;
 
+use crate::pg::recovery::manual_promotion;
 use crate::pg::{fence, read, sender};
 
 static mut PREVIOUS: pg_sys::object_access_hook_type = None;
@@ -41,6 +42,7 @@ unsafe extern "C-unwind" fn on_access(
         read::before_reading();
     }
     match object.to_u32() {
+        pg_sys::F_PG_PROMOTE => manual_promotion::before_function(),
         pg_sys::F_PG_BACKUP_START => fence::before_backup(),
         pg_sys::F_PG_LOGICAL_SLOT_GET_CHANGES
         | pg_sys::F_PG_LOGICAL_SLOT_GET_BINARY_CHANGES

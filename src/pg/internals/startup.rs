@@ -3,9 +3,8 @@
 //! process carries it out when it reloads its configuration, in the hook of a setting.
 
 use std::cell::Cell;
-use std::ffi::{c_char, c_int, c_void};
-use std::ptr;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::SeqCst};
+use std::ffi::{c_char, c_void};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use pgrx::pg_sys::RecoveryTargetTimeLineGoal::RECOVERY_TARGET_TIMELINE_LATEST;
@@ -16,36 +15,6 @@ use crate::pg::{facts, shared, wait_events};
 
 /// The least time between two reloads that the worker causes.
 const PROMPT_EVERY: Duration = Duration::from_millis(100);
-
-/// In the startup process, PostgreSQL's own handler of SIGUSR2.
-static PROMOTE: AtomicUsize = AtomicUsize::new(0);
-
-/// Makes a standby of the cluster ignore `pg_ctl promote` and `pg_promote()`. The promoted server
-/// would be fenced, but would archive a timeline whose number the next primary may choose, too.
-#[repr(C)]
-pub(in crate::pg) struct PromotionGuard {
-    is_installed: AtomicBool,
-    forbids: AtomicBool,
-    has_ignored: AtomicBool,
-}
-
-impl PromotionGuard {
-    /// Forbids or allows promotions. The worker repeats this, because a startup process without a
-    /// record to replay has yet to install the guard.
-    pub(in crate::pg) fn set(&self, forbids: bool) {
-        self.forbids.store(forbids, SeqCst);
-        // SAFETY: reads a flag in shared memory.
-        if forbids && !self.is_installed.load(SeqCst) && unsafe { pg_sys::RecoveryInProgress() } {
-            prompt();
-        }
-        if self.has_ignored.swap(false, SeqCst) {
-            log::warn!(
-                "ignored a request to promote this server, because the cluster chooses its \
-                 primary; use pgraftctl switchover, failover or site promote"
-            );
-        }
-    }
-}
 
 /// The requests that concern the timeline which the recovery follows.
 #[repr(C)]
@@ -105,42 +74,6 @@ pub(in crate::pg) fn after_reload() {
     // SAFETY: a variable of this process.
     if unsafe { pg_sys::MyBackendType } == pg_sys::BackendType::B_STARTUP {
         shared::worker_area().target.apply();
-        install_guard();
-    }
-}
-
-/// Runs in the startup process, and makes [`guard_promotion`] its handler of SIGUSR2, which starts
-/// a promotion.
-pub(in crate::pg) fn install_guard() {
-    if shared::worker_area().promotion.is_installed.swap(true, SeqCst) {
-        return;
-    }
-    // SAFETY: zero bytes are a valid `sigaction`, and the handler stays loaded.
-    unsafe {
-        let mut action: libc::sigaction = std::mem::zeroed();
-        libc::sigaction(libc::SIGUSR2, ptr::null(), &mut action);
-        PROMOTE.store(action.sa_sigaction, SeqCst);
-        action.sa_sigaction = guard_promotion as *const () as usize;
-        libc::sigaction(libc::SIGUSR2, &action, ptr::null_mut());
-    }
-}
-
-/// Handles SIGUSR2: removes the file `promote` if a promotion is forbidden, and otherwise calls
-/// PostgreSQL's handler. That one uses `info` and `context` only if it has set `SA_SIGINFO`.
-extern "C" fn guard_promotion(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
-    type Handler = extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void);
-    let guard = &shared::worker_area().promotion;
-    // SAFETY: all calls are async-signal-safe. `PROMOTE` was a handler of this signal, and the
-    // working directory is the data directory.
-    unsafe {
-        if !guard.forbids.load(SeqCst) {
-            let promote = std::mem::transmute::<usize, Handler>(PROMOTE.load(SeqCst));
-            return promote(signal, info, context);
-        }
-        let errno = *libc::__errno_location();
-        libc::unlink(c"promote".as_ptr());
-        guard.has_ignored.store(true, SeqCst);
-        *libc::__errno_location() = errno;
     }
 }
 

@@ -9,7 +9,7 @@ use pgrx::pg_sys;
 
 use super::{database_copy, restore};
 use crate::archive::OwnWal;
-use crate::pg::internals::{archive_gate, startup};
+use crate::pg::internals::archive_gate;
 use crate::pg::shared;
 
 /// Far from the numbers that extensions have reserved in PostgreSQL's wiki, which begin at 129.
@@ -38,10 +38,6 @@ extern "C-unwind" fn begin() {
     database_copy::check_replay();
     shared::worker_area().has_replay_begun.store(true, SeqCst);
     OwnWal::withdraw(&archive_gate::state());
-    // SAFETY: set when the process starts.
-    if unsafe { pg_sys::IsUnderPostmaster } {
-        startup::install_guard();
-    }
     #[cfg(any(feature = "pg17", feature = "pg18"))]
     super::two_phase::remove_future_files();
 }

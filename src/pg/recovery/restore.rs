@@ -27,6 +27,7 @@ pub(in crate::pg) extern "C-unwind" fn after_replay() {
         return;
     }
     quit_after_crash();
+    super::manual_promotion::after_replay();
     // SAFETY: a variable of this process.
     timeline_end::for_prepared_transactions(facts::replayed().1, unsafe {
         pg_sys::recoveryTargetTLI

@@ -337,7 +337,7 @@ impl Worker {
         match (&self.runtime, &self.config) {
             (Some(runtime), Some(config)) => self.reconciliation.run(config, runtime),
             _ => {
-                shared::worker_area().promotion.set(false);
+                shared::worker_area().promotion.forbid(false);
                 self.reconciliation = Reconciliation::default();
             }
         }

@@ -9,7 +9,7 @@ use pgrx::pg_sys;
 use crate::pg::internals::symbols::{XLogArchiveIsReadyOrDone, XLogArchiveNotify};
 use crate::pg::recovery::replay;
 use crate::pg::wal::{first_segment, superseded, timelines, wal_segment};
-use crate::pg::{facts, fence, guc, wait_events};
+use crate::pg::{facts, fence, guc, shared, wait_events};
 use crate::timeline_history;
 
 /// Requests the promotion of this standby to `timeline`.
@@ -24,6 +24,7 @@ pub(super) fn request(timeline: u32) -> Result<(), String> {
     if let Err(error) = wal_segment::hand_over(timeline) {
         log::debug!("could not rename a WAL segment, so PostgreSQL removes it: {error}");
     }
+    shared::worker_area().promotion.note_request();
     let path = guc::data_directory().join("promote");
     File::create(&path)
         .map_err(|error| format!("could not create file \"{}\": {error}", path.display()))?;

@@ -114,7 +114,7 @@ impl Reconciliation {
     /// Observes the server and carries out the plan for it, if that is due.
     pub(super) fn run(&mut self, config: &Config, node: &NodeHandle) {
         let forbids = self.reconciler.desired_state().is_some_and(DesiredState::forbids_promotion);
-        shared::worker_area().promotion.set(forbids && config.integration_enabled);
+        shared::worker_area().promotion.forbid(forbids && config.integration_enabled);
         let outcome = self.admin_worker.as_ref().and_then(AdminProcess::outcome);
         let checked = self.check.as_mut().and_then(Check::outcome);
         self.check.take_if(|_| checked.is_some());

@@ -49,6 +49,22 @@ fn standbys_ignore_the_timeline_of_a_manual_promotion_in_the_archive() {
 }
 
 #[test]
+fn pg_ctl_promote_restarts_a_standby_and_begins_no_timeline() {
+    with(formed("foreign-pg-ctl"), |cluster| {
+        let history = cluster.make_folder("archive")?.join(HISTORY);
+        let (_ramds, standby) = (cluster.start_healthy("")?, cluster.node(2));
+        standby
+            .run_program("pg_ctl", &["promote", "-W", "-D", &standby.data().to_string_lossy()])?;
+        await_log(standby, "cannot promote this server, because the cluster chooses its primary")?;
+        cluster.node(1).session()?.run("INSERT INTO t VALUES (1)")?;
+        await_value(standby, "TABLE t", "1")?;
+        cluster.node(1).await_healthy_cluster()?;
+        equal(history.exists(), false, "a history file in the archive")?;
+        equal(["rewind", "clone"].map(|it| standby.ramd_did(it, "")), [0, 0], "repairs")
+    });
+}
+
+#[test]
 fn a_failover_skips_an_archived_timeline_although_the_archive_hangs() {
     with(formed("foreign-hangs"), |cluster| {
         let history = cluster.make_folder("archive")?.join(HISTORY);

@@ -106,16 +106,14 @@ fn alone() -> Options {
 }
 
 #[test]
-fn a_manual_promotion_is_ignored_at_both_sites() {
+fn a_manual_promotion_is_refused_at_both_sites() {
     with_sites("ignored", Options::default(), |east, west| {
         let leader = west.leader()?;
         for node in
             [east.cluster.node(2), west.cluster.node(leader), west.cluster.node(leader % 3 + 1)]
         {
-            let is_promoted = node.session()?.is_true("SELECT pg_promote(true, 1)")?;
-            equal(is_promoted, false, "the result of pg_promote()")?;
-            let is_logged = || Ok(node.log_tail(50).contains("ignored a request").then_some(()));
-            wait_for("the log has the reason", SOON, is_logged)?;
+            let answer = format!("{:?}", node.session()?.run("SELECT pg_promote(true, 1)"));
+            expect(answer.contains("the cluster chooses its primary"), || answer.clone())?;
         }
         east.write(1)?;
         west.has("1")?;
