@@ -11,7 +11,7 @@ DO $$ BEGIN
     END IF;
 END $$;
 ALTER ROLE pgraft LOGIN REPLICATION;
-GRANT pg_monitor, pg_checkpoint TO pgraft WITH INHERIT TRUE;
+GRANT pg_monitor, pg_checkpoint, pg_use_reserved_connections TO pgraft WITH INHERIT TRUE;
 DO $$ DECLARE
     place text := coalesce(
         (SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'pgraft'),

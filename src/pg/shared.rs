@@ -74,12 +74,6 @@ pub(super) struct WorkerArea {
     pub(super) unawaited_lsn: AtomicU64,
     /// Since when commits have not passed the fence, if this server is no standby; otherwise 0.
     pub(super) fenced_since_ns: AtomicU64,
-    /// Whether logins must leave some connections to ramd.
-    pub(super) keeps_reserve: AtomicBool,
-    /// The OID of ramd's database, once a login has seen that it has a `CONNECTION LIMIT`.
-    pub(super) limited_database: AtomicU32,
-    /// The `CONNECTION LIMIT` of that database at the last login.
-    pub(super) database_limit: AtomicI32,
     /// How recent this server is, for `pgraft.read`.
     pub(super) freshness: Freshness,
     /// The WAL senders that serve members.

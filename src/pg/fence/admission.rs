@@ -204,22 +204,21 @@ extern "C-unwind" fn admit() {
 }
 
 /// A session that is neither held nor exempt.
-pub(super) struct Session {
-    pub(super) pid: i32,
+struct Session {
+    pid: i32,
     /// Its wait event.
-    pub(super) event: u32,
-    pub(super) database: pg_sys::Oid,
+    event: u32,
     is_in_transaction: bool,
 }
 
 impl Session {
-    pub(super) fn is_idle(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.event == pg_sys::WaitEventClient::WAIT_EVENT_CLIENT_READ && !self.is_in_transaction
     }
 }
 
 /// Any thread may call this.
-pub(super) fn ordinary_sessions() -> impl Iterator<Item = Session> {
+fn ordinary_sessions() -> impl Iterator<Item = Session> {
     // SAFETY: the entries stay in shared memory, and each number is read as one.
     wait_events::of_backends().filter_map(|(process, event)| unsafe {
         let state = state(process.offset_from((*pg_sys::ProcGlobal).allProcs) as usize)?;
@@ -228,7 +227,7 @@ pub(super) fn ordinary_sessions() -> impl Iterator<Item = Session> {
         let has_logged_in = database != pg_sys::InvalidOid;
         let pid = (&raw const (*process).pid).read_volatile();
         let is_in_transaction = (&raw const (*process).vxid.lxid).read_volatile() != 0;
-        let session = Session { pid, event, database, is_in_transaction };
+        let session = Session { pid, event, is_in_transaction };
         (has_logged_in && pid > 0 && state.load(SeqCst) == ORDINARY).then_some(session)
     })
 }

@@ -33,7 +33,6 @@ pub(in crate::pg) fn trusted_name() -> String {
 }
 
 /// Runs before the commit of a session's first transaction, which precedes that of the triggers.
-/// It also refuses other clients than ramd if they would use its reserve of connections.
 #[cold]
 #[pgrx::pg_guard]
 pub(super) extern "C-unwind" fn before_triggers() {
@@ -44,10 +43,8 @@ pub(super) extern "C-unwind" fn before_triggers() {
         if release::is_ours(&client) {
             allow_idling();
         }
-        let is_ramd = client == "ramd";
-        super::reserve::publish_limit(is_ramd);
-        if !is_ramd {
-            return super::reserve::check_login();
+        if client != "ramd" {
+            return;
         }
         LOGIN_OF_RAMD.store(message_start(), Relaxed);
         if pg_sys::MyDatabaseHasLoginEventTriggers && synchronous::lacks_standbys() {

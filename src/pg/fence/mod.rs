@@ -28,7 +28,7 @@
 //! - `stranded` — clients of a primary that is cut off
 //! - `standbys` — the wait for standbys
 //! - `names` — the setting that names them, which only the running server of a member has
-//! - `login`, `reserve` — the logins of ramd during that wait
+//! - `login`, `blockers` — the logins of ramd and of standbys during that wait
 //! - `subscription` — the same wait before a subscription reports to its publisher
 //! - `foreign` — the check before commits on other servers
 //! - `marker` — the file that closes the fence at the start of the server
@@ -36,6 +36,7 @@
 //! - `recovery` — the files that keep a standby from writing WAL of its own
 
 mod admission;
+mod blockers;
 mod brake;
 mod closed;
 mod commit;
@@ -47,7 +48,6 @@ mod marker;
 pub(super) mod names;
 mod recovery;
 mod refusal;
-mod reserve;
 mod session;
 mod standbys;
 mod stranded;
@@ -57,11 +57,11 @@ mod utility;
 pub(super) use admission::{
     exempt_session, idle_sessions, is_drained, session_bytes, set_session_area,
 };
+pub(super) use blockers::Blockers;
 pub(super) use label::{Label, allow_start, before_backup};
 pub(super) use login::trusted_name;
 pub(super) use marker::{Marker, has_left, mode_at_start};
 pub(super) use recovery::{forget_standby, keep_standby, mark_standby, require_wal};
-pub(super) use reserve::Reserve;
 pub(super) use stranded::Stranding;
 
 use std::ffi::c_void;

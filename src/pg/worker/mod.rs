@@ -55,7 +55,7 @@ use crate::shmem::{FenceMode, Limiter, RequestServer, Shared};
 use crate::storage::Claim;
 use crate::sys;
 
-use super::fence::{Reserve, Stranding};
+use super::fence::{Blockers, Stranding};
 use super::{facts, memory, shared};
 use reconcile::Reconciliation;
 use release::Release;
@@ -181,7 +181,7 @@ struct Worker {
     /// The sessions that a former primary has yet to end.
     idle_sessions: IdleSessions,
     stranding: Stranding,
-    reserve: Reserve,
+    blockers: Blockers,
     archive: super::internals::archive_gate::Informer,
     copy_search: super::recovery::database_copy::Follower,
     /// The HTTP server for metrics.
@@ -228,7 +228,7 @@ impl Worker {
             release: None,
             idle_sessions: IdleSessions::default(),
             stranding: Stranding::default(),
-            reserve: Reserve::default(),
+            blockers: Blockers::default(),
             archive: Default::default(),
             copy_search: Default::default(),
             endpoint: Endpoint::new(shared.page()),
@@ -269,7 +269,7 @@ impl Worker {
         self.release.take_if(|release| release.run());
         self.idle_sessions.end_some();
         self.stranding.run();
-        self.reserve.run();
+        self.blockers.run();
         self.keep_endpoint();
         self.warn_of_expiry();
         !self.broken
@@ -368,7 +368,7 @@ impl Worker {
             self.release.as_ref().map(Release::due_ns),
             self.idle_sessions.due_ns(),
             self.stranding.due_ns(),
-            self.reserve.due_ns(),
+            self.blockers.due_ns(),
             self.archive.due_ns(),
             self.copy_search.due_ns(),
             self.endpoint.due_ns(),

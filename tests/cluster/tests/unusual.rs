@@ -326,32 +326,23 @@ fn create_slots_behind_a_waiting_commit(name: &str, setting: &str) {
 
 #[test]
 fn waiting_commits_leave_ramd_the_connections_to_make_their_standby() {
-    repair_behind_waiting_commits("login-full", -1);
-}
-
-#[test]
-fn waiting_commits_leave_ramd_a_part_of_the_connection_limit_of_its_database() {
-    repair_behind_waiting_commits("login-limit", 20);
-}
-
-fn repair_behind_waiting_commits(name: &str, limit: i32) {
-    with(with_both_standbys(name), |cluster| {
+    with(with_both_standbys("login-full"), |cluster| {
         let mut session = cluster.node(1).session()?;
         session.run(&include_str!("../../../conf/role.sql").replace("{password}", "unused"))?;
-        session.run(&format!("ALTER DATABASE postgres CONNECTION LIMIT {limit}"))?;
+        session.run("CREATE ROLE app LOGIN; GRANT INSERT ON t TO app")?;
         let mut ramds = cluster.start_healthy("postgresql_user = pgraft")?;
         cluster.kill_node(&mut ramds[0]);
         let is_primary = |id: &u32| cluster.node(*id).log().contains("archive recovery complete");
         let new = cluster
             .node(wait_for("a promotion", SOON, || Ok([2, 3].into_iter().find(is_primary)))?);
-        // It takes each connection that it can get, also as a superuser.
+        // It takes each connection that it can get.
         let fill = || loop {
-            match new.application() {
+            match Session::connect_at(&new.place.host, new.place.pg_port, "app", "postgres") {
                 Ok(mut it) => drop(std::thread::spawn(move || it.run("INSERT INTO t VALUES (1)"))),
                 Err(failure) => break failure.to_string(),
             }
         };
-        wait_for("a reserve", SOON, || Ok(fill().contains("reserved for ramd").then_some(())))?;
+        wait_for("a reserve", SOON, || Ok(fill().contains("pg_use_reserved").then_some(())))?;
         ramds[0] = cluster.node(1).start_ramd()?;
         new.await_healthy_cluster()?;
         await_did(cluster.node(1), "rewind", "ok")
