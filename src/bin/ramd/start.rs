@@ -26,7 +26,6 @@ use crate::base::logging;
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
 use crate::cli::options::Options;
-use crate::observe::abandoned;
 use crate::observe::monitor::Monitor;
 use crate::observe::server::Server;
 use crate::{api, validate};
@@ -98,7 +97,6 @@ pub fn run(options: &Options) -> Result<()> {
     stand_in::start(&daemon)?;
     hooks::start(&daemon, &monitor)?;
     unarchived::start(&daemon, &monitor)?;
-    abandoned::start(&daemon, &monitor)?;
     archived_timelines::start(&daemon, &monitor)?;
     site::watch::start(&daemon, &monitor)?;
     site::restart_check::start(&daemon, &monitor)?;

@@ -1,4 +1,6 @@
-//! Records the last timeline in the WAL archive if it is later than the primary's, as after a test
+//! The thread that searches the WAL archive for timelines. On a primary, it runs [`abandoned`].
+//!
+//! On a standby, it records the last timeline if that is later than the primary's, as after a test
 //! restore. A failover does not wait for a slow archive, but must not use such a number again.
 
 use std::thread::sleep;
@@ -12,6 +14,7 @@ use pgraft::timeline_history::ARCHIVED_FILE;
 use crate::base::daemon::Daemon;
 use crate::base::error::Result;
 use crate::base::{files, threads};
+use crate::observe::abandoned;
 use crate::observe::archive::{self, Search};
 use crate::observe::monitor::Monitor;
 use crate::observe::server::Server;
@@ -24,9 +27,13 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
     let (daemon, monitor) = (daemon.clone(), monitor.clone());
     threads::spawn("ramd histories", move || {
         let mut last: Option<(u32, Instant)> = None;
-        while !daemon.is_exiting() {
+        let mut watch = abandoned::Watch::default();
+        for round in (1_u64..).take_while(|_| !daemon.is_exiting()) {
             let interval = daemon.settings.retry_interval;
             sleep(interval);
+            if round.is_multiple_of(3) {
+                watch.run(&daemon, &monitor);
+            }
             let Some(timeline) = followed_timeline(&monitor) else { continue };
             if last.is_none_or(|(of, when)| of != timeline || when.elapsed() >= interval * 20) {
                 if let Err(error) = update(&daemon, &monitor, timeline) {
