@@ -36,6 +36,35 @@ fn leave(node: &Node) -> Result<String> {
 }
 
 #[test]
+fn a_reload_replaces_the_archive_command_by_a_library_and_back() {
+    with(formed("archive-library", 1), |cluster| {
+        let [of_command, of_library] = ["archive", "library"].map(|it| cluster.make_folder(it));
+        let (of_command, of_library, node) = (of_command?, of_library?, cluster.node(1));
+        await_file(&of_command.join(complete(node)?))?;
+        let shown = "SELECT current_setting('archive_library') || \
+                     left(current_setting('archive_command'), 4)";
+        await_value(node, shown, "test")?;
+        let mut session = node.session()?;
+        session.run("LOAD 'basic_archive'")?;
+        let directory = format!("SET basic_archive.archive_directory = '{}'", of_library.display());
+        for change in
+            [&directory, "SET archive_command = ''", "SET archive_library = basic_archive"]
+        {
+            session.run(&format!("ALTER SYSTEM {change}"))?;
+        }
+        node.reload();
+        await_value(node, shown, "basic_archive")?;
+        await_file(&of_library.join(complete(node)?))?;
+        for name in ["archive_command", "archive_library"] {
+            session.run(&format!("ALTER SYSTEM RESET {name}"))?;
+        }
+        node.reload();
+        await_value(node, shown, "test")?;
+        await_file(&of_command.join(complete(node)?))
+    });
+}
+
+#[test]
 fn the_next_primary_archives_what_a_lost_one_has_not() {
     with(formed("archive-inherited", 3), |cluster| {
         let (archive, mut ramds) = (cluster.make_folder("archive")?, cluster.start_healthy("")?);
