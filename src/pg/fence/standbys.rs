@@ -10,7 +10,6 @@
 //!
 //! With `max_loss`, this is the only wait, and it also ends while the standbys are recent enough.
 
-use std::ffi::c_int;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use pgrx::pg_sys;

@@ -32,7 +32,8 @@ pub(in crate::pg) fn install() {
         let command = setting_hooks::claim("archive_command");
         COMMAND = command.variable.replace(NO_COMMAND);
         command.variable = &raw mut COMMAND;
-        (command.assign_hook, command.show_hook) = (Some(assign_command), Some(show_command));
+        command.assign_hook = Some(assign_command);
+        command.show_hook = Some(show_command);
 
         let library = setting_hooks::claim("archive_library");
         LIBRARY = library.variable.replace(c"pgraft".as_ptr().cast_mut());
