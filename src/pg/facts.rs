@@ -224,6 +224,11 @@ pub(super) fn client_socket() -> Option<pg_sys::pgsocket> {
     unsafe { pg_sys::MyProcPort.cast::<pg_sys::pgsocket>().as_ref().copied() }
 }
 
+/// The timeline that this server writes or replays.
+pub(super) fn timeline() -> u32 {
+    if role() == Some(PgRole::Primary) { flushed().1 } else { replayed().1 }
+}
+
 /// Whether the data directory asks for a standby or a restore.
 pub(super) fn is_to_recover() -> bool {
     ["standby.signal", "recovery.signal"].iter().any(|it| guc::data_directory().join(it).exists())

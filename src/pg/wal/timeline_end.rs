@@ -2,34 +2,47 @@
 //!
 //! After a rewind, with WAL from the archive, or after a promotion that has renamed the file for the
 //! archive, a server may have that WAL only in the first segment of a later timeline. The replay
-//! knows that, but two other readers do not (tests/upstream):
+//! knows that, but other readers do not (tests/upstream):
 //!
 //! - A WAL sender reads the file of the very next timeline, so its standby never catches up.
 //! - The record of a prepared transaction is not found, so the recovery can never end.
+//! - The WAL summarizer fails for ever if the earlier file exists, but is incomplete. The server then
+//!   keeps all WAL, and its promotion waits for the summaries.
 //!
 //! So pgraft creates the file that a standby would have received, before these readers need it.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use pgrx::pg_sys;
 
 use super::{timelines, wal_segment};
-use crate::cluster::{PgRole, Switch};
+use crate::cluster::Switch;
 use crate::pg::facts;
 use crate::wal_files::{is_complete, status_file};
 
 /// Runs when a WAL sender starts. It needs the timelines that begin and end in the same segment.
 pub(in crate::pg) fn for_sender() {
-    let is_primary = facts::role() == Some(PgRole::Primary);
-    let (_, timeline) = if is_primary { facts::flushed() } else { facts::replayed() };
+    let timeline = facts::timeline();
     let history = timelines::history(timeline).unwrap_or_default();
     for pair in history.windows(2) {
         let is_short = pair[0].ends / wal_segment::bytes() == pair[1].ends / wal_segment::bytes();
         if is_short && !wal_segment::path(pair[1].timeline, pair[1].ends).exists() {
             supply(pair[1], &history, timeline);
         }
+    }
+}
+
+/// Runs in the worker, and acts once on each timeline.
+pub(in crate::pg) fn for_summarizer() {
+    thread_local!(static LAST: Cell<u32> = const { Cell::new(0) });
+    let timeline = facts::timeline();
+    if facts::setting_named(c"summarize_wal") == "on" && LAST.replace(timeline) != timeline {
+        let history = timelines::history(timeline).unwrap_or_default();
+        let ends = history.iter().filter(|it| wal_segment::path(it.timeline, it.ends).exists());
+        ends.for_each(|end| supply(*end, &history, timeline));
     }
 }
 
@@ -69,7 +82,7 @@ fn fill(path: &Path, source: &Path, bytes: u64) -> io::Result<()> {
 
 fn create(path: &Path, source: &Path, bytes: u64) -> io::Result<()> {
     // PostgreSQL removes files with this prefix after a crash.
-    let new: PathBuf = path.with_file_name(format!("xlogtemp.pgraft.{}", std::process::id()));
+    let new = path.with_file_name(format!("xlogtemp.pgraft.{}", std::process::id()));
     // PostgreSQL may use the file again for new WAL, and expects that it has its disk space.
     let result = File::create(&new)
         .and_then(|file| crate::sys::allocate(&file, wal_segment::bytes()))

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind::NotFound};
 use std::path::{Path, PathBuf};
 
-use crate::cluster::{PgRole, Switch};
+use crate::cluster::Switch;
 use crate::storage::replace_data_file;
 use crate::timeline_history;
 use crate::wal_files::read_history as read;
@@ -38,8 +38,7 @@ pub(in crate::pg) fn with_history() -> Vec<u32> {
 /// as by a job that deletes old files. A failover and the next recovery need it.
 pub(in crate::pg) fn keep_own() {
     thread_local!(static KEPT: RefCell<Option<(u32, String)>> = const { RefCell::new(None) });
-    let is_primary = facts::role() == Some(PgRole::Primary);
-    let (_, timeline) = if is_primary { facts::flushed() } else { facts::replayed() };
+    let timeline = facts::timeline();
     let path = path(timeline);
     KEPT.with_borrow_mut(|kept| match (read(&path), &kept) {
         (Ok(text), _) => *kept = Some((timeline, text)),

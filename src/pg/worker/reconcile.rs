@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::node::NodeHandle;
 use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::wal::segment_end::SegmentEnd;
-use crate::pg::wal::{receiver, superseded, timelines, wal_on_disk};
+use crate::pg::wal::{receiver, superseded, timeline_end, timelines, wal_on_disk};
 use crate::pg::{
     configuration, facts, sender, shared, slot_copies, slots, synchronous, wait_events,
 };
@@ -142,6 +142,7 @@ impl Reconciliation {
             self.files = configuration::files();
         }
         timelines::keep_own();
+        timeline_end::for_summarizer();
         let mut server = observe::server(config, admin_worker, &self.files);
         server.shared.checked = checked;
         if server.recovery.is_consistent {
