@@ -24,6 +24,7 @@ NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 .PHONY: test test-all test-release test-fast test-units test-simulation test-seeds test-promises
 .PHONY: test-cluster test-versions test-sql test-packages test-pgrx test-migration test-images
 .PHONY: test-pools test-losses test-times test-turn test-bugs test-extensions packages-to-test
+.PHONY: test-upstream
 .PHONY: simulate simulate-bugs mutants fuzz corpus site demo chaos soak bench bench-patroni bench-drivers
 .PHONY: lint clean help
 
@@ -142,7 +143,7 @@ test: test-fast test-promises
 
 # Needs root, and installs what the tests need.
 test-all: test-fast test-seeds test-bugs test-cluster test-versions test-packages test-pgrx \
-	test-extensions test-migration test-images test-pools
+	test-extensions test-upstream test-migration test-images test-pools
 	@echo "All tests have passed."
 
 # The same with more repetitions and larger databases, and all cluster tests on each version of
@@ -286,6 +287,9 @@ PACKAGES = $(TARGET)/test-packages
 test-packages: packages-to-test
 	@tests/packages/run '$(PACKAGES)/$(FROM)' '$(PACKAGES)/new'
 
+test-upstream:
+	@tests/upstream/run "$$('$(DEV_PG_CONFIG)' --bindir)"
+
 # Runs five extensions from Debian beside pgraft, in the same containers.
 test-extensions: packages-to-test
 	@tests/packages/run '$(PACKAGES)/$(FROM)' '$(PACKAGES)/new' extensions
@@ -405,7 +409,7 @@ bench-drivers:
 
 # The last check uses the profile of test clusters to share the PostgreSQL bindings with them.
 SHELL_SCRIPTS = .ci/run conf/pgraft-generator \
-	$(addprefix tests/packages/,run extensions.sh takeover.sh thorough.sh)
+	$(addprefix tests/packages/,run extensions.sh takeover.sh thorough.sh) $(wildcard tests/upstream/*)
 lint:
 	cargo fmt --all --check
 	@command -v shellcheck >/dev/null || .ci/need-packages shellcheck
@@ -441,6 +445,7 @@ help:
 	@echo "make test-versions    run some of them on PostgreSQL 17 and 19"
 	@echo "make test-sql         run tests/sql by pg_regress; UPDATE_EXPECT=1 accepts new output"
 	@echo "make test-packages    install the packages on three Debian servers in containers"
+	@echo "make test-upstream    reproduce the faults of PostgreSQL that pgraft works around"
 	@echo "make test-extensions  run TimescaleDB, PostGIS, pgvector, pg_cron and pgaudit beside pgraft"
 	@echo "make test-pgrx        install pgraft by cargo pgrx"
 	@echo "make test-migration   migrate clusters from repmgr and Patroni, and run pg_upgrade"
