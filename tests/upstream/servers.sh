@@ -6,7 +6,11 @@ PATH=${PGBIN:?must name the directory of postgres}:$PATH
 WORK=$(mktemp -d)
 export PGHOST=$WORK PGDATABASE=postgres PGUSER=postgres
 SERVERS=()
-trap 'for n in "${SERVERS[@]}"; do crash "$n" 2>/dev/null || true; done; rm -rf "$WORK"' EXIT
+clean_up() {
+    for n in "${SERVERS[@]}"; do crash "$n" 2>/dev/null || true; done
+    rm -rf "$WORK"
+}
+trap clean_up EXIT
 mkdir "$WORK/archive"
 cd "$WORK"
 

@@ -1,5 +1,5 @@
-//! Ends the sessions that keep a standby from connecting while commits wait for it. A waiting commit
-//! keeps its locks, even after its client has gone, so nothing else would end that deadlock.
+//! Ends the sessions that keep a standby from connecting while commits wait for it. A waiting
+//! commit keeps its locks, even after its client has gone, so nothing else would end that deadlock.
 
 use std::ptr::null_mut;
 

@@ -98,8 +98,8 @@ extern "C-unwind" fn check_settings() {
     }
 }
 
-/// PostgreSQL asks before each file. After `false` it looks at the marks again, whereas a failure to
-/// archive would delay a shutdown by two seconds.
+/// PostgreSQL asks before each file. After `false` it looks at the marks again, whereas a failure
+/// to archive would delay a shutdown by two seconds.
 unsafe extern "C-unwind" fn is_configured(state: *mut c_void) -> bool {
     check_settings();
     // SAFETY: the module is loaded, and gets its state. The archiver has a latch.
@@ -125,10 +125,13 @@ unsafe extern "C-unwind" fn archive_file(
     path: *const c_char,
 ) -> bool {
     // SAFETY: the module is loaded, and gets the arguments unchanged.
-    unsafe { (*MODULE).archive_file.is_some_and(|it| with_command(|| it(state, name, path))) }
+    unsafe {
+        !CStr::from_ptr(name).to_str().is_ok_and(superseded::is_superseded)
+            && (*MODULE).archive_file.is_some_and(|it| with_command(|| it(state, name, path)))
+    }
 }
 
-/// PostgreSQL's module for commands reads this variable, but the archiver refuses it beside a library.
+/// The module for commands reads this variable, but the archiver refuses it beside a library.
 fn with_command(call: impl FnOnce() -> bool) -> bool {
     // SAFETY: variables of this process. No reload happens during the call.
     unsafe {

@@ -19,8 +19,9 @@ use pgrx::pg_sys::RmgrIds::{RM_DBASE_ID, RM_HEAP_ID, RM_HEAP2_ID, RM_XLOG_ID};
 use pgrx::pg_sys::{self, DecodedXLogRecord, Oid};
 
 use crate::pg::wal::wal_on_disk;
-use crate::pg::{facts, report, shared};
+use crate::pg::{facts, guc, report, shared};
 use crate::server::COPIED_DATABASE;
+use crate::storage::replace_data_file;
 use crate::sys;
 
 /// The OID of a database that the replay has damaged. Backups leave the file out.
@@ -93,8 +94,8 @@ impl Follower {
 
 fn stop(database: Oid) {
     pgrx::log!("pgraft: {COPIED_DATABASE}, so it stops");
-    let file = crate::pg::guc::data_directory().join(DAMAGED);
-    if let Err(error) = crate::storage::replace_data_file(&file, &database.to_u32().to_string()) {
+    let file = guc::data_directory().join(DAMAGED);
+    if let Err(error) = replace_data_file(&file, database.to_u32().to_string()) {
         pgrx::log!("pgraft: {error}");
     }
     // SAFETY: the postmaster runs, or this process would have ended.
@@ -123,7 +124,7 @@ impl Search {
         if self.next >= self.consistent {
             return Break(None);
         }
-        let wal = wal_on_disk::of_timeline(timeline, self.next..end.min(self.consistent));
+        let wal = wal_on_disk::of_timeline(timeline, self.next..end);
         wal.try_for_each(self.next, |record| {
             self.next = record.next_lsn;
             // SAFETY: the reader has decoded the record.

@@ -90,7 +90,7 @@ fn set_received((lsn, timeline): (u64, u32)) {
     }
 }
 
-/// Runs in a WAL receiver before it writes a stream that begins at `lsn`. Terminates the receiver if
+/// Runs in a WAL receiver before it writes a stream that begins at `lsn`. Ends the receiver if
 /// the stream does not continue the local WAL. Otherwise, the standby would confirm commits that it
 /// does not have, and its recovery could fail with a PANIC.
 #[pgrx::pg_guard]

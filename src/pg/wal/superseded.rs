@@ -6,6 +6,7 @@
 //! such a segment as `.withheld` instead of `.ready`. It is archived after all if a later primary
 //! descends from it: by this server, or by ramd before a repair.
 
+use std::cell::Cell;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
@@ -14,7 +15,7 @@ use super::{timelines, wal_segment};
 use crate::cluster::WalPosition;
 use crate::lsn::Lsn;
 use crate::pg::{facts, shared};
-use crate::wal_files::{WITHHELD, is_in_history, last_lsn, withheld};
+use crate::wal_files::{WITHHELD, is_in_history, is_segment_name, last_lsn, withheld};
 
 /// The value for [`set_fork`] that withholds all WAL of this server from the archive.
 pub(in crate::pg) const ALL_WAL: u64 = 1;
@@ -58,22 +59,28 @@ fn mark(name: &str) -> String {
     format!("{STATUS}{name}{WITHHELD}")
 }
 
-/// Runs in the archiver before each file. Withholds the superseded segments that are ready, and
-/// returns whether there were any.
-pub(in crate::pg) fn withhold() -> bool {
+/// Whether the file is a segment with WAL after the fork.
+pub(in crate::pg) fn is_superseded(name: &str) -> bool {
     let fork = shared::worker_area().superseded_lsn.load(SeqCst);
-    if fork == 0 {
+    fork != 0 && last_lsn(name, wal_segment::bytes()).is_some_and(|last| fork <= last)
+}
+
+/// Runs in the archiver before each file, and withholds the superseded segments that are ready.
+/// Returns whether the archiver must forget them, which it can do once the earlier ones are done.
+pub(in crate::pg) fn withhold() -> bool {
+    thread_local!(static HAS_WITHHELD: Cell<bool> = const { Cell::new(false) });
+    if shared::worker_area().superseded_lsn.load(SeqCst) == 0 {
         return false;
     }
-    let mut has_found = false;
+    let mut has_earlier = false;
     for ready in fs::read_dir(STATUS).into_iter().flatten().flatten() {
         let file = ready.file_name();
         let Some(name) = file.to_str().and_then(|it| it.strip_suffix(".ready")) else { continue };
-        if last_lsn(name, wal_segment::bytes()).is_some_and(|last| fork <= last) {
-            has_found = true;
-            // If this fails, the next call finds the segment again.
-            let _ = fs::rename(ready.path(), mark(name));
+        if !is_superseded(name) {
+            has_earlier |= is_segment_name(name);
+        } else if fs::rename(ready.path(), mark(name)).is_ok() {
+            HAS_WITHHELD.set(true);
         }
     }
-    has_found
+    !has_earlier && HAS_WITHHELD.take()
 }

@@ -1,13 +1,13 @@
 //! Supplies the segment in which a timeline ends.
 //!
-//! After a rewind, with WAL from the archive, or after a promotion that has renamed the file for the
-//! archive, a server may have that WAL only in the first segment of a later timeline. The replay
-//! knows that, but other readers do not (tests/upstream):
+//! After a rewind, with WAL from the archive, or after a promotion that has renamed the file for
+//! the archive, a server may have that WAL only in the first segment of a later timeline. The
+//! replay knows that, but other readers do not (tests/upstream):
 //!
 //! - A WAL sender reads the file of the very next timeline, so its standby never catches up.
 //! - The record of a prepared transaction is not found, so the recovery can never end.
-//! - The WAL summarizer fails for ever if the earlier file exists, but is incomplete. The server then
-//!   keeps all WAL, and its promotion waits for the summaries.
+//! - The WAL summarizer fails for ever if the earlier file exists, but is incomplete. The server
+//!   then keeps all WAL, and its promotion waits for the summaries.
 //!
 //! So pgraft creates the file that a standby would have received, before these readers need it.
 
