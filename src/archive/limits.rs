@@ -1,10 +1,11 @@
 //! Runs a command of a standby, and ends it with all its processes when its time is over.
 
 use std::os::unix::process::parent_id;
+use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use super::{Field, Request, Setting, State};
+use super::{Field, Request, Setting, State, closed};
 use crate::sys::{self, now_boottime_ns};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -27,10 +28,10 @@ pub(super) fn is_pausing(state: &State) -> bool {
     ended_ns != 0 && now_boottime_ns() < ended_ns + PAUSE_NS
 }
 
-/// Whether `restore_command` is empty by now, as in a failover. The startup process learns that
-/// only after its requests.
+/// Whether the gate is closed, or `restore_command` is empty by now. The startup process learns the
+/// latter only after its requests.
 pub(super) fn is_turned_off(state: &State) -> bool {
-    state.get(Field::Command) == State::checksum(b"")
+    closed::is_closed(Path::new(".")) || state.get(Field::Command) == State::checksum(b"")
 }
 
 /// Returns `None` if the command was ended or could not be started.

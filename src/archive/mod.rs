@@ -5,6 +5,7 @@
 //! command, and checks the file that it returns. On other servers, it only executes the command.
 //!
 //! - here: the arguments of the program, and the meaning of an exit status
+//! - `closed`: the file that keeps a standby from the archive in a failover
 //! - `gate`: the program
 //! - `limits`: how long a command may run
 //! - `own_wal`: which timelines a standby may follow when it starts
@@ -14,6 +15,7 @@
 //! A running server may call the program of a later release. So later releases must accept these
 //! arguments, and keep the numbers in `state`.
 
+pub mod closed;
 mod gate;
 mod limits;
 mod own_wal;

@@ -87,7 +87,7 @@ pub(super) fn low_setting() -> Option<(&'static str, i32)> {
 pub(super) fn saved_file(setting: SavedSetting) -> PathBuf {
     guc::data_directory().join(match setting {
         SavedSetting::PrimaryConninfo => "pgraft.conninfo",
-        SavedSetting::RestoreCommand => "pgraft.restore_command",
+        SavedSetting::ClosedArchive => crate::archive::closed::FILE,
         SavedSetting::ApplyDelay => "pgraft.apply_delay",
         SavedSetting::OwnConninfo => "pgraft.own_conninfo",
         SavedSetting::Slots => "pgraft.slots",

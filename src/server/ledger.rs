@@ -141,8 +141,6 @@ impl Ledger {
             counts(present, name, value)
                 || counts(&self.settled, name, value)
                 || (is_auth_file(name) && !present.contains_key(name))
-                // pgraft clears `restore_command` during a failover, and restores it afterwards.
-                || (name == "restore_command" && present.get(name).is_some_and(String::is_empty))
         });
         let adopted = wanted.iter().filter(|(name, value)| counts(present, name, value));
         let new = changes.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
@@ -265,14 +263,6 @@ mod tests {
         let mut ledger = Ledger::parse("failed\ta=1\tx\nfailed\tb=1\tx\nfailed\tc=1\ty");
         ledger.begin(&[].into(), &values("b=1 c=1"), &values(""));
         assert_eq!(ledger.to_string(), "failed\tc=1\ty\n");
-    }
-
-    #[test]
-    fn a_restore_command_that_was_off_during_its_change_is_replaced_afterwards() {
-        let [off, old, new] = ["", "old", "new"].map(|it| values(&format!("restore_command={it}")));
-        let mut ledger = Ledger::parse("restore_command=old");
-        ledger.begin(&[].into(), &new, &off);
-        assert_eq!(Vec::from_iter(ledger.changes(&new, &old).into_values()), [Some("new".into())]);
     }
 
     #[test]

@@ -45,10 +45,6 @@ pub fn settings(
     if is_leaving && present.get("primary_conninfo").is_some_and(|value| !value.is_empty()) {
         changes.insert("primary_conninfo".to_owned(), Some(String::new()));
     }
-    let is_off = present.get("restore_command").is_some_and(String::is_empty);
-    if let Some(command) = saved.restore_command.clone().filter(|_| is_off) {
-        changes.insert("restore_command".to_owned(), Some(command).filter(|it| !it.is_empty()));
-    }
     changes
 }
 

@@ -214,12 +214,7 @@ fn pgraft_get_config() -> SetOfIterator<'static, Row> {
         unreachable!("the answer to this request")
     };
     let own = NodeId::new(shared::get_or_raise().page().node_id().into());
-    let mut files = configuration::files();
-    match configuration::saved(SavedSetting::RestoreCommand) {
-        // pgraft has turned it off for a moment.
-        Some(saved) if saved.is_empty() => files.auto_conf.remove("restore_command"),
-        saved => saved.and_then(|saved| files.auto_conf.insert("restore_command".into(), saved)),
-    };
+    let files = configuration::files();
     let own_files = configuration::setting_files();
     let (ledger, present) =
         (own_files.ledger().unwrap_or_default(), own_files.present().unwrap_or_default());

@@ -128,6 +128,12 @@ pub(in crate::pg) fn state() -> State {
 pub(in crate::pg) fn prepare() {
     let data = guc::data_directory();
     State::remove(&data);
+    match archive::closed::convert(&data) {
+        // SAFETY: the postmaster reloads its configuration when it unblocks its signals.
+        Ok(true) => _ = unsafe { libc::raise(libc::SIGHUP) },
+        Ok(false) => {}
+        Err(error) => pgrx::log!("pgraft: could not turn restore_command on again: {error}"),
+    }
     if data.join("standby.signal").exists() {
         if let Err(error) = State::create(&data) {
             pgrx::log!("pgraft: could not create the state file of {PROGRAM}: {error}");

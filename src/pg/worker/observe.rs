@@ -92,7 +92,7 @@ fn wal_space(end_lsn: u64) -> WalSpace {
 pub(super) fn saved_settings() -> SavedSettings {
     SavedSettings {
         primary_conninfo: saved(SavedSetting::PrimaryConninfo),
-        restore_command: saved(SavedSetting::RestoreCommand),
+        closed_archive: saved(SavedSetting::ClosedArchive),
         apply_delay: saved(SavedSetting::ApplyDelay),
         own_conninfo: saved(SavedSetting::OwnConninfo),
         slots: saved(SavedSetting::Slots),
@@ -154,7 +154,6 @@ fn settings(config: &Config) -> Settings {
         primary_conninfo,
         primary_slot_name,
         restore_command: archive_gate::restore_command(),
-        restore_command_source: source(c"restore_command"),
         // SAFETY: as above.
         apply_delay_ms: unsafe { pg_sys::recovery_min_apply_delay } as u32,
         apply_delay_source: source(c"recovery_min_apply_delay"),

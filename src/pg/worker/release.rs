@@ -8,7 +8,7 @@ use crate::cluster::StateCopy;
 use crate::pg::admin::{AdminProcess, Lane};
 use crate::pg::fence::{Marker, has_left};
 use crate::pg::{configuration, facts, guc, shared, slots};
-use crate::server::reconciler::SavedSetting::{ApplyDelay, Ledger, RestoreCommand, Slots};
+use crate::server::reconciler::SavedSetting::{ApplyDelay, ClosedArchive, Ledger, Slots};
 use crate::server::{auto_conf, release};
 use crate::shmem::{ConsensusStatus, NodeState};
 use crate::storage::{Identity, remove_file};
@@ -115,7 +115,7 @@ impl Release {
         }
         // Without the ledger, the settings of the cluster are the server's own.
         let delay = (!keeps_delay).then_some(ApplyDelay);
-        let saved = [RestoreCommand, Slots, Ledger].into_iter().chain(delay);
+        let saved = [ClosedArchive, Slots, Ledger].into_iter().chain(delay);
         let files = saved.map(configuration::saved_file);
         for file in files.chain([data.join(StateCopy::FILE)]) {
             // Most of them do not exist.

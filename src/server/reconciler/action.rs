@@ -110,8 +110,8 @@ pub enum Action {
 pub enum SavedSetting {
     /// `primary_conninfo`.
     PrimaryConninfo,
-    /// `restore_command`.
-    RestoreCommand,
+    /// Without a value: the gate lets no `restore_command` run.
+    ClosedArchive,
     /// `recovery_min_apply_delay`, without a value: pgraft has set it.
     ApplyDelay,
     /// `primary_conninfo` before `replication_conninfo` changed it.

@@ -418,8 +418,7 @@ impl Reconciler {
         let retention = match role {
             DesiredRole::Primary { timeline } => {
                 // During its promotion a server looks for history files in the archive.
-                replication::enable_restore(server, to_do);
-                if !to_do.commands.is_empty() {
+                if replication::open_archive(server, to_do) || !to_do.commands.is_empty() {
                     to_do.commands.extend([AdminCommand::Reload, AdminCommand::AwaitReload]);
                 }
                 if is_standby && (to_do.commands.is_empty() || !self.error.is_empty()) {
@@ -563,14 +562,12 @@ impl Reconciler {
                 }
             }
         }
-        // A failover must not wait for these, and must keep `restore_command` off.
+        // A failover must not wait for these.
         let is_idle = to_do.commands.is_empty()
             && !to_do.check_now
             && !matches!(role, DesiredRole::PausedStandby | DesiredRole::Removed)
             && server.admin_worker != AdminWorker::Running;
-        let is_calm = is_idle
-            && server.saved.restore_command.is_none()
-            && server.configuration_error.is_empty();
+        let is_calm = is_idle && server.configuration_error.is_empty();
         // Settings wait for a failover, but not indefinitely: one of them may be what blocks it.
         let is_long = self.check_now_since_ns.is_some_and(|ns| !is_recent(ns, server.now_ns));
         if !to_do.check_now || is_long {

@@ -2,8 +2,8 @@
 //! `primary_slot_name`), restoring from an archive (`restore_command`), or neither.
 //!
 //! A former primary that still runs archives WAL that the next timeline does not have. A standby
-//! that restores such WAL must be rewound. Therefore `restore_command` is off while replication is
-//! paused, and until the standby replays the timeline of the primary that it follows.
+//! that restores such WAL must be rewound. Therefore the gate to the archive is closed while
+//! replication is paused, and until the standby replays the timeline of its primary.
 
 use std::time::Duration;
 
@@ -19,7 +19,6 @@ use super::{Action, AdminCommand, AdminWorker, Changes, SavedSetting, Server, So
 
 const CONNINFO: &str = "primary_conninfo";
 const SLOT_NAME: &str = "primary_slot_name";
-const RESTORE_COMMAND: &str = "restore_command";
 const APPLY_DELAY: &str = "recovery_min_apply_delay";
 
 /// The primary closes the connection of a WAL receiver that it refuses within this time.
@@ -132,13 +131,13 @@ impl Replication {
         }
         (self.is_off, self.quiet) = (false, None);
         if !is_set {
-            disable_restore(server, to_do);
+            close_archive(server, to_do);
             self.set_conninfo(wanted, server, to_do);
         } else if server.recovery.replayed_timeline >= primary.timeline
             || self.lacks_wal(server.now_ns)
         {
             // A standby far behind may need WAL that only the archive has.
-            enable_restore(server, to_do);
+            open_archive(server, to_do);
         }
         if is_set {
             self.end_former_receiver(server, to_do);
@@ -163,7 +162,7 @@ impl Replication {
         self.connecting = same.or(pid.map(|pid| (pid, now_ns)));
         if let Some((pid, since_ns)) = same
             && now_ns >= since_ns + CONNECT_NS_MAX
-            && !server.settings.restore_command.is_empty()
+            && server.can_restore()
         {
             to_do.actions.push(Action::EndWalReceiver(pid));
         }
@@ -230,14 +229,12 @@ impl Replication {
             quiet_ns + now_ns.saturating_sub(observed_ns).min(QUIET_STEP_NS)
         });
         self.quiet = (!server.receiver.is_running).then_some((quiet_ns, now_ns));
-        if !bugs::on(Bug::RestoreWhilePaused) {
-            disable_restore(server, to_do);
-        }
+        let closes = !bugs::on(Bug::RestoreWhilePaused) && close_archive(server, to_do);
         if !server.settings.primary_conninfo.is_empty() {
             save_parameters(server, to_do);
             self.set_conninfo(String::new(), server, to_do);
         }
-        if !to_do.commands.is_empty() {
+        if closes || !to_do.commands.is_empty() {
             (self.is_off, self.quiet) = (false, None);
             to_do.commands.extend([AdminCommand::Reload, AdminCommand::AwaitReload]);
             return;
@@ -254,7 +251,7 @@ impl Replication {
     /// Makes the server get its WAL from the archive only.
     pub(super) fn restore_only(&mut self, server: &Server, to_do: &mut Changes) {
         (self.source, self.is_off, self.quiet) = (None, false, None);
-        enable_restore(server, to_do);
+        open_archive(server, to_do);
         if !server.settings.primary_conninfo.is_empty() {
             save_parameters(server, to_do);
             self.set_conninfo(String::new(), server, to_do);
@@ -369,33 +366,21 @@ pub(super) fn delay(ms: u32, server: &Server, to_do: &mut Changes) {
     }
 }
 
-/// Turns `restore_command` off, unless the command line sets it or the server restores a backup.
-/// Without the command, a restore would end before it has replayed the whole archive.
-fn disable_restore(server: &Server, to_do: &mut Changes) {
-    let (command, source) =
-        (&server.settings.restore_command, server.settings.restore_command_source);
-    if command.is_empty() || source == Source::CommandLine || !server.recovery.is_standby {
-        return;
+/// Closes the gate to the archive, and returns whether it was open. A server that restores a backup
+/// would end its recovery before it has replayed the whole archive.
+fn close_archive(server: &Server, to_do: &mut Changes) -> bool {
+    let closes = server.can_restore() && server.recovery.is_standby;
+    if closes {
+        to_do.actions.push(Action::SaveSetting(SavedSetting::ClosedArchive, String::new()));
     }
-    let value = if source == Source::AlterSystem { command.clone() } else { String::new() };
-    to_do.actions.push(Action::SaveSetting(SavedSetting::RestoreCommand, value));
-    to_do.set(RESTORE_COMMAND, String::new());
+    closes
 }
 
-/// Turns `restore_command` on again if pgraft has turned it off.
-pub(super) fn enable_restore(server: &Server, to_do: &mut Changes) {
-    let Some(saved) = server.saved.restore_command.clone() else { return };
-    let is_off = server.settings.restore_command.is_empty()
-        && server.settings.restore_command_source == Source::AlterSystem;
-    if !is_off {
-        // A command in progress may still turn it off.
-        if server.admin_worker == AdminWorker::Idle {
-            to_do.actions.push(Action::ForgetSetting(SavedSetting::RestoreCommand));
-        }
-        return;
+/// Opens the gate to the archive, and returns whether it was closed.
+pub(super) fn open_archive(server: &Server, to_do: &mut Changes) -> bool {
+    let opens = server.saved.closed_archive.is_some();
+    if opens {
+        to_do.actions.push(Action::ForgetSetting(SavedSetting::ClosedArchive));
     }
-    match saved.is_empty() {
-        true => to_do.commands.push(AdminCommand::Reset { name: RESTORE_COMMAND.to_owned() }),
-        false => to_do.set(RESTORE_COMMAND, saved),
-    }
+    opens
 }

@@ -170,8 +170,6 @@ pub struct Settings {
     pub has_fixed_upstream: bool,
     /// `restore_command`.
     pub restore_command: String,
-    /// The place where `restore_command` is set.
-    pub restore_command_source: Source,
     /// `recovery_min_apply_delay`.
     pub apply_delay_ms: u32,
     /// The place where that is set.
@@ -209,8 +207,8 @@ pub enum Source {
 pub struct SavedSettings {
     /// `primary_conninfo` without the parameters that name the primary.
     pub primary_conninfo: Option<String>,
-    /// `restore_command`; empty if `ALTER SYSTEM` had not set it.
-    pub restore_command: Option<String>,
+    /// Present while the gate to the archive is closed.
+    pub closed_archive: Option<String>,
     /// Present if pgraft has set `recovery_min_apply_delay`.
     pub apply_delay: Option<String>,
     /// The parameters of `primary_conninfo` before `replication_conninfo` replaced them.
@@ -239,6 +237,11 @@ impl Recovery {
 }
 
 impl Server {
+    /// Whether a recovery would get files from the archive.
+    pub fn can_restore(&self) -> bool {
+        !self.settings.restore_command.is_empty() && self.saved.closed_archive.is_none()
+    }
+
     pub(super) fn is_standby(&self) -> bool {
         self.role == Some(PgRole::Standby)
     }

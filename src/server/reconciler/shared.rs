@@ -135,9 +135,6 @@ impl Shared {
         }
         let due = ledger.changes(&wanted, present);
         let mut changes = due.clone();
-        // pgraft turns `restore_command` off during a failover.
-        let is_busy = server.saved.restore_command.is_some() || !to_do.commands.is_empty();
-        changes.retain(|name, _| name != "restore_command" || !is_busy);
         changes.retain(|name, value| {
             // A new value is not written while a reload would fail, or while a trial cannot check
             // the server.

@@ -138,28 +138,26 @@ fn a_site_leader_cancels_conflicting_queries_only_while_it_does_not_stream() {
     }
 }
 
+const CLOSE_ARCHIVE: Action = Action::SaveSetting(SavedSetting::ClosedArchive, String::new());
+
 #[test]
 fn a_new_primary_changes_the_connection_and_disables_the_archive() {
     let mut server = standby();
     server.settings.restore_command = "cp a b".to_owned();
-    server.settings.restore_command_source = Source::AlterSystem;
     let mut reconciler = reconciler(follow("db3", 4));
     let plan = reconciler.plan(&server);
-    let expected = [set("restore_command", ""), set("primary_conninfo", NEW), AdminCommand::Reload];
-    assert_eq!(commands(&plan), expected);
-    let saved = Action::SaveSetting(SavedSetting::RestoreCommand, "cp a b".to_owned());
-    assert!(plan.actions.contains(&saved));
+    assert_eq!(commands(&plan), [set("primary_conninfo", NEW), AdminCommand::Reload]);
+    assert!(plan.actions.contains(&CLOSE_ARCHIVE));
 
     // It is enabled again once the standby replays the timeline of the new primary.
+    let open = Action::ForgetSetting(SavedSetting::ClosedArchive);
     server.settings.primary_conninfo = NEW.to_owned();
-    server.settings.restore_command.clear();
-    server.saved.restore_command = Some("cp a b".to_owned());
+    server.saved.closed_archive = Some(String::new());
     server.admin_worker = AdminWorker::Finished(Ok(()));
-    assert!(commands(&reconciler.plan(&server)).is_empty());
+    assert!(!reconciler.plan(&server).actions.contains(&open));
     server.admin_worker = AdminWorker::Idle;
     server.recovery.replayed_timeline = 4;
-    let expected = [set("restore_command", "cp a b"), AdminCommand::Reload];
-    assert_eq!(commands(&reconciler.plan(&server)), expected);
+    assert!(reconciler.plan(&server).actions.contains(&open));
 }
 
 /// The startup process does not end it while it waits for conflicting queries.
@@ -699,12 +697,11 @@ fn a_standby_ends_an_incomplete_record_before_it_follows_a_new_primary() {
 fn a_server_that_restores_a_backup_keeps_its_restore_command() {
     let mut server = standby();
     server.settings.restore_command = "cp a b".to_owned();
-    server.settings.restore_command_source = Source::AlterSystem;
     for state in [desired(DesiredRole::PausedStandby), follow("db3", 4)] {
         for is_standby in [true, false] {
             server.recovery.is_standby = is_standby;
             let plan = reconciler(state.clone()).plan(&server);
-            assert_eq!(commands(&plan).contains(&set("restore_command", "")), is_standby);
+            assert_eq!(plan.actions.contains(&CLOSE_ARCHIVE), is_standby);
         }
     }
 }
@@ -717,41 +714,6 @@ fn a_delay_is_not_set_again_and_again_if_the_command_line_overrides_it() {
         let plan = reconciler(state).plan(&server);
         assert_eq!(commands(&plan).contains(&set("recovery_min_apply_delay", "9")), is_set);
     }
-}
-
-#[test]
-fn a_restore_command_stays_saved_while_it_is_being_disabled() {
-    let mut server = standby();
-    server.settings.restore_command = "cp a b".to_owned();
-    server.saved.restore_command = Some(String::new());
-    server.admin_worker = AdminWorker::Running;
-    let plan = reconciler(follow("db1", 3)).plan(&server);
-    assert!(!plan.actions.contains(&Action::ForgetSetting(SavedSetting::RestoreCommand)));
-}
-
-#[test]
-fn only_a_restore_command_that_pgraft_has_disabled_is_enabled() {
-    let plan = |command: &str, source, saved: Option<&str>| {
-        let mut server = standby();
-        server.settings.restore_command = command.to_owned();
-        server.settings.restore_command_source = source;
-        server.saved.restore_command = saved.map(str::to_owned);
-        reconciler(follow("db1", 3)).plan(&server)
-    };
-    let reset = AdminCommand::Reset { name: "restore_command".to_owned() };
-    let in_file = plan("", Source::AlterSystem, Some(""));
-    assert_eq!(commands(&in_file), [reset, AdminCommand::Reload]);
-    for (command, source) in [("cp c d", Source::AlterSystem), ("", Source::ConfigurationFile)] {
-        let plan = plan(command, source, Some("cp a b"));
-        assert!(commands(&plan).is_empty(), "{plan:?}");
-        assert!(plan.actions.contains(&Action::ForgetSetting(SavedSetting::RestoreCommand)));
-    }
-    // The command line takes precedence, so it cannot be disabled.
-    let mut server = standby();
-    server.settings.restore_command = "cp a b".to_owned();
-    server.settings.restore_command_source = Source::CommandLine;
-    let plan = reconciler(follow("db3", 4)).plan(&server);
-    assert!(!commands(&plan).contains(&set("restore_command", "")), "{plan:?}");
 }
 
 /// An admin worker that was started earlier may still set the former names.

@@ -315,10 +315,8 @@ fn a_paused_standby_restores_nothing_that_the_former_primary_archives() {
         await_streams(cluster.node(behind), cluster.node(next))?;
         cluster.node(next).session()?.run("INSERT INTO t VALUES (1)")?;
         await_rows(cluster.node(behind), 1001)?;
-        wait_for("restore_command is as before", SOON, || {
-            let sql = "SELECT current_setting('restore_command') LIKE '%cp %'";
-            Ok(cluster.node(behind).session()?.is_true(sql)?.then_some(()))
-        })
+        let closed = cluster.node(behind).data().join("pgsql_tmp.pgraft_closed");
+        wait_for("the gate is open again", SOON, || Ok((!closed.exists()).then_some(())))
     });
 }
 

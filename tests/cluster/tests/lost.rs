@@ -225,7 +225,7 @@ fn a_primary_that_survives_takes_a_timeline_above_those_of_the_lost_nodes() {
     });
 }
 
-/// pgraft keeps `restore_command` off on a delayed standby until it has replayed the switchover.
+/// pgraft keeps the archive closed for a delayed standby until it has replayed the switchover.
 #[test]
 fn a_delayed_survivor_replays_the_archive_on_request() {
     with(archiving("lost-archive-delayed"), |cluster| {
@@ -234,7 +234,8 @@ fn a_delayed_survivor_replays_the_archive_on_request() {
         await_value(cluster.node(3), "SHOW recovery_min_apply_delay", "1h")?;
         run(cluster.node(1), INSERT)?;
         cluster.node(1).change(&["switchover", "--to", "2", "--yes"])?;
-        await_value(cluster.node(3), "SHOW restore_command", "")?;
+        let closed = cluster.node(3).data().join("pgsql_tmp.pgraft_closed");
+        wait_for("the gate is closed", SOON, || Ok(closed.exists().then_some(())))?;
         run(cluster.node(2), INSERT)?;
         await_archived(cluster, cluster.node(2))?;
         ramds[..2].iter_mut().for_each(|ramd| cluster.kill_node(ramd));

@@ -110,10 +110,6 @@ impl World {
             "primary_slot_name" => file.primary_slot_name = value,
             "synchronized_standby_slots" => file.synchronized_standby_slots = value,
             "sync_replication_slots" => file.sync_replication_slots = value == "on",
-            "restore_command" => {
-                pg.is_paused &= value.is_empty();
-                (file.restore_command, file.restore_command_source) = (value, Source::AlterSystem);
-            }
             "recovery_min_apply_delay" => {
                 (file.apply_delay_ms, file.apply_delay_source) = value
                     .parse()
@@ -142,7 +138,6 @@ impl World {
     /// receiver ends.
     pub(crate) fn startup_reloads(&mut self, host: u32) {
         let pg = self.pg_mut(host);
-        pg.restores = !pg.settings.restore_command.is_empty();
         let upstream = upstream(&pg.settings.primary_conninfo);
         if pg.upstream == upstream {
             return;

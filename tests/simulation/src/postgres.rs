@@ -10,7 +10,7 @@ use std::rc::Rc;
 use pgraft::cluster::{PgRole, Switch, WalPosition};
 use pgraft::raft::NodeId;
 use pgraft::server::reconciler::{
-    AdminWorker, SavedSetting, SavedSettings, Settings, Slot, Source, WalSender,
+    AdminWorker, SavedSetting, SavedSettings, Settings, Slot, WalSender,
 };
 use pgraft::server::standby_name;
 use pgraft::shmem::{Fence, FenceMode, Verdict};
@@ -115,8 +115,6 @@ pub struct Postgres {
     pub settings: Settings,
     /// Where the startup process has WAL received from: `primary_conninfo` as it has applied it.
     pub upstream: Option<u32>,
-    /// The startup process restores WAL from the archive: `restore_command` as it has applied it.
-    pub restores: bool,
     /// The synchronous standbys, as the WAL senders have applied the setting.
     pub names: Names,
     /// The settings that pgraft has saved.
@@ -202,7 +200,6 @@ impl Postgres {
         let auto_conf = Settings {
             primary_conninfo: primary.map_or(String::new(), conninfo),
             restore_command: if archives { "cp archive" } else { "" }.to_owned(),
-            restore_command_source: Source::AlterSystem,
             ..Settings::default()
         };
         Postgres {
@@ -212,7 +209,6 @@ impl Postgres {
             settings: auto_conf.clone(),
             auto_conf,
             upstream: None,
-            restores: false,
             names: Names::default(),
             saved: SavedSettings::default(),
             shared: Default::default(),
@@ -252,7 +248,6 @@ impl Postgres {
         self.fence = AT_START;
         self.settings = self.auto_conf.clone();
         self.upstream = admin::upstream(&self.settings.primary_conninfo);
-        self.restores = !self.settings.restore_command.is_empty();
         self.apply_names();
         // The postmaster does this before recovery.
         let files: Vec<(u32, bool)> = self.history_files();
@@ -317,7 +312,6 @@ impl Postgres {
     /// Whether the startup process has applied the settings in force.
     pub fn has_applied_settings(&self) -> bool {
         self.upstream == admin::upstream(&self.settings.primary_conninfo)
-            && self.restores != self.settings.restore_command.is_empty()
     }
 
     /// The WAL senders that count.
@@ -378,7 +372,7 @@ impl Postgres {
             SavedSetting::OwnConninfo => &mut self.saved.own_conninfo,
             SavedSetting::Slots => &mut self.saved.slots,
             SavedSetting::Ledger => &mut self.shared.ledger,
-            SavedSetting::RestoreCommand => &mut self.saved.restore_command,
+            SavedSetting::ClosedArchive => &mut self.saved.closed_archive,
         }
     }
 

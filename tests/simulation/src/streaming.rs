@@ -171,7 +171,8 @@ impl World {
             }
         }
         let is_waiting = pg.role == Some(PgRole::Standby) && pg.receiver.is_none();
-        if !is_waiting || !pg.restores || pg.promoting.is_some() {
+        let restores = !pg.settings.restore_command.is_empty() && pg.saved.closed_archive.is_none();
+        if !is_waiting || !restores || pg.promoting.is_some() {
             return;
         }
         let end = pg.wal.len();

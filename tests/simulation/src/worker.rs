@@ -8,8 +8,8 @@ use pgraft::cluster::{PgRole, ServerReport, WalPosition};
 use pgraft::node::{Event, ToMain};
 use pgraft::server::DesiredRole;
 use pgraft::server::reconciler::{
-    Action, AdminCommand, AdminWorker, Failures, LEASE_LEFT_NS, Reconciler, Recovery, Server,
-    SynchronousReplication, WalReceiver,
+    Action, AdminCommand, AdminWorker, Failures, LEASE_LEFT_NS, Reconciler, Recovery, SavedSetting,
+    Server, SynchronousReplication, WalReceiver,
 };
 use pgraft::shmem::{RaftRole, Verdict};
 
@@ -198,7 +198,11 @@ impl World {
             Action::SaveSetting(setting, value) => {
                 *self.pg_mut(host).saved_mut(setting) = Some(value);
             }
-            Action::ForgetSetting(setting) => *self.pg_mut(host).saved_mut(setting) = None,
+            Action::ForgetSetting(setting) => {
+                let pg = self.pg_mut(host);
+                pg.is_paused &= setting != SavedSetting::ClosedArchive;
+                *pg.saved_mut(setting) = None;
+            }
             Action::Promote { timeline } => {
                 self.pg_mut(host).prepare_promotion(timeline);
                 self.promote(host, timeline);

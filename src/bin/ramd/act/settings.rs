@@ -12,12 +12,10 @@ use pgraft::server::ledger::{self, Ledger};
 use pgraft::setting_files::SettingFiles;
 use pgraft::storage::replace_file;
 
-use super::standby::RESTORE_COMMAND;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::replace;
 use crate::model::event::Occurrence;
-use crate::observe::archive::SAVED_RESTORE_COMMAND;
 use crate::observe::configuration;
 use crate::observe::page::Page;
 use crate::observe::server::Server;
@@ -71,12 +69,8 @@ fn wanted(daemon: &Daemon, ledger: &Ledger, present: &SettingValues) -> SettingV
 fn write(files: &SettingFiles, mut ledger: Ledger, wanted: &SettingValues) -> Result<()> {
     let present = files.present()?;
     let mut changes = ledger.changes(wanted, &present);
-    changes.retain(|name, value| match name.as_str() {
-        RESTORE_COMMAND => !files.data.join(SAVED_RESTORE_COMMAND).exists(),
-        _ if is_auth_file(name) => {
-            present.contains_key(name) && ledger.undoes(name, value.as_ref())
-        }
-        _ => true,
+    changes.retain(|name, value| {
+        !is_auth_file(name) || (present.contains_key(name) && ledger.undoes(name, value.as_ref()))
     });
     ledger.begin(&changes, wanted, &present);
     ledger.needs_restart = false;

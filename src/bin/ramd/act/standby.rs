@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use pgraft::archive::closed;
 use pgraft::cluster::Address;
 use pgraft::cluster::site::SITE_SLOT;
 use pgraft::config::Config;
@@ -16,7 +17,6 @@ use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::files::{read, read_text, remove, replace, sync_dir};
 use crate::base::settings::Settings;
-use crate::observe::archive::SAVED_RESTORE_COMMAND;
 use crate::observe::server::Server;
 use crate::observe::{configuration, primary};
 
@@ -128,20 +128,17 @@ fn remove_target(daemon: &Daemon, dir: &Path) -> Result<()> {
     alter(dir, set.map(|((name, none), _)| (name, Some(none.into()))))
 }
 
-/// Turns `restore_command` on in `dir` if pgraft has turned it off, because recovery may need it
-/// before pgraft runs. Returns whether there is one.
+/// Opens the gate to the archive in `dir`, because recovery may need it before pgraft runs. Returns
+/// whether there is a `restore_command`.
 pub fn enable_restore(daemon: &Daemon, dir: &Path) -> Result<bool> {
-    if let Some(saved) = read_text(&dir.join(SAVED_RESTORE_COMMAND))?
-        && altered(dir, RESTORE_COMMAND)?.as_deref() == Some("")
-    {
-        alter(dir, [(RESTORE_COMMAND, Some(saved).filter(|saved| !saved.is_empty()))])?;
-    }
+    closed::convert(dir).map_err(Error::file("write", dir))?;
+    remove(&dir.join(closed::FILE))?;
     Ok(has_restore_command(daemon, dir))
 }
 
-/// Whether the configuration in `dir` has a `restore_command`, even if pgraft has turned it off.
+/// Whether the configuration in `dir` has a `restore_command`.
 pub fn has_restore_command(daemon: &Daemon, dir: &Path) -> bool {
-    dir.join(SAVED_RESTORE_COMMAND).exists() || !setting(daemon, dir, RESTORE_COMMAND).is_empty()
+    !setting(daemon, dir, RESTORE_COMMAND).is_empty()
 }
 
 /// Drops this node's slot on the primary if it has lost WAL, so that pgraft creates a new one. The

@@ -27,7 +27,7 @@ use crate::base::error::{Error, Result};
 use crate::base::files::{if_exists, remove, rename, replace, sync_dir};
 use crate::base::program::Program;
 use crate::base::threads;
-use crate::observe::archive::{examine, hides, own_restore_command, program};
+use crate::observe::archive::{examine, hides, program, restore_command};
 use crate::observe::monitor::Monitor;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
@@ -301,6 +301,6 @@ fn is_archived(daemon: &Daemon, path: &Path, name: &str) -> bool {
 /// Whether the server has a `restore_command`, and that does not return the file.
 pub(super) fn is_missing(daemon: &Daemon, name: &str) -> bool {
     let server = Server::new(daemon);
-    own_restore_command(daemon, &server).is_some()
+    restore_command(daemon, &server).is_some()
         && examine(daemon, &server, name, |it| it.metadata().ok()).is_none()
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use pgraft::archive::closed;
 use pgraft::cluster::site::HOLD_SUBSCRIPTIONS;
 use pgraft::cluster::{SettingChanges, StateCopy};
 use pgraft::config::Config;
@@ -30,7 +31,7 @@ use super::{Exit, Failure, How, print};
 use crate::act::slots;
 use crate::act::standby::{alter, altered};
 use crate::base::error::Error;
-use crate::base::files::{read, read_json, read_text, remove, replace};
+use crate::base::files::{read, read_json, remove, replace};
 use crate::base::lock::{LockFile, lock_data_directory};
 use crate::base::settings::Settings;
 use crate::model::answer::DryRun;
@@ -38,7 +39,6 @@ use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
 use crate::model::member::Role;
 use crate::model::state::State;
-use crate::observe::archive::SAVED_RESTORE_COMMAND;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
 use crate::observe::{configuration, unarchived};
@@ -392,11 +392,10 @@ fn release(server: &Server) -> Result<(), Failure> {
 /// Removes pgraft's settings, slots and label from a stopped server, which may next start without
 /// pgraft.
 fn release_stopped(data: &Path) -> Result<(), Error> {
+    closed::convert(data).map_err(Error::file("write", data))?;
     let text = read(&data.join(auto_conf::FILE))?.unwrap_or_default();
-    let restore_command = read_text(&data.join(SAVED_RESTORE_COMMAND))?;
-    let saved = SavedSettings { restore_command, ..SavedSettings::default() };
     let present = auto_conf::values(&String::from_utf8_lossy(&text));
-    let changes = release::settings(&present, &saved, true);
+    let changes = release::settings(&present, &SavedSettings::default(), true);
     alter(data, changes.iter().map(|(name, value)| (name.as_str(), value.clone())))?;
     slots::drop_all(data)?;
     match label_file::is_original(data) {

@@ -17,8 +17,6 @@ use crate::base::daemon::Daemon;
 use crate::base::files::{read_text, remove};
 use crate::base::program::{Program, last_part};
 
-/// This file exists while pgraft has turned `restore_command` off.
-pub const SAVED_RESTORE_COMMAND: &str = "pgraft.restore_command";
 /// A start does not wait longer for a file.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The limit for each file in `pgraftctl recover`, where the archive may have the last commits.
@@ -44,7 +42,7 @@ pub fn later_timelines(daemon: &Daemon, server: &Server, timeline: u32) -> Vec<W
 
 /// The history file of `timeline` in the archive.
 pub fn history(daemon: &Daemon, server: &Server, timeline: u32) -> Option<String> {
-    history_file(daemon, &own_restore_command(daemon, server)?, timeline, RESTORE_TIMEOUT)?
+    history_file(daemon, &restore_command(daemon, server)?, timeline, RESTORE_TIMEOUT)?
 }
 
 /// Like [`later_timelines`], but also returns whether `restore_command` has answered each time.
@@ -54,7 +52,7 @@ fn timelines_after(
     timeline: u32,
     timeout: Duration,
 ) -> (Vec<WalPosition>, bool) {
-    let Some(command) = own_restore_command(daemon, server) else { return (vec![], true) };
+    let Some(command) = restore_command(daemon, server) else { return (vec![], true) };
     let mut has_answered = true;
     let restore = |timeline: u32| {
         let answer = history_file(daemon, &command, timeline, timeout);
@@ -66,7 +64,7 @@ fn timelines_after(
 
 /// Records in `survivor` what the archive has beyond its position.
 pub fn survey(daemon: &Daemon, server: &Server, survivor: &mut Survivor) {
-    if let Some(command) = own_restore_command(daemon, server) {
+    if let Some(command) = restore_command(daemon, server) {
         survivor.is_archive_silent = search(daemon, server, &command, survivor).is_none();
     }
 }
@@ -122,7 +120,7 @@ pub struct Search {
 
 /// Searches the archive for the timelines after `timeline`. Only one thread may call this.
 pub fn search_last_timeline(daemon: &Daemon, server: &Server, timeline: u32) -> Search {
-    let Some(command) = own_restore_command(daemon, server) else {
+    let Some(command) = restore_command(daemon, server) else {
         return Search { last: timeline, missing_after: Some(Duration::ZERO) };
     };
     let path = daemon.settings.state.join("searched.history");
@@ -152,23 +150,9 @@ fn is_other_timeline(archived: &str, own: &[Switch]) -> bool {
         || (!own.is_empty() && timeline_history::parse(archived).is_some_and(|it| it != own))
 }
 
-fn restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
+pub fn restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
     let command = configuration::value(&daemon.settings, server, "restore_command");
     command.ok().filter(|command| !command.is_empty())
-}
-
-/// The administrator's `restore_command`, also while pgraft has turned it off for a failover.
-pub fn own_restore_command(daemon: &Daemon, server: &Server) -> Option<String> {
-    restore_command(daemon, server).or_else(|| {
-        let settings = &daemon.settings;
-        let saved = read_text(&settings.data.join(SAVED_RESTORE_COMMAND)).ok()??;
-        // The file is empty if the command is not from `ALTER SYSTEM`.
-        let command = match saved.is_empty() {
-            true => configuration::unaltered_value(settings, server, "restore_command").ok()?,
-            false => saved,
-        };
-        Some(command).filter(|command| !command.is_empty())
-    })
 }
 
 /// The status of a `restore_command` that fails in a way that does not mean a missing file. A
@@ -224,7 +208,7 @@ pub fn examine<T>(
     name: &str,
     read: impl FnOnce(&Path) -> Option<T>,
 ) -> Option<T> {
-    let command = own_restore_command(daemon, server)?;
+    let command = restore_command(daemon, server)?;
     restore(daemon, &command, name, RESTORE_TIMEOUT, read).filter(|(status, _)| status.success())?.1
 }
 

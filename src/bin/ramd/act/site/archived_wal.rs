@@ -32,7 +32,7 @@ pub fn await_replay(
 ) -> Result<()> {
     let (server, began) = (Server::new(daemon), Instant::now());
     // This node cannot tell where an archive ends that only the leader can read.
-    let may_have_more = archive::own_restore_command(daemon, &server).is_none();
+    let may_have_more = archive::restore_command(daemon, &server).is_none();
     let (mut position, mut progressed) = (fetched(daemon, &server, ask()?), began);
     let mut patience = DOUBT_TIMEOUT;
     while began.elapsed() < TIMEOUT && !daemon.is_exiting() {

@@ -21,7 +21,7 @@ use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::model::cluster::SiteLink;
-use crate::observe::archive::own_restore_command;
+use crate::observe::archive::restore_command;
 use crate::observe::server::Server;
 use crate::observe::settings::{common, differences, in_log};
 use crate::observe::site::{ask_with_history, proven_servers};
@@ -68,7 +68,7 @@ fn attempt(
         lag_bytes,
         last_differences,
         holds_subscriptions: subscriptions::are_held(daemon),
-        has_archive: own_restore_command(daemon, &Server::new(daemon)).is_some(),
+        has_archive: restore_command(daemon, &Server::new(daemon)).is_some(),
         ..Facts::default()
     };
     let members = RefCell::new(own.addresses.clone());
