@@ -14,6 +14,7 @@ pub mod label_file;
 pub mod lsn;
 pub mod member_files;
 pub mod metrics;
+pub mod moved_database;
 pub mod net;
 pub mod node;
 pub mod numbered;

@@ -1,4 +1,4 @@
-//! Ends a recovery that would damage a database (docs/decisions/lost-tables.md).
+//! Keeps a recovery from damaging a database (docs/decisions/lost-tables.md).
 //!
 //! `ALTER DATABASE SET TABLESPACE` and `CREATE DATABASE STRATEGY file_copy` log only the names of
 //! two directories. The replay removes the target, and copies the source (`dbase_redo()`). But
@@ -6,13 +6,14 @@
 //! source may then have been changed or dropped already.
 //!
 //! So the startup process searches that WAL before it replays any. The worker searches the part
-//! that has yet to arrive, right after its replay.
+//! that has yet to arrive, right after its replay. After a crash, a database that was moved is put
+//! back. In all other cases, the recovery ends.
 
 use std::ffi::{CStr, OsStr};
 use std::fs;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use pgrx::pg_sys::RmgrIds::{RM_DBASE_ID, RM_HEAP_ID, RM_HEAP2_ID, RM_XLOG_ID};
@@ -22,7 +23,7 @@ use crate::pg::wal::wal_on_disk;
 use crate::pg::{facts, guc, report, shared};
 use crate::server::COPIED_DATABASE;
 use crate::storage::replace_data_file;
-use crate::sys;
+use crate::{moved_database, sys};
 
 /// The OID of a database that the replay has damaged. Backups leave the file out.
 const DAMAGED: &str = "pgsql_tmp.pgraft_damaged";
@@ -54,9 +55,12 @@ pub(super) fn check_replay() {
         (backup @ 1.., 0) => Search::new(next, u64::MAX, backup),
         (_, end) => Search::new(next, end.max(control.minRecoveryPoint), 0),
     };
+    search.moves = (control.backupStartPoint == 0).then(Vec::new);
     // SAFETY: a variable of this process.
-    match search.advance(unsafe { pg_sys::recoveryTargetTLI }, u64::MAX) {
+    let flow = search.advance(unsafe { pg_sys::recoveryTargetTLI }, u64::MAX);
+    match flow {
         Break(Some(database)) => report::fail_with_copied_database(&database.to_u32().to_string()),
+        _ if let Some(moves) = &search.moves => moves.iter().for_each(Move::put_back),
         Break(None) => {}
         Continue(()) => {
             let rest = &shared::worker_area().copy_search;
@@ -111,11 +115,36 @@ struct Search {
     backup: u64,
     /// The copies so far: the position of the record, the template, and the new database.
     copies: Vec<(u64, Oid, Oid)>,
+    /// The databases that were moved; `None` if the files may be from any time of a backup.
+    moves: Option<Vec<Move>>,
+}
+
+struct Move {
+    database: Oid,
+    /// The tablespaces that it has been in.
+    route: Vec<Oid>,
+    /// The target of a copy whose source has not been dropped yet. The command may have failed.
+    pending: Option<Oid>,
+}
+
+impl Move {
+    fn put_back(&self) {
+        let places = Vec::from_iter(self.route.iter().map(|it| directory(self.database, *it)));
+        let database = self.database.to_u32();
+        match moved_database::put_back(&places) {
+            Ok(true) => pgrx::log!("pgraft: database {database} was put back, to be moved again"),
+            Ok(false) => {}
+            Err(error) => {
+                pgrx::log!("pgraft: could not put database {database} back: {error}");
+                report::fail_with_copied_database(&database.to_string());
+            }
+        }
+    }
 }
 
 impl Search {
     fn new(next: u64, consistent: u64, backup: u64) -> Search {
-        Search { next, consistent, backup, copies: Vec::new() }
+        Search { next, consistent, backup, copies: Vec::new(), moves: None }
     }
 
     /// Reads the WAL in `pg_wal` up to `end`. Breaks at the end of the search, with the database
@@ -126,21 +155,38 @@ impl Search {
         }
         let wal = wal_on_disk::of_timeline(timeline, self.next..end);
         wal.try_for_each(self.next, |record| {
-            self.next = record.next_lsn;
             // SAFETY: the reader has decoded the record.
-            unsafe { self.take(record) }?;
-            if self.next >= self.consistent { Break(None) } else { Continue(()) }
+            unsafe {
+                if self.next < self.consistent {
+                    self.take(record)?;
+                }
+                self.end_move(record);
+            }
+            self.next = record.next_lsn;
+            // Older minor releases drop the source without advancing the point of consistency.
+            let is_moving = self.moves.iter().flatten().any(|it| it.pending.is_some());
+            if self.next < self.consistent || is_moving { Continue(()) } else { Break(None) }
         })
+    }
+
+    /// # Safety
+    /// As for [`Search::take`].
+    unsafe fn end_move(&mut self, record: &DecodedXLogRecord) {
+        if kind(record) == (RM_DBASE_ID, pg_sys::XLOG_DBASE_DROP) {
+            // SAFETY: as the caller's promise. The data begins with the database.
+            let database = unsafe { record.main_data.cast::<Oid>().read_unaligned() };
+            let moved = self.moves.iter_mut().flatten().filter(|it| it.database == database);
+            moved.for_each(|it| it.route.extend(it.pending.take()));
+        }
     }
 
     /// # Safety
     /// The record must have the data that its type announces, and its blocks.
     unsafe fn take(&mut self, record: &DecodedXLogRecord) -> ControlFlow<Option<Oid>> {
-        let kind = u32::from(record.header.xl_info) & pg_sys::XLR_RMGR_INFO_MASK;
         let data = record.main_data;
         // SAFETY: as the caller's promise.
         let changed = unsafe {
-            match (record.header.xl_rmid.into(), kind) {
+            match kind(record) {
                 (RM_XLOG_ID, pg_sys::XLOG_BACKUP_END)
                     if data.cast::<u64>().read_unaligned() == self.backup =>
                 {
@@ -149,8 +195,23 @@ impl Search {
                 (RM_DBASE_ID, pg_sys::XLOG_DBASE_CREATE_FILE_COPY) => {
                     let copy =
                         data.cast::<pg_sys::xl_dbase_create_file_copy_rec>().read_unaligned();
+                    if let Some(moves) =
+                        self.moves.as_mut().filter(|_| copy.src_db_id == copy.db_id)
+                    {
+                        let (database, pending) = (copy.db_id, Some(copy.tablespace_id));
+                        match moves.iter_mut().find(|it| it.database == database) {
+                            Some(earlier) => earlier.pending = pending,
+                            None => {
+                                let route = vec![copy.src_tablespace_id];
+                                moves.push(Move { database, route, pending });
+                            }
+                        }
+                        return Continue(());
+                    }
                     self.copies.push((record.lsn, copy.src_db_id, copy.db_id));
-                    let is_lost = !exists(copy.src_db_id, copy.src_tablespace_id);
+                    // Older WAL may have created a dropped directory again, but not this file.
+                    let source = directory(copy.src_db_id, copy.src_tablespace_id);
+                    let is_lost = !source.join("PG_VERSION").exists();
                     (is_lost || copy.src_db_id == copy.db_id).then_some(copy.src_db_id)
                 }
                 (RM_DBASE_ID, pg_sys::XLOG_DBASE_DROP) => Some(data.cast::<Oid>().read_unaligned()),
@@ -169,9 +230,13 @@ impl Search {
     }
 }
 
-/// Older WAL may have created the directory of a dropped database again, but not this file.
-fn exists(database: Oid, tablespace: Oid) -> bool {
+/// The resource manager of a record, and its type there.
+fn kind(record: &DecodedXLogRecord) -> (pg_sys::RmgrIds::Type, u32) {
+    (record.header.xl_rmid.into(), u32::from(record.header.xl_info) & pg_sys::XLR_RMGR_INFO_MASK)
+}
+
+fn directory(database: Oid, tablespace: Oid) -> PathBuf {
     // SAFETY: the function returns a string in the present memory context.
     let path = unsafe { CStr::from_ptr(pg_sys::GetDatabasePath(database, tablespace)) };
-    Path::new(OsStr::from_bytes(path.to_bytes())).join("PG_VERSION").exists()
+    guc::data_directory().join(OsStr::from_bytes(path.to_bytes()))
 }

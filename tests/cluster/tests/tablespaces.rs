@@ -256,6 +256,59 @@ fn a_database_that_was_moved_or_copied_survives_a_crash_of_a_standby_and_a_rewin
     });
 }
 
+/// No server has completed a checkpoint of its own since the commands.
+#[test]
+fn a_moved_database_survives_a_failover_and_the_crash_of_all_servers() {
+    let postgresql = "allow_in_place_tablespaces = on\ncheckpoint_timeout = 1h".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::calm() };
+    with(Cluster::form_with_table("moved-and-crashed", options), |cluster| {
+        let primary = cluster.node(1);
+        let run = |database, sql| psql(primary, database, sql);
+        run("postgres", "CREATE TABLESPACE space LOCATION ''")?;
+        run("postgres", "CREATE DATABASE shop")?;
+        run("shop", "CREATE TABLE t AS SELECT generate_series(1, 1000) a")?;
+        run("postgres", "CHECKPOINT")?;
+        write(primary, 1)?;
+        for id in [2, 3] {
+            await_rows(cluster, id, 1)?;
+            cluster.node(id).session()?.run("CHECKPOINT")?;
+        }
+        run("postgres", "CREATE DATABASE young")?;
+        run("young", "CREATE TABLE t AS SELECT generate_series(1, 1000) a")?;
+        for (database, route) in
+            [("shop", &["space"][..]), ("young", &["space", "pg_default", "space"])]
+        {
+            for place in route {
+                psql(primary, database, "UPDATE t SET a = a + 1")?;
+                psql(
+                    primary,
+                    "postgres",
+                    &format!("ALTER DATABASE {database} SET TABLESPACE {place}"),
+                )?;
+            }
+            psql(primary, database, "INSERT INTO t SELECT 0 FROM generate_series(1, 50000)")?;
+        }
+        write(primary, 1)?;
+        [2, 3].into_iter().try_for_each(|id| await_rows(cluster, id, 1))?;
+        cluster.node_mut(1).kill_all();
+        let new = cluster.primary_after(1)?;
+        for id in [2, 3] {
+            cluster.node_mut(id).kill_all();
+        }
+        for id in [2, 3] {
+            cluster.node_mut(id).start()?;
+        }
+        await_log(cluster.node(5 - new), "was put back")?;
+        for id in [2, 3] {
+            for (database, expected) in [("shop", "51000|501500"), ("young", "51000|503500")] {
+                let rows = psql(cluster.node(id), database, "SELECT count(*), sum(a) FROM t")?;
+                equal(rows.trim(), expected, database)?;
+            }
+        }
+        Ok(())
+    });
+}
+
 /// The backup has no WAL of its own, so the standby gets the command only during its replay.
 #[test]
 fn a_backup_during_which_a_database_was_moved_does_not_become_a_standby() {
