@@ -158,6 +158,8 @@ fn follow_despite_a_foreign_history(name: &str, has_ramd: bool) {
         cluster.node(cluster.primary_after(1)?).session()?.run("INSERT INTO t VALUES (1)")?;
         wait_for("the history file", SOON, || Ok(history.exists().then_some(())))?;
         cluster.node(1).account.write_file(&history, OF_TEST)?;
+        // The standby must not stream what the former primary has written after the fork.
+        cluster.node(1).reject_replication()?;
         if !has_ramd {
             cluster.node_mut(3).start()?;
             return await_value(cluster.node(3), "TABLE t", "1");
