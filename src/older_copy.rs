@@ -1,6 +1,6 @@
-//! Recognizes a primary whose data directory was replaced by an older copy, such as a snapshot. It
-//! would write other WAL at positions that its standbys and the archive already have, on the same
-//! timeline. No rewind can undo that.
+//! Recognizes a server whose data directory was replaced by an older copy, such as a snapshot. A
+//! primary would write other WAL at positions that its standbys and the archive already have, on
+//! the same timeline. No rewind can undo that. A standby would lack commits that it has confirmed.
 
 use std::fs;
 use std::path::Path;
@@ -21,20 +21,28 @@ pub struct WalFiles<'a> {
 }
 
 impl WalFiles<'_> {
-    /// Whether the files end before a position that the server has flushed earlier. Only whole
-    /// pages count, because a crash may cut the last record.
+    /// Whether the files of a primary end before a position that it has flushed earlier. Without
+    /// its checkpoint, the server does not start anyway.
     pub fn end_before(&self, timeline: u32, lsn: u64) -> bool {
-        let entries = fs::read_dir(self.directory).into_iter().flatten().flatten();
-        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        let names = Vec::from_iter(names.filter(|name| is_segment_name(name)));
-        // A restore begins a later timeline, and may have less WAL on purpose.
+        self.lack(timeline, lsn) && self.has_page(&self.names(), self.checkpoint_lsn)
+    }
+
+    /// Whether the files lack WAL after the checkpoint that the server has had earlier. Only whole
+    /// pages count, because a crash may cut the last record.
+    pub fn lack(&self, timeline: u32, lsn: u64) -> bool {
+        let names = self.names();
+        // A restore or a rewind leads to a later timeline, which may have less WAL on purpose.
         let is_restored = names.iter().any(|name| name[..8] > *format!("{timeline:08X}"));
         // After a switch, the rest of a segment has no pages.
         let back = if lsn.is_multiple_of(self.segment_bytes) { self.segment_bytes } else { 1 };
         let last = lsn.saturating_sub(back);
-        // Without its checkpoint, the server does not start anyway.
-        (last > self.checkpoint_lsn && !is_restored)
-            && (self.has_page(&names, self.checkpoint_lsn) && !self.has_page(&names, last))
+        last > self.checkpoint_lsn && !is_restored && !self.has_page(&names, last)
+    }
+
+    fn names(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.directory).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        names.filter(|name| is_segment_name(name)).collect()
     }
 
     /// The pages of a recycled segment have earlier LSNs.
@@ -69,5 +77,7 @@ mod tests {
         ] {
             assert_eq!(files.end_before(timeline, lsn), is_older, "{what}");
         }
+        let backup = WalFiles { checkpoint_lsn: 10, ..files };
+        assert!(backup.lack(2, 97) && !backup.end_before(2, 97), "a backup without its WAL");
     }
 }

@@ -91,6 +91,8 @@ pub struct Setup {
     pub pg_port: u16,
     /// Its data directory.
     pub data_directory: Option<PathBuf>,
+    /// The server has started as a standby with less WAL than it has had.
+    pub is_older_standby: bool,
     /// The status in shared memory.
     pub pages: Pages,
     /// Notices that the machine was stopped, also for backends.
@@ -225,12 +227,14 @@ impl NodeHandle {
             log::warn!("ramd cannot reach this node without a login: {error}");
         }
         let latest = Version::LATEST;
+        let mut wal_positions = WalPositions::load(&config.data_dir).unwrap_or_default();
+        wal_positions.is_incomplete |= setup.is_older_standby;
         let start = Start {
             effects,
             identity,
             recovered,
             copy: setup.copy,
-            wal_positions: WalPositions::load(&config.data_dir).unwrap_or_default(),
+            wal_positions,
             config,
             pg_port,
             latest,

@@ -80,6 +80,8 @@ pub(super) struct WorkerArea {
     pub(super) senders: MemberSenders,
     /// Whether the server may start without pgraft.
     pub(super) label: fence::Label,
+    /// The standby has started with less WAL than it has had, and its node does not know yet.
+    pub(super) is_older_standby: AtomicBool,
     /// Requests to the startup process.
     pub(super) target: TargetRequests,
     /// Whether the startup process has found a record to replay.
@@ -191,6 +193,7 @@ unsafe extern "C-unwind" fn create_areas() {
     // PostgreSQL creates shared memory before each recovery, also after a crash.
     fence::allow_start();
     fence::keep_standby();
+    fence::note_older_standby();
     archive_gate::prepare();
     lost_files::check_start();
     database_copy::check_start();

@@ -41,7 +41,8 @@ impl KnownWal {
             true => OwnWal::Incomplete { is_final: false },
             false => OwnWal::Unknown,
         };
-        KnownWal { known: stored, stored, own }
+        // The caller may have set the flag, so it is stored again.
+        KnownWal { known: stored, stored: WalPositions { is_incomplete: false, ..stored }, own }
     }
 
     /// Whether the own server lacks WAL that it has confirmed.

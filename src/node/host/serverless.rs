@@ -49,6 +49,7 @@ impl Serverless {
             copy: Default::default(),
             pg_port: 0,
             data_directory: None,
+            is_older_standby: false,
             pages: Pages { in_postgres: page, sysv: None },
             stop_detector: &STOP_DETECTOR,
             waits: |_| false,

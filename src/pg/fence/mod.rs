@@ -61,7 +61,9 @@ pub(super) use blockers::Blockers;
 pub(super) use label::{Label, allow_start, before_backup};
 pub(super) use login::trusted_name;
 pub(super) use marker::{Marker, has_left, mode_at_start};
-pub(super) use recovery::{forget_standby, keep_standby, mark_standby, require_wal};
+pub(super) use recovery::{
+    forget_standby, keep_standby, mark_standby, note_older_standby, require_wal,
+};
 pub(super) use stranded::Stranding;
 
 use std::ffi::c_void;

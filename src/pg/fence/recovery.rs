@@ -6,6 +6,8 @@
 //! `pgraft.standby` marks a data directory from its time as a standby until its promotion is
 //! complete: PostgreSQL removes `standby.signal` before it records the new timeline.
 
+use std::sync::atomic::Ordering;
+
 use pgrx::pg_sys::{self, DBState};
 
 use super::label::control_state;
@@ -15,7 +17,7 @@ use crate::config::Config;
 use crate::lsn::Lsn;
 use crate::member_files::STANDBY_MARK as MARK;
 use crate::older_copy::WalFiles;
-use crate::pg::{facts, guc, report};
+use crate::pg::{facts, guc, report, shared};
 use crate::storage::{Owner, StorageError, remove_file, replace_data_file, replace_file};
 
 const SIGNAL: &str = "standby.signal";
@@ -53,7 +55,7 @@ pub(in crate::pg) fn keep_standby() {
                 "pgraft: this data directory is a copy of another member's",
                 AS_STANDBY,
             ),
-            Some(_) if !has(SIGNAL) && !undoes_upgrade && is_older_copy() == Some(true) => {
+            Some(_) if !has(SIGNAL) && !undoes_upgrade && is_older_copy() => {
                 let message = "pgraft: this data directory lacks WAL that the server has written";
                 start_as_standby(message, AS_STANDBY)
             }
@@ -114,8 +116,23 @@ fn record_database() -> Option<bool> {
     is_same
 }
 
-/// Compares the WAL with what `raft_data_dir` remembers. `None` if that is unknown.
-fn is_older_copy() -> Option<bool> {
+fn is_older_copy() -> bool {
+    compare_wal(|files, timeline, lsn| files.end_before(timeline, lsn)) == Some(true)
+}
+
+/// Runs before each recovery. The node compares the position of its standby, too, but that may be
+/// too late: the replay can pass the stored position with WAL from the archive, and still lack the
+/// commits that the standby has confirmed after it.
+pub(in crate::pg) fn note_older_standby() {
+    let lacks = |files: &WalFiles, timeline, lsn| files.lack(timeline, lsn);
+    if has(SIGNAL) && is_member_by_directory() && compare_wal(lacks) == Some(true) {
+        pgrx::log!("pgraft: this standby has less WAL than before, so it is an older copy");
+        shared::worker_area().is_older_standby.store(true, Ordering::SeqCst);
+    }
+}
+
+/// Compares the WAL with the timeline and the position that `raft_data_dir` remembers.
+fn compare_wal(compare: impl FnOnce(&WalFiles, u32, u64) -> bool) -> Option<bool> {
     let known = WalPositions::load(&Config::load(&guc::config_file()).ok()?.data_dir)?;
     let control = facts::control_file()?;
     let files = WalFiles {
@@ -124,7 +141,7 @@ fn is_older_copy() -> Option<bool> {
         page_bytes: control.xlog_blcksz.into(),
         checkpoint_lsn: control.checkPoint,
     };
-    Some(files.end_before(known.own_timeline, known.own_lsn))
+    Some(compare(&files, known.own_timeline, known.own_lsn))
 }
 
 /// Shuts this primary down if its WAL ends before `lsn`. It may have written other WAL than its

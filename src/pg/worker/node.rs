@@ -2,6 +2,8 @@
 //! stops PostgreSQL: pgraft logs it, shows it in `pgraft_status()`, and raises it in the function
 //! that caused it.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use pgrx::pg_sys;
 
 use crate::cluster::{Answer, Done, Failure, FailureKind, PgRole};
@@ -122,6 +124,7 @@ impl Worker {
             copy: state_in(&guc::data_directory(), &config),
             pg_port: facts::port(),
             data_directory: Some(guc::data_directory()),
+            is_older_standby: shared::worker_area().is_older_standby.load(SeqCst),
             pages: self.open_pages(&config),
             stop_detector: &shared::worker_area().stop_detector,
             main: self.queue.clone(),
@@ -134,6 +137,7 @@ impl Worker {
         };
         match NodeHandle::start(setup) {
             Ok(runtime) => {
+                shared::worker_area().is_older_standby.store(false, SeqCst);
                 self.runtime = Some(runtime);
                 self.retry.succeeded(sys::now_boottime_ns());
                 Ok(())

@@ -7,6 +7,7 @@ use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Duration;
 
 use pgraft_cluster::api::Api;
+use pgraft_cluster::chaos::ARCHIVE;
 use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_process, await_value, equal, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Process, Ramd, Result, holds_for};
 use pgraft_cluster::{wait_for, with};
@@ -88,6 +89,44 @@ fn a_standby_with_an_older_copy_of_its_data_does_not_count() {
         cluster.node_mut(1).kill_all();
         let next = cluster.primary_after(1)?;
         equal(count(cluster.node(next))?, 1, "rows")
+    });
+}
+
+/// It passes the position that its node has stored, but may have confirmed later commits.
+#[test]
+fn an_older_copy_of_a_standby_does_not_count_although_it_catches_up_from_the_archive() {
+    let options = Options { postgresql: ARCHIVE.into(), ..quorum() };
+    with(Cluster::prepare("confirmed-archive", options), |cluster| {
+        let archive = cluster.make_folder("archive")?;
+        start(cluster)?;
+        let node = cluster.node(2);
+        let (data, copy) = (node.data(), node.place.folder.join("copy"));
+        node.pause();
+        let copied = node.copy_folder(&data, &copy);
+        node.resume();
+        copied?;
+        let behind = pause_receiver(cluster.node(3))?;
+        let mut session = cluster.node(1).session()?;
+        session.run("INSERT INTO t SELECT generate_series(1, 1000)")?;
+        sleep(STORED_AFTER);
+        let segment = session.value("SELECT pg_walfile_name(pg_switch_wal() - 1)")?;
+        let segment = archive.join(segment.unwrap_or_default());
+        await_value(cluster.node(1), "SELECT archived_count > 0 FROM pg_stat_archiver", "t")?;
+        wait_for("the segment is archived", SOON, || Ok(segment.exists().then_some(())))?;
+        session.run("INSERT INTO t VALUES (0)")?;
+
+        cluster.kill_together(&[1, 2]);
+        end_receiver(&behind);
+        fs::remove_dir_all(&data).map_err(Failure::while_doing("remove the data"))?;
+        fs::rename(&copy, &data).map_err(Failure::while_doing("restore the data"))?;
+        cluster.node_mut(2).start()?;
+        await_log(cluster.node(2), "so it is an older copy")?;
+        holds_for("no server without the commit is promoted", Duration::from_secs(4), || {
+            Ok([2, 3].iter().all(|id| !cluster.node(*id).is_open_primary()))
+        })?;
+        cluster.node_mut(1).start()?;
+        await_log(cluster.node(2), "this server has all commits again")?;
+        equal(count(cluster.node(cluster.await_primary(SOON)?))?, 1001, "rows")
     });
 }
 

@@ -83,6 +83,8 @@ pub struct Host {
     pub begun: VecDeque<Save>,
     /// How much WAL the server had when its data was last replaced by an older copy.
     pub restored_below: usize,
+    /// The postmaster has noticed that copy, and the worker does not know yet.
+    pub is_older_standby: bool,
     /// The log as a worker with [`pgraft::bugs::Bug::TwoOnOneDirectory`] has read it.
     pub read_early: Option<MemDisk>,
     /// The PostgreSQL server.

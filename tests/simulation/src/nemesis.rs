@@ -389,6 +389,8 @@ impl World {
         }
         let kept = 1 + random.below(stored.min(has) as u64 - 1) as usize;
         host.restored_below = has;
+        // The postmaster compares only whole pages, so the node's own comparison is tested, too.
+        host.is_older_standby = !host.pg.settings.restore_command.is_empty();
         host.pg.wal.truncate(kept);
         host.pg.flushed = kept;
         self.stats.restores += 1;

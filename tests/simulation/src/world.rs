@@ -306,6 +306,7 @@ impl World {
             memory: Memory::default(),
             begun: VecDeque::new(),
             restored_below: 0,
+            is_older_standby: false,
             read_early: None,
             pg: Postgres::new((node != 1).then_some(1), self.mix.archives),
             up: None,
@@ -359,6 +360,9 @@ impl World {
             under_way: host.pg.under_way.clone(),
             disk_hangs: host.pg.disk_hangs.clone(),
         };
+        if runner == Runner::Worker {
+            host.wal_positions.is_incomplete |= std::mem::take(&mut host.is_older_standby);
+        }
         let (wal_positions, copy) = (host.wal_positions, host.copy.clone());
         let start = Start {
             effects,
