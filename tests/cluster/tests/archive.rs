@@ -40,7 +40,14 @@ fn a_reload_replaces_the_archive_command_by_a_library_and_back() {
     with(formed("archive-library", 1), |cluster| {
         let [of_command, of_library] = ["archive", "library"].map(|it| cluster.make_folder(it));
         let (of_command, of_library, node) = (of_command?, of_library?, cluster.node(1));
-        await_file(&of_command.join(complete(node)?))?;
+        // The postmaster restarts the archiver only when something wakes it, such as a login.
+        let archives_to = |folder: &Path| {
+            let file = folder.join(complete(node)?);
+            wait_for("the segment is archived", SOON, || {
+                node.session().map(|_| file.exists().then_some(()))
+            })
+        };
+        archives_to(&of_command)?;
         let shown = "SELECT current_setting('archive_library') || \
                      left(current_setting('archive_command'), 4)";
         await_value(node, shown, "test")?;
@@ -54,13 +61,13 @@ fn a_reload_replaces_the_archive_command_by_a_library_and_back() {
         }
         node.reload();
         await_value(node, shown, "basic_archive")?;
-        await_file(&of_library.join(complete(node)?))?;
+        archives_to(&of_library)?;
         for name in ["archive_command", "archive_library"] {
             session.run(&format!("ALTER SYSTEM RESET {name}"))?;
         }
         node.reload();
         await_value(node, shown, "test")?;
-        await_file(&of_command.join(complete(node)?))
+        archives_to(&of_command)
     });
 }
 
