@@ -21,22 +21,22 @@ pub struct WalFiles<'a> {
 }
 
 impl WalFiles<'_> {
-    /// Whether the files of a primary end before a position that it has flushed earlier. Without
-    /// its checkpoint, the server does not start anyway.
+    /// Whether the files end before a position that the server has flushed earlier. Only whole
+    /// pages count, because a crash may cut the last record.
     pub fn end_before(&self, timeline: u32, lsn: u64) -> bool {
-        self.lack(timeline, lsn) && self.has_page(&self.names(), self.checkpoint_lsn)
+        // After a switch, the rest of a segment has no pages.
+        let back = if lsn.is_multiple_of(self.segment_bytes) { self.segment_bytes } else { 1 };
+        // Without its checkpoint, the server does not start anyway.
+        self.lack_page(timeline, lsn.saturating_sub(back))
+            && self.has_page(&self.names(), self.checkpoint_lsn)
     }
 
-    /// Whether the files lack WAL after the checkpoint that the server has had earlier. Only whole
-    /// pages count, because a crash may cut the last record.
-    pub fn lack(&self, timeline: u32, lsn: u64) -> bool {
+    /// Whether the files lack the page with this position after the checkpoint.
+    pub fn lack_page(&self, timeline: u32, lsn: u64) -> bool {
         let names = self.names();
         // A restore or a rewind leads to a later timeline, which may have less WAL on purpose.
         let is_restored = names.iter().any(|name| name[..8] > *format!("{timeline:08X}"));
-        // After a switch, the rest of a segment has no pages.
-        let back = if lsn.is_multiple_of(self.segment_bytes) { self.segment_bytes } else { 1 };
-        let last = lsn.saturating_sub(back);
-        last > self.checkpoint_lsn && !is_restored && !self.has_page(&names, last)
+        lsn > self.checkpoint_lsn && !is_restored && !self.has_page(&names, lsn)
     }
 
     fn names(&self) -> Vec<String> {
@@ -78,6 +78,6 @@ mod tests {
             assert_eq!(files.end_before(timeline, lsn), is_older, "{what}");
         }
         let backup = WalFiles { checkpoint_lsn: 10, ..files };
-        assert!(backup.lack(2, 97) && !backup.end_before(2, 97), "a backup without its WAL");
+        assert!(backup.lack_page(2, 96) && !backup.end_before(2, 97), "a backup without its WAL");
     }
 }

@@ -17,6 +17,7 @@ use crate::config::Config;
 use crate::lsn::Lsn;
 use crate::member_files::STANDBY_MARK as MARK;
 use crate::older_copy::WalFiles;
+use crate::pg::wal::wal_on_disk;
 use crate::pg::{facts, guc, report, shared};
 use crate::storage::{Owner, StorageError, remove_file, replace_data_file, replace_file};
 
@@ -124,7 +125,13 @@ fn is_older_copy() -> bool {
 /// too late: the replay can pass the stored position with WAL from the archive, and still lack the
 /// commits that the standby has confirmed after it.
 pub(in crate::pg) fn note_older_standby() {
-    let lacks = |files: &WalFiles, timeline, lsn| files.lack(timeline, lsn);
+    let lacks = |files: &WalFiles, timeline, lsn: u64| {
+        let last = lsn.saturating_sub(1);
+        let begin = last - last % files.segment_bytes;
+        // After a switch, the rest of a segment has no pages.
+        files.lack_page(timeline, last)
+            && wal_on_disk::of_timeline(timeline, begin..lsn).end_after(begin) != Some(lsn)
+    };
     if has(SIGNAL) && is_member_by_directory() && compare_wal(lacks) == Some(true) {
         pgrx::log!("pgraft: this standby has less WAL than before, so it is an older copy");
         shared::worker_area().is_older_standby.store(true, Ordering::SeqCst);
