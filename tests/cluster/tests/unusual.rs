@@ -193,6 +193,26 @@ fn a_locked_standby_with_wal_that_the_primary_lacks_is_rewound() {
 }
 
 #[test]
+fn a_restart_releases_a_lock_that_a_prepared_transaction_has_kept_on_a_standby() {
+    let postgresql = "max_prepared_transactions = 1".to_owned();
+    let options = Options { failover: true, postgresql, ..Options::default() };
+    with(Cluster::form_with_table("locked-prepared", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let mut session = cluster.node(1).session()?;
+        session.run("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'a'")?;
+        cluster.node(1).change(&["node", "3", "--failover-priority", "0"])?;
+        let _lock = lock_catalog(cluster.node(1), &cluster.nodes()[1..])?;
+        cluster.kill_node(&mut ramds[0]);
+        let primary = cluster.node(2);
+        primary.await_output(&["status"], "Writes OK on node2")?;
+        primary.session()?.run("CHECKPOINT; SELECT pgraft_remove_node(1)")?;
+        primary.await_output(&["status"], "pgraftctl restart node3")?;
+        primary.change(&["restart", "node3", "--yes"])?;
+        await_value(cluster.node(3), "SELECT count(*) FROM t", "0")
+    });
+}
+
+#[test]
 fn a_manual_failover_reports_a_crash_in_its_promotion() {
     let postgresql = "recovery_end_command = 'mkdir crashed && kill -9 $PPID'".to_owned();
     let options = Options { failover: true, postgresql, ..Options::default() };

@@ -369,8 +369,23 @@ pub fn command_in(cluster: &Cluster, member: &Member) -> String {
                 "pgraftctl resume --force  # then {name} loses the commits that the primary lacks"
             )
         }
+        _ if may_keep_lock(cluster, member) => format!(
+            "pgraftctl restart {name}  # it may keep a lock of a crashed primary, while an older \
+             transaction is prepared"
+        ),
         _ => command(member),
     }
+}
+
+/// Whether logins to a standby wait, although they work on the primary. A login that waits for a
+/// locked catalog hangs, or fails after `lock_timeout`.
+fn may_keep_lock(cluster: &Cluster, member: &Member) -> bool {
+    let primary_answers = match cluster.site.as_ref().filter(|site| site.follows()) {
+        Some(site) => site.link.other_role.is_some(),
+        None => cluster.members.iter().any(|it| it.is_primary() && it.is_up()),
+    };
+    let waits = member.state == State::Hung || member.reason.ends_with("(55P03)");
+    waits && member.repair.is_none() && primary_answers
 }
 
 fn restart_ramd(name: &str) -> String {
