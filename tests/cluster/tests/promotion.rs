@@ -75,6 +75,7 @@ fn fail_over(name: &str, options: Options, settled: impl Fn(&Node) -> Result<()>
         })?;
         for id in [2, 3] {
             await_value(cluster.node(id), "SELECT count(*) FROM written", "0")?;
+            await_value(cluster.node(id), SLOTS, &format!("mine pgraft_1 pgraft_{}", 5 - id))?;
         }
 
         kill_all(cluster, 1);
@@ -86,7 +87,7 @@ fn fail_over(name: &str, options: Options, settled: impl Fn(&Node) -> Result<()>
         let timeline = "SELECT timeline_id::text FROM pg_control_checkpoint()";
         cluster.node(second).session()?.run("CHECKPOINT")?;
         equal(value(cluster.node(second), timeline)?, "2".into(), "its timeline")?;
-        await_value(cluster.node(second), SLOTS, &format!("pgraft_1! pgraft_{third}+!"))?;
+        await_value(cluster.node(second), SLOTS, &format!("mine pgraft_1! pgraft_{third}+!"))?;
 
         // The former primary starts as a primary and commits nothing.
         cluster.node_mut(1).start()?;
