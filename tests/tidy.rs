@@ -95,7 +95,8 @@ fn layers_use_only_lower_layers() {
 /// The files beside `main.rs` come last, so no circle of imports crosses a folder.
 #[test]
 fn the_folders_of_ramd_use_only_earlier_ones() {
-    const ORDER: [&str; 7] = ["model", "base", "observe", "report", "act", "api", "cli"];
+    const ORDER: [&str; 9] =
+        ["model", "base", "observe", "report", "act", "inventory", "changes", "api", "cli"];
     let all = sources("src/bin/ramd");
     let module = |source: &Source| source.path.split(['/', '.']).nth(3).unwrap().to_owned();
     let rank = |name: &str| ORDER.iter().position(|folder| *folder == name).unwrap_or(ORDER.len());
@@ -115,6 +116,42 @@ fn the_folders_of_ramd_use_only_earlier_ones() {
         );
     }
     assert_none("a folder of ramd uses a later one", found);
+}
+
+#[test]
+fn the_api_has_neither_queries_nor_findings() {
+    let words = ["observe::sql", "Target", "local_value", "Finding", "found::", "problem::"];
+    let found = product_places(&words, |source| source.is_below(&["src/bin/ramd/api/"]));
+    assert_none("the API asks a server, or judges its answer", found);
+}
+
+/// The exceptions read what PostgreSQL's programs print, and what ramd 1.2 has stored.
+#[test]
+fn ramd_does_not_branch_on_a_message() {
+    const TEXTS: [&str; 14] = [
+        "message",
+        "reason",
+        "problem",
+        "advice",
+        "hint",
+        "command",
+        "would",
+        "error",
+        "last_error",
+        "detail",
+        "outcome",
+        "repair",
+        "why",
+        "to_string()",
+    ];
+    const EXCEPTIONS: [&str; 1] = ["src/bin/ramd/model/former.rs"];
+    let tests = ["contains", "starts_with", "ends_with", "strip_prefix", "split", "split_once"];
+    let words =
+        Vec::from_iter(TEXTS.iter().flat_map(|text| tests.map(|it| format!("{text}.{it}"))));
+    let found = product_places(&Vec::from_iter(words.iter().map(String::as_str)), |source| {
+        source.is_below(&["src/bin/ramd/"]) && !source.is_below(&EXCEPTIONS)
+    });
+    assert_none("ramd takes a sentence apart", found);
 }
 
 #[test]

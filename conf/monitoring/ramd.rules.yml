@@ -20,6 +20,33 @@ groups:
           summary: "{{ $value }} nodes of {{ $labels.job }} are not healthy"
           description: The command "pgraftctl status" shows which one, and what ramd does about it.
 
+      - alert: RamdClusterProblem
+        expr: max by (job, kind) (ramd_cluster_problem{severity!="outage"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has the problem {{ $labels.kind }}"
+          description: pgraftctl status tells what helps.
+
+      - alert: RamdFailoverWouldFail
+        expr: max by (job, kind) (ramd_cluster_problem{severity="outage"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "a failover of {{ $labels.job }} may end in an outage: {{ $labels.kind }}"
+          description: pgraftctl status tells what helps.
+
+      - alert: RamdCommitsLost
+        expr: max by (job) (ramd_cluster_unacknowledged_losses) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "a failover of {{ $labels.job }} may have lost commits"
+          description: pgraftctl status tells how many, and pgraftctl acknowledge ends this alert.
+
       - alert: RamdNoPrimary
         # By who takes writes, and not by ramd_cluster_primary_node, which is the log's last word: a
         # primary that is dead stays named until there is another. A ramd that does not answer, or

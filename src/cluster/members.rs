@@ -70,6 +70,12 @@ impl Member {
 pub struct Members(pub BTreeMap<NodeId, Member>);
 
 impl Members {
+    /// The name of a node for people, also if it has none or is no member.
+    pub fn name(&self, node: NodeId) -> String {
+        let name = self.get(&node).map(|it| it.name.clone()).filter(|name| !name.is_empty());
+        name.unwrap_or_else(|| format!("node{node}"))
+    }
+
     /// The members that vote in Raft.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> {
         self.those(|member| member.voter)

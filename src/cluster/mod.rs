@@ -5,6 +5,7 @@
 
 pub mod address;
 pub mod durability;
+pub mod history;
 pub mod members;
 pub mod problems;
 pub mod ranking;
@@ -27,6 +28,7 @@ pub mod wal_position;
 
 pub use address::Address;
 pub use durability::{Demand, Rule, Step};
+pub use history::{Amendment, Cause, History, Loss, MOVES_MAX, Move};
 pub use members::{Member, Members, Runner};
 pub use problems::{NoPrimary, Problems, Remedy};
 pub use recovery::{Recovery, SKIPPED_TERMS, StateCopy, Survivor};
@@ -36,8 +38,8 @@ pub use request::{
 };
 pub use roles::{RoleChange, Roles, Source};
 pub use server::{
-    Backlog, Impairment, PgRole, Ping, ServerReport, SlotReport, WalStatus, WalStatusRequest,
-    keeps_wal,
+    Backlog, CommitWait, Impairment, PgRole, Ping, ServerReport, SlotReport, WalStatus,
+    WalStatusRequest, keeps_wal,
 };
 pub use server_message::{Claim, PhysicalSlot, ServerMessage, SlotPosition, SlotStart};
 pub use sessions::{OUTCOMES_MAX, Session, Sessions};

@@ -126,69 +126,103 @@ impl NoPrimary {
             _ => self.to_string(),
         }
     }
+
+    /// The sentence, with these names for the nodes.
+    pub fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
+        use NoPrimary::*;
+        let wait = |ms| format!("waiting for it, at most {ms} ms (crash_recovery_timeout_ms)");
+        match self {
+            NoneRuns => "no member's server is a primary".to_owned(),
+            Several { nodes } => format!(
+                "{} are all primaries: only one of them can be the cluster's \
+                 primary, stop the others",
+                nodes.iter().map(|node| name(*node)).collect::<Vec<_>>().join(", ")
+            ),
+            FailoverIsOff { primary, is_paused: true } => {
+                let primary = name(*primary);
+                format!(
+                    "the primary, {primary}, is lost and automatic failover is paused (see \
+                 pgraft_resume())"
+                )
+            }
+            FailoverIsOff { primary, is_paused: false } => {
+                let primary = name(*primary);
+                format!("the primary, {primary}, is lost and auto_failover_enabled is off")
+            }
+            Recovers { primary, limit_ms } => {
+                let primary = name(*primary);
+                format!("the primary, {primary}, recovers from a crash: {}", wait(limit_ms))
+            }
+            Restores { primary } => {
+                let primary = name(*primary);
+                format!(
+                    "the primary, {primary}, restores a backup: waiting until its recovery is \
+                 complete"
+                )
+            }
+            ShutsDown { primary } => {
+                let primary = name(*primary);
+                format!("the primary, {primary}, is being shut down: waiting for its last WAL")
+            }
+            LacksWorker { primary } => {
+                let primary = name(*primary);
+                format!(
+                    "the primary, {primary}, runs, but its pgraft worker does not answer: \
+                 waiting for the worker to restart"
+                )
+            }
+            StandbyRecovers { node, limit_ms } => {
+                let node = name(*node);
+                format!(
+                    "no primary: {node} recovers and may have more WAL than the others: {}",
+                    wait(limit_ms)
+                )
+            }
+            TooFarBehind { node, primary, bytes, limit } => {
+                let [node, primary] = [node, primary].map(|it| name(*it));
+                format!(
+                    "no primary: {node}, the most advanced standby, lacks {bytes} bytes that \
+                 {primary} had, more than failover_max_lag ({limit})"
+                )
+            }
+            BehindStopped { node, stopped, bytes } => {
+                let [node, stopped] = [node, stopped].map(|it| name(*it));
+                format!(
+                    "no primary: {node} lacks {bytes} bytes of WAL that {stopped} had when \
+                 it was shut down"
+                )
+            }
+            BestIsUnfit { node, why } => {
+                let node = name(*node);
+                format!(
+                    "no primary: {node} has the most WAL, but {why}, and no other server can \
+                 take over"
+                )
+            }
+            Fetches { node, source } => {
+                let [node, source] = [node, source].map(|it| name(*it));
+                format!("no primary: {node} first fetches the WAL of {source}")
+            }
+            RequestedIsUnfit { node, why } => {
+                let node = name(*node);
+                format!("{node} cannot be promoted: {why}")
+            }
+            RequestedIsBehind { node, best, bytes } => {
+                let [node, best] = [node, best].map(|it| name(*it));
+                format!("{node} lacks {bytes} bytes of WAL that {best} has: promote {best}")
+            }
+            NoCandidate { why, servers } => {
+                let each = servers.iter().map(|(node, why)| format!("{}: {why}", name(*node)));
+                format!("no primary: {why} ({})", each.collect::<Vec<_>>().join(", "))
+            }
+            Other { text } => text.clone(),
+        }
+    }
 }
 
 impl fmt::Display for NoPrimary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        use NoPrimary::*;
-        let wait = |ms| format!("waiting for it, at most {ms} ms (crash_recovery_timeout_ms)");
-        f.write_str(&match self {
-            NoneRuns => "no member's server is a primary".to_owned(),
-            Several { nodes } => format!(
-                "the servers of nodes {} are all primaries: only one of them can be the cluster's \
-                 primary, stop the others",
-                nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
-            ),
-            FailoverIsOff { primary, is_paused: true } => format!(
-                "the primary, node {primary}, is lost and automatic failover is paused (see \
-                 pgraft_resume())"
-            ),
-            FailoverIsOff { primary, is_paused: false } => {
-                format!("the primary, node {primary}, is lost and auto_failover_enabled is off")
-            }
-            Recovers { primary, limit_ms } => {
-                format!("the primary, node {primary}, recovers from a crash: {}", wait(limit_ms))
-            }
-            Restores { primary } => format!(
-                "the primary, node {primary}, restores a backup: waiting until its recovery is \
-                 complete"
-            ),
-            ShutsDown { primary } => {
-                format!("the primary, node {primary}, is being shut down: waiting for its last WAL")
-            }
-            LacksWorker { primary } => format!(
-                "the primary, node {primary}, runs, but its pgraft worker does not answer: \
-                 waiting for the worker to restart"
-            ),
-            StandbyRecovers { node, limit_ms } => format!(
-                "no primary: node {node} recovers and may have more WAL than the others: {}",
-                wait(limit_ms)
-            ),
-            TooFarBehind { node, primary, bytes, limit } => format!(
-                "no primary: node {node}, the most advanced standby, lacks {bytes} bytes that \
-                 node {primary} had, more than failover_max_lag ({limit})"
-            ),
-            BehindStopped { node, stopped, bytes } => format!(
-                "no primary: node {node} lacks {bytes} bytes of WAL that node {stopped} had when \
-                 it was shut down"
-            ),
-            BestIsUnfit { node, why } => format!(
-                "no primary: node {node} has the most WAL, but {why}, and no other server can \
-                 take over"
-            ),
-            Fetches { node, source } => {
-                format!("no primary: node {node} first fetches the WAL of node {source}")
-            }
-            RequestedIsUnfit { node, why } => format!("node {node} cannot be promoted: {why}"),
-            RequestedIsBehind { node, best, bytes } => format!(
-                "node {node} lacks {bytes} bytes of WAL that node {best} has: promote node {best}"
-            ),
-            NoCandidate { why, servers } => {
-                let each = servers.iter().map(|(node, why)| format!("node {node}: {why}"));
-                format!("no primary: {why} ({})", each.collect::<Vec<_>>().join(", "))
-            }
-            Other { text } => text.clone(),
-        })
+        f.write_str(&self.describe(|node| format!("node {node}")))
     }
 }
 

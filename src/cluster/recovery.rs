@@ -167,6 +167,7 @@ impl ClusterState {
             rule: self.rule.clone(),
             settings: self.settings.clone(),
             site: self.site.clone(),
+            history: self.history.clone(),
             store: Default::default(),
             sessions: Default::default(),
             ..*self
@@ -188,6 +189,27 @@ impl ClusterState {
             (other.directory, other.voter) = (None, false);
         }
         self.removed.remove(&founder.id);
+        let epoch = self.epoch() + SKIPPED_EPOCHS;
+        let name = |node: NodeId| self.members.name(node);
+        let from = self.primary.map_or(node, |it| it.node);
+        let entry = super::Move {
+            epoch,
+            unix_ms: uuid.recovered_ms(),
+            from,
+            from_name: name(from),
+            to: node,
+            to_name: name(node),
+            cause: super::Cause::Recovery,
+            is_manual: true,
+            has_ended: true,
+            outage_ms: None,
+            // The lost nodes may have had another primary since.
+            loss: super::Loss::Unknown,
+            is_acknowledged: false,
+        };
+        if !self.site.follows() {
+            self.history.push(entry);
+        }
         give_up.iter().for_each(|node| drop(self.remove(*node)));
         (self.uuid, self.version) = (Some(uuid), Version::LATEST);
         // The promise begins again when the survivors have confirmed the commits.
@@ -199,7 +221,6 @@ impl ClusterState {
         }
         // The lost nodes may have written WAL, also in a site that this state calls a standby site.
         self.site.end = None;
-        let epoch = self.epoch() + SKIPPED_EPOCHS;
         self.primary = Some(Primary { node, epoch, timeline });
         self.awaits_primary = !self.site.follows();
         if self.awaits_primary {

@@ -5,8 +5,8 @@
 //! node serves [`NodeRequest`], and the leader serves [`LeaderRequest`].
 
 use super::{
-    Address, Change, Item, Recovery, RequestId, RoleChange, SettingChanges, SharedSettings, Site,
-    Survivor,
+    Address, Amendment, Change, History, Impairment, Item, Recovery, RequestId, RoleChange,
+    SettingChanges, SharedSettings, Site, Survivor,
 };
 use crate::raft::{LogIndex, NodeId};
 
@@ -52,6 +52,10 @@ pub enum NodeRequest {
     Drain,
     /// ramd has a new value for [`super::ServerReport::followers`], or confirms it.
     Followers(Option<u32>),
+    /// ramd has found this [`Impairment`] of the server, or none. It repeats that regularly.
+    Impair(Option<Impairment>),
+    /// The changes of the primary.
+    History,
     /// The consensus thread forwards this to the leader.
     Admin(AdminRequest),
 }
@@ -112,6 +116,13 @@ pub enum AdminRequest {
         node: NodeId,
         /// What has not worked; `None` if it has passed.
         why: Option<String>,
+    },
+    /// ramd knows more about a change of the primary.
+    Amend {
+        /// [`super::Move::epoch`]
+        epoch: u64,
+        /// The news.
+        amendment: Amendment,
     },
     /// `pgraft_set_site()`
     SetSite {
@@ -229,6 +240,8 @@ pub enum Found {
     Settings(Box<SharedSettings>),
     /// The answer to [`NodeRequest::Survey`].
     Survivor(Box<Survivor>),
+    /// The answer to [`NodeRequest::History`].
+    History(History),
 }
 
 impl Found {

@@ -44,13 +44,33 @@ numbered! {
         NoIntegration = 12 "postgresql_integration_enabled is off",
         /// This standby lacks its delay, or could not follow a new primary, or commit as one.
         Overridden = 13 "its command line overrides a replication setting",
+        /// ramd finds that each login fails with an error of the server, or waits for a lock.
+        NoLogins = 14 "new sessions fail on it",
+        /// ramd finds that the other servers cannot connect to it, or that it lacks a library or a
+        /// database that they can use.
+        Unusable = 15 "the other servers or some clients could not use it",
+    }
+}
+
+numbered! {
+    /// What the commits on a primary wait for. The names are those in JSON.
+    pub enum CommitWait {
+        /// Too few of the standbys that may confirm them are connected.
+        Standbys = 1 "standbys",
+        /// Enough standbys are connected, but do not confirm the WAL.
+        Receipt = 2 "receipt",
+        /// They have the WAL, but do not replay it, and `synchronous_commit` is `remote_apply`.
+        Replay = 3 "replay",
+        /// The same only in the sessions that have set that.
+        ReplayOfSome = 4 "replay_of_some",
     }
 }
 
 impl Impairment {
     /// Whether a promotion succeeds all the same, so that it is no reason to lose commits.
     pub fn allows_promotion(self) -> bool {
-        matches!(self, Impairment::ReplayPaused | Impairment::CannotReload | Impairment::Overridden)
+        use Impairment::{CannotReload, Overridden, ReplayPaused, Unusable};
+        matches!(self, ReplayPaused | CannotReload | Overridden | Unusable)
     }
 }
 
@@ -107,6 +127,8 @@ pub struct ServerReport {
     pub backlog: Backlog,
     /// Whether the administrator has set `synchronous_standby_names` on this server.
     pub has_own_standbys: bool,
+    /// On a primary, what a commit waits for, or would wait for if there were one.
+    pub commit_wait: Option<CommitWait>,
 }
 
 impl ServerReport {

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::sessions::{RequestState, Sessions};
 use super::site::{SITE_SLOT, SiteRole};
 use super::{
-    Change, Member, Members, RequestId, RoleChange, Rule, SettingChanges, SharedSettings, Site,
-    Source, Store, Switch, Trial, Uuid, Version, WalPosition,
+    Amendment, Change, History, Member, Members, Move, RequestId, RoleChange, Rule, SettingChanges,
+    SharedSettings, Site, Source, Store, Switch, Trial, Uuid, Version, WalPosition,
 };
 use crate::bugs::{self, Bug};
 use crate::raft::{EntryId, LogIndex, NodeId};
@@ -87,6 +87,20 @@ pub enum Command {
     SetPrimary {
         /// The new primary.
         primary: Primary,
+    },
+    /// The same with an entry for the history, if the new primary is another server.
+    MovePrimary {
+        /// The new primary.
+        primary: Primary,
+        /// What is known so far.
+        entry: Box<Move>,
+    },
+    /// More is known about a change of the primary.
+    Amend {
+        /// [`Move::epoch`]
+        epoch: u64,
+        /// The news.
+        amendment: Amendment,
     },
     /// A promotion is complete, and it is known where its timeline begins.
     SetFork {
@@ -252,6 +266,8 @@ pub struct ClusterState {
     /// Whether this cluster accepts writes. If not, `primary` is the standby that the others
     /// follow.
     pub site: Site,
+    /// The latest changes of the primary.
+    pub history: History,
     /// The key/value store.
     pub store: Store,
     /// The outcomes of the members' requests to the store.
@@ -291,6 +307,18 @@ impl ClusterState {
             Some(Command::Update { member }) => self.update(member),
             Some(Command::Store { id, change }) => self.store(entry, id, change),
             Some(Command::SetPrimary { primary }) => self.name_primary(primary),
+            Some(Command::MovePrimary { primary, entry }) => {
+                if self.version >= Version::V1_4 && self.may_name(primary) {
+                    self.history.record(*entry);
+                }
+                self.name_primary(primary)
+            }
+            Some(Command::Amend { epoch, amendment }) => {
+                if self.version >= Version::V1_4 {
+                    self.history.amend(epoch, amendment);
+                }
+                Applied::Nothing
+            }
             Some(Command::SetFork { timeline, fork }) => self.set_fork(timeline, fork),
             Some(Command::SetPaused { paused }) => {
                 let had_end = self.pause_ends.take().is_some();

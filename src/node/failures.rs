@@ -125,13 +125,8 @@ pub(super) fn not_taken_over(to: NodeId, reason: &str) -> Failure {
         FailureKind::Unavailable,
         format!("node {to} did not take over{colon}{reason}"),
         "",
-        match reason {
-            _ if reason.contains(crate::primary::IS_CATCHING_UP) => "Repeat the command.",
-            _ if reason.contains(crate::primary::DOES_NOT_CATCH_UP) => {
-                "Wait for the statements that write much WAL, or cancel them."
-            }
-            _ => "See pgraft_status() for the present leader, and the log of that node.",
-        },
+        "If that server is behind, repeat the command, or wait for the statements that write much \
+         WAL. Otherwise, see pgraft_status() for the present leader, and the log of that node.",
     )
 }
 

@@ -34,7 +34,7 @@ impl Status {
     pub(super) fn publish<E: Effects>(
         &mut self,
         cx: &mut Context<E>,
-        (has_diverged, requested_timeline): (bool, u32),
+        (has_diverged, lacks_confirmed_wal, requested_timeline): (bool, bool, u32),
         admission: Admission,
         pace: Pace,
         primary_lsn: u64,
@@ -70,6 +70,7 @@ impl Status {
                 pace,
                 primary_lsn,
                 requested_timeline,
+                lacks_confirmed_wal,
                 ..view
             });
         }
@@ -173,6 +174,9 @@ fn view<E: Effects>(
         was_announced: false,
         admission: Admission::Open,
         requested_timeline: 0,
+        lacks_confirmed_wal: false,
+        commit_wait: cx.cluster.primary.and_then(|it| cx.report_of(it.node)?.commit_wait),
+        history_serial: cx.cluster.history.serial,
         lineage: cx.cluster.uuid.map_or(0, |uuid| uuid.lineage()),
         recovered_ms: cx.cluster.uuid.map_or(0, |uuid| uuid.recovered_ms()),
         pace: Pace::default(),

@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 
 use pgrx::pg_sys;
 
-use crate::server::reconciler::LEASE_LEFT_NS;
+use crate::server::reconciler::{LEASE_LEFT_NS, Quorum};
 
-use super::{facts, shared, slots};
+use super::{facts, shared, slots, wait_events};
 
 /// `synchronous_standby_names` as this process has loaded it.
 pub(super) fn names() -> String {
@@ -115,6 +115,37 @@ pub(super) fn positions(reached: Reached) -> impl Iterator<Item = u64> {
         Reached::Applied => sender.apply,
     };
     slots::senders().filter(counts).map(position).filter(|position| *position != 0)
+}
+
+/// What commits would wait for; `None` if for nothing.
+pub(super) fn quorum() -> Option<Quorum> {
+    // SAFETY: the parsed setting is null or valid.
+    let needed = unsafe { pg_sys::SyncRepConfig.as_ref() }?.num_sync as usize;
+    // With the administrator's own names, any client of replication counts.
+    let area = shared::worker_area();
+    let counts = |it: &pg_sys::WalSnd| !area.needs_standbys() || area.senders.is_vouched(it.pid);
+    let senders = Vec::from_iter(slots::senders().filter(is_synchronous).filter(counts));
+    let reached = |position: fn(&pg_sys::WalSnd) -> u64| {
+        let mut all = Vec::from_iter(senders.iter().map(position));
+        all.sort_unstable();
+        all.into_iter().nth_back(needed.saturating_sub(1)).unwrap_or(0)
+    };
+    // SAFETY: numbers in shared memory, each read as one, and a setting of this process.
+    unsafe {
+        let waiting = wait_events::of_backends()
+            .filter(|(_, event)| *event == pg_sys::WaitEventIPC::WAIT_EVENT_SYNC_REP)
+            .map(|(process, _)| (&raw const (*process).waitLSN).read_volatile());
+        let released = &raw const (*pg_sys::WalSndCtl).lsn[Reached::Flushed as usize];
+        let oldest = waiting.filter(|lsn| *lsn != 0).min();
+        Some(Quorum {
+            is_incomplete: senders.len() < needed,
+            flushed_lsn: reached(|it| it.flush),
+            applied_lsn: reached(|it| it.apply),
+            awaits_replay: pg_sys::synchronous_commit as u32
+                == pg_sys::SyncCommitLevel::SYNCHRONOUS_COMMIT_REMOTE_APPLY,
+            oldest_commit: oldest.map(|lsn| (lsn, lsn <= released.read_volatile())),
+        })
+    }
 }
 
 /// The process id of each WAL sender that streams, and what its client has flushed.

@@ -7,11 +7,6 @@ use super::pace;
 use crate::cluster::{Backlog, Impairment, WalStatus};
 use crate::raft::NodeId;
 
-/// Part of the reason for a cancellation if a further attempt is likely to succeed.
-pub const IS_CATCHING_UP: &str = "is catching up";
-/// Part of the reason for a cancellation if the lag of the standby has not decreased.
-pub const DOES_NOT_CATCH_UP: &str = "does not catch up";
-
 /// The backlog at which the switchover goes on at once.
 const READY_MS: u32 = 50;
 /// The backlog at which it goes on when its time is over.
@@ -128,7 +123,7 @@ impl CatchUp {
         } else if is_late && backlog.ms <= TOLERABLE_MS {
             Next::Done
         } else if is_late {
-            let trend = if gains { IS_CATCHING_UP } else { DOES_NOT_CATCH_UP };
+            let trend = if gains { "is catching up" } else { "does not catch up" };
             let seconds = f64::from(backlog.ms) / 1000.0;
             Next::Behind(format!("node {node} {trend}, and commits would wait for {seconds:.1} s"))
         } else if is_received && now.now_ns >= self.probed_ns + PROBE_EVERY_NS {

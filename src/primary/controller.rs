@@ -508,15 +508,15 @@ impl Controller {
     /// Begins a switchover if this primary takes no new clients. A smart shutdown may last forever.
     fn leave_if_refusing(&mut self, now: &Observed<'_>, actions: &mut Vec<Action>) {
         let report = now.own_report();
-        let refuses = report.impairment == Some(Impairment::RefusesClients) && !report.stopping;
-        if refuses
+        if let Some(why @ (Impairment::RefusesClients | Impairment::NoLogins)) = report.impairment
+            && !report.stopping
             && now.fails_over()
             && now.now_ns >= self.may_leave_ns
             && let Some(to) = now.substitute()
         {
             self.may_leave_ns = now.now_ns + LEAVE_EVERY_NS;
             self.phase = Phase::SwitchingOver(Switchover::start(now, to).at_any_price());
-            let text = format!("this server is being shut down: switching over to node {to}");
+            let text = format!("switching over from this server to node {to}: {}", why.name());
             actions.push(Action::Log(Level::Info, text));
         }
     }

@@ -11,9 +11,9 @@ use crate::cluster::{Demand, Member, Rule, Version};
 use crate::raft::NodeId;
 
 /// The [`shortfall`] of a primary that commits alone.
-pub const NO_STANDBY: &str = "commits wait for no standby, so no server can replace this one";
+const NO_STANDBY: &str = "commits wait for no standby, so no server can replace this one";
 /// Those of a primary whose commits wait until the roles change.
-pub const NO_ROLES: [&str; 2] = [
+const NO_ROLES: [&str; 2] = [
     "commits wait for a synchronous standby, but the roles allow none",
     "commits wait for a synchronous standby in another zone, but the roles name none",
 ];

@@ -63,7 +63,6 @@ mod switchover;
 #[cfg(test)]
 mod tests;
 
-pub use catch_up::{DOES_NOT_CATCH_UP, IS_CATCHING_UP};
 pub use controller::{Action, Controller, Event};
 pub use decoding::Decoding;
 pub use drain::Admission;

@@ -203,18 +203,23 @@ impl Observed<'_> {
         }
     }
 
-    /// Whether the server of `node` is healthy and, if this one is the primary, streams from it.
+    /// Whether the server of `node` works and, if this one is the primary, streams from it. One
+    /// that only some clients could use is better than a primary that none can.
     pub fn stands_by(&self, node: NodeId) -> bool {
         let report = self.report_of(node);
         node != self.node
             && (self.is_alive(node) || !self.leads)
-            && (report.pg_role.is_some() && report.impairment.is_none())
+            && report.pg_role.is_some()
+            && matches!(report.impairment, None | Some(Impairment::Unusable))
             && (self.streams(node) || self.own_report().pg_role != Some(PgRole::Primary))
     }
 
     /// The best candidate among those, by their last reports.
     pub fn successor(&self) -> Option<NodeId> {
         let able = |node: &NodeId| self.stands_by(*node) && self.is_candidate(*node);
+        let is_impaired = |node: &NodeId| self.report_of(*node).impairment.is_some();
+        let all_are_impaired = self.voters.iter().copied().filter(able).all(|it| is_impaired(&it));
+        let able = |node: &NodeId| able(node) && (all_are_impaired || !is_impaired(node));
         let contenders = self.voters.iter().copied().filter(able).map(|node| Contender {
             node: node.get(),
             priority: self.cluster.members.roles(node).priority,

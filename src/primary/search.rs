@@ -36,6 +36,8 @@ pub struct Replacement {
     pub is_covered: bool,
     /// The farthest WAL position that the lost primary reported to the leader.
     pub heard_lsn: u64,
+    /// The WAL with acknowledged commits that the new primary is known to lack.
+    pub missing_bytes: u64,
 }
 
 /// A search in progress.
@@ -208,6 +210,7 @@ impl Search {
             manual: lost.manual.is_some(),
             is_covered: lost.is_covered(&self.answers),
             heard_lsn: lost.lsn,
+            missing_bytes: lost.missing_bytes(&self.answers, choice.node),
         };
         actions.push(name(now, choice.node, choice.timeline));
         lost.log_choice(&self.answers, &replacement, actions);

@@ -230,7 +230,7 @@ impl LostPrimary<'_> {
         })
     }
 
-    /// Has `node` fetch the WAL of `source`, if that has more and is slow, being replaced, no
+    /// Has `node` fetch the WAL of `source`, if that has more and is slow, unfit, no
     /// candidate, or passed over in a manual failover. Fails while it makes progress.
     fn fetch(
         &self,
@@ -240,8 +240,9 @@ impl LostPrimary<'_> {
         fetch: &mut Option<Fetch>,
     ) -> Result<(), NoPrimary> {
         let (has, wanted) = (&answers[&node], &answers[&source]);
-        let is_replaced = self.now.report_of(source).impairment == Some(Impairment::BeingReplaced);
-        let is_passed_over = self.manual.is_some() || !self.may_choose(source) || is_replaced;
+        let impairment = self.now.report_of(source).impairment;
+        let is_unfit = matches!(impairment, Some(Impairment::BeingReplaced | Impairment::Unusable));
+        let is_passed_over = self.manual.is_some() || !self.may_choose(source) || is_unfit;
         let can_fetch = (is_passed_over || self.is_slow(source, answers))
             && [has, wanted].iter().all(|status| status.pg_role == Some(PgRole::Standby))
             && has.position.compare(&wanted.position) == Some(Ordering::Less);
@@ -362,7 +363,7 @@ impl LostPrimary<'_> {
                 ),
             );
         }
-        let missing = self.missing_bytes(answers, node);
+        let missing = replacement.missing_bytes;
         if (!self.now.cluster.synchronous && node != lost) || missing > 0 {
             log(
                 Level::Warn,

@@ -26,7 +26,7 @@ use super::observed::Observed;
 use super::pace;
 use super::search::cannot_acknowledge;
 use crate::bugs::{self, Bug};
-use crate::cluster::{PgRole, WalStatus, WalStatusRequest};
+use crate::cluster::{Impairment, PgRole, WalStatus, WalStatusRequest};
 use crate::raft::NodeId;
 
 /// The minimum interval of requests to the next primary.
@@ -286,7 +286,9 @@ impl Switchover {
         if self.is_target_lost(now) {
             return Err(format!("node {} does not answer", self.to));
         }
-        if let Some(impairment) = now.report_of(self.to).impairment {
+        if let Some(impairment) = now.report_of(self.to).impairment
+            && impairment != Impairment::Unusable
+        {
             return Err(impairment.name().to_owned());
         }
         if self.awaits_slots(now, actions) {

@@ -24,8 +24,8 @@ use std::collections::VecDeque;
 
 pub use facts::{Control, Facts, Primary, Progress, Stage, has_diverged, trusts_leader};
 pub use rejoin::{
-    AFTER_PROMOTION, Goal, INNER_LINK, LACKS_CHECKSUMS, Outcome, Request, SHARED_LOCATION,
-    UNLOGGED_CHANGES, UNSAVED, check_backup, demote, next,
+    Goal, INNER_LINK, LACKS_CHECKSUMS, Outcome, Request, SHARED_LOCATION, UNLOGGED_CHANGES,
+    check_backup, demote, next,
 };
 pub use step::{CopyMethod, Method, Question, Shutdown, Step};
 
@@ -36,11 +36,22 @@ pub struct Fault {
     pub message: String,
     /// What the user can do; may be empty.
     pub hint: String,
+    /// The commits that the step would have removed, if that is why it has failed.
+    pub keeps: Option<Kept>,
+}
+
+/// Commits that only a user may give up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kept {
+    /// Their WAL could not be saved.
+    Unsaved,
+    /// They are from after the promotion of the other site.
+    AfterPromotion,
 }
 
 impl<S: Into<String>> From<(S, &str)> for Fault {
     fn from((message, hint): (S, &str)) -> Fault {
-        Fault { message: message.into(), hint: hint.to_owned() }
+        Fault { message: message.into(), hint: hint.to_owned(), keeps: None }
     }
 }
 

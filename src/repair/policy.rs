@@ -105,6 +105,11 @@ pub struct Situation {
     pub is_paused_by_settings: bool,
     /// The server has no `standby.signal`, so a recovery in progress is the restore of a backup.
     pub is_restoring: bool,
+    /// For how long new sessions have failed on the server. `None` if they do not, or if a restart
+    /// has not cured that a short time ago.
+    pub without_logins: Option<Duration>,
+    /// The server does not listen at its address, which the machine got only after its start.
+    pub misses_address: bool,
     /// The node is being added to a cluster.
     pub is_joining: bool,
     /// The stage of an earlier repair.
@@ -145,6 +150,8 @@ pub enum Action {
     Start(String),
     /// Stop the server immediately, because it hangs or has lost its disk, and start it.
     Restart(String),
+    /// Restart the server in an orderly way, because new sessions fail on it.
+    RestoreLogins,
     /// Let a shutdown wait for nothing but its checkpoint.
     EndShutdown,
     /// Kill `ssl_passphrase_command`.
@@ -186,6 +193,7 @@ pub fn decide(now: &Situation, orders: &Orders) -> Action {
         _ if now.has_failed_settings && may_restart => {
             Action::ChangeSettings("the server does not work with its new settings".to_owned())
         }
+        _ if may_restart && is_cured_by_restart(now) => Action::RestoreLogins,
         ServerState::Hung | ServerState::Rejecting
             if let Some(action) = standby_without_login(now, orders) =>
         {
@@ -250,6 +258,18 @@ fn standby_without_login(now: &Situation, orders: &Orders) -> Option<Action> {
         now.node.filter(|node| node.role == Some(PgRole::Standby) && !node.has_failed_disk)?;
     let action = running(&Situation { is_standby: true, ..now.clone() }, &node, orders);
     (now.is_ready && !matches!(action, Action::Watch(_))).then_some(action)
+}
+
+/// Whether it is time to restart a server on which new sessions fail. A primary hands its role over
+/// instead, because its open sessions work. But no standby reaches one that lacks its address.
+fn is_cured_by_restart(now: &Situation) -> bool {
+    now.node.zip(now.without_logins).is_some_and(|(node, waited)| match node.role {
+        Some(PgRole::Standby) => {
+            !node.is_needed_for_majority && waited >= RESTARTS_APART * node.earlier_standbys
+        }
+        Some(PgRole::Primary) => now.misses_address && node.primary == node.id,
+        None => false,
+    })
 }
 
 /// Whether the cluster waits for the end of this server's recovery.

@@ -2,7 +2,7 @@
 //! replaces the data directory when it is complete (docs/decisions/repair.md).
 
 use super::facts::departure;
-use super::{Control, CopyMethod, Facts, Fault, Method, Next, Primary, Progress, Question};
+use super::{Control, CopyMethod, Facts, Fault, Kept, Method, Next, Primary, Progress, Question};
 use super::{Shutdown, Stage, Step, caught, has_diverged, refuse};
 use crate::bugs::{self, Bug};
 use crate::cluster::{Switch, WalPosition};
@@ -11,12 +11,6 @@ use crate::server::COPIED_DATABASE;
 
 /// So often `pg_rewind` is tried for an unknown reason before the whole primary is copied.
 const REWINDS_MAX: u32 = 5;
-
-/// Part of the refusal to undo commits that nobody has given up.
-pub const AFTER_PROMOTION: &str = "commits from after the promotion of the other site";
-
-/// Begins the refusal to remove commits whose WAL is not saved.
-pub const UNSAVED: &str = "ramd keeps the commits that only this server has";
 
 /// Why the pages of a server must not get the control file of its source.
 pub const LACKS_CHECKSUMS: &str = "this server lacks the data checksums that its source has";
@@ -207,7 +201,7 @@ impl Repair<'_> {
             let mut is_hopeless = false;
             match caught(self.by(Method::Rewind, |this| this.rewind(&mut is_hopeless)))? {
                 // A copy would remove them as well.
-                Err(fault) if fault.message.starts_with(UNSAVED) => return Err(fault.into()),
+                Err(fault) if fault.keeps == Some(Kept::Unsaved) => return Err(fault.into()),
                 Err(fault) if self.copies_instead(is_hopeless || is_lasting(&fault))? => {}
                 outcome => return Ok(outcome?),
             }
@@ -238,13 +232,13 @@ impl Repair<'_> {
                 Ok(true) => "has".to_owned(),
                 Err(fault) => format!("may have ({})", fault.message),
             };
-            return refuse(
-                format!(
-                    "this site {what} {AFTER_PROMOTION}: undo them with `pgraftctl site demote \
-                     --force`, or those of the other site with `pgraftctl site promote --force`"
-                ),
-                "",
+            let message = format!(
+                "this site {what} commits from after the promotion of the other site: undo them \
+                 with `pgraftctl site demote --force`, or those of the other site with `pgraftctl \
+                 site promote --force`"
             );
+            let keeps = Some(Kept::AfterPromotion);
+            return Err(Fault { message, hint: String::new(), keeps }.into());
         }
         Ok(is_damaged)
     }

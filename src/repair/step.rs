@@ -30,7 +30,7 @@ pub enum Step {
     /// Keep the WAL that the server has not archived yet, for ramd to archive.
     KeepUnarchived,
     /// Save the WAL of transactions that only this server has. Truth: there are none. The error
-    /// begins with [`super::UNSAVED`] if another attempt would fail, too.
+    /// has [`super::Kept::Unsaved`] if another attempt would fail, too.
     SaveWal,
     /// Save the node's own files outside the data directory.
     KeepOwnFiles,

@@ -134,6 +134,9 @@ pub struct StatusPage {
     requested_timeline: AtomicU32,
     lineage: AtomicU64,
     recovered_ms: AtomicU64,
+    history_serial: AtomicU64,
+    commit_wait: AtomicU32,
+    lacks_confirmed_wal: AtomicU32,
 }
 
 /// The offset of each field.
@@ -255,6 +258,9 @@ impl StatusPage {
             self.requested_timeline.set(&view.requested_timeline);
             self.lineage.set(&view.lineage);
             self.recovered_ms.set(&view.recovered_ms);
+            self.history_serial.set(&view.history_serial);
+            self.commit_wait.set(&view.commit_wait);
+            self.lacks_confirmed_wal.set(&view.lacks_confirmed_wal);
             self.brake.set(&view.pace.brake);
             self.failover_ms.set(&view.pace.failover_ms);
             self.max_loss_ms.set(&view.max_loss_ms);
@@ -358,6 +364,9 @@ impl StatusPage {
                 requested_timeline: self.requested_timeline.get(),
                 lineage: self.lineage.get(),
                 recovered_ms: self.recovered_ms.get(),
+                history_serial: self.history_serial.get(),
+                commit_wait: self.commit_wait.get(),
+                lacks_confirmed_wal: self.lacks_confirmed_wal.get(),
                 pace: Pace { failover_ms: self.failover_ms.get(), brake: self.brake() },
                 max_loss_ms: self.max_loss_ms.get(),
                 replay_ms: self.replay_ms.iter().take(standings as usize).map(Cell::get).collect(),

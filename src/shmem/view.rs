@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use super::cells::{Cell, shared_struct};
 use super::seqlock::Words;
 use crate::cluster::{
-    Impairment, PgRole, Problems, Roles, Runner, SettingValues, Site, Source, Version,
+    CommitWait, Impairment, PgRole, Problems, Roles, Runner, SettingValues, Site, Source, Version,
 };
 use crate::numbered::numbered;
 use crate::primary::{Admission, Pace};
@@ -170,6 +170,12 @@ pub struct View {
     pub lineage: u64,
     /// [`crate::cluster::Uuid::recovered_ms`] of the cluster.
     pub recovered_ms: u64,
+    /// [`crate::cluster::ServerReport::commit_wait`] of the primary that the log names.
+    pub commit_wait: Option<CommitWait>,
+    /// [`crate::cluster::History::serial`]
+    pub history_serial: u64,
+    /// Whether this node's server has lost WAL that it had confirmed.
+    pub lacks_confirmed_wal: bool,
 }
 
 impl View {

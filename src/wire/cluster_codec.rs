@@ -13,11 +13,12 @@ use super::layout::{enums, structs};
 use super::testing::{Sample, sample_valid};
 use crate::cluster::site::SERVERS_MAX;
 use crate::cluster::{
-    Address, AdminRequest, Change, ClusterState, Command, Done, Failure, FailureKind, Found, Item,
-    KEY_BYTES_MAX, LeaderRequest, Member, Members, NodeRequest, OUTCOMES_MAX, Primary, Query, Read,
-    Recovery, Rejection, Request, RequestId, RoleChange, Roles, Rule, SWITCHES_MAX, Session,
-    Sessions, SharedSettings, Site, SiteRole, Source, Store, Survivor, Switch, TIMELINES_MAX,
-    Timeline, Trial, VALUE_BYTES_MAX, Version, WalPosition, roles,
+    Address, AdminRequest, Amendment, Cause, Change, ClusterState, Command, Done, Failure,
+    FailureKind, Found, History, Item, KEY_BYTES_MAX, LeaderRequest, Loss, MOVES_MAX, Member,
+    Members, Move, NodeRequest, OUTCOMES_MAX, Primary, Query, Read, Recovery, Rejection, Request,
+    RequestId, RoleChange, Roles, Rule, SWITCHES_MAX, Session, Sessions, SharedSettings, Site,
+    SiteRole, Source, Store, Survivor, Switch, TIMELINES_MAX, Timeline, Trial, VALUE_BYTES_MAX,
+    Version, WalPosition, roles,
 };
 use crate::raft::SNAPSHOT_BYTES_MAX;
 use crate::random::Random;
@@ -40,9 +41,14 @@ structs! {
     ClusterState {
         applied, uuid, members, removed, primary, timelines: valid_timelines, paused, pause_ends,
         synchronous, store, sessions, version since V1_1, rule since V1_1, settings since V1_2,
-        site since V1_2, awaits_primary since V1_3,
+        site since V1_2, awaits_primary since V1_3, history since V1_4,
     } check valid_state adjust make_valid;
     SharedSettings { common, exceptions, changed_at, trial since V1_3, rejection since V1_3 };
+    History { moves: valid_moves, serial };
+    Move {
+        epoch, unix_ms, from, from_name: valid_name, to, to_name: valid_name, cause, is_manual,
+        has_ended, outage_ms, loss, is_acknowledged,
+    };
     Trial { node, changes, first, awaited };
     Rejection { trial, node, why };
     Site { role, serial, generation, other: valid_name, servers: valid_servers, streams, end };
@@ -82,6 +88,33 @@ enums! {
         18 = BeginTrial since V1_3 { trial },
         19 = Judge since V1_3 { trial, node, why },
         20 = ReserveTimelines since V1_3 { last },
+        21 = MovePrimary since V1_4 { primary, entry },
+        22 = Amend since V1_4 { epoch, amendment },
+    };
+    Cause "cause of a change of the primary" {
+        1 = Unknown,
+        2 = Switchover,
+        3 = Crash,
+        4 = Silence,
+        5 = MachineDown,
+        6 = CutOff,
+        7 = Shutdown,
+        8 = Disk,
+        9 = NoLogins,
+        10 = Removal,
+        11 = Recovery,
+    };
+    Loss "kind of loss" {
+        1 = Nothing,
+        2 = Unknown,
+        3 = Bytes(bytes),
+        4 = Transactions(count),
+    };
+    Amendment "kind of amendment" {
+        1 = End(ms),
+        2 = Cause(cause),
+        3 = Loss(loss),
+        4 = Acknowledgement,
     };
     SiteRole "role of a site" {
         0 = Primary,
@@ -126,6 +159,8 @@ enums! {
         9 = Recover(recovery),
         10 = Drain,
         11 = Followers(paused_for),
+        12 = Impair(impairment),
+        13 = History,
     };
     LeaderRequest "kind of request to the leader" {
         1 = Admin(request),
@@ -141,6 +176,7 @@ enums! {
         7 = SetSettings { node, changes, dry_run },
         8 = SetSite { site, node, timeline },
         9 = Judge { trial, node, why },
+        10 = Amend { epoch, amendment },
     };
     Query "kind of query" {
         1 = Get { key: valid_key },
@@ -154,6 +190,7 @@ enums! {
         3 = Items(items: valid_items),
         4 = Settings(settings),
         5 = Survivor(survivor),
+        6 = History(history),
     };
     FailureKind "kind of failure" {
         1 = InvalidValue,
@@ -243,6 +280,10 @@ fn valid_timelines(timelines: &BTreeMap<u32, Timeline>) -> Valid {
     rule(timelines.len() <= TIMELINES_MAX, "timelines in a snapshot")
 }
 
+fn valid_moves(moves: &[Move]) -> Valid {
+    rule(moves.len() <= MOVES_MAX, "changes of the primary")
+}
+
 fn valid_state(state: &ClusterState) -> Valid {
     let ClusterState { members, removed, .. } = state;
     let valid = members.iter().all(|(id, member)| *id == member.id && !removed.contains(id));
@@ -265,6 +306,9 @@ fn make_valid(state: &mut ClusterState) {
         (state.settings.trial, state.settings.rejection) = (None, None);
         state.awaits_primary = false;
         state.rule.iter_mut().for_each(|rule| rule.loss_ms = 0);
+    }
+    if state.version < Version::V1_4 {
+        state.history = History::default();
     }
     state.rule.take_if(|_| state.version < Version::V1_1);
 }
@@ -336,6 +380,7 @@ pub fn encode_command(command: &Command, cluster: Version) -> Vec<u8> {
         Command::BeginTrial { .. } | Command::Judge { .. } | Command::ReserveTimelines { .. } => {
             Version::V1_3
         }
+        Command::MovePrimary { .. } | Command::Amend { .. } => Version::V1_4,
         _ => cluster,
     };
     let mut bytes = Vec::new();

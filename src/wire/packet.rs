@@ -9,8 +9,8 @@ use super::codec::{Reader, Wire, Writer, rule};
 use super::layout::{enums, structs};
 use super::testing::Sample;
 use crate::cluster::{
-    Address, Answer, Backlog, Claim, Demand, Impairment, LeaderRequest, NoPrimary, PgRole,
-    PhysicalSlot, Problems, Runner, ServerMessage, ServerReport, SlotPosition, SlotReport,
+    Address, Answer, Backlog, Claim, CommitWait, Demand, Impairment, LeaderRequest, NoPrimary,
+    PgRole, PhysicalSlot, Problems, Runner, ServerMessage, ServerReport, SlotPosition, SlotReport,
     SlotStart, Uuid, Version, WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::raft::{Entry, LogIndex, MEMBERS_MAX, Message, NodeId};
@@ -263,7 +263,7 @@ structs! {
         resigns_in, is_delayed, slots,
         other_generation, unawaited_lsn, stop_lsn,
         leaving, followers, backlog,
-        has_own_standbys since V1_4,
+        has_own_standbys since V1_4, commit_wait since V1_4,
     };
     Backlog { ms, speed };
     WalPositions {
@@ -389,6 +389,14 @@ enums! {
         11 = BeingReplaced,
         12 = NoIntegration,
         13 = Overridden,
+        14 = NoLogins,
+        15 = Unusable,
+    };
+    CommitWait "wait of commits" {
+        1 = Standbys,
+        2 = Receipt,
+        3 = Replay,
+        4 = ReplayOfSome,
     };
 }
 

@@ -35,6 +35,8 @@ fn action(words: &str) -> String {
             "without_wal" => now.without_wal = seconds,
             "low_settings" => now.with_low_settings = Some(seconds),
             "paused_by_settings" => now.is_paused_by_settings = true,
+            "no_logins" => now.without_logins = Some(seconds),
+            "no_address" => now.misses_address = true,
             "restoring" => now.is_restoring = true,
             "joining" => now.is_joining = true,
             "rewinding" => now.stage = Stage::Rewinding,
@@ -185,5 +187,20 @@ fn an_incomplete_repair_is_continued_before_anything_else() {
         ("replacing hung=99 primary=1", "Rejoin"),
         ("rewinding down no_rejoin", "Watch"),
         ("replacing joining", "Join"),
+    ]);
+}
+
+#[test]
+fn a_server_on_which_new_sessions_fail_is_restarted_unless_that_does_more_harm() {
+    check(&[
+        ("standby no_logins", "RestoreLogins"),
+        ("standby no_logins rejecting", "RestoreLogins"),
+        ("standby no_logins hung ready not_following=60", "RestoreLogins"),
+        ("standby no_logins paused", "Watch"),
+        ("standby no_logins needed", "Watch"),
+        ("standby no_logins earlier=1", "Watch"),
+        ("standby no_logins=600 earlier=1", "RestoreLogins"),
+        ("promoted primary=1 no_logins", "Watch"),
+        ("promoted primary=1 no_logins no_address", "RestoreLogins"),
     ]);
 }

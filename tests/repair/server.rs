@@ -111,7 +111,10 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
                 facts.truths.add(truth(true));
             }
             Step::SaveWal if word == Ok(Some("unsaved".to_owned())) => {
-                facts.truths.add(Err(fault(repair::UNSAVED)));
+                facts.truths.add(Err(Fault {
+                    keeps: Some(repair::Kept::Unsaved),
+                    ..fault("could not save the commits")
+                }));
             }
             Step::SaveWal => facts.truths.add(truth(true)),
             Step::Ask(_) => facts.truths.add(truth(false)),

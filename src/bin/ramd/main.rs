@@ -8,7 +8,9 @@
 mod act;
 mod api;
 mod base;
+mod changes;
 mod cli;
+mod inventory;
 mod model;
 mod observe;
 mod report;

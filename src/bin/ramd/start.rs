@@ -17,7 +17,6 @@ use crate::act::commands::Commands;
 use crate::act::{
     archived_timelines, control, hooks, interrupted, join, reconciler, site, stand_in, unarchived,
 };
-use crate::api::preflight;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::history::History;
@@ -25,7 +24,9 @@ use crate::base::lock::{self, LockFile};
 use crate::base::logging;
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
+use crate::changes::Operator;
 use crate::cli::options::Options;
+use crate::inventory::{Collector, preflight, rounds};
 use crate::observe::monitor::Monitor;
 use crate::observe::server::Server;
 use crate::{api, validate};
@@ -102,7 +103,9 @@ pub fn run(options: &Options) -> Result<()> {
     site::restart_check::start(&daemon, &monitor)?;
     let (commands, receiver) = Commands::new();
     let reconciler = reconciler::start(&daemon, &monitor, receiver)?;
-    let api = listener.map(|listener| api::start(&daemon, &monitor, commands, listener));
+    let facts = Collector::new(&daemon, &monitor);
+    rounds::start(&facts)?;
+    let api = listener.map(|listener| api::start(Operator::new(facts, commands), listener));
     let api = api.transpose()?;
     loop {
         match signals.pending().next() {

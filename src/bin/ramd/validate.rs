@@ -4,10 +4,10 @@ use pgraft::config::Config;
 use pgraft::sys::libpq;
 use serde_json::json;
 
-use crate::api::preflight;
 use crate::base::error::{Error, Result};
 use crate::base::settings::Settings;
 use crate::base::state_file::StateFile;
+use crate::inventory::preflight;
 use crate::model::finding::Finding;
 use crate::model::settings::lines;
 use crate::observe::configuration::warnings;

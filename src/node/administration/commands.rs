@@ -156,6 +156,10 @@ impl<E: Effects> Operator<'_, E> {
                     false => succeeded(),
                 }
             }
+            AdminRequest::Amend { .. } if self.cx.cluster.version < Version::V1_4 => succeeded(),
+            &AdminRequest::Amend { epoch, amendment } => {
+                self.propose(&Command::Amend { epoch, amendment })
+            }
             AdminRequest::SetSite { site, node, timeline } => self.set_site(site, *node, *timeline),
         }
     }

@@ -129,7 +129,9 @@ fn raft_config(config: &Config) -> raft::Config {
 /// The last primary that the entries name.
 fn last_named(entries: &[Entry], latest: Version) -> Option<Primary> {
     entries.iter().rev().find_map(|entry| match command_of(entry, latest) {
-        Ok(Some(Command::SetPrimary { primary })) => Some(primary),
+        Ok(Some(Command::SetPrimary { primary } | Command::MovePrimary { primary, .. })) => {
+            Some(primary)
+        }
         _ => None,
     })
 }
@@ -409,7 +411,11 @@ impl<E: Effects> EventLoop<E> {
     fn publish(&mut self) {
         self.failover.show_fence(&mut self.cx);
         let (connections, snapshots) = (&self.connections, &self.snapshots);
-        let standby = (self.failover.has_diverged(&self.cx), self.failover.requested_timeline());
+        let standby = (
+            self.failover.has_diverged(&self.cx),
+            self.failover.lacks_confirmed_wal(&self.cx),
+            self.failover.requested_timeline(),
+        );
         let admission = self.failover.admission(&self.cx);
         let (epoch, lsn) = self.failover.primary_wal();
         let (pace, lsn) =
@@ -554,6 +560,14 @@ impl<E: Effects> EventLoop<E> {
             NodeRequest::Followers(paused_for) => {
                 self.failover.on_followers(cx, paused_for);
                 cx.answers.push((token, Ok(Done::new(true))));
+            }
+            NodeRequest::Impair(impairment) => {
+                self.failover.on_impairment(cx, impairment);
+                cx.answers.push((token, Ok(Done::new(true))));
+            }
+            NodeRequest::History => {
+                let found = Found::History(cx.cluster.history.clone());
+                cx.answers.push((token, Ok(Done { found, ..Done::new(true) })));
             }
             NodeRequest::ForceElection => {
                 self.admin.add(cx, token, AdminTask::ForceElection, deadline_ns);

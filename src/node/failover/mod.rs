@@ -2,6 +2,7 @@
 //! does what it decides.
 
 pub(super) mod abdication;
+mod history;
 mod integration;
 pub(super) mod known_wal;
 pub(super) mod lease;
@@ -17,7 +18,7 @@ use super::host::ticker::ticks;
 use crate::bugs::{self, Bug};
 use crate::cluster::{
     Address, Command, Impairment, NoPrimary, PgRole, Ping, Primary, Remedy, Rule, Runner,
-    ServerReport, SlotReport, WalPosition, WalPositions, WalStatus, WalStatusRequest,
+    ServerReport, SlotReport, Version, WalPosition, WalPositions, WalStatus, WalStatusRequest,
 };
 use crate::primary::goal::{self, Goal};
 use crate::primary::{
@@ -29,11 +30,14 @@ use crate::server::reconciler::Blocker;
 use crate::server::{DIVERGED, OwnServer, Supply};
 use crate::shmem::{Fence, FenceMode, Verdict};
 use crate::wire::Packet;
+use history::Recorder;
 use integration::Integration;
 use known_wal::KnownWal;
 
 /// ramd tells of its followers every second.
 const FOLLOWERS_NS_MAX: u64 = 3_000_000_000;
+/// An impairment that ramd has found lasts this long, unless ramd confirms it.
+const IMPAIRMENT_NS_MAX: u64 = 15_000_000_000;
 
 /// On the leader: resumes automatic failover when the time of a pause has passed.
 pub(super) fn end_pause<E: Effects>(cx: &mut Context<E>) {
@@ -58,6 +62,9 @@ pub struct Failover {
     goal: Option<Rule>,
     /// The impairment that the worker's main thread has observed.
     observed_impairment: Option<Impairment>,
+    /// The one that ramd has found, and until when it counts.
+    found_impairment: Option<(Impairment, u64)>,
+    recorder: Recorder,
     /// What the main thread knows of the primary's slots.
     primary_slots: SlotReport,
     /// The controller's last proposal.
@@ -81,6 +88,8 @@ impl Failover {
             known_wal: KnownWal::new(wal),
             health: Health::new(named),
             observed_impairment: None,
+            found_impairment: None,
+            recorder: Recorder::default(),
             primary_slots: SlotReport::default(),
             goal_finder: Goal::default(),
             goal: None,
@@ -134,6 +143,12 @@ impl Failover {
         self.followers = (paused_for, cx.fx.now_ns());
     }
 
+    /// ramd tells what its checks have found.
+    pub(super) fn on_impairment<E: Effects>(&mut self, cx: &Context<E>, found: Option<Impairment>) {
+        let found = found.filter(|_| cx.cluster.version >= Version::V1_4);
+        self.found_impairment = found.map(|it| (it, cx.fx.now_ns() + IMPAIRMENT_NS_MAX));
+    }
+
     /// Tells the other nodes and this server what has changed for its clients.
     fn show_clients<E: Effects>(&self, cx: &mut Context<E>, before: Admission) {
         let ((admission, leaving), (followers, told_ns)) =
@@ -151,13 +166,20 @@ impl Failover {
         if !cx.config.integration_enabled {
             return self.run_without_integration(cx);
         }
+        let may_commit = self.may_commit(cx.fx.now_ns());
+        if let Some(command) = self.recorder.observe(cx, may_commit, leader_is_silent(cx)) {
+            // If Raft refuses, the leader of the next term repeats it.
+            let _ = cx.propose(&command);
+        }
         let mut now = self.observe(cx);
         // After a start, the node may read of a time before the promotion of its site.
         if now.cluster.site.follows() && now.has_applied_own_log && now.leader_is_heard {
             self.known_wal.forget_confirmed();
         }
         let (stalled, resigns_in) = self.health.update(&now);
-        let impairment = stalled.or(self.observed_impairment);
+        self.found_impairment.take_if(|(_, until_ns)| now.now_ns >= *until_ns);
+        let found = self.found_impairment.map(|(impairment, _)| impairment);
+        let impairment = stalled.or(self.observed_impairment).or(found);
         if (impairment, resigns_in) != (cx.report.impairment, cx.report.resigns_in) {
             if let (Some(why), Some(_), None) = (impairment, resigns_in, cx.report.resigns_in) {
                 log::warn!("this server resigns as the primary: {}", why.name());
@@ -224,6 +246,7 @@ impl Failover {
     fn execute<E: Effects>(&mut self, cx: &mut Context<E>, action: Action) {
         match action {
             Action::Propose(command) => {
+                let command = self.recorder.complete(cx, command, &self.controller);
                 if let Err(error) = self.propose(cx, &command) {
                     log::debug!("could not propose {command:?}: {error}");
                     self.step(cx, Event::ProposalRefused);
@@ -301,8 +324,7 @@ impl Failover {
             fence_is_open: self.shown.is_none_or(|(fence, _)| fence.mode == FenceMode::Open),
             commits_in_progress: cx.fx.commits_in_progress(),
             is_drained: self.controller.is_polling() && cx.fx.is_drained(),
-            role_is_blocked: self.own_server.blocker.is_final
-                || (cx.cluster.synchronous && self.known_wal.lacks_confirmed()),
+            role_is_blocked: self.own_server.blocker.is_final || self.lacks_confirmed_wal(cx),
             has_confirmed_wal: !cx.cluster.synchronous || self.known_wal.has_confirmed(),
             goal: self.goal.clone(),
             goal_is_confirmed: self.is_goal_confirmed(cx),
@@ -590,6 +612,11 @@ impl Failover {
     pub(super) fn on_blocker<E: Effects>(&mut self, cx: &mut Context<E>, blocker: Blocker) {
         cx.status_changed |= self.own_server.blocker != blocker;
         self.own_server.blocker = blocker;
+    }
+
+    /// Whether this node's server has lost WAL that it had confirmed.
+    pub(super) fn lacks_confirmed_wal<E: Effects>(&self, cx: &Context<E>) -> bool {
+        cx.cluster.synchronous && self.known_wal.lacks_confirmed()
     }
 
     pub(super) fn requested_timeline(&self) -> u32 {

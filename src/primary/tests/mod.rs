@@ -269,7 +269,7 @@ fn the_only_server_that_accepts_writes_becomes_the_first_primary() {
     assert_eq!(cluster.after(0), names(1, 1, 1));
     cluster.set_role(2, Some(PgRole::Primary));
     assert_eq!(cluster.after(0), [Action::AnnounceNoPrimary]);
-    assert!(cluster.controller.no_primary().contains("nodes 1, 2 are all primaries"));
+    assert!(cluster.controller.no_primary().contains("node 1, node 2 are all primaries"));
 }
 
 #[test]

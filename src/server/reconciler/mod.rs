@@ -12,6 +12,7 @@
 //! - `shutdown`: the limit for a smart shutdown
 //! - `synchronous`: the standbys for which commits wait
 //! - `backlog`: how far the replay or these standbys are behind
+//! - `waits`: what commits wait for
 //! - `confirmers`: which standbys confirm commits in time
 //! - `senders`: which WAL senders serve members
 //! - `slots`, `logical`: physical replication slots, and logical failover slots; with `consumers`
@@ -37,6 +38,7 @@ mod slots;
 mod synchronous;
 #[cfg(test)]
 mod tests;
+mod waits;
 
 pub use action::{Action, SavedSetting};
 pub use command::{AdminCommand, COMMANDS_BYTES_MAX, decode, encode};
@@ -54,14 +56,15 @@ pub use slots::{Slot, slot_owner};
 pub use synchronous::{
     LEASE_LEFT_NS, STORED_NAMES, SYNCHRONOUS_STANDBY_NAMES, synchronous_standby_names,
 };
+pub use waits::Quorum;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::cluster::{
-    Backlog, DAMAGED_WAL, Impairment, ServerMessage, ServerReport, SlotReport, WalStatus,
-    WalStatusRequest,
+    Backlog, CommitWait, DAMAGED_WAL, Impairment, ServerMessage, ServerReport, SlotReport,
+    WalStatus, WalStatusRequest,
 };
 use crate::raft::NodeId;
 
@@ -181,6 +184,8 @@ pub struct Reconciler {
     replay: backlog::Replay,
     unconfirmed: backlog::Unconfirmed,
     backlog: Backlog,
+    waits: waits::Waits,
+    commit_wait: Option<CommitWait>,
     names_change: LastChange,
     shutdown_limit: shutdown::ShutdownLimit,
     replaced_until_ns: u64,
@@ -299,6 +304,7 @@ impl Reconciler {
             names_in_force: self.confirmation.in_force(),
             names_confirmed: self.confirmation.confirmed(),
             backlog: self.backlog,
+            commit_wait: self.commit_wait,
             has_own_standbys: has_own_standbys(&server.settings),
             slots: self.synchronization.current(slots, server),
             ..report
@@ -343,6 +349,8 @@ impl Reconciler {
             self.replaced_until_ns = server.now_ns + REPLACED_FOR.as_nanos() as u64;
         }
         self.backlog = Backlog::default();
+        self.commit_wait = self.waits.observe(server);
+        to_do.check_soon |= self.commit_wait.is_some();
         if server.is_standby() {
             self.backlog = self.replay.observe(server, &mut to_do);
             if self.request.is_some_and(|(request, _)| request.hurries) {

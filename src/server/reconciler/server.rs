@@ -157,6 +157,8 @@ pub struct SynchronousReplication {
     pub is_waived: bool,
     /// The last [`super::Action::AllowLoss`] had a time.
     pub allows_loss: bool,
+    /// `None` if `synchronous_standby_names` is empty.
+    pub quorum: Option<super::Quorum>,
 }
 
 /// The settings that the reconciler controls.

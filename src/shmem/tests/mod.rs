@@ -7,7 +7,7 @@ mod slots;
 mod sysv;
 
 use super::*;
-use crate::cluster::{PgRole, Version};
+use crate::cluster::{CommitWait, PgRole, Version};
 use crate::numbered::Numbered;
 use crate::security::Proof;
 use crate::sys;
@@ -63,6 +63,9 @@ fn view_of(n: u64) -> View {
         },
     };
     View {
+        commit_wait: CommitWait::ALL.get(n as usize % 5).copied(),
+        history_serial: n,
+        lacks_confirmed_wal: n % 2 == 1,
         epoch: n,
         leaving: 0,
         was_announced: false,

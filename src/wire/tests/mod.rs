@@ -67,15 +67,15 @@ fn values_survive_encoding_and_parts_of_them_are_refused() {
     check_kind::<Packet, _>(12, first);
     // The kind of a Raft message follows its term.
     check_kind::<Message, _>(11, |bytes| bytes[8]);
-    check_kind::<Command, _>(20, first);
+    check_kind::<Command, _>(22, first);
     // Four kinds for the worker. Of those for the node: five without a third byte, 15 with one.
-    check_kind::<Request, _>(25, |bytes| {
+    check_kind::<Request, _>(29, |bytes| {
         bytes[..if bytes[0] == 5 { bytes.len().min(3) } else { 1 }].to_vec()
     });
     check_kind::<LeaderRequest, _>(2, first);
     check_kind::<Change, _>(3, first);
     // Five kinds of results, and ten kinds of failures.
-    check_kind::<Answer, _>(16, |bytes| (bytes[0], bytes[if bytes[0] == 1 { 2 } else { 1 }]));
+    check_kind::<Answer, _>(17, |bytes| (bytes[0], bytes[if bytes[0] == 1 { 2 } else { 1 }]));
     check_kind::<Proofs, _>(4, |bytes| bytes[3]);
     // Accepted with and without a proof, and 13 refusals.
     check_kind::<ProofAnswer, _>(15, first_two);

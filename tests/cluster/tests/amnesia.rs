@@ -515,7 +515,9 @@ fn status_names_an_old_and_a_damaged_raft_directory_and_the_steps_of_the_manual_
         cluster.node(1).change(&["config", "set", "work_mem=5MB", "--yes"])?;
         await_value(cluster.node(3), "SHOW work_mem", "5MB")?;
         reboot_after(cluster, r#"rm -r "$0"; mv "$0.old" "$0""#)?;
-        cluster.node(1).await_output(&["status"], "node3 must join again")?;
+        cluster
+            .node(1)
+            .await_output(&["status"], "remove the node from the cluster and add it again")?;
         reboot_after(
             cluster,
             r#"echo damage | dd of="$(ls "$0"/log/*)" bs=1 seek=100 conv=notrunc"#,

@@ -243,7 +243,7 @@ fn an_abandoned_promotion_ends_the_switchover_and_is_found_in_the_archive() {
         cluster.make_folder("archive")?;
         let _ramds = cluster.start_healthy("")?;
         let (code, text) = old.pgraftctl(&["switchover", "--yes"])?;
-        expect(code == 1 && text.contains("the promotion of node 2 failed"), || text.clone())?;
+        expect(code == 1 && text.contains("the promotion of node2 failed"), || text.clone())?;
         std::fs::remove_dir(slow).expect("a directory");
         old.await_output(&["doctor"], "it would follow timeline 2 in the archive")?;
         cluster.node(2).await_output(&["status"], "does not write: pgraftctl switchover")?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pgraft_cluster::api::Api;
-use pgraft_cluster::check::{SOON, expect, ready};
+use pgraft_cluster::check::{SOON, await_value, expect, ready};
 use pgraft_cluster::consumers::Running;
 use pgraft_cluster::{API_TOKEN, Cluster, Failure, Node, Options, Result, wait_for, with};
 use rcgen::date_time_ymd;
@@ -25,7 +25,7 @@ const FINDINGS: [(&str, &str); 12] = [
     ("node2: changed settings need a restart: max_files_per", "Run pgraftctl restart --pending."),
     ("of pg_hba.conf has an error: end-of-line before auth", "Correct the line, and run"),
     ("node1: the server cannot archive 0", "See the log of the server."),
-    ("node1: this node cannot connect to the server of node3: ", "Start that server, or allow"),
+    ("node1: this node cannot connect to the server of node3: ", "Allow the connection in its"),
     ("node3: the file system of raft_data_dir has only 4", "Enlarge it, or remove files"),
     ("node2: the certificate of pgraft expires in 3 days", "Replace the files, and run pgraftctl"),
     ("node3: its clock is at least ", "Run an NTP client on every node."),
@@ -92,6 +92,9 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
         let is_known = |program: &str| versions[program].is_string();
         expect(["PostgreSQL", "pgraft", "ramd"].into_iter().all(is_known), || answer.text.clone())?;
 
+        // This comes first, because the servers reload their files when a standby is impaired.
+        third.reject_replication()?;
+        await_value(first, "SHOW pgraft.synchronous_standby_names", "ANY 1 (pgraft_2)")?;
         run(second, "ALTER SYSTEM SET wal_keep_size = 0")?;
         run(second, "ALTER SYSTEM SET max_files_per_process = 900")?;
         second.change(&["reload", "node2"])?;
@@ -102,7 +105,7 @@ fn the_doctor_finds_each_problem_until_it_is_solved() {
         first.change(&["reload", "node1"])?;
         run(first, "SELECT pg_switch_wal()")?;
         run(first, "ALTER ROLE postgres VALID UNTIL 'tomorrow'")?;
-        third.reject_replication()?;
+
         disk.resize(500)?;
         certify(second, &ca, 3 * DAY + DAY / 2)?;
         third.set_clock(10)?;

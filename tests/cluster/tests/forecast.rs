@@ -42,9 +42,9 @@ fn a_switchover_avoids_a_server_on_which_no_client_could_commit() {
         let (code, text) = node.pgraftctl(&["switchover", "--to", "node2", "--yes"])?;
         expect(code == 1 && text.contains(problem), || text.clone())?;
         let text = node.change(&["switchover", "--dry-run"])?;
-        expect(text.contains("to node 3") && !text.contains("WARNING"), || text.clone())?;
+        expect(text.contains("to node3") && !text.contains("WARNING"), || text.clone())?;
         clients.into_iter().for_each(|mut client| drop(client.wait()));
-        node.await_output(&["switchover", "--dry-run"], "to node 2")?;
+        node.await_output(&["switchover", "--dry-run"], "to node2")?;
 
         // The ramd of the next primary cannot try the logins of the others itself.
         let (next, hba) = (cluster.node(2), cluster.node(2).data().join("pg_hba.conf"));
@@ -173,7 +173,7 @@ fn links_that_drop_packets_are_reported_before_a_failover_needs_them() {
         run(cluster.node(1), "SELECT pgraft_alter_node(3, 2)")?;
         let to_third = ["switchover", "--to", "node3", "--dry-run"];
         cluster.node(1).await_output(&to_third, "WARNING: node3 receives no WAL")?;
-        cluster.node(1).await_output(&["switchover", "--dry-run"], "to node 2")?;
+        cluster.node(1).await_output(&["switchover", "--dry-run"], "to node2")?;
         sender.resume();
 
         cluster.cut_both(2, 3)?;
@@ -207,7 +207,7 @@ fn all_nodes_know_when_commits_depend_on_a_link_to_another_zone() {
         let mut session = cluster.node(1).session()?;
         let commit = std::thread::spawn(move || session.run("INSERT INTO t VALUES (1)"));
         cluster.node(2).await_output(&["status"], "NO WRITES: commits on node1 wait")?;
-        cluster.node(3).await_output(&["status"], "WRITES UNKNOWN")?;
+        cluster.node(3).await_output(&["status"], "NO WRITES: commits on node1 wait")?;
         cluster.heal()?;
         // The statement may have timed out.
         let _ = commit.join();
@@ -216,7 +216,7 @@ fn all_nodes_know_when_commits_depend_on_a_link_to_another_zone() {
 }
 
 #[test]
-fn the_server_of_the_primary_is_asked_if_its_ramd_does_not_answer() {
+fn the_worker_of_the_primary_tells_that_commits_wait_if_its_ramd_does_not_answer() {
     let pgraft = "synchronous_mode = quorum".to_owned();
     let options = Options { failover: true, pgraft, ..Options::default() };
     with(Cluster::form("forecast-silent", options), |cluster| {
@@ -227,8 +227,7 @@ fn the_server_of_the_primary_is_asked_if_its_ramd_does_not_answer() {
         node.await_output(&["status"], "the ramd of node1 does not answer")?;
         node.await_output(&["status"], "NO WRITES: commits on node1 wait")?;
         node.change(&["start", "node3"])?;
-        run(cluster.node(1), "ALTER ROLE ALL SET default_transaction_read_only = on")?;
-        node.await_output(&["status"], "Writes OK on node1, but only in sessions")
+        node.await_output(&["status"], "Writes OK on node1")
     });
 }
 
@@ -481,29 +480,6 @@ fn a_standby_that_only_synchronous_standby_names_knows_is_missed_before_and_afte
 }
 
 #[test]
-fn commands_know_which_members_an_own_synchronous_standby_names_needs() {
-    let options = Options { failover: true, ..Options::default() };
-    with(Cluster::form("forecast-members", options), |cluster| {
-        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(3));
-        for node in cluster.nodes() {
-            run(node, "ALTER SYSTEM SET synchronous_standby_names = 'pgraft_2'")?;
-            run(node, "SELECT pg_reload_conf()")?;
-        }
-        node.await_output(&["doctor"], "commits on node2 would wait")?;
-        node.await_output(&["switchover", "--to", "2", "--dry-run"], "no client could commit")?;
-        node.await_output(&["switchover", "--dry-run"], "to node 3")?;
-        node.await_output(&["stop", "2", "--dry-run"], "commits wait until it is back")?;
-        node.await_output(&["remove", "2", "--dry-run"], "commits will wait")?;
-        node.await_output(
-            &["node", "2", "--replicate-from", "3", "--dry-run"],
-            "commits will wait",
-        )?;
-        let text = node.change(&["stop", "3", "--dry-run"])?;
-        expect(!text.contains("WARNING"), || text)
-    });
-}
-
-#[test]
 fn doctor_reports_standby_names_that_the_end_of_quorum_mode_has_hidden() {
     const HIDDEN: &str = "commits do not wait for \"*\"";
     let postgresql = "synchronous_standby_names = '*'".to_owned();
@@ -521,26 +497,6 @@ fn doctor_reports_standby_names_that_the_end_of_quorum_mode_has_hidden() {
         await_value(node, "SHOW synchronous_standby_names", "*")?;
         let (_, text) = node.pgraftctl(&["doctor"])?;
         expect(!text.contains(HIDDEN), || text)
-    });
-}
-
-#[test]
-fn changes_and_a_failover_warn_if_commits_will_wait() {
-    const WARNING: &str = "commits will wait, because too few standbys can confirm them";
-    let pgraft = "synchronous_mode = quorum".to_owned();
-    let options = Options { failover: true, pgraft, ..Options::default() };
-    with(Cluster::form("forecast-waits", options), |cluster| {
-        let (_ramds, node) = (cluster.start_healthy("")?, cluster.node(2));
-        cluster.await_mode(1, SOON)?;
-        node.await_output(&["config", "set", "synchronous_zones=2", "--dry-run"], WARNING)?;
-        node.change(&["stop", "3", "--yes"])?;
-        let set = ["config", "set", "work_mem=8MB", "--dry-run"];
-        node.await_output(&set, "node3 gets the change when it is back")?;
-        node.await_output(&["node", "2", "--synchronous", "off", "--dry-run"], WARNING)?;
-        node.await_output(&["remove", "2", "--dry-run"], WARNING)?;
-        node.change(&["pause", "--yes"])?;
-        node.change(&["stop", "1", "--yes"])?;
-        node.await_output(&["failover", "--to", "2", "--dry-run"], WARNING)
     });
 }
 
@@ -667,7 +623,7 @@ fn a_standby_whose_command_line_names_standbys_gets_no_switchover() {
         standby.run_program("pg_ctl", &["start", "-D", &data, "-l", &log, "-o", option])?;
         cluster.node(1).await_output(&["status"], "pgraftctl restart node2")?;
         let switchover = ["switchover", "--to", "2", "--dry-run"];
-        cluster.node(1).await_output(&switchover, "node 2 (node2) might not commit")?;
+        cluster.node(1).await_output(&switchover, "node2 might not commit")?;
         let set = ["config", "set", "work_mem=2MB", "--yes"];
         cluster.node(1).await_output(&set, "node2: the command line overrides work_mem")?;
         standby.change(&["restart", "2", "--yes"])?;

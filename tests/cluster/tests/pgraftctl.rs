@@ -69,8 +69,7 @@ fn running(cluster: &Cluster) -> Vec<u32> {
 }
 
 fn a_terminal_asks_for_confirmation(cluster: &Cluster) -> Result<()> {
-    let (node, question) =
-        (cluster.node(1), "This will stop the server of node 2. Continue? [y/N]");
+    let (node, question) = (cluster.node(1), "This will stop the server of node2. Continue? [y/N]");
     outcome(on_terminal(node, "stop node2", "")?, 1, &[question, "nothing was changed"])?;
     equal(running(cluster), vec![1, 2, 3], "running servers")?;
     outcome(on_terminal(node, "stop node2", "y")?, 0, &[question, "stop"])?;
@@ -84,13 +83,13 @@ fn the_confirmed_plan_is_executed_or_nothing(cluster: &Cluster) -> Result<()> {
     node.await_healthy_cluster()?;
     priority("node2", "2")?;
     let moved = confirmed_late(node, "switchover", || priority("node3", "3"))?;
-    outcome(moved, 0, &["to node 2 (node2)", "[y/N]"])?;
+    outcome(moved, 0, &["to node2", "[y/N]"])?;
     expect(cluster.node(2).is_open_primary(), || "node 2 is not the primary".to_owned())?;
     node.await_healthy_cluster()?;
     priority("node2", "1").and(priority("node3", "1"))?;
     let back = || node.change(&["switchover", "--to", "node1", "--yes"]);
     let stopped = confirmed_late(node, "stop node1", back)?;
-    outcome(stopped, 1, &["node 1. Continue?", "has changed", "a standby takes over"])?;
+    outcome(stopped, 1, &["node1. Continue?", "has changed", "a standby takes over"])?;
     node.await_healthy_cluster()
 }
 
@@ -207,7 +206,7 @@ fn a_removed_primary_is_replaced_by_a_manual_failover() {
         node.change(&["remove", "node1", "--force", "--yes"])?;
         node.await_output(&["status"], "pgraftctl failover --to node")?;
         let text = node.change(&["failover", "--to", "node3", "--yes"])?;
-        expect(text.contains("replace node 1 (removed) by node 3"), || text.clone())?;
+        expect(text.contains("replace node 1 (removed) by node3"), || text.clone())?;
         node.await_output(&["status"], "Writes OK on node3")?;
         node.change(&["remove", "node3", "--force", "--yes"])?;
         node.await_output(&["status"], "pgraftctl failover --to node")?;
@@ -388,7 +387,7 @@ fn a_failover_names_the_loss_of_commits_from_the_time_when_the_standby_was_stopp
         // ramd would start this server again.
         cluster.node_mut(3).kill_all();
         let stop = cluster.node(2).pgraftctl(&["stop", "--all", "--yes"])?;
-        outcome(stop, 3, &["stop the server of node 3", "not all servers were changed"])
+        outcome(stop, 3, &["stop the server of node3", "not all servers were changed"])
     });
 }
 
@@ -435,7 +434,7 @@ fn a_new_copy_shows_its_progress() {
         cluster.node(1).await_healthy_cluster()?;
         let copied = on_terminal(cluster.node(1), "reinit node2 --yes", "")?;
         // The next line replaces the progress.
-        outcome(copied, 0, &["MB copied\u{1b}[K", "\r\u{1b}[K", "copied node 1"])?;
+        outcome(copied, 0, &["MB copied\u{1b}[K", "\r\u{1b}[K", "copied node1"])?;
         cluster.node(1).await_healthy_cluster()?;
         let (code, text) = cluster.node(1).pgraftctl(&["reinit", "node2", "--yes"])?;
         equal((code, text.matches(" MB copied\n").count()), (0, 1), &text)?;

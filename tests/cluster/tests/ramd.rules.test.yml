@@ -138,6 +138,41 @@ tests:
               summary: the primary of ramd has moved
               description: pgraftctl history tells when and why.
 
+  - name: a problem is told with its kind, and a loss until it is acknowledged
+    interval: 1m
+    input_series:
+      - series: 'ramd_cluster_problem{job="ramd", instance="a", kind="standby_refused", severity="outage"}'
+        values: "1x10"
+      - series: 'ramd_cluster_problem{job="ramd", instance="a", kind="archiving_fails", severity="fault"}'
+        values: "1x10"
+      - series: 'ramd_cluster_unacknowledged_losses{job="ramd", instance="a"}'
+        values: "1x4 0x5"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RamdFailoverWouldFail
+        exp_alerts:
+          - exp_labels: {job: ramd, kind: standby_refused, severity: critical}
+            exp_annotations:
+              summary: "a failover of ramd may end in an outage: standby_refused"
+              description: pgraftctl status tells what helps.
+      - eval_time: 6m
+        alertname: RamdClusterProblem
+        exp_alerts:
+          - exp_labels: {job: ramd, kind: archiving_fails, severity: warning}
+            exp_annotations:
+              summary: ramd has the problem archiving_fails
+              description: pgraftctl status tells what helps.
+      - eval_time: 2m
+        alertname: RamdCommitsLost
+        exp_alerts:
+          - exp_labels: {job: ramd, severity: critical}
+            exp_annotations:
+              summary: a failover of ramd may have lost commits
+              description: pgraftctl status tells how many, and pgraftctl acknowledge ends this alert.
+      - eval_time: 6m
+        alertname: RamdCommitsLost
+        exp_alerts: []
+
   - name: a standby site needs no primary, but must keep up
     interval: 1m
     input_series:

@@ -116,7 +116,7 @@ fn health_checks_show_the_role_of_each_server() {
         equal(api(cluster, 1).post("/primary", "")?.status, 405, "POST")?;
         // A final slash does not change which action a request asks for.
         let answer = api(cluster, 1).post("/switchover/?dry_run=true", r#"{"leader": "node1"}"#)?;
-        says(&answer, "move the primary from node 1")?;
+        says(&answer, "move the primary from node1")?;
         let body = api(cluster, 1).get("/primary")?.body;
         equal(&body["role"], &Value::from("primary"), "role")?;
         expect(body["xlog"]["location"].as_u64().is_some_and(|lsn| lsn > 0), || body.to_string())?;
@@ -281,7 +281,7 @@ fn changes_need_the_token_and_explain_refusals() {
             (switchover, r#"{"leader": "node3"}"#, 412, "the primary is node 1"),
             (switchover, r#"{"candidate": "node1"}"#, 412, "is already the primary"),
             (switchover, r#"{"whom": 1}"#, 400, "unknown field"),
-            ("/api/v1/nodes/3/restart", "", 409, "controls only the server of node 2"),
+            ("/api/v1/nodes/3/restart", "", 409, "controls only the server of node2"),
             ("/api/v1/nodes/2/start", "", 409, "is already running"),
         ] {
             let answer = node.post(path, body)?;
@@ -340,7 +340,7 @@ fn switch_over_without_waiting(cluster: &Cluster, node: &Api) -> Result<()> {
         Ok((!running).then_some(operation))
     })?;
     equal(&ended.body["data"]["operation"]["state"], &Value::from("done"), &ended.text)?;
-    says(&ended, "node 3 is named the primary")?;
+    says(&ended, "node3 is named the primary")?;
     await_status(cluster, 3, "/primary", 200)?;
     statuses(cluster, 1, &[("/primary", 503)])?;
     says(&node.get("/api/v1/history")?, "\"switchover\"")?;
@@ -549,10 +549,10 @@ fn pgraftctl_works_with_any_node() {
         ctl_says(cluster, &[1], &["pause"], (0, "done"))?;
         ctl_says(cluster, &[3], &["resume"], (0, "done"))?;
         let moved = ["switchover", "--leader", "node1", "--to", "node2", "--yes"];
-        let said = ctl_says(cluster, &[3], &moved, (0, "node 2 is named the primary"))?;
-        expect(said.contains("node 2 is the primary"), || said.clone())?;
+        let said = ctl_says(cluster, &[3], &moved, (0, "node2 is named the primary"))?;
+        expect(said.contains("node2 is the primary"), || said.clone())?;
         // The former primary has just started again.
-        for (to, message) in [("1", "node 1 is the primary"), ("2", "node 2 is the primary")] {
+        for (to, message) in [("1", "node1 is the primary"), ("2", "node2 is the primary")] {
             ctl_says(cluster, &[1], &["switchover", "--to", to, "--yes"], (0, message))?;
         }
         await_status(cluster, 2, "/primary", 200)?;

@@ -360,7 +360,7 @@ fn a_restore_skips_the_timelines_that_the_archive_lacks() {
         fs::remove_dir(full).map_err(Failure::while_doing("repair the archive"))?;
         node.await_output(&["status"], "Writes OK on node1")?;
         let (code, text) = node.pgraftctl(&["resume", "--yes"])?;
-        expect(code == 1 && text.contains("destroy the WAL of node 2 (node2) that"), || text)?;
+        expect(code == 1 && text.contains("destroy the WAL of node2 that"), || text)?;
         node.change(&["resume", "--force", "--yes"])?;
         await_rows(cluster, "1")?;
         node.await_healthy_cluster()?;

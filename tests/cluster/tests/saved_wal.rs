@@ -150,7 +150,7 @@ fn commits_that_do_not_fit_are_kept_until_a_user_gives_them_up() {
             Ok(node.ramd_did("clone", "") == 0 && !node.is_running())
         })?;
         let (code, text) = node.pgraftctl(&["reinit", "node1", "--yes"])?;
-        expect(code == 1 && text.contains("would destroy the commits of node 1"), || text)?;
+        expect(code == 1 && text.contains("would destroy the commits of node1"), || text)?;
         node.change(&["reinit", "node1", "--force", "--yes"])?;
         await_back(cluster, new)?;
         let saved = saved(cluster.node(1))?;

@@ -351,7 +351,7 @@ fn status_says_why_a_standby_cannot_replay_the_creation_of_a_tablespace() {
         primary.session()?.run("DROP TABLESPACE more")?;
         primary.account.run("/bin/rmdir", &[&location])?;
         standby.pgraftctl(&["start", "node2"])?;
-        primary.await_output(&["status"], &format!("mkdir -p '{location}'"))?;
+        primary.await_output(&["status"], &format!("directory \"{location}\" does not exist"))?;
         primary.account.run("/bin/mkdir", &[&location])?;
         await_rows(cluster, 2, 1)
     });

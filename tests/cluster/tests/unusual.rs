@@ -185,7 +185,7 @@ fn a_locked_standby_with_wal_that_the_primary_lacks_is_rewound() {
         let _lock = lock_catalog(cluster.node(1), &cluster.nodes()[2..])?;
         cluster.kill_node(&mut ramds[0]);
         let node = cluster.node(2);
-        node.await_output(&["failover", "--to", "2", "--yes"], "node 2 is the primary")?;
+        node.await_output(&["failover", "--to", "2", "--yes"], "node2 is the primary")?;
         node.change(&["resume", "--force", "--yes"])?;
         await_did(cluster.node(3), "rewind", "does not follow node 2")?;
         await_value(cluster.node(3), "SELECT max(status) FROM pg_stat_wal_receiver", "streaming")
@@ -193,7 +193,7 @@ fn a_locked_standby_with_wal_that_the_primary_lacks_is_rewound() {
 }
 
 #[test]
-fn a_restart_releases_a_lock_that_a_prepared_transaction_has_kept_on_a_standby() {
+fn ramd_releases_a_lock_that_a_prepared_transaction_has_kept_on_a_standby() {
     let postgresql = "max_prepared_transactions = 1".to_owned();
     let options = Options { failover: true, postgresql, ..Options::default() };
     with(Cluster::form_with_table("locked-prepared", options), |cluster| {
@@ -206,8 +206,7 @@ fn a_restart_releases_a_lock_that_a_prepared_transaction_has_kept_on_a_standby()
         let primary = cluster.node(2);
         primary.await_output(&["status"], "Writes OK on node2")?;
         primary.session()?.run("CHECKPOINT; SELECT pgraft_remove_node(1)")?;
-        primary.await_output(&["status"], "pgraftctl restart node3")?;
-        primary.change(&["restart", "node3", "--yes"])?;
+        primary.await_output(&["history"], "node3: restart (")?;
         await_value(cluster.node(3), "SELECT count(*) FROM t", "0")
     });
 }
@@ -224,7 +223,7 @@ fn a_manual_failover_reports_a_crash_in_its_promotion() {
         node.await_output(&["status"], "-> pgraftctl failover --to node")?;
         node.await_output(&failover, "has ended in its promotion")?;
         node.change(&["start", "node2"])?;
-        node.await_output(&failover, "node 2 is the primary").map(drop)
+        node.await_output(&failover, "node2 is the primary").map(drop)
     });
 }
 

@@ -1,12 +1,13 @@
 //! The web page of ramd in Chromium: what it shows in each state of the cluster, and its buttons.
 //! PGRAFT_SCREENSHOTS names a directory for pictures of each state.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use pgraft_cluster::api::Api;
 use pgraft_cluster::browser::{Browser, key};
-use pgraft_cluster::check::{REPAIRED, SOON, await_status, equal, expect};
-use pgraft_cluster::{API_TOKEN, Cluster, Failure, Options, Result, wait_for, with};
+use pgraft_cluster::check::{REPAIRED, SOON, await_status, equal, expect, pause_sender};
+use pgraft_cluster::{API_TOKEN, Cluster, Failure, Node, Options, Result, wait_for, with};
 
 /// Returns the texts that are hard to read: their contrast is below 4.5:1, the limit of WCAG.
 const FAINT_TEXTS: &str = "
@@ -52,6 +53,30 @@ fn shows(page: &Browser, state: &str, verdict: &[&str]) -> Result<()> {
     equal(page.errors()?, Vec::new(), &format!("{state}: errors of the page"))
 }
 
+/// Waits until the page has the lines of `pgraftctl status` at its node, and no others. Ages and
+/// times move on between the two, and each has its own format for them.
+fn equals_the_terminal(page: &Browser, node: &Node) -> Result<()> {
+    const LINES: &str = "return [...document.querySelectorAll( \
+        '#verdict :is(h1, code, li), #summary, #nodes tr, #notes li')].map(it => it.innerText)";
+    let plain = |line: &str| {
+        let line = line.trim_start_matches("-> ").trim_start_matches("! ");
+        let line = line
+            .strip_prefix("LOSS at ")
+            .map_or(line, |it| it.split_once(": ").map_or(it, |it| it.1));
+        let words = line
+            .split_whitespace()
+            .filter(|word| line.ends_with(word) || !line.contains(&format!("{word} s ago")));
+        Vec::from_iter(words).join(" ")
+    };
+    wait_for("the page says what the terminal says", SOON, || {
+        let shown: Vec<String> = serde_json::from_value(page.run(LINES)?).unwrap_or_default();
+        let shown = BTreeSet::from_iter(shown.iter().map(|line| plain(line)));
+        let (_, text) = node.pgraftctl(&["status"])?;
+        let printed = BTreeSet::from_iter(text.lines().filter(|it| !it.is_empty()).map(plain));
+        equal(&shown, &printed, "the lines").map(Some)
+    })
+}
+
 /// Presses Tab until the element has the focus.
 fn tab_to(page: &Browser, id: &str) -> Result<()> {
     wait_for(&format!("Tab reaches {id}"), SOON, || {
@@ -89,7 +114,7 @@ fn describes_the_cluster(page: &Browser, cluster: &Cluster) -> Result<()> {
     let api = Api::of(cluster.node(2));
     let planned = r#"{"candidate": "node3", "at_unix_ms": 4102444800000}"#;
     equal(api.post("/api/v1/cluster/switchover", planned)?.status, 200, "a planned switchover")?;
-    await_text(page, "#failover", "switchover to node3 planned for ")?;
+    await_text(page, "#notes", ": switchover to node3")?;
     equal(api.post("/api/v1/cluster/cancel", "")?.status, 200, "its cancellation")?;
     shows(page, "healthy", &["Writes OK on node1"])
 }
@@ -114,7 +139,7 @@ fn pauses_failover(page: &Browser, cluster: &Cluster) -> Result<()> {
     await_text(page, "#outcome", "done")?;
     await_paused(cluster, 2, true)?;
     page.press(key::ESCAPE)?;
-    await_text(page, "#failover", "PAUSED")
+    await_text(page, "#summary", "PAUSED")
 }
 
 /// Uses the mouse. A standby replaces the dead primary once failover is resumed.
@@ -137,7 +162,7 @@ fn switches_over(page: &Browser, cluster: &Cluster, from: u32, to: u32) -> Resul
     page.click("#switchover")?;
     page.press(&format!("node{to}"))?;
     page.click("#next")?;
-    let plan = format!("move the primary from node {from} (node{from}) to node {to} (node{to})");
+    let plan = format!("move the primary from node{from} to node{to}");
     await_text(page, "#outcome", &plan)?;
     await_text(page, "#outcome", "this destroys the rows of unlogged tables")?;
     let is_disabled = page.run("return document.getElementById('next').disabled")?;
@@ -145,7 +170,7 @@ fn switches_over(page: &Browser, cluster: &Cluster, from: u32, to: u32) -> Resul
     page.click("#force")?;
     expect(cluster.node(from).is_open_primary(), || format!("node {from} is not the primary"))?;
     page.click("#next")?;
-    await_text(page, "#outcome", &format!("node {to} is the primary"))?;
+    await_text(page, "#outcome", &format!("node{to} is the primary"))?;
     shows(page, "switchover", &[&format!("Writes OK on node{to}")])?;
     expect(cluster.node(to).is_open_primary(), || format!("node {to} is not the primary"))?;
     page.click("#cancel")?;
@@ -165,6 +190,7 @@ fn the_page_describes_and_changes_the_cluster_in_every_state() {
         pauses_failover(page, cluster)?;
         cluster.node_mut(1).kill_all();
         shows(page, "paused-dead-primary", &["NO WRITES: node1", "Next: pgraftctl start node1"])?;
+        equals_the_terminal(page, cluster.node(2))?;
         // The command can be copied: new data does not remove the selection.
         page.click("#verdict code")?;
         await_refresh(page)?;
@@ -174,19 +200,25 @@ fn the_page_describes_and_changes_the_cluster_in_every_state() {
         let primary = resumes_failover(page, cluster)?;
         let verdict = format!("Writes OK on node{primary}");
         shows(page, "dead-primary", &[&verdict, "node1 is stopped"])?;
-        let told = format!("node{primary} replaced node1 as the primary");
+        let told = format!("node{primary} replaced node1, ");
         await_text(page, "#history", &told)?;
+        await_text(page, "#legend", &format!("node{primary} took over"))?;
+        equals_the_terminal(page, cluster.node(2))?;
 
         cluster.rejoin(1, primary)?;
         cluster.await_streaming(primary, REPAIRED)?;
         switches_over(page, cluster, primary, 1)?;
         let former = format!("node{primary} is a former primary and not a standby yet");
         shows(page, "former-primary", &["Writes OK on node1", &former])?;
+        equals_the_terminal(page, cluster.node(2))?;
 
         cluster.node_mut(2).kill_all();
         cluster.node_mut(3).kill_all();
         shows(page, "no-quorum", &["NO WRITES: no majority of the nodes can reach each other"])?;
-        await_text(page, "#nodes", "blocked, accepts no writes")?;
+        equals_the_terminal(page, cluster.node(2))?;
+        let can_click = page
+            .run("return [...document.querySelectorAll('main button')].some(it => !it.disabled)")?;
+        equal(can_click.as_bool(), Some(false), "a button without a majority")?;
         // Also after the restart of node 1, which repeats its log.
         let history = page.text("#history")?;
         equal(history.matches("\nautomatic failover was paused").count(), 1, &history)?;
@@ -196,5 +228,30 @@ fn the_page_describes_and_changes_the_cluster_in_every_state() {
         cluster.node_mut(1).kill_all();
         page.click("#verdict a")?;
         shows(page, "unknown", &["WRITES UNKNOWN"])
+    });
+}
+
+#[test]
+fn the_page_shows_a_cascade_and_a_loss_as_the_terminal_does() {
+    let pgraft = "auto_failover_enabled = false\nsynchronous_mode = off".to_owned();
+    let options = Options { failover: true, pgraft, ..Options::default() };
+    with(Cluster::form_with_table("page-loss", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let page = &Browser::start(&cluster.folder().join("browser"))?;
+        cluster.node(1).change(&["node", "node3", "--replicate-from", "node2"])?;
+        open(page, cluster, 2)?;
+        await_text(page, "#summary", "automatic failover off")?;
+        await_text(page, "#topology li li", "node3\n0 B behind")?;
+        shows(page, "cascade", &["Writes OK on node1"])?;
+
+        pause_sender(cluster.node(1), 2)?;
+        cluster.node(1).session()?.run("INSERT INTO t SELECT generate_series(1, 50000)")?;
+        cluster.node(2).await_output(&["status"], " MB ")?;
+        cluster.kill_node(&mut ramds[0]);
+        shows(page, "choice", &["NO WRITES", "a failover to it loses at least"])?;
+        equals_the_terminal(page, cluster.node(2))?;
+        cluster.node(2).change(&["failover", "--to", "node2", "--yes"])?;
+        shows(page, "loss", &["Writes OK on node2", "LOSS at ", "pgraftctl acknowledge"])?;
+        equals_the_terminal(page, cluster.node(2))
     });
 }

@@ -13,7 +13,7 @@ use pgraft::node::host::disks;
 use pgraft::node::host::tables::has_lost_directory;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
-use pgraft::repair::{self, Fault, Goal, Method, Outcome, Primary, Shutdown, Stage, UNSAVED};
+use pgraft::repair::{self, Fault, Goal, Method, Outcome, Primary, Shutdown, Stage};
 use pgraft::server::{COPIED_DATABASE, LOST_FILES, OWN_WAL};
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
@@ -26,10 +26,11 @@ use super::swap::remove_old_copies;
 use super::tablespaces::remove_incomplete;
 use super::{control, join, old_server, own_files, settings, standby};
 use crate::base::daemon::Daemon;
-use crate::base::error::{Error, NO_WAL_DISK, Result};
+use crate::base::error::{Error, Result};
 use crate::base::settings::Settings;
 use crate::base::threads;
 use crate::model::change::Command;
+use crate::model::member::Trouble;
 use crate::observe::monitor::Monitor;
 use crate::observe::page::Page;
 use crate::observe::primary::PrimarySearch;
@@ -40,6 +41,8 @@ use crate::observe::trends::Trends;
 use crate::observe::unarchived::first_needed;
 use crate::observe::{control_data, histories, server_log};
 
+/// A restart that has not restored the logins is repeated after this time.
+const CURE_EVERY: Duration = Duration::from_secs(600);
 /// The time limit for asking one member whether automatic failover is paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The time to wait for the start of a rewound server. If its source was demoted during the rewind,
@@ -89,6 +92,8 @@ struct Reconciler {
     is_given_up: bool,
     /// Old copies were removed since the last repair.
     is_clean: bool,
+    /// When the server was last restarted because new sessions failed on it.
+    restored_logins: Option<Instant>,
 }
 
 impl Reconciler {
@@ -106,6 +111,7 @@ impl Reconciler {
             next_search: None,
             next_pause_check: None,
             unusable_data: None,
+            restored_logins: None,
             last_method: None,
             failed_rewinds: 0,
             unsaved: None,
@@ -233,8 +239,10 @@ impl Reconciler {
     }
 
     fn copy_on_request(&mut self, primary: Primary, reason: &str) -> Result<String> {
-        let (from, request) =
-            (primary.to_string(), rejoin::request(&self.daemon.settings, Goal::Reinit));
+        let members = self.daemon.state.get().members;
+        let member = members.iter().find(|it| it.id == primary.id && primary.site.is_none());
+        let from = member.map_or_else(|| primary.to_string(), |it| it.name.clone());
+        let request = rejoin::request(&self.daemon.settings, Goal::Reinit);
         own_files::create_dir(&self.daemon.settings.data)?;
         self.daemon.is_copy_cancelled.store(false, Relaxed);
         self.repair(Ok(primary), reason, &request).inspect_err(|_| {
@@ -334,6 +342,10 @@ impl Reconciler {
                 control::stop(&this.daemon, &this.server, Shutdown::Immediate)?;
                 control::start(&this.daemon, &this.server)
             }),
+            Action::RestoreLogins => {
+                self.restored_logins = Some(Instant::now());
+                self.restart("new sessions fail on the server", Reconciler::restart_in_order)
+            }
             Action::ChangeSettings(reason) => self.restart(&reason, Reconciler::restart_in_order),
             Action::Demote => {
                 self.start_backoff.reset();
@@ -419,7 +431,7 @@ impl Reconciler {
         }
         // A promotion of this site is a decision, too.
         if snapshot.page.as_ref().is_ok_and(|page| page.is_current() && !page.site.follows())
-            && self.daemon.activity().last_error.contains(repair::AFTER_PROMOTION)
+            && self.daemon.activity().trouble == Some(Trouble::LaterCommits)
         {
             self.daemon.set_last_error(&Ok(()));
         }
@@ -458,6 +470,9 @@ impl Reconciler {
             lacks_pgraft: server.info.as_ref().is_some_and(|info| info.lacks_pgraft)
                 && control::is_member(&self.daemon),
             has_failed_settings: settings::ledger(&self.daemon).needs_restart,
+            without_logins: (self.trends.without_logins(snapshot))
+                .filter(|_| self.restored_logins.is_none_or(|at| at.elapsed() >= CURE_EVERY)),
+            misses_address: self.daemon.misses_address.load(Relaxed),
             unusable_data: self.unusable_data.clone(),
             has_lost_files: server.state == ServerState::Rejecting
                 && has_lost_directory(self.server.data()),
@@ -541,7 +556,7 @@ impl Reconciler {
 
     fn start(&mut self, reason: &str) {
         // Retry as soon as the WAL disk is mounted, so that `status` stops advising `reinit`.
-        if self.daemon.activity().last_error.ends_with(NO_WAL_DISK)
+        if self.daemon.activity().trouble == Some(Trouble::NoWalDisk)
             && control::check_wal_is_mounted(&self.server).is_ok()
         {
             self.start_backoff.reset();
@@ -657,7 +672,7 @@ impl Reconciler {
                 (self.unusable_data, self.is_clean) = (None, false);
                 (self.unsaved, self.is_given_up) = (None, false);
             }
-            Err(Error::Refused(fault)) if fault.message.starts_with(UNSAVED) => {
+            Err(Error::Refused(fault)) if fault.keeps == Some(repair::Kept::Unsaved) => {
                 self.unsaved = Some(fault.clone());
             }
             Err(_) => {}

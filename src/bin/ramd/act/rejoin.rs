@@ -287,13 +287,13 @@ impl<'a> Rejoin<'a> {
         let (why, is_kept) = match saved_wal::save(daemon, server, self.primary()?) {
             Ok(Saved::NothingLost) => return Ok(true),
             Ok(Saved::NothingNew) => return Ok(false),
-            Ok(Saved::Now(done)) => {
-                match was_synchronous {
-                    true => {
-                        daemon.history.unacknowledged("save_wal", reason, &done, started.elapsed())
-                    }
-                    false => record(Ok(done)),
-                }
+            Ok(Saved::Now(done, count)) => {
+                daemon.history.saved_wal(
+                    reason,
+                    (&done, count),
+                    was_synchronous,
+                    started.elapsed(),
+                );
                 return Ok(false);
             }
             Ok(

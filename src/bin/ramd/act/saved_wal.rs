@@ -57,7 +57,7 @@ pub enum Saved {
     /// An earlier attempt of the repair has saved them.
     NothingNew,
     /// With a description.
-    Now(String),
+    Now(String, u64),
     /// Why some of them are not saved.
     Incomplete(Error),
     /// Why there may be some, whose WAL is not saved.
@@ -148,9 +148,10 @@ fn write(
         _ if !lost.is_whole && found.transactions > 0 => Saved::Incomplete(Error::RemovedWal),
         _ if !lost.is_whole => Saved::Unknown(Error::RemovedWal),
         None => Saved::NothingNew,
-        Some(it) => {
-            Saved::Now(format!("{transactions}; WAL saved in \"{}\"{omitted}", it.display()))
-        }
+        Some(it) => Saved::Now(
+            format!("{transactions}; WAL saved in \"{}\"{omitted}", it.display()),
+            found.transactions,
+        ),
     })
 }
 

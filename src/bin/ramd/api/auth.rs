@@ -1,10 +1,8 @@
 //! The token for changes and for pgraft's log. It is in a file that only ramd's user can read.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::hint::black_box;
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -13,8 +11,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use pgraft::http::{Request, Response};
 
 use super::attempts::Attempts;
-use crate::base::error::{Error, Result};
-use crate::base::secrets::{TOKEN_BYTES_MAX, is_token};
+use crate::base::error::Result;
+use crate::base::secrets::read_tokens;
 use crate::base::threads;
 use crate::model::answer::ApiError;
 
@@ -30,13 +28,13 @@ pub struct Token {
 impl Token {
     /// Checks the file. Without a file, all changes are refused.
     pub fn open(path: Option<&Path>) -> Result<Token> {
-        path.map(read).transpose()?;
+        path.map(read_tokens).transpose()?;
         Ok(Token { file: path.map(Path::to_owned), ..Token::default() })
     }
 
     /// The valid tokens; none if the file cannot be used.
     pub fn all(&self) -> Vec<String> {
-        self.file.as_deref().and_then(|file| read(file).ok()).unwrap_or_default()
+        self.file.as_deref().and_then(|file| read_tokens(file).ok()).unwrap_or_default()
     }
 
     /// How long to wait before the token of this request is checked.
@@ -54,7 +52,7 @@ impl Token {
                 .hint("Set http_token_file in ramd.conf to a file with a secret token.");
             return Err(error.response());
         };
-        let tokens = read(path).map_err(|error| {
+        let tokens = read_tokens(path).map_err(|error| {
             log::warn!("{error}");
             ApiError::new(403, "no_token", "the token file cannot be used")
                 .hint("See ramd's log.")
@@ -96,24 +94,6 @@ pub fn given(request: &Request) -> Option<String> {
     scheme.eq_ignore_ascii_case("bearer").then(|| value.trim().to_owned())
 }
 
-/// Reads the token. While it is being changed, the file has the old and the new one.
-pub fn read(path: &Path) -> Result<Vec<String>> {
-    let invalid = |problem| Error::TokenFile { path: path.to_owned(), problem };
-    let meta = fs::metadata(path).map_err(Error::file("read", path))?;
-    if !meta.is_file() || meta.len() > 2 * (TOKEN_BYTES_MAX as u64 + 2) {
-        return Err(invalid("it is not a file with a token"));
-    }
-    if meta.mode() & 0o077 != 0 {
-        return Err(invalid("other users can read it; its permissions must be 0600 or less"));
-    }
-    let text = fs::read_to_string(path).map_err(Error::file("read", path))?;
-    let tokens = Vec::from_iter(text.trim_end_matches(['\n', '\r']).lines().map(str::to_owned));
-    if !(1..=2).contains(&tokens.len()) || !tokens.iter().all(|token| is_token(token)) {
-        return Err(invalid("the token must be one line of at least 16 visible ASCII characters"));
-    }
-    Ok(tokens)
-}
-
 /// Compares in a time that depends only on the length of `given`.
 pub fn is_same(given: &str, secret: &str) -> bool {
     let (given, secret) = (given.as_bytes(), secret.as_bytes());
@@ -129,6 +109,7 @@ pub fn is_same(given: &str, secret: &str) -> bool {
 mod tests {
     use super::*;
     use pgraft::http::{Limits, read_head};
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     fn request(header: &str) -> Request {

@@ -4,8 +4,7 @@ use pgraft::http::Response;
 use serde::Serialize;
 
 use crate::base::clock::{iso8601, unix_ms};
-use crate::base::error::Error;
-use crate::model::answer::{ApiError, Envelope, OUTCOME_UNKNOWN, Refusal};
+use crate::model::answer::{ApiError, Envelope, Refusal};
 
 pub fn json(status: u16, body: impl Serialize) -> Response {
     Response::new(status, "application/json", serde_json::json!(body).to_string() + "\n")
@@ -17,23 +16,13 @@ pub fn answer(code: u16, message: &str, data: impl Serialize) -> Response {
     json(code, Envelope { status, code, message, data, timestamp })
 }
 
-impl From<Error> for ApiError {
-    fn from(error: Error) -> ApiError {
-        let (status, reason) = match &error {
-            Error::ServerDown | Error::NotListening => (503, "no_server"),
-            Error::Exiting => (503, "exiting"),
-            Error::System { .. } => (503, "busy"),
-            Error::TooManyCommands => (409, "busy"),
-            Error::CommandTimeout => (504, OUTCOME_UNKNOWN),
-            _ => (409, "failed"),
-        };
-        ApiError::new(status, reason, error.to_string()).hint(&error.hint())
-    }
-}
-
 impl ApiError {
     pub fn response(&self) -> Response {
         let hint = Some(self.hint.clone()).filter(|hint| !hint.is_empty());
-        answer(self.status, &self.message, Refusal { reason: self.reason.to_owned(), hint })
+        answer(
+            self.status,
+            &self.message,
+            Refusal { reason: self.reason.to_owned(), hint, operation: self.operation.clone() },
+        )
     }
 }

@@ -1,31 +1,19 @@
 //! Gives the secrets of the cluster to a machine with a join code, and adds a witness for it.
 
 use std::sync::Mutex;
-use std::thread::sleep;
-use std::time::Duration;
 
-use pgraft::cluster::Address;
 use pgraft::http::{Method, Request, Response};
-use serde::de::DeserializeOwned;
 
-use super::changes::{SQL_TIMEOUT, api_error};
 use super::{Api, auth, envelope};
 use crate::base::clock::{iso8601, unix_ms};
-use crate::base::error::SqlError;
 use crate::base::join_codes::{IssuedCode, JoinCodes};
 use crate::base::secrets::{Secrets, read_secret};
 use crate::base::threads;
+use crate::changes::witness;
 use crate::model::answer::ApiError;
 use crate::model::join::{self, ForWitness, Step};
-use crate::observe::sql::{Target, first_value, literal, query};
 
 const NEW_CODE: &str = "`pgraftctl init` on a member prints new codes.";
-const MEMBERS: &str = "SELECT json_agg(json_build_object('id', node_id, 'host', address, \
-    'port', port, 'name', name, 'voter', voter)) FROM pgraft_get_nodes()";
-/// Another node has just taken the id (duplicate_object).
-const TAKEN: &str = "42710";
-const ATTEMPTS_MAX: u32 = 20;
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Answers each request on a connection to the authority of a join code with this id. No other path
 /// exists there, because `http_ssl_ca_file` does not apply to such a connection.
@@ -59,17 +47,17 @@ fn redeem(api: &Api, id: &str, request: &Request) -> Result<Response, ApiError> 
         }
         Step::Witness => {
             let (secret, cluster) = (read_secret(&config)?, config.cluster_id.clone());
-            let members = select(api, MEMBERS)?;
+            let members = witness::members(&api.operator)?;
             envelope::answer(200, "the cluster", ForWitness { secret, cluster, members })
         }
         Step::AddWitness(address) => {
-            code.added = Some(add(api, &address)?);
+            code.added = Some(witness::add(&api.operator, &address)?);
             codes.store(id, &code)?;
             envelope::answer(200, "the witness was added", code.added)
         }
         Step::RemoveWitness => {
             let added = code.added.take().ok_or_else(|| ApiError::malformed("no witness"))?;
-            select::<bool>(api, &format!("SELECT 'true' FROM pgraft_remove_node({added})"))?;
+            witness::remove(&api.operator, added)?;
             codes.store(id, &code)?;
             envelope::answer(200, "the witness was removed", ())
         }
@@ -100,41 +88,6 @@ fn claim(code: &mut IssuedCode, asked: &join::Request, now_ms: u64) -> Result<()
 
 fn refusal(reason: &'static str, message: &str) -> ApiError {
     ApiError::new(403, reason, message).hint(NEW_CODE)
-}
-
-/// Returns the id of the node. It has one already if an earlier attempt has added it.
-fn add(api: &Api, address: &str) -> Result<u32, ApiError> {
-    let address = Address::parse(address).map_err(|it| ApiError::malformed(it.to_string()))?;
-    let (host, port) = (literal(Some(address.host())), address.port());
-    let sql = format!(
-        "SELECT id FROM coalesce((SELECT node_id FROM pgraft_get_nodes() \
-           WHERE (address, port) = ({host}, {port}) AND NOT voter), pgraft_next_node_id()) id, \
-         pgraft_add_node({}, id)",
-        literal(Some(&address.to_string()))
-    );
-    let (target, mut attempts) = (Target::local(&api.daemon)?, 0);
-    loop {
-        attempts += 1;
-        match query(&target, &sql, SQL_TIMEOUT) {
-            Err(SqlError::Server { sqlstate, .. })
-                if sqlstate == TAKEN && attempts < ATTEMPTS_MAX =>
-            {
-                sleep(RETRY_INTERVAL)
-            }
-            rows => return parse(first_value(rows.map_err(|error| api_error(&error))?)),
-        }
-    }
-}
-
-/// Executes a query that returns JSON.
-fn select<T: DeserializeOwned>(api: &Api, sql: &str) -> Result<T, ApiError> {
-    let rows = query(&Target::local(&api.daemon)?, sql, SQL_TIMEOUT);
-    parse(first_value(rows.map_err(|error| api_error(&error))?))
-}
-
-fn parse<T: DeserializeOwned>(json: Option<String>) -> Result<T, ApiError> {
-    serde_json::from_str(&json.unwrap_or_default())
-        .map_err(|_| ApiError::new(503, "not_a_member", "this node knows no members"))
 }
 
 #[cfg(test)]

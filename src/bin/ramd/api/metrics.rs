@@ -1,19 +1,24 @@
 //! ramd's metrics for Prometheus. The worker exports those of pgraft on its own port.
 
+use std::collections::BTreeMap;
+
 use pgraft::metrics::{Metric, exposition};
 use pgraft::repair::policy::ServerState;
 
 use super::patroni;
 use super::traffic::{BOUNDS, Traffic};
+use crate::model::by_name;
 use crate::model::cluster::{Cluster, SiteState};
 use crate::observe::page::Page;
 use crate::report::member::{lag_bytes, last_contact_ms};
 use crate::report::status::Status;
 
-/// `failovers` is the number of changes of the primary since ramd started.
-pub fn text(status: &Status, failovers: u64, traffic: &Traffic) -> String {
+/// `checked` is the state of the cluster in the last round of checks. `failovers` is the number of
+/// changes of the primary since ramd started.
+pub fn text(status: &Status, checked: &Cluster, failovers: u64, traffic: &Traffic) -> String {
     let mut metrics = node(status, failovers);
     metrics.extend(status.page.iter().flat_map(|page| cluster(status, page)));
+    metrics.extend(problems(checked));
     metrics.extend(server(status));
     metrics.extend(SiteState::of(status).iter().flat_map(site));
     http(&mut metrics, traffic);
@@ -68,6 +73,30 @@ fn cluster(status: &Status, page: &Page) -> Vec<Metric> {
         metrics.extend(both.map(|metric| metric.with("node_id", &id).with("node", &member.name)));
     }
     metrics
+}
+
+fn problems(Cluster { findings, losses, .. }: &Cluster) -> Vec<Metric> {
+    let mut kinds = BTreeMap::new();
+    findings.iter().for_each(|it| *kinds.entry((it.kind, it.severity)).or_default() += 1.0);
+    let of_kind = |((kind, severity), count)| {
+        let metric = Metric::gauge(
+            "ramd_cluster_problem",
+            count,
+            "Problems of this kind in pgraftctl status",
+        );
+        metric.with("kind", &by_name::of(kind)).with("severity", &by_name::of(severity))
+    };
+    let help =
+        "Changes of the primary that may have lost commits, and that nobody has acknowledged";
+    let totals = [
+        Metric::gauge(
+            "ramd_cluster_problems",
+            findings.len() as f64,
+            "Problems in pgraftctl status",
+        ),
+        Metric::gauge("ramd_cluster_unacknowledged_losses", losses.len() as f64, help),
+    ];
+    totals.into_iter().chain(kinds.into_iter().map(of_kind)).collect()
 }
 
 fn server(status: &Status) -> impl Iterator<Item = Metric> {
@@ -147,11 +176,14 @@ mod tests {
         let mut traffic = Traffic::default();
         traffic.count("/primary", 200, Duration::from_micros(200));
         traffic.count("/primary", 503, Duration::from_micros(2000));
-        let text = text(&standby(), 2, &traffic);
+        let findings = vec![crate::model::problem::found::FullRaftDisk("db2")];
+        let text = text(&standby(), &Cluster { findings, ..Cluster::default() }, 2, &traffic);
         for line in [
             "# TYPE ramd_failover_count_total counter",
             "ramd_failover_count_total 2",
             "ramd_cluster_nodes_total 3",
+            "ramd_cluster_problems 1",
+            "ramd_cluster_problem{kind=\"full_raft_disk\",severity=\"outage\"} 1",
             "ramd_cluster_healthy_nodes 3",
             "ramd_cluster_primary_node 1",
             "ramd_replication_lag_seconds 0.1",

@@ -2,86 +2,55 @@
 //! checks and metrics come from memory. For the state of the cluster, ramd asks the ramds of the
 //! other nodes. Changes, pgraft's log and the doctor need the server.
 //!
-//! - `v1`, `envelope`: `/api/v1`
-//! - `changes`, `operations`: the execution of a change, and its progress
-//! - `doctor`, `connections`, `repairs`, `other_files`, `settings`: what a node finds out about
-//!   itself on request
-//! - `forecast`, `logins`, `losses`: ask the servers what a new primary would mean and destroy
-//! - `recovery`: the part of this node in `pgraftctl recover`
-//! - `watch`: changes of the primary, and the followers
-//! - `chart`: the lag of the last hour
-//! - `peers`, `silent_primary`: ask the other ramds, or else the server of the primary
+//! Nothing here asks a server or judges its answer; `inventory`, `report` and `changes` do that.
+//!
+//! - `v1`, `envelope`, `changes`: `/api/v1`
+//! - `watch`: changes of the primary
 //! - `auth`, `attempts`, `hosts`: the token, the limit for wrong ones, and allowed host names
 //! - `certificates`, `withheld`: the certificates for HTTPS; what needs the token in open answers
 //! - `join`: a new machine with a join code
 //! - `traffic`, `metrics`: `/metrics`
 //! - `node`, `patroni`: the adapter for clients of Patroni
 
-mod after_restart;
 mod attempts;
 mod auth;
 mod certificates;
 mod changes;
-mod chart;
-mod connections;
-mod doctor;
 mod envelope;
-mod forecast;
 mod hosts;
 mod join;
-mod logins;
-mod losses;
 mod metrics;
 mod node;
-mod operations;
-mod other_files;
 pub mod patroni;
-mod peers;
-pub mod preflight;
-mod recovery;
-mod repairs;
-mod settings;
-mod silent_primary;
 mod traffic;
 mod v1;
 mod watch;
 mod withheld;
 
 use std::net::TcpListener;
+use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use pgraft::http::{Limits, Method, Request, Response, Server, Service};
 use pgraft::metrics::CONTENT_TYPE;
-use pgraft::sys::now_boottime_ns;
 use pgraft::tls::ServerFiles;
 use ring::rand::{SecureRandom, SystemRandom};
 use rustls::ServerConfig;
-use serde::de::DeserializeOwned;
 
-use crate::act::commands::Commands;
 use crate::base::api_client::Access;
 use crate::base::authority::Purpose;
-use crate::base::clock::unix_ms;
-use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
 use crate::base::settings::Settings;
 use crate::base::threads;
-use crate::model::answer::{Envelope, Events};
-use crate::model::cluster::Cluster;
-use crate::model::event::{Event, Moment};
-use crate::observe::monitor::Monitor;
-use crate::observe::page::Page;
-use crate::observe::sql::Client;
+use crate::changes::{Operator, schedule};
+use crate::inventory::{Collector, followers};
 use crate::report::checks::{Check, Query, route};
-use crate::report::status::{Reason, Status};
-use crate::report::timeline::{self, NodeEvent};
+use crate::report::status::Reason;
 use auth::Token;
-use operations::Operations;
-use peers::Peers;
 use traffic::Traffic;
-use v1::COUNT_DEFAULT;
 pub use v1::access;
 
 /// How long `/primary?drain` fails with status 404.
@@ -98,74 +67,21 @@ const UI_POLICY: &str = "default-src 'none'; style-src 'nonce-NONCE'; script-src
 const OPENAPI: &str = include_str!("../../../../docs/openapi.yaml");
 
 struct Api {
-    daemon: Daemon,
-    monitor: Monitor,
-    commands: Commands,
+    operator: Arc<Operator>,
     token: Token,
     certificates: certificates::Certificates,
-    operations: Operations,
     traffic: Mutex<Traffic>,
-    /// For pgraft's log. One request at a time uses the server.
-    logs: Client,
-    peers: Peers,
-    silent_primary: silent_primary::SilentPrimary,
-    chart: chart::Chart,
-    watchers: watch::Watchers,
+    /// The requests that wait for a change of the primary.
+    watchers: AtomicUsize,
     /// Since when `/primary?drain` fails.
     not_primary_since: Mutex<Option<Instant>>,
 }
 
-/// What a ramd knows by itself, for the other ramds.
-const VIEW_PATH: &str = "/api/v1/view";
+impl Deref for Api {
+    type Target = Collector;
 
-impl Api {
-    /// What this node knows by itself.
-    fn own_view(&self) -> Cluster {
-        Cluster { followers: self.watchers.followers(), ..Cluster::seen_by(&Status::now(self)) }
-    }
-
-    /// What this node and the others know, with the URL of each node that answers.
-    fn views(&self) -> (Cluster, Vec<(String, Cluster)>) {
-        let mut own = self.own_view();
-        let others = self.ask_all(&own, VIEW_PATH, peers::WAIT_MAX);
-        own.reported_by.tls_refusals = self.peers.refusals(VIEW_PATH);
-        (own, others)
-    }
-
-    fn ask_all<T: DeserializeOwned>(
-        &self,
-        own: &Cluster,
-        path: &str,
-        wait_max: Duration,
-    ) -> Vec<(String, T)> {
-        let hosts = own.members.iter().filter_map(|member| member.host.as_deref());
-        let typed = |(url, json)| Some((url, serde_json::from_value(json).ok()?));
-        self.peers.ask(hosts, path, wait_max).into_iter().filter_map(typed).collect()
-    }
-
-    /// The state of the cluster, merged from the reports of all nodes.
-    fn cluster(&self) -> Cluster {
-        let (own, others) = self.views();
-        own.merge_with(others, |primary| self.silent_primary.ask(&self.daemon, primary))
-    }
-
-    /// The events of all nodes in plain words. `shown` returns what the client may know of one.
-    fn timeline(&self, shown: fn(Event) -> Event) -> Vec<Moment> {
-        let (own, others) = self.views();
-        let path = format!("/api/v1/history?limit={COUNT_DEFAULT}");
-        let own_id = own.reported_by.node_id;
-        let own_events = self.daemon.history.latest(COUNT_DEFAULT).into_iter();
-        let mut events: Vec<NodeEvent> = own_events.map(|event| (own_id, event)).collect();
-        for (url, answer) in self.ask_all::<Envelope<Events>>(&own, &path, peers::WAIT_MAX) {
-            let node = others.iter().find(|(other, view)| *other == url && view.is_same(&own));
-            let node = node.map(|(_, view)| view.reported_by.node_id).filter(|id| *id != own_id);
-            let theirs = answer.data.events.into_iter().map(|timed| timed.event);
-            events.extend(theirs.filter_map(|event| Some((node?, event))));
-        }
-        let cluster = own.merge(others);
-        let members = cluster.members.into_iter().chain(cluster.witnesses);
-        let events = events.into_iter().map(|(node, event)| (node, shown(event))).collect();
-        timeline::tell(events, &members.map(|member| (member.id, member.name)).collect())
+    fn deref(&self) -> &Collector {
+        &self.operator
     }
 }
 
@@ -180,53 +96,32 @@ impl Listener {
     /// `None`: the API is disabled.
     pub fn open(settings: &Settings) -> Result<Option<Listener>> {
         let Some(address) = settings.http() else { return Ok(None) };
-        let (token, tls) = read_files(settings)?;
+        let token = Token::open(settings.http_token.as_deref())?;
+        let tls = settings.http_tls().as_ref().map(ServerFiles::load).transpose()?;
         let socket = TcpListener::bind(address);
         let socket = socket.map_err(|error| Error::HttpAddress { address, error })?;
         Ok(Some(Listener { socket, token, tls }))
     }
 }
 
-/// Reads the token, certificate and key.
-pub fn read_files(settings: &Settings) -> Result<(Token, Option<Arc<ServerConfig>>)> {
-    let token = Token::open(settings.http_token.as_deref())?;
-    let tls = settings.http_tls().as_ref().map(ServerFiles::load).transpose()?;
-    Ok((token, tls))
-}
-
-pub fn start(
-    daemon: &Daemon,
-    monitor: &Monitor,
-    commands: Commands,
-    listener: Listener,
-) -> Result<Server> {
-    let api = Arc::new(Api {
-        daemon: daemon.clone(),
-        monitor: monitor.clone(),
-        commands,
+pub fn start(operator: Arc<Operator>, listener: Listener) -> Result<Server> {
+    let (planner, watched) = (operator.clone(), operator.clone());
+    threads::spawn("ramd schedule", move || schedule::run(&planner))?;
+    threads::spawn("ramd followers", move || followers::run(&watched))?;
+    let api = Api {
+        operator,
         token: listener.token,
         certificates: Default::default(),
-        operations: Operations::default(),
         traffic: Mutex::default(),
-        logs: Client::default(),
-        peers: Peers::new(&daemon.settings),
-        silent_primary: Default::default(),
-        chart: chart::Chart::default(),
-        watchers: watch::Watchers::default(),
+        watchers: AtomicUsize::default(),
         not_primary_since: Mutex::default(),
-    });
-    let sampled = api.clone();
-    threads::spawn("ramd chart", move || chart::run(&sampled))?;
-    let planned = api.clone();
-    threads::spawn("ramd schedule", move || changes::run_schedule(&planned))?;
-    let watched = api.clone();
-    threads::spawn("ramd followers", move || watch::run(&watched))?;
+    };
     let spawn = Arc::new(|name: String, body: Box<dyn FnOnce() + Send>| {
         threads::spawn(&name, body).map_err(std::io::Error::other)
     });
     let scheme = if listener.tls.is_some() { "https" } else { "http" };
     let mut limits = Limits::default();
-    limits.connections_max += watch::WATCHERS_MAX;
+    limits.connections_max += followers::WATCHERS_MAX;
     let server = Server::start(listener.socket, listener.tls, limits, spawn, ApiService(api));
     let server = server.map_err(Error::system("start the API"))?;
     log::info!("the API listens on {scheme}://{}; the web page is at /ui", server.address());
@@ -244,7 +139,7 @@ pub fn reload(server: &Server, settings: &Settings) {
     }
 }
 
-struct ApiService(Arc<Api>);
+struct ApiService(Api);
 
 impl Service for ApiService {
     fn answer(&self, request: &Request) -> Response {
@@ -278,7 +173,7 @@ impl Service for ApiService {
 }
 
 /// Returns the path for the statistics and the answer.
-fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
+fn answer(api: &Api, request: &Request) -> (&'static str, Response) {
     if let Some(id) = request.server_name.as_deref().and_then(|name| Purpose::Join.id_in(name)) {
         return (crate::model::join::PATH, join::answer(api, id, request));
     }
@@ -301,9 +196,7 @@ fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
     type Get = fn(&Api, &Request) -> Response;
     let (path, get): (&'static str, Get) = match path {
         // Monitoring of Patroni asks for it.
-        "/patroni" => {
-            ("/patroni", |api, _| envelope::json(200, node::json(&Status::now(api), None)))
-        }
+        "/patroni" => ("/patroni", |api, _| envelope::json(200, node::json(&api.status(), None))),
         "/cluster" => ("/cluster", |api, _| envelope::json(200, patroni::cluster(&api.cluster()))),
         "/history" => ("/history", timelines),
         "/config" => ("/config", |api, _| envelope::json(200, patroni::config(api))),
@@ -346,7 +239,7 @@ fn check(api: &Api, request: &Request) -> Response {
     // Only this check needs the settings, which take longer to get than the status.
     let settings = (check == Check::Readiness).then(|| api.daemon.pgraft_in_force());
     let query = Query::new(request, settings.and_then(|settings| settings.failover_max_lag));
-    let status = Status::now(api);
+    let status = api.status();
     let (mut outcome, mut code) = (check.run(&status, &query), 503);
     if check == Check::Primary && request.param("drain").is_some() {
         if status.page().is_ok_and(|page| page.leaving != 0) {
@@ -369,34 +262,14 @@ fn check(api: &Api, request: &Request) -> Response {
 }
 
 fn timelines(api: &Api, _: &Request) -> Response {
-    let timeline = Status::now(api).server().map_or(0, |server| server.timeline);
+    let timeline = api.status().server().map_or(0, |server| server.timeline);
     let wal = api.daemon.settings.data.join("pg_wal");
     envelope::json(200, patroni::history(&wal, timeline))
 }
 
 fn metrics(api: &Api, _: &Request) -> Response {
     let traffic = threads::lock(&api.traffic).clone();
-    let text = metrics::text(&Status::now(api), api.monitor.failovers(), &traffic);
+    let text =
+        metrics::text(&api.status(), &api.rounds.cluster(), api.monitor.failovers(), &traffic);
     Response::new(200, CONTENT_TYPE, text)
-}
-
-impl Status {
-    /// The time is read last, so that a window for commits that has just ended counts as closed.
-    fn now(api: &Api) -> Status {
-        let snapshot = api.monitor.latest();
-        let activity = api.daemon.activity();
-        let page = api.monitor.read_page();
-        let stand_in = Page::of_stand_in(api.daemon.stand_in_page);
-        let keeps_vote = stand_in.is_some() || (page.is_ok() && api.daemon.settings.stand_in);
-        Status {
-            snapshot,
-            page,
-            stand_in,
-            keeps_vote,
-            activity,
-            site_link: api.daemon.site_link().clone(),
-            unix_ms: unix_ms(),
-            now_ns: now_boottime_ns(),
-        }
-    }
 }

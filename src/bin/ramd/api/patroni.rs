@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use jiff::Timestamp;
@@ -22,7 +21,7 @@ use crate::model::cluster::{Cluster, Writes};
 use crate::model::member::State;
 use crate::report::checks::{Check, Query, route};
 use crate::report::status::Status;
-use crate::report::{roles, verdict};
+use crate::report::{roles, screen, verdict};
 
 /// The version of Patroni whose API ramd has. Clients choose by it how they read the answers.
 pub const VERSION: &str = "4.0.0";
@@ -59,7 +58,7 @@ fn future_time(text: String) -> Result<Whole, ApiError> {
 }
 
 /// Answers a POST to one of the [`CHANGES`].
-pub(super) fn change(api: &Arc<Api>, request: &Request) -> Result<Response, ApiError> {
+pub(super) fn change(api: &Api, request: &Request) -> Result<Response, ApiError> {
     let own = |command| Change::Server { command, node: api.daemon.pgraft.node_id.to_string() };
     let change = match route(&request.path) {
         path @ ("/switchover" | "/failover") => match parse_body(&request.body)? {
@@ -76,7 +75,7 @@ pub(super) fn change(api: &Arc<Api>, request: &Request) -> Result<Response, ApiE
         }
         "/reload" => Change::parse("reload", &request.body)?,
         _ => {
-            let is_pending = Status::now(api).server().is_ok_and(|server| server.pending_restart);
+            let is_pending = api.status().server().is_ok_and(|server| server.pending_restart);
             if parse_body::<Restart>(&request.body)?.restart_pending && !is_pending {
                 return Err(ApiError::new(503, "refused", "no restart is pending"));
             }
@@ -95,9 +94,10 @@ pub(super) fn change(api: &Arc<Api>, request: &Request) -> Result<Response, ApiE
 /// timelines wherever the lag is a number.
 pub fn cluster(cluster: &Cluster) -> Value {
     let mut json = json!(cluster);
-    // The web page shows the sentences of `pgraftctl status`.
     json["mode"] = json!(cluster.mode());
     json["next_step"] = json!(verdict::next_step(cluster));
+    // The web page shows the sentences of `pgraftctl status`.
+    json["screen"] = json!(screen::of(cluster, iso8601));
     json["role_summary"] = json!(roles::summary(cluster));
     let primary = cluster.members.iter().find(|member| member.is_primary());
     let has_timeline = primary.is_none_or(|primary| primary.timeline.is_some());

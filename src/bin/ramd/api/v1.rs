@@ -1,25 +1,24 @@
 //! `/api/v1`. All answers have the same envelope.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use pgraft::http::{Method, Request, Response};
 use serde_json::{Value, json};
 
-use super::{Api, changes, doctor, envelope, logins, node, recovery, settings, watch, withheld};
+use super::{Api, changes, envelope, node, watch, withheld};
 use crate::base::api_client::Access;
 use crate::base::clock::iso8601;
-use crate::model::answer::{ApiError, Events, Log, LogLine, Moments, OneOperation, TimedEvent};
+use crate::changes::recovery;
+use crate::inventory::{VIEW_PATH, doctor, rounds, settings};
+use crate::model::answer::{ApiError, Events, Log, Moments, OneOperation, TimedEvent};
 use crate::model::change::{Change, Command, DRAIN_PATH, Empty, ROUTES, parse_body};
+use crate::model::checks;
 use crate::model::event::Event;
 use crate::model::member::Role;
-use crate::observe::sql::{Row, Target};
-use crate::report::status::{Reason, Status};
+use crate::model::moves::MOVES_PATH;
+use crate::report::status::Reason;
 
 /// The number of events or lines in an answer.
-pub const COUNT_DEFAULT: usize = 100;
+const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: usize = 1000;
-const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]
 enum Endpoint<'a> {
@@ -38,7 +37,7 @@ enum Endpoint<'a> {
 }
 
 /// Returns the path for the statistics and the answer.
-pub fn answer(api: &Arc<Api>, request: &Request) -> (&'static str, Response) {
+pub fn answer(api: &Api, request: &Request) -> (&'static str, Response) {
     let Some((path, endpoint)) = endpoint(&request.path) else {
         let error = ApiError::new(404, "not_found", "this path does not exist")
             .hint("GET /openapi.yaml lists all paths.");
@@ -108,8 +107,12 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
         ("/api/v1/config", ReadSecret(config)),
         ("/api/v1/history", ReadDetails(history)),
         ("/api/v1/operations", ReadDetails(operations)),
-        ("/api/v1/view", Read(view)),
-        (crate::model::logins::PATH, Read(|api, _| envelope::json(200, logins::own(api)))),
+        (VIEW_PATH, Read(view)),
+        (
+            MOVES_PATH,
+            Read(|api, _| envelope::answer(200, "the changes of the primary", api.moves())),
+        ),
+        (checks::PATH, Read(|api, _| envelope::json(200, rounds::readiness(api)))),
         ("/api/v1/watch", Read(watch::answer)),
         ("/api/v1/logs", ReadSecret(logs)),
         ("/api/v1/settings", ReadSecret(read_settings)),
@@ -133,7 +136,7 @@ fn endpoint(path: &str) -> Option<(&'static str, Endpoint<'_>)> {
 
 /// The health of this node.
 fn health(api: &Api, _: &Request) -> Response {
-    let status = Status::now(api);
+    let status = api.status();
     let mut problems: Vec<String> = Vec::new();
     problems.extend(status.server().err().map(|reason| reason.to_string()));
     let problem = match status.page() {
@@ -182,7 +185,7 @@ fn cluster_status(api: &Api, _: &Request) -> Response {
 
 /// What this node knows by itself. The ramds of other nodes ask for it.
 fn view(api: &Api, _: &Request) -> Response {
-    envelope::json(200, api.own_view())
+    envelope::json(200, api.view(&api.status()))
 }
 
 fn nodes(api: &Api, _: &Request) -> Response {
@@ -206,8 +209,13 @@ fn one_node(api: &Api, id: &str) -> Response {
 }
 
 fn timeline(api: &Api, request: &Request) -> Response {
-    let data = Moments { history: api.timeline(shown(api, request, withheld::event)) };
-    envelope::answer(200, "the history of the cluster, oldest first", data)
+    let Ok(since) = request.param("since_unix_ms").map(str::parse).transpose() else {
+        return ApiError::malformed("since_unix_ms must be a whole number").response();
+    };
+    let count = if since.is_some() { COUNT_MAX } else { COUNT_DEFAULT };
+    let mut history = api.timeline(count, shown(api, request, withheld::event));
+    history.retain(|moment| Some(moment.unix_ms) >= since);
+    envelope::answer(200, "the history of the cluster, oldest first", Moments { history })
 }
 
 fn examine(api: &Api, _: &Request) -> Response {
@@ -216,7 +224,7 @@ fn examine(api: &Api, _: &Request) -> Response {
 
 fn survey(api: &Api, _: &Request) -> Response {
     let answer = |survivor| envelope::answer(200, "what a recovery needs to know", survivor);
-    recovery::survey(api).map_or_else(|error| error.response(), answer)
+    recovery::survey(&api.operator).map_or_else(|error| error.response(), answer)
 }
 
 fn lag(api: &Api, _: &Request) -> Response {
@@ -245,14 +253,15 @@ fn with_count(
 }
 
 fn operations(api: &Api, request: &Request) -> Response {
-    let all = api.operations.list().into_iter().map(shown(api, request, withheld::operation));
+    let all =
+        api.operator.operations.list().into_iter().map(shown(api, request, withheld::operation));
     let data = json!({ "operations": Vec::from_iter(all) });
     envelope::answer(200, "operations, oldest first", data)
 }
 
 fn operation(api: &Api, request: &Request) -> Response {
     let id = request.path.rsplit('/').next().and_then(|id| id.parse().ok());
-    let found = id.and_then(|id| api.operations.get(id));
+    let found = id.and_then(|id| api.operator.operations.get(id));
     match found.map(shown(api, request, withheld::operation)) {
         Some(it) => envelope::answer(200, &it.name.clone(), OneOperation { operation: Some(it) }),
         None => ApiError::new(404, "not_found", "this operation is unknown")
@@ -284,20 +293,8 @@ fn config(api: &Api, _: &Request) -> Response {
     envelope::answer(200, "the current settings", data)
 }
 
-/// pgraft's log, which is in the shared memory of the server.
 fn logs(api: &Api, request: &Request) -> Response {
-    let line = |row: &Row| {
-        let text = |n: usize| row.get(n).cloned().flatten().unwrap_or_default();
-        LogLine { unix_ms: text(0).parse().unwrap_or(0), level: text(1), message: text(2) }
-    };
     with_count(request, "lines", |lines| {
-        let sql = format!(
-            "SELECT (extract(epoch FROM logged_at) * 1000)::bigint, level, message \
-             FROM pgraft_get_logs({lines})"
-        );
-        let rows = api.logs.query(&Target::local(&api.daemon)?, &sql, LOGS_TIMEOUT);
-        let rows = rows.map_err(|error| ApiError::new(503, "no_server", error.to_string()))?;
-        let lines = rows.iter().map(line).collect();
-        Ok(envelope::answer(200, "log lines, oldest first", Log { lines }))
+        Ok(envelope::answer(200, "log lines, oldest first", Log { lines: api.log(lines)? }))
     })
 }

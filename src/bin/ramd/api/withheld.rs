@@ -10,7 +10,7 @@ pub fn event(mut event: Event) -> Event {
     let hide = |text: &mut String| DETAILS.clone_into(text);
     // Without a wildcard, so that a new kind of event needs a decision.
     match &mut event.value {
-        Occurrence::Done { result, .. } | Occurrence::Unacknowledged { result } => hide(result),
+        Occurrence::Done { result, .. } | Occurrence::Unacknowledged { result, .. } => hide(result),
         Occurrence::Settings { text } => *text = format!("a setting or role changed; {DETAILS}"),
         Occurrence::Postgres { reason, .. } => reason.clear(),
         Occurrence::Failed
@@ -51,8 +51,11 @@ mod tests {
     fn no_text_of_an_action_or_a_setting_remains() {
         let text = || "shop.orders".to_owned();
         for (kind, value) in [
-            (Kind::Action, Occurrence::Done { result: text(), loses_nothing: false }),
-            (Kind::Action, Occurrence::Unacknowledged { result: text() }),
+            (
+                Kind::Action,
+                Occurrence::Done { result: text(), loses_nothing: false, transactions: 1 },
+            ),
+            (Kind::Action, Occurrence::Unacknowledged { result: text(), transactions: 1 }),
             (Kind::Action, Occurrence::Failed),
             (Kind::Action, Occurrence::Unknown),
             (Kind::Change, Occurrence::Settings { text: text() }),

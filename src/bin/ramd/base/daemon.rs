@@ -28,12 +28,15 @@ pub struct Daemon {
     pub settings: Arc<Settings>,
     /// `pgraft.conf` as it was when ramd started. It identifies the node.
     pub pgraft: Arc<Config>,
+    pub started_unix_ms: u64,
     pub state: Arc<StateFile>,
     pub history: Arc<History>,
     /// Whether a standby starts on the latest timeline of the archive, whoever has begun it.
     pub follows_archive: Arc<AtomicBool>,
     /// Whether a user has cancelled the latest requested copy.
     pub is_copy_cancelled: Arc<AtomicBool>,
+    /// Whether the server does not listen at its address, although its settings name it.
+    pub misses_address: Arc<AtomicBool>,
     /// The timeline in the archive that an abandoned promotion has begun; 0: none.
     pub abandoned_timeline: Arc<AtomicU32>,
     /// The page on which the stand-in publishes.
@@ -52,10 +55,12 @@ impl Daemon {
             settings: Arc::new(settings),
             pgraft_conf: Arc::new(PgraftConf::new(pgraft.clone(), state.get().pgraft_place)),
             pgraft: Arc::new(pgraft),
+            started_unix_ms: unix_ms(),
             state: Arc::new(state),
             history: Arc::new(history),
             follows_archive: Arc::default(),
             is_copy_cancelled: Arc::default(),
+            misses_address: Arc::default(),
             abandoned_timeline: Arc::default(),
             stand_in_page: StatusPage::private(),
             activity: Arc::default(),
@@ -124,7 +129,9 @@ impl Daemon {
             Error::SettingsTakenBack(_) => format!("a change of settings {TAKEN_BACK}"),
             error => error.to_string(),
         });
-        self.lock_activity().last_error = error.unwrap_or_default();
+        let mut activity = self.lock_activity();
+        activity.last_error = error.unwrap_or_default();
+        activity.trouble = result.as_ref().err().map(Error::trouble);
     }
 
     fn lock_activity(&self) -> MutexGuard<'_, Activity> {

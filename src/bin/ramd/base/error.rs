@@ -6,18 +6,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
+use crate::model::checks::LoginFailure;
+use crate::model::member::Trouble;
 use pgraft::config::{ConfigError, Problem};
 use pgraft::conninfo::ConninfoError;
 use pgraft::repair::Fault;
+use pgraft::repair::Kept;
 use pgraft::storage::StorageError;
 use pgraft::sys::libpq::LoadError;
 use pgraft::tls::TlsError;
-
-/// The end of the error of a start without data.
-pub const NO_DATA: &str = "is not a data directory";
-/// The suffix by which the message of [`Error::NoWalDisk`] is recognized.
-pub const NO_WAL_DISK: &str = "has no WAL; its disk may not be mounted";
-pub const NOT_STARTED: &str = "the server did not start";
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -109,9 +106,9 @@ pub enum Error {
     ServerDown,
     #[error("the server does not listen yet")]
     NotListening,
-    #[error("{0:?} {NO_DATA}")]
+    #[error("{0:?} is not a data directory")]
     NoDataDirectory(PathBuf),
-    #[error("{0:?} {NO_WAL_DISK}")]
+    #[error("{0:?} has no WAL; its disk may not be mounted")]
     NoWalDisk(PathBuf),
     #[error("{0:?} is read-only, or its disk fails")]
     FailedDisk(PathBuf),
@@ -128,7 +125,7 @@ pub enum Error {
     BrokenFile(String),
     #[error("the file system of {0:?} is full")]
     FullDisk(PathBuf),
-    #[error("{NOT_STARTED}: {reason}; see {log:?}")]
+    #[error("the server did not start: {reason}; see {log:?}")]
     StartFailed { reason: String, log: PathBuf },
     #[error("its replay has failed: {0}")]
     ReplayFailed(String),
@@ -207,8 +204,8 @@ pub enum Error {
     #[error("not enough space to save the WAL of {transactions}")]
     NoSpaceForWal { transactions: String },
     #[error(
-        "{prefix}: {why}; give them up with `pgraftctl reinit {node} --force`",
-        prefix = pgraft::repair::UNSAVED
+        "ramd keeps the commits that only this server has: {why}; give them up with `pgraftctl \
+         reinit {node} --force`"
     )]
     Unsaved { why: String, node: String },
 }
@@ -234,6 +231,29 @@ pub enum SqlError {
 }
 
 impl SqlError {
+    /// What this error means for a login.
+    pub fn failure(&self) -> LoginFailure {
+        let sqlstate = match self {
+            SqlError::Server { sqlstate, .. } => sqlstate.as_str(),
+            SqlError::Timeout => return LoginFailure::Timeout,
+            SqlError::NoConnection(_) => return LoginFailure::Closed,
+            SqlError::ConnectionLost(_) => return LoginFailure::Starting,
+            SqlError::Local(_) => return LoginFailure::Local,
+        };
+        match (sqlstate, sqlstate.get(..2).unwrap_or_default()) {
+            ("28P01", _) => LoginFailure::Password,
+            (_, "28") => LoginFailure::NoRule,
+            ("53300", _) => LoginFailure::Busy,
+            ("57014" | "40001", _) => LoginFailure::Timeout,
+            (_, "57") => LoginFailure::Starting,
+            ("42501", _) => LoginFailure::Forbidden,
+            ("55P03", _) => LoginFailure::Locked,
+            // Insufficient resources, system errors, configuration files and internal errors.
+            (_, "53" | "58" | "F0" | "XX") => LoginFailure::Broken,
+            _ => LoginFailure::Other,
+        }
+    }
+
     /// Whether the server accepts connections, but not this role, password or address.
     pub fn is_refused_login(&self) -> bool {
         matches!(self, SqlError::Server { sqlstate, .. } if sqlstate.starts_with("28"))
@@ -274,6 +294,21 @@ pub enum NotPrimary {
 }
 
 impl Error {
+    /// What this error of an action means for the server.
+    pub fn trouble(&self) -> Trouble {
+        match self {
+            Error::NoDataDirectory(_) => Trouble::NoData,
+            Error::NoWalDisk(_) => Trouble::NoWalDisk,
+            Error::StartFailed { .. } => Trouble::FailedStart,
+            Error::Unsaved { .. } => Trouble::UnsavedCommits,
+            Error::Refused(Fault { keeps: Some(Kept::Unsaved), .. }) => Trouble::UnsavedCommits,
+            Error::Refused(Fault { keeps: Some(Kept::AfterPromotion), .. }) => {
+                Trouble::LaterCommits
+            }
+            _ => Trouble::Other,
+        }
+    }
+
     /// For `map_err`.
     pub fn file(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error {
         move |error| Error::File { action, path: path.to_owned(), error }
@@ -356,7 +391,8 @@ impl Error {
 
 impl From<Error> for Fault {
     fn from(error: Error) -> Fault {
-        Fault { message: error.to_string(), hint: error.hint() }
+        let keeps = (error.trouble() == Trouble::UnsavedCommits).then_some(Kept::Unsaved);
+        Fault { message: error.to_string(), hint: error.hint(), keeps }
     }
 }
 

@@ -75,7 +75,7 @@ impl History {
                 let loss = if loses_nothing { NO_LOSS } else { "" };
                 (
                     format!("ok{comma}{done}{loss}"),
-                    Occurrence::Done { result: short(done), loses_nothing },
+                    Occurrence::Done { result: short(done), loses_nothing, transactions: 0 },
                 )
             }
             Err(message) => (message, Occurrence::Failed),
@@ -85,13 +85,28 @@ impl History {
         self.add(Kind::Action, [name, reason, &outcome], value, duration_ms);
     }
 
-    /// Records and logs an action with the result [`Occurrence::Unacknowledged`].
-    pub fn unacknowledged(&self, name: &str, reason: &str, result: &str, took: Duration) {
-        let (outcome, duration_ms) =
-            (format!("ok, {result}; {UNACKNOWLEDGED}"), took.as_millis() as u64);
-        log::info!("{name} ({reason}): {outcome} ({duration_ms} ms)");
-        let value = Occurrence::Unacknowledged { result: short(result) };
-        self.add(Kind::Action, [name, reason, &outcome], value, duration_ms);
+    /// Records and logs that the WAL of so many `transactions` was saved. `were_waiting`: see
+    /// [`Occurrence::Unacknowledged`].
+    pub fn saved_wal(
+        &self,
+        reason: &str,
+        (done, transactions): (&str, u64),
+        were_waiting: bool,
+        took: Duration,
+    ) {
+        let (result, duration_ms) = (short(done), took.as_millis() as u64);
+        let (outcome, value) = match were_waiting {
+            true => (
+                format!("ok, {done}; {UNACKNOWLEDGED}"),
+                Occurrence::Unacknowledged { result, transactions },
+            ),
+            false => (
+                format!("ok, {done}"),
+                Occurrence::Done { result, loses_nothing: false, transactions },
+            ),
+        };
+        log::info!("save_wal ({reason}): {outcome} ({duration_ms} ms)");
+        self.add(Kind::Action, ["save_wal", reason, &outcome], value, duration_ms);
     }
 
     /// Records and logs a change that ramd saw.

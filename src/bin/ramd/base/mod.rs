@@ -1,6 +1,7 @@
 //! What all other folders need: settings, ramd's own files, programs, threads and errors.
 
 pub mod api_client;
+pub mod api_error;
 pub mod authority;
 pub mod client_tls;
 pub mod clock;

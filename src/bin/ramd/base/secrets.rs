@@ -1,6 +1,7 @@
 //! The secrets that all members share, and the formats of their files.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use pgraft::config::Config;
@@ -129,6 +130,24 @@ fn fields(line: &str) -> Vec<String> {
     }
     fields.push(field);
     fields
+}
+
+/// Reads the token. While it is being changed, the file has the old and the new one.
+pub fn read_tokens(path: &Path) -> Result<Vec<String>> {
+    let invalid = |problem| Error::TokenFile { path: path.to_owned(), problem };
+    let meta = fs::metadata(path).map_err(Error::file("read", path))?;
+    if !meta.is_file() || meta.len() > 2 * (TOKEN_BYTES_MAX as u64 + 2) {
+        return Err(invalid("it is not a file with a token"));
+    }
+    if meta.mode() & 0o077 != 0 {
+        return Err(invalid("other users can read it; its permissions must be 0600 or less"));
+    }
+    let text = fs::read_to_string(path).map_err(Error::file("read", path))?;
+    let tokens = Vec::from_iter(text.trim_end_matches(['\n', '\r']).lines().map(str::to_owned));
+    if !(1..=2).contains(&tokens.len()) || !tokens.iter().all(|token| is_token(token)) {
+        return Err(invalid("the token must be one line of at least 16 visible ASCII characters"));
+    }
+    Ok(tokens)
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! The only place where ramd starts threads. A panic in a thread ends the process, because a daemon
 //! with a missing thread looks alive and does nothing. systemd starts it again.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread::Builder;
+use std::thread::{Builder, ScopedJoinHandle};
 
 use super::error::{Error, Result};
 
@@ -38,4 +38,18 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<()> {
     };
     let spawned = Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(guarded);
     spawned.map(drop).map_err(Error::system("start a thread"))
+}
+
+/// Applies `job` to all items side by side. If the system has no thread, this one does the work.
+pub fn map<I: Sync, T: Send>(name: &str, items: &[I], job: impl Fn(&I) -> T + Sync) -> Vec<T> {
+    std::thread::scope(|scope| {
+        let builder = || Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
+        let threads =
+            Vec::from_iter(items.iter().map(|it| builder().spawn_scoped(scope, || job(it))));
+        let result = |(thread, item): (std::io::Result<ScopedJoinHandle<T>>, _)| match thread {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            Err(_) => job(item),
+        };
+        threads.into_iter().zip(items).map(result).collect()
+    })
 }

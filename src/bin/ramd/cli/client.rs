@@ -19,6 +19,7 @@ use crate::base::authority::{Authority, Purpose};
 use crate::base::client_tls::TlsFiles;
 use crate::base::threads;
 use crate::model::answer::{Envelope, Refusal};
+use crate::model::change::Command;
 use crate::model::cluster::Cluster;
 
 /// ramd's answers are shorter.
@@ -145,7 +146,11 @@ impl Client {
 
     /// A client for only one of the nodes.
     pub fn only(&self, url: &str) -> Client {
-        Client { urls: vec![url.to_owned()], ..self.clone() }
+        self.among(vec![url.to_owned()])
+    }
+
+    pub fn among(&self, urls: Vec<String>) -> Client {
+        Client { urls, ..self.clone() }
     }
 
     /// The data of a successful answer.
@@ -232,7 +237,8 @@ fn check_recoveries(answers: &[(String, Cluster)]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn best(answers: Vec<(String, Cluster)>) -> Cluster {
+/// The answer that knows most.
+pub fn best(answers: Vec<(String, Cluster)>) -> Cluster {
     // The last of several maxima counts, and the first URL is preferred.
     let known = answers.into_iter().rev().map(|(_, cluster)| cluster);
     // A former member does not ask the ramds of the nodes that were added later.
@@ -268,7 +274,10 @@ impl Answer {
             _ => self.refusal().hint.unwrap_or_default(),
         };
         let exit = if self.status == 504 { Exit::NoAnswer } else { Exit::Refused };
-        Err(Failure::new(exit, self.message()).hint(hint))
+        Err(Failure {
+            reason: self.refusal().reason,
+            ..Failure::new(exit, self.message()).hint(hint)
+        })
     }
 
     pub fn data<T: DeserializeOwned>(&self) -> Result<T, Failure> {
@@ -289,7 +298,7 @@ impl Answer {
         match (self.status, self.refusal().reason.as_str()) {
             (503, "unknown" | "no_server" | "busy") | (_, "no_quorum" | "not_a_member") => true,
             // A copy takes hours, and concerns only that node.
-            (409, "busy") => self.message().contains("(reinit)"),
+            (409, "busy") => self.refusal().operation.as_deref() == Some(Command::Reinit.name()),
             _ => false,
         }
     }

@@ -1,14 +1,16 @@
 //! Shows what every node finds about itself, and where the nodes differ.
 
-use super::client::Client;
+use super::client::{Client, best};
 use super::servers::client_of;
 use super::show::text;
 use super::{Connection, Exit, Failure, pretty, print};
 use crate::base::clock::unix_ms;
+use crate::base::threads;
 use crate::model::finding::Finding;
-use crate::model::member::Member;
+use crate::model::member::{Member, State};
+use crate::model::problem::found;
 use crate::report::differences::{self, Report};
-use crate::report::findings::DOCTOR;
+use crate::report::doctor::{of_cluster, of_status};
 
 /// A node waits up to 5 s for each question that a server does not answer.
 const TIMEOUT_SECONDS: u64 = 60;
@@ -16,50 +18,44 @@ const TIMEOUT_SECONDS: u64 = 60;
 pub fn run(connection: &Connection) -> Result<Exit, Failure> {
     let timeout = connection.timeout.max(TIMEOUT_SECONDS);
     let client = Client::new(&Connection { timeout, ..connection.clone() })?;
-    let cluster = client.cluster()?;
-    let (mut reports, mut found) = (Vec::new(), Vec::new());
-    for member in &cluster.members {
-        match examine(&client, member) {
-            Ok(report) => reports.push(report),
-            Err(failure) => {
-                found.push(Finding::new(failure.message, failure.hint).on(&member.name))
+    let answers = client.answers()?;
+    let urls = Vec::from_iter(answers.iter().map(|(url, _)| url.clone()));
+    let members = best(answers).members;
+    // The state of the cluster says that a machine does not answer.
+    let members = Vec::from_iter(members.iter().filter(|it| it.state != State::Unreachable));
+    let (mut reports, mut all) = (Vec::new(), Vec::new());
+    let results = threads::map("pgraftctl", &members, |member| examine(&client, member));
+    for (result, Member { name, .. }) in results.into_iter().zip(members) {
+        match result {
+            Ok(report) => {
+                all.extend(report.own.findings.iter().map(|it| it.clone().on(name)));
+                reports.push(report);
             }
+            Err(failure) => all.push(found::Unexamined(failure.message, failure.hint).on(name)),
         }
     }
-    for Report { node, own, .. } in &reports {
-        found.extend(own.findings.iter().map(|finding| finding.clone().on(node)));
-    }
-    found.extend(cluster.waivers.iter().map(|waiver| {
-        let problem = format!("synchronous_commit lets a failover lose the commits of {waiver}");
-        let advice = "Unless that is intended, reset it for the database, the role or the server.";
-        Finding::new(text(&problem), advice).on("cluster")
-    }));
-    let nodes = cluster.members.iter().chain(&cluster.witnesses);
-    if let voters @ 1..=2 = nodes.filter(|node| node.voter == Some(true)).count() {
-        let problem = format!("surviving the loss of a machine needs 3 voters, not {voters}");
-        found.push(Finding::new(problem, "Add a server or a witness.").on("cluster"));
-    }
-    found.extend(differences::of(&reports));
-    let named = |own: &Finding| format!("{}: {}", own.node, own.problem);
-    let mut of_status = cluster.findings;
-    of_status.retain(|finding| found.iter().all(|own| named(own) != finding.problem));
-    for finding in of_status.iter_mut().filter(|it| it.command == DOCTOR) {
-        *finding = Finding::new(&finding.problem, "");
-    }
-    let is_healthy = found.is_empty() && of_status.is_empty();
+    // The nodes have repeated their regular checks meanwhile.
+    let cluster = client.among(urls).cluster()?;
+    all.extend(of_cluster(&cluster));
+    all.extend(differences::of(&reports));
+    let of_status = of_status(cluster.findings, &all);
+    let is_healthy = all.is_empty() && of_status.is_empty();
     if connection.json {
         let of_cluster = of_status.into_iter().map(|finding| finding.on("cluster"));
-        print(&pretty(Vec::from_iter(of_cluster.chain(found))));
+        print(&pretty(Vec::from_iter(of_cluster.chain(all))));
     } else if is_healthy {
         print("No problems found.\n");
     } else {
-        let lines = found.iter().map(|finding| match finding.advice.as_str() {
-            "" => named(finding) + "\n",
-            advice => format!("{}\n  -> {advice}\n", named(finding)),
+        let with_advice = |problem: String, it: &Finding| match it.advice.as_str() {
+            "" => text(&problem) + "\n",
+            advice => format!("{}\n  -> {}\n", text(&problem), text(advice)),
+        };
+        let of_status = of_status.iter().map(|it| match it.command.is_empty() {
+            true => with_advice(it.problem.clone(), it),
+            false => text(&it.line()) + "\n",
         });
-        print(
-            &of_status.iter().map(|finding| finding.line() + "\n").chain(lines).collect::<String>(),
-        );
+        let own = all.iter().map(|it| with_advice(format!("{}: {}", it.node, it.problem), it));
+        print(&String::from_iter(of_status.chain(own)));
     }
     Ok(if is_healthy { Exit::Success } else { Exit::Unhealthy })
 }

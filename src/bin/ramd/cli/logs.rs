@@ -15,10 +15,18 @@ use crate::base::clock::iso8601;
 use crate::model::answer::{Events, Log, LogLine, Moments, TimedEvent};
 use crate::model::event::{Event, Kind, Moment};
 
+const HISTORY_LINES: usize = 50;
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
-pub fn history(connection: &Connection, lines: usize) -> Result<Exit, Failure> {
-    let Moments { history } = Client::new(connection)?.read("/api/v1/cluster/history")?;
+pub fn history(
+    connection: &Connection,
+    lines: Option<usize>,
+    since: Option<u64>,
+) -> Result<Exit, Failure> {
+    let query = since.map_or(String::new(), |since| format!("?since_unix_ms={since}"));
+    let Moments { history } =
+        Client::new(connection)?.read(&format!("/api/v1/cluster/history{query}"))?;
+    let lines = lines.unwrap_or(if since.is_some() { usize::MAX } else { HISTORY_LINES });
     let latest = &history[history.len().saturating_sub(lines)..];
     let line = |moment: &Moment| text(&format!("{}  {}", moment.time, moment.text)) + "\n";
     print(&if connection.json { pretty(latest) } else { latest.iter().map(line).collect() });

@@ -81,11 +81,13 @@ struct Failure {
     exit: Exit,
     message: String,
     hint: String,
+    /// The reason in the answer of ramd; may be empty.
+    reason: String,
 }
 
 impl Failure {
     fn new(exit: Exit, message: impl Into<String>) -> Failure {
-        Failure { exit, message: message.into(), hint: String::new() }
+        Failure { exit, message: message.into(), hint: String::new(), reason: String::new() }
     }
 
     fn refused(message: impl ToString) -> Failure {
@@ -198,6 +200,8 @@ pub enum Command {
         #[command(flatten)]
         how: How,
     },
+    /// Take note of the commits that a failover may have lost, so that status no longer shows them
+    Acknowledge(How),
     /// Start PostgreSQL
     Start(Servers),
     /// Stop PostgreSQL. It stays down until a user starts it
@@ -280,9 +284,12 @@ pub enum Command {
     History {
         #[command(flatten)]
         connection: Connection,
-        /// The number of lines.
-        #[arg(short = 'n', long, default_value_t = 50)]
-        lines: usize,
+        /// The number of lines. Default: 50, or all with --since.
+        #[arg(short = 'n', long)]
+        lines: Option<usize>,
+        /// Begin at this time, such as 22:00 or "2026-12-24 22:00", or so long ago, such as 12h.
+        #[arg(long, value_name = "TIME", value_parser = times::parse_past)]
+        since: Option<u64>,
     },
     /// Show ramd's history and, with a token, pgraft's log of a node
     Logs {
@@ -453,6 +460,7 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
             how.with(*force).request(Change::Pause { duration_ms })
         }
         Command::Resume { force, how } => how.with(*force).request(Change::Resume {}),
+        Command::Acknowledge(how) => how.request(Change::Acknowledge {}),
         Command::Start(servers) => servers.run(Start),
         Command::Stop { servers, force } => servers.with(*force).run(Stop),
         Command::Site(command) => site::run(command),
@@ -474,7 +482,7 @@ fn execute(command: &Command) -> Result<Exit, Failure> {
         }
         Command::Recover(options) => recover::run(options),
         Command::Leave(options) => leave::run(options),
-        Command::History { connection, lines } => logs::history(connection, *lines),
+        Command::History { connection, lines, since } => logs::history(connection, *lines, *since),
         Command::Logs { connection, node, lines, follow } => {
             logs::run(connection, node.as_deref(), *lines, *follow)
         }

@@ -10,12 +10,13 @@ use super::client::Client;
 use super::servers::{POLL_INTERVAL, client_of, control, expect};
 use super::{Exit, Failure, How, change, interrupt, pretty, print, show};
 use crate::base::clock::unix_ms;
-use crate::base::error::NOT_STARTED;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, Command, NodeName, RESTART_MS, Whole};
+use crate::model::checks::{self, Readiness};
 use crate::model::cluster::Cluster;
-use crate::model::logins::{self, Logins};
-use crate::model::member::{Member, Role, State};
+use crate::model::finding::Severity;
+use crate::model::member::{Member, Role, State, Trouble};
+use crate::model::problem::{Problem, found};
 use crate::report::successor::{Obstacle, obstacle};
 
 /// How long a restarted server may need until it does its work again.
@@ -140,8 +141,8 @@ impl Restart<'_> {
             Failure { message, ..failure }
         };
         let answer = change::dry_run(&client_of(&self.client, member)?, &restart).map_err(named)?;
-        let DryRun { would, limits, .. } = answer.data()?;
-        if would.contains(logins::UNTRIED_RULES) {
+        let DryRun { warnings, limits, .. } = answer.data()?;
+        if warnings.iter().any(|it| it.kind == Problem::UntriedRules) {
             self.load_rules(member)?;
         }
         let limits = limits.unwrap_or_default();
@@ -151,13 +152,13 @@ impl Restart<'_> {
     /// Lets the standbys try the new `pg_hba.conf` of the primary while they are still connected.
     fn load_rules(&self, primary: &Member) -> Result<(), Failure> {
         if self.how.mode.dry_run || !self.how.mode.yes || self.is_single {
-            notice!("{}: {}.", primary.name, logins::UNTRIED_RULES);
+            notice!("{}: WARNING: {}.", primary.name, found::UntriedRules().problem);
             return Ok(());
         }
         notice!("{}, whose pg_hba.conf has changed:", primary.name);
         expect(control(self.how, &self.client, primary, Command::Reload)?)?;
         // The answers in the caches of the ramds are from before the reload.
-        sleep(logins::INTERVAL);
+        sleep(checks::INTERVAL);
         Ok(())
     }
 
@@ -189,11 +190,15 @@ impl Restart<'_> {
         if self.stays(primary, &plan) {
             return Ok(true);
         }
-        let would = plan.would;
-        for warning in would.split("; WARNING: ").skip(1) {
-            notice!("WARNING: the restart ends with a switchover, and {warning}.");
+        let warnings =
+            Vec::from_iter(plan.warnings.iter().filter(|it| it.severity > Severity::Note));
+        for warning in &warnings {
+            notice!(
+                "WARNING: the restart ends with a switchover, and {}.",
+                show::text(&warning.problem)
+            );
         }
-        if would.contains("; WARNING: ") {
+        if !warnings.is_empty() {
             notice!("{IN_PLACE}");
         }
         Ok(false)
@@ -224,7 +229,7 @@ impl Restart<'_> {
     /// error in their files, so the command must not go on.
     fn check_login(&self, node: &Member, restarted: &Member) -> Result<(), Failure> {
         // The answer in ramd's cache may be from before the restart.
-        sleep(logins::INTERVAL);
+        sleep(checks::INTERVAL);
         if !self.cannot_connect(node, restarted) {
             return Ok(());
         }
@@ -256,10 +261,10 @@ impl Restart<'_> {
         let Some(url) = &node.api_url else { return false };
         (0..LOGIN_ATTEMPTS).all(|attempt| {
             if attempt > 0 {
-                sleep(logins::INTERVAL);
+                sleep(checks::INTERVAL);
             }
-            let answer = self.client.only(url).get(logins::PATH).ok();
-            let logins = answer.and_then(|it| serde_json::from_value::<Logins>(it.body).ok());
+            let answer = self.client.only(url).get(checks::PATH).ok();
+            let logins = answer.and_then(|it| serde_json::from_value::<Readiness>(it.body).ok());
             logins.is_some_and(|it| it.refused_by.contains(&to.id))
         })
     }
@@ -395,7 +400,7 @@ impl Restart<'_> {
             let cluster = self.client.cluster()?;
             // While ramd tries the next start, the member shows no failure.
             let failed = cluster.member(member.id).is_some_and(|it| {
-                it.reason.contains(NOT_STARTED) || (it.is_up() && it.reachable == Some(false))
+                it.suffers(Trouble::FailedStart) || (it.is_up() && it.reachable == Some(false))
             });
             let keeps_failing =
                 failed && first_failure.get_or_insert_with(Instant::now).elapsed() >= START_TIMEOUT;

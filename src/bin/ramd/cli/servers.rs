@@ -148,7 +148,7 @@ fn in_order(
         // No standby is left that could take over, whatever the last reports say.
         let stays = command == Command::Stop && is_primary(member) && failure.is_none();
         if stays && how.mode.dry_run && !how.connection.json {
-            print(&format!("this would stop the server of node {} last\n", member.id));
+            print(&format!("this would stop the server of {} last\n", member.name));
             continue;
         }
         let how = if stays { &how.confirmed(true) } else { how };

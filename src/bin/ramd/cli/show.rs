@@ -1,149 +1,24 @@
 //! The output of `pgraftctl status`.
 
-use pgraft::lsn::Lsn;
-use pgraft::size;
-
 use super::times::local;
 use crate::model::cluster::Cluster;
-use crate::model::member::{Member, Role};
-use crate::report::roles;
-use crate::report::successor::QUORUM_LOSS;
-use crate::report::verdict::next_step;
+use crate::report::screen;
 
-/// Servers are asked once a second.
-const OLD_MS: u64 = 2000;
-
-/// The verdict, the members, and the problems.
 pub fn status(cluster: &Cluster) -> String {
-    let mut out = text(&cluster.verdict.text) + "\n";
-    out.extend(next_step(cluster).map(|step| format!("-> {}\n", text(&step))));
-    out += &format!(
-        "\ncluster {}{}, automatic failover {}, {}\n\n",
-        text(&cluster.scope),
-        cluster
-            .cluster_version
-            .as_ref()
-            .map_or(String::new(), |version| format!(", version {version}")),
-        match cluster.pause {
-            true => "PAUSED",
-            false if cluster.lacks_integration() => "off",
-            false if cluster.members.iter().any(|it| it.failover_is_off) => "off",
-            false => "on",
-        },
-        cluster.mode()
-    );
-    out += &members(cluster);
-    out += &choices(cluster);
-    out.extend(super::site::summary(cluster).map(|line| format!("\n{line}")));
-    let roles: String = roles::summary(cluster).iter().map(|line| text(line) + "\n").collect();
-    out.extend((!roles.is_empty()).then(|| format!("\n{roles}")));
-    if !cluster.followers.is_empty() {
-        let names = Vec::from_iter(
-            cluster
-                .followers
-                .iter()
-                .map(|it| text(&it.name) + if it.is_silent { " (silent)" } else { "" }),
-        );
-        out += &format!("\nfollowers: {}\n", names.join(", "));
-    }
-    for change in &cluster.scheduled {
-        let to = change.candidate.as_ref().map_or(String::new(), |to| format!(" to {to}"));
-        out += &format!("\nplanned for {}: {}{to}\n", local(change.unix_ms), text(&change.name));
-    }
-    if let Some(upgrade) = &cluster.upgrade {
-        let (version, nodes) = (&upgrade.version, text(&upgrade.waits_for.join(", ")));
-        out += &format!("\nversion {version} begins once pgraft {version} runs on {nodes}\n");
-    }
-    let own = &cluster.reported_by;
-    let is_shown = |error: &&String| cluster.findings.iter().any(|it| it.problem.contains(*error));
-    // ramd keeps the error of its last action, also if the node has long been working again.
-    let has_problem = cluster.problems.iter().any(|problem| problem.contains(&own.name));
-    let error = Some(&own.activity.last_error)
-        .filter(|error| has_problem && !error.is_empty() && !is_shown(error));
-    let error = error.map(|error| format!("{}: {error}", own.name));
-    let problems: Vec<String> =
-        cluster.problems.iter().chain(&error).map(|line| text(line)).collect();
-    if !problems.is_empty() {
-        out += &format!("\n! {}\n", problems.join("\n! "));
-    }
-    out
-}
-
-/// What each standby has, while the primary is lost.
-fn choices(cluster: &Cluster) -> String {
-    let is_lost = !cluster.is_standby_site()
-        && cluster.verdict.node_id.is_none()
-        && cluster.members.iter().any(|member| member.is_primary() && !member.is_up());
-    let standbys = || cluster.members.iter().filter(|member| is_lost && member.is_standby());
-    let most = standbys().filter_map(Member::shared_wal_end).max();
-    let line = |member: &Member| {
-        let end = member.shared_wal_end()?;
-        // Without a majority here, the primary may still be committing.
-        let known = cluster.primary_location.filter(|_| cluster.has_quorum);
-        let loss = match known.map(|known| known.max(most.unwrap_or(0)) - end) {
-            Some(0) if !cluster.verdict.command.contains(QUORUM_LOSS) => {
-                "nothing that is known".to_owned()
-            }
-            None | Some(0) => "an unknown amount".to_owned(),
-            Some(lost) => format!("at least {}", size::format(lost)),
-        };
-        let wal = if Some(end) == most { "the most WAL," } else { "WAL" };
-        let (name, end) = (text(&member.name), Lsn(end));
-        let unless = most.filter(|most| *most > end.0).map_or(String::new(), |most| {
-            format!(", unless it can fetch {} from another standby", size::format(most - end.0))
-        });
-        Some(format!("{name} has {wal} up to {end}; a failover to it loses {loss}{unless}\n"))
-    };
-    let lines: String = standbys().filter_map(line).collect();
-    let down = cluster.members.iter().filter(|it| !it.is_primary() && !it.has_known_wal());
-    let down: String =
-        down.map(|member| format!("{} may have more\n", text(&member.name))).collect();
-    if lines.is_empty() { lines } else { format!("\n{lines}{down}") }
-}
-
-/// A table of the members. `-` is an unknown value.
-fn members(cluster: &Cluster) -> String {
-    const HEAD: [&str; 8] =
-        ["ID", "NAME", "ROLE", "STATE", "LAG", "TIMELINE", "VERSION", "ADDRESS"];
-    let mut rows = vec![HEAD.map(str::to_owned)];
-    for member in cluster.members.iter().chain(&cluster.witnesses) {
-        let address = match (&member.host, member.port) {
-            (Some(host), Some(port)) if host.contains(':') => format!("[{host}]:{port}"),
-            (Some(host), Some(port)) => format!("{host}:{port}"),
-            _ => "-".to_owned(),
-        };
-        let role = match member.role {
-            Role::Leader if cluster.is_standby_site() => "site leader",
-            Role::Leader | Role::Primary => "primary",
-            Role::Replica => "standby",
-            Role::QuorumStandby => "sync standby",
-            Role::Deposed => "former primary",
-            Role::Witness => "witness",
-            Role::Unknown => "unknown",
-        };
-        let restart = if member.pending_restart == Some(true) { ", restart pending" } else { "" };
-        rows.push([
-            member.id.to_string(),
-            text(&member.name),
-            role.to_owned(),
-            member.repair.as_deref().map_or(member.state.to_string(), text) + restart,
-            member.lag.map_or("-".to_owned(), size::format) + &age(member.age_ms),
-            member.timeline.map_or("-".to_owned(), |timeline| timeline.to_string()),
-            member.version.map_or("-".to_owned(), |number| version(number.into())),
-            address,
-        ]);
-    }
-    table(&rows)
-}
-
-/// The age of what a server has said, unless it is as young as usual.
-fn age(ms: Option<u64>) -> String {
-    ms.filter(|ms| *ms >= OLD_MS).map_or(String::new(), |ms| format!(", {} s ago", ms / 1000))
-}
-
-/// `server_version_num` as people write it.
-pub fn version(number: u64) -> String {
-    format!("{}.{}", number / 10_000, number % 10_000)
+    let screen = screen::of(cluster, local);
+    let lines = |lines: &[String]| String::from_iter(lines.iter().map(|line| text(line) + "\n"));
+    let step = screen.next_step.map(|step| format!("-> {step}"));
+    let rows = screen.rows.iter().map(|row| row.cells.each_ref().map(|cell| text(cell)));
+    let paragraphs = [
+        lines(&Vec::from_iter([screen.headline].into_iter().chain(step))),
+        lines(&screen.losses),
+        lines(&[screen.summary]),
+        table(&Vec::from_iter([screen.head.map(str::to_owned)].into_iter().chain(rows))),
+        lines(&screen.choices),
+    ];
+    let problems = Vec::from_iter(screen.problems.iter().map(|problem| format!("! {problem}")));
+    let notes = screen.notes.iter().chain([&problems]).map(|it| lines(it));
+    Vec::from_iter(paragraphs.into_iter().chain(notes).filter(|it| !it.is_empty())).join("\n")
 }
 
 fn table<const N: usize>(rows: &[[String; N]]) -> String {
@@ -202,16 +77,5 @@ version 1.1 begins once pgraft 1.1 runs on db1, db2
 ";
         let cluster = serde_json::from_value(cluster).unwrap();
         assert_eq!(status(&cluster), expected.replace("TIME:", &(local(0) + ":")));
-    }
-
-    #[test]
-    fn the_last_error_of_ramd_is_shown_only_while_its_node_has_a_problem() {
-        let mut cluster = Cluster::default();
-        cluster.reported_by.name = "db1".to_owned();
-        cluster.reported_by.activity.last_error = "no space".to_owned();
-        for (problem, is_shown) in [("db1 is stopped", true), ("db2 is stopped", false)] {
-            cluster.problems = vec![problem.to_owned()];
-            assert_eq!(status(&cluster).contains("db1: no space"), is_shown, "{problem}");
-        }
     }
 }

@@ -1,14 +1,12 @@
 //! `pgraftctl site` (docs/operations/second-site.md).
 
 use clap::Subcommand;
-use pgraft::cluster::SiteRole;
-use pgraft::size;
 
 use super::client::Client;
 use super::show::text;
 use super::{Connection, Exit, Failure, How, pretty, print};
 use crate::model::change::Change;
-use crate::model::cluster::Cluster;
+use crate::report::screen;
 
 /// ramd asks both sites before it answers.
 const TIMEOUT_SECONDS: u64 = 30;
@@ -62,21 +60,10 @@ fn status(connection: &Connection) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::NoAnswer, cluster.verdict.text));
     }
     let problem = cluster.site.as_ref().and_then(|site| site.problem());
-    let mut out = summary(&cluster).unwrap_or("This cluster has no other site.\n".to_owned());
-    out.extend(problem.iter().map(|(problem, _)| format!("! {}\n", text(problem))));
+    let mut out =
+        text(&screen::sites(&cluster).unwrap_or("This cluster has no other site.".to_owned()))
+            + "\n";
+    out.extend(problem.iter().map(|it| format!("! {}\n", text(&it.problem))));
     print(&if connection.json { pretty(&cluster.site) } else { out });
     Ok(if problem.is_none() { Exit::Success } else { Exit::Unhealthy })
-}
-
-pub fn summary(cluster: &Cluster) -> Option<String> {
-    let site = cluster.site.as_ref()?;
-    let name = |role: Option<SiteRole>| role.map_or("unknown", SiteRole::name);
-    let mut line = format!("site {}: {}", cluster.scope, name(site.role));
-    if !site.other.is_empty() {
-        line += &format!(", site {}: {}", site.other, name(site.link.other_role));
-    }
-    line += if site.streams { ", by streaming" } else { ", by the archive" };
-    line.extend(site.link.lag_seconds.map(|seconds| format!(", lag {seconds:.0} s")));
-    line.extend(site.link.lag_bytes.map(|lag| format!(" ({})", size::format(lag))));
-    Some(text(&line) + "\n")
 }

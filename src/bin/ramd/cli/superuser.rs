@@ -5,7 +5,6 @@
 //! be the superuser.
 
 use pgraft::cluster::SettingChanges;
-use pgraft::server::privileges::GRANT;
 use pgraft::sys::libpq::Connection;
 
 use super::change::dry_run;
@@ -28,7 +27,7 @@ pub fn set_settings(
         node: node.map(|node| NodeName(node.to_owned())),
         settings: changes.clone(),
     };
-    dry_run(&client, &request).err().filter(|refusal| refusal.message.contains(GRANT))?;
+    dry_run(&client, &request).err().filter(|refusal| refusal.reason == "not_set_up")?;
     Some(execute(&mut server.connect().ok()?, how, &client, node, changes))
 }
 

@@ -4,28 +4,37 @@ use std::time::Duration;
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Span, Timestamp, Zoned};
 
 /// Milliseconds since 1970. A time without a date is the next such time.
 pub fn parse_time(text: &str) -> Result<u64, String> {
-    let now = Zoned::now();
-    let error = |_| "expected a time such as 03:00 or \"2026-12-24 03:00\"".to_owned();
-    let local = |time: DateTime| time.to_zoned(TimeZone::system()).map(|time| time.timestamp());
-    let time = if let Ok(time) = text.parse::<Timestamp>() {
-        time
-    } else if let Ok(time) = text.parse::<DateTime>() {
-        local(time).map_err(error)?
-    } else {
-        let time: Time = text.parse().map_err(error)?;
-        let today = now.date().to_datetime(time);
-        let is_over = today <= now.datetime();
-        let next = if is_over { today.tomorrow().map_err(error)? } else { today };
-        local(next).map_err(error)?
-    };
-    if time <= now.timestamp() {
+    let time = parse(text, Span::new().days(1));
+    let time = time.map_err(|_| "expected a time such as 03:00 or \"2026-12-24 03:00\"")?;
+    if time <= Timestamp::now() {
         return Err("this time has passed".to_owned());
     }
-    u64::try_from(time.as_millisecond()).map_err(|_| "this time has passed".to_owned())
+    Ok(time.as_millisecond().unsigned_abs())
+}
+
+/// The same for the last such time, or for so long ago.
+pub fn parse_past(text: &str) -> Result<u64, String> {
+    let ago = || Ok(Zoned::now().checked_sub(text.parse::<Span>()?.abs())?.timestamp());
+    let time = parse(text, Span::new().days(-1)).or_else(|_| ago());
+    let time = time.map_err(|_: jiff::Error| "expected 12h, 2d, 22:00 or \"2026-12-24 22:00\"")?;
+    Ok(time.as_millisecond().try_into().unwrap_or(0))
+}
+
+/// A time without a date is less than a day away from now, in the direction of `day`.
+fn parse(text: &str, day: Span) -> Result<Timestamp, jiff::Error> {
+    let now = Zoned::now().datetime();
+    let of_day = || {
+        let today = now.date().to_datetime(text.parse::<Time>()?);
+        if (today <= now) == day.is_positive() { today.checked_add(day) } else { Ok(today) }
+    };
+    text.parse().or_else(|_| {
+        let local = text.parse::<DateTime>().or_else(|_| of_day())?;
+        Ok(local.to_zoned(TimeZone::system())?.timestamp())
+    })
 }
 
 /// The time as `date` has it.
@@ -55,6 +64,13 @@ mod tests {
         for invalid in ["2020-01-01T00:00:00Z", "soon", "25:00"] {
             assert!(parse_time(invalid).is_err(), "{invalid}");
         }
+        for (text, hours) in [("12h", 11..13), ("2d", 47..50), ("03:00", 0..25)] {
+            assert!(
+                hours.contains(&((unix_ms() - parse_past(text).unwrap()) / 3_600_000)),
+                "{text}"
+            );
+        }
+        assert_eq!(parse_past("2020-01-01T00:00:00Z"), Ok(1_577_836_800_000));
         assert_eq!(parse_duration("1h 30m"), Ok(Duration::from_secs(5400)));
         assert!(parse_duration("-1h").is_err() && parse_duration("0s").is_err());
     }

@@ -28,6 +28,8 @@ pub struct Envelope<T> {
 pub struct Refusal {
     pub reason: String,
     pub hint: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<String>,
 }
 
 /// What a change would do.
@@ -36,6 +38,8 @@ pub struct Refusal {
 pub struct DryRun {
     pub dry_run: bool,
     pub would: String,
+    /// The warnings and notes at the end of `would`.
+    pub warnings: Vec<Finding>,
     /// The parameter `plan` of a request that must do this or nothing.
     pub plan: String,
     /// What the change would destroy. Unless this is empty, its request needs `force=true`.
@@ -112,6 +116,8 @@ pub struct ApiError {
     pub message: String,
     /// What the user can do; may be empty.
     pub hint: String,
+    /// The name of the running operation that has caused the refusal.
+    pub operation: Option<String>,
 }
 
 /// The `reason` if a change may or may not take effect.
@@ -119,7 +125,7 @@ pub const OUTCOME_UNKNOWN: &str = "outcome_unknown";
 
 impl ApiError {
     pub fn new(status: u16, reason: &'static str, message: impl Into<String>) -> ApiError {
-        ApiError { status, reason, message: message.into(), hint: String::new() }
+        ApiError { status, reason, message: message.into(), hint: String::new(), operation: None }
     }
 
     pub fn malformed(message: impl Into<String>) -> ApiError {

@@ -15,12 +15,13 @@ pub const RESTART_MS: u64 = 300_000;
 pub const DRAIN_PATH: &str = "/api/v1/drain";
 
 /// The name of each change, which is that of its variant, and its path.
-pub const ROUTES: [(&str, &str); 16] = [
+pub const ROUTES: [(&str, &str); 17] = [
     ("switchover", "/api/v1/cluster/switchover"),
     ("failover", "/api/v1/cluster/failover"),
     ("pause", "/api/v1/cluster/pause"),
     ("resume", "/api/v1/cluster/resume"),
     ("cancel", "/api/v1/cluster/cancel"),
+    ("acknowledge", "/api/v1/cluster/acknowledge"),
     ("add_node", "/api/v1/cluster/add"),
     ("remove_node", "/api/v1/cluster/remove"),
     ("recover", "/api/v1/cluster/recover"),
@@ -55,6 +56,8 @@ pub enum Change {
     Resume {},
     /// Cancels a switchover that was planned for later.
     Cancel {},
+    /// Takes note of the commits that changes of the primary may have lost.
+    Acknowledge {},
     /// `address` is the `host:port` for Raft.
     AddNode {
         id: Whole,
@@ -146,6 +149,7 @@ impl Change {
             Switchover { .. } | Failover { .. } | RemoveNode { .. } | Recover { .. } => true,
             PromoteSite { .. } | DemoteSite { .. } | DetachSite {} => true,
             Pause { .. } | Resume {} | Cancel {} | CancelCopy {} | Reload {} => false,
+            Acknowledge {} => false,
             AddNode { .. } | SetRoles { .. } | SetSettings { .. } | CopyConfig { .. } => false,
             Server { command, .. } => !matches!(command, Command::Start | Command::Reload),
         }

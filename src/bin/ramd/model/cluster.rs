@@ -1,11 +1,12 @@
 //! The state of the cluster. Names such as `scope` are those of Patroni's API (docs/ramd-api.md).
 
-use pgraft::cluster::SiteRole;
+use pgraft::cluster::{CommitWait, SiteRole};
 use serde::{Deserialize, Serialize};
 
 use super::by_name;
 use super::finding::Finding;
 use super::member::Member;
+use super::moves::Move;
 use super::reporter::Reporter;
 use super::state::Scheduled;
 use super::watch::Follower;
@@ -49,12 +50,13 @@ pub struct Cluster {
     pub is_strict: bool,
     /// Whether too few of them receive WAL, by pgraft's reports.
     pub lacks_standbys: bool,
-    /// The same by `synchronous_standby_names`, which may ask for more than the log.
-    #[serde(skip)]
-    pub lacks_named_standbys: bool,
-    /// Whether the server of the primary has answered instead of its ramd.
-    #[serde(skip)]
-    pub has_asked_primary: bool,
+    /// What commits wait for, as the worker of the primary has measured it.
+    #[serde(with = "by_name")]
+    pub commit_wait: Option<CommitWait>,
+    /// Whether each commit needs a standby in another zone.
+    pub needs_zones: bool,
+    /// The changes of the primary that may have lost commits, unless a user has taken note.
+    pub losses: Vec<Move>,
     /// The last known end of the primary's WAL.
     pub primary_location: Option<u64>,
     pub term: Option<u64>,
@@ -114,6 +116,11 @@ impl Cluster {
         self.site.as_ref().is_some_and(SiteState::follows)
     }
 
+    /// The member that the log names.
+    pub fn primary(&self) -> Option<&Member> {
+        self.member(self.primary_id?)
+    }
+
     pub fn member(&self, id: u32) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
@@ -137,6 +144,8 @@ pub struct Verdict {
     pub text: String,
     /// The command that helps; empty if there is nothing to do but wait.
     pub command: String,
+    /// Whether a failover might lose acknowledged commits that no report shows.
+    pub may_lose: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,6 +187,8 @@ pub struct SiteLink {
     pub other_role: Option<SiteRole>,
     /// Why the other site does not answer.
     pub error: String,
+    /// Whether the reason is that it refuses the login.
+    pub is_refused: bool,
     /// The known WAL of the primary site that the standby site lacks.
     pub lag_bytes: Option<u64>,
     /// The time since the standby site was last known to have all WAL.

@@ -44,10 +44,15 @@ pub enum Occurrence {
     Done {
         result: String,
         loses_nothing: bool,
+        /// The commits in WAL that was saved.
+        #[serde(default)]
+        transactions: u64,
     },
     /// ramd has saved the WAL of commits that were still waiting for a standby.
     Unacknowledged {
         result: String,
+        #[serde(default)]
+        transactions: u64,
     },
     Failed,
     Postgres {
@@ -168,10 +173,19 @@ pub enum Mood {
     Neutral,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Moment {
     pub unix_ms: u64,
     pub time: String,
     pub mood: Mood,
     pub text: String,
+    /// `move` for a change of the primary, otherwise [`Event::name`].
+    #[serde(default)]
+    pub kind: String,
+    /// The node whose ramd has recorded it; `None` for an entry in the Raft log.
+    #[serde(default)]
+    pub node_id: Option<u32>,
+    /// A [`super::moves::Move`] or an [`Occurrence`].
+    #[serde(default)]
+    pub value: serde_json::Value,
 }

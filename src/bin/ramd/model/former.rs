@@ -38,7 +38,7 @@ fn value_of(event: &Event) -> Option<Occurrence> {
         let result = result.trim_start_matches(", ");
         let (loses_nothing, result) =
             (result.ends_with(NO_LOSS), result.trim_end_matches(NO_LOSS).into());
-        return Some(Occurrence::Done { result, loses_nothing });
+        return Some(Occurrence::Done { result, loses_nothing, transactions: 0 });
     }
     let (text, (from, to)) =
         (event.detail.clone(), event.detail.split_once(" -> ").unwrap_or_default());

@@ -5,7 +5,9 @@ use std::fmt;
 use pgraft::cluster::Impairment;
 use serde::{Deserialize, Serialize};
 
+use super::by_name;
 use super::change::optional_whole;
+use super::checks::{Checks, LoginFailure};
 use super::named_standbys::NamedStandbys;
 
 /// JSON has the names of Patroni.
@@ -46,6 +48,32 @@ impl fmt::Display for State {
     }
 }
 
+/// The kind of [`Member::reason`], if ramd can log in or the server is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Trouble {
+    /// The data directory is empty.
+    NoData,
+    /// `pg_wal` is empty.
+    NoWalDisk,
+    /// The server has ended during its start.
+    FailedStart,
+    /// A repair would remove commits whose WAL ramd could not save.
+    UnsavedCommits,
+    /// A repair would remove commits from after the promotion of the other site.
+    LaterCommits,
+    /// `raft_data_dir` is empty.
+    NoLog,
+    /// `pgraft_stop()` was called, or `pgraft_start()` was not.
+    NotStarted,
+    /// Consensus does not run for another reason.
+    NoConsensus,
+    /// The standby should stream, but does not.
+    NoWal,
+    #[serde(other)]
+    Other,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
@@ -55,6 +83,9 @@ pub struct Member {
     pub state: State,
     /// The reason if the server does not do its work; may be empty.
     pub reason: String,
+    pub trouble: Option<Trouble>,
+    /// Why its own ramd cannot log in.
+    pub login_failure: Option<LoginFailure>,
     pub host: Option<String>,
     pub port: Option<u16>,
     pub timeline: Option<u32>,
@@ -88,7 +119,8 @@ pub struct Member {
     /// Whether pgraft finds that its server would be a poor primary.
     pub is_impaired: bool,
     /// Why the server would be a poor primary. pgraft reports this even if ramd cannot log in.
-    pub impairment: Option<String>,
+    #[serde(with = "by_name")]
+    pub impairment: Option<Impairment>,
     /// Whether its `postgresql_integration_enabled` is off.
     pub lacks_integration: bool,
     /// Whether its ramd does not repair it automatically.
@@ -123,9 +155,17 @@ pub struct Member {
     /// Whether a query holds up its replay for long, or keeps it from connecting to its source.
     #[serde(skip)]
     pub awaits_query: bool,
-    /// The end of the WAL of a commit on its server that has waited for standbys for seconds.
+    /// Whether the file system of its `raft_data_dir` is full.
     #[serde(skip)]
-    pub awaited_lsn: Option<u64>,
+    pub has_full_raft_disk: bool,
+    /// Whether its server has lost WAL that it had confirmed, so that it is never promoted.
+    #[serde(skip)]
+    pub lacks_confirmed_wal: bool,
+    /// What its ramd has found by its regular checks.
+    #[serde(skip)]
+    pub checks: Checks,
+    /// The member from whose server it streams.
+    pub source_id: Option<u32>,
     /// Whether its ramd says that it hears no leader, or does not get the primary's WAL.
     pub is_cut_off: bool,
     /// Whether its ramd gets answers from the other site.
@@ -147,6 +187,8 @@ pub struct Member {
     pub failover_slots: u32,
     /// How its ramd repairs it, such as `being rewound (40 %)` or `being started`.
     pub repair: Option<String>,
+    /// Whether that is only a start.
+    pub is_starting: bool,
     /// Whether its ramd has failed to start it, or has to wait before it does.
     pub start_is_retried: bool,
     /// Whether its ramd is executing a restart.
@@ -187,7 +229,16 @@ impl Member {
     }
 
     pub fn has(&self, impairment: Impairment) -> bool {
-        self.impairment.as_deref() == Some(impairment.name())
+        self.impairment == Some(impairment)
+    }
+
+    pub fn suffers(&self, trouble: Trouble) -> bool {
+        self.trouble == Some(trouble)
+    }
+
+    /// Whether its server runs, but consensus does not.
+    pub fn lacks_consensus(&self) -> bool {
+        matches!(self.trouble, Some(Trouble::NoLog | Trouble::NotStarted | Trouble::NoConsensus))
     }
 
     /// Whether its replay is delayed or paused on purpose.

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use pgraft::cluster::Impairment;
 use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{NodeState, RaftRole};
 use serde::{Deserialize, Serialize};
 
 use super::by_name;
-use super::member::Role;
+use super::checks::{Checks, LoginFailure};
+use super::member::{Role, Trouble};
 use super::named_standbys::NamedStandbys;
-
-/// The reason of the unknown state of a server that has just been started.
-pub const NOT_PROBED: &str = "not probed yet";
 
 /// What a ramd knows about its own node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,7 +28,10 @@ pub struct Reporter {
     pub disk: Option<Disk>,
     /// The file system of `ramd_state_directory`.
     pub state_disk: Option<Disk>,
+    /// The file system of `raft_data_dir`.
+    pub raft_disk: Option<Disk>,
     pub has_full_tablespace: bool,
+    pub checks: Checks,
     pub activity: Activity,
     pub keeps_vote: bool,
     /// Whether it starts its server by itself when that is down.
@@ -61,6 +63,8 @@ pub struct Reporter {
 pub struct Pgraft {
     pub known: bool,
     pub reason: String,
+    /// The kind of `reason`.
+    pub trouble: Option<Trouble>,
     #[serde(serialize_with = "by_name::or_empty", deserialize_with = "by_name::deserialize")]
     pub state: Option<NodeState>,
     #[serde(serialize_with = "by_name::or_empty", deserialize_with = "by_name::deserialize")]
@@ -80,10 +84,14 @@ pub struct Pgraft {
     pub no_primary: Option<(String, Help)>,
     /// The stopped node for whose WAL the cluster waits.
     pub awaited_id: Option<u32>,
-    /// The parts of `last_error` that are about the server.
+    /// The parts of `last_error` that are about consensus on this node.
+    pub node_problems: Vec<String>,
+    /// Those about the server.
     pub server_problems: Vec<String>,
     /// What makes the server a poor primary.
-    pub impairment: Option<String>,
+    #[serde(with = "by_name")]
+    pub impairment: Option<Impairment>,
+    pub lacks_confirmed_wal: bool,
     /// The cluster version that this node has applied, and the latest one that it supports, such as
     /// 1.3.
     pub cluster_version: Option<String>,
@@ -97,6 +105,8 @@ pub struct Pgraft {
 pub struct Postgres {
     pub state: ServerState,
     pub reason: String,
+    /// The kind of `reason`.
+    pub failure: Option<LoginFailure>,
     pub since_unix_ms: u64,
     pub probe_us: u64,
     /// The age of the latest probe.
@@ -115,10 +125,10 @@ pub struct Postgres {
     pub waivers: Vec<String>,
     /// Whether the postmaster shuts down.
     pub is_stopping: bool,
-    /// Whether too few of the standbys in `synchronous_standby_names` stream.
-    pub lacks_named_standbys: bool,
-    /// The end of the WAL of a commit that has waited for standbys for seconds.
-    pub awaited_lsn: Option<u64>,
+    /// The members that stream from this server.
+    pub standbys: Vec<u32>,
+    /// The file that it fails to archive.
+    pub archiver_failure: Option<String>,
     /// Whether this standby has received nothing for seconds, although the primary has more WAL.
     pub misses_wal: bool,
     /// Whether the replay of this standby has neither moved nor waited for a delay for seconds.
@@ -149,6 +159,8 @@ pub struct Activity {
     pub progress: String,
     /// The error of the last action; empty if it succeeded.
     pub last_error: String,
+    /// Its kind.
+    pub trouble: Option<Trouble>,
 }
 
 impl Activity {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::finding::Finding;
+use super::problem::found;
 
 /// Ends the note about a standby that runs with a higher limit than its files have.
 pub const KEEPS_LIMIT: &str = "keeps the higher value of the primary";
@@ -57,24 +58,16 @@ impl Setting {
     /// How the node differs from the cluster, and what ends that.
     pub fn difference(&self) -> Option<Finding> {
         let name = &self.name;
-        let (problem, advice) = match (self.state?, &self.local_value) {
-            (Progress::Written, Some(local)) if SHARED_KEYS.contains(&name.as_str()) => (
-                format!("pgraft.conf has {name} = {local}, but the cluster's value counts"),
-                "Remove that line.".to_owned(),
-            ),
+        Some(match (self.state?, &self.local_value) {
+            (Progress::Written, Some(local)) if SHARED_KEYS.contains(&name.as_str()) => {
+                found::OverriddenKey(name, local)
+            }
             // It is usual to override `postgresql.conf`.
             (Progress::Written, _) => return None,
-            (Progress::Altered, None) if is_auth_file(name) => (
-                format!("{name}.conf was changed by hand, which counts until the next change"),
-                format!("Run pgraftctl config set {name}=..., with the text that is right."),
-            ),
-            (Progress::Altered, Some(local)) => (
-                format!("ALTER SYSTEM has set {name} = {local}, which counts"),
-                format!("Run ALTER SYSTEM RESET {name} on that server, and reload it."),
-            ),
-            _ => (format!("{name} is not written yet"), "See the log of the server.".to_owned()),
-        };
-        Some(Finding::new(problem, advice))
+            (Progress::Altered, None) if is_auth_file(name) => found::EditedRules(name),
+            (Progress::Altered, Some(local)) => found::Altered(name, local),
+            _ => found::Unwritten(name),
+        })
     }
 }
 

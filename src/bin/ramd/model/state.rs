@@ -77,6 +77,9 @@ pub struct Scheduled {
     pub leader: Option<u32>,
     /// The next primary of a switchover; `None`: pgraft chooses.
     pub candidate: Option<String>,
+    /// The node whose ramd executes the switchover.
+    #[serde(skip)]
+    pub planner: Option<u32>,
 }
 
 /// Enough of the sites to find the server that accepts writes.

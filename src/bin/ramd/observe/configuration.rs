@@ -13,6 +13,7 @@ use crate::base::error::{Error, Result};
 use crate::base::program::{Program, Running};
 use crate::base::settings::Settings;
 use crate::model::finding::Finding;
+use crate::model::problem::found::Unsuitable;
 use crate::model::settings::{Limit, Limits};
 
 /// The warnings that pgraft logs when the server starts.
@@ -20,26 +21,35 @@ pub fn warnings(settings: &Settings, pgraft: &Config, server: &Server) -> Result
     if !server.has_data() {
         return Ok(Vec::new());
     }
-    let value = |name: &str| value(settings, server, name);
-    let is_on = |name: &str| Ok::<_, Error>(value(name)? == "on");
-    let number = |name: &str| number(value(name)?);
+    let names = [
+        "hot_standby",
+        "wal_log_hints",
+        "full_page_writes",
+        "wal_keep_size",
+        "max_wal_senders",
+        "max_replication_slots",
+        "max_worker_processes",
+        "max_parallel_workers",
+    ];
+    let [hot, hints, pages, kept, senders, slots, workers, parallel] =
+        values(settings, server, names);
     let found = ServerSettings {
-        hot_standby: is_on("hot_standby")?,
-        hints_are_logged: is_on("wal_log_hints")? || control_data::read(server)?.has_checksums,
-        full_page_writes: is_on("full_page_writes")?,
-        wal_keep_mb: number("wal_keep_size")?,
-        wal_senders_max: number("max_wal_senders")?,
-        slots_max: number("max_replication_slots")?,
-        workers_max: number("max_worker_processes")?,
-        parallel_workers_max: number("max_parallel_workers")?,
+        hot_standby: hot? == "on",
+        hints_are_logged: hints? == "on" || control_data::read(server)?.has_checksums,
+        full_page_writes: pages? == "on",
+        wal_keep_mb: number(kept?)?,
+        wal_senders_max: number(senders?)?,
+        slots_max: number(slots?)?,
+        workers_max: number(workers?)?,
+        parallel_workers_max: number(parallel?)?,
     };
     let mut warnings = Vec::new();
     if !loads_pgraft(settings, server)? {
-        warnings.push(Finding::new("shared_preload_libraries does not contain pgraft", "add it"));
+        warnings.push(Unsuitable("shared_preload_libraries does not contain pgraft", "add it"));
     }
     // `peer_addresses` lists all first members, including this node.
     let unsuitable = settings::warnings(&found, pgraft.peer_addresses.len().saturating_sub(1));
-    warnings.extend(unsuitable.into_iter().map(|[problem, advice]| Finding::new(problem, advice)));
+    warnings.extend(unsuitable.into_iter().map(|[problem, advice]| Unsuitable(problem, advice)));
     Ok(warnings)
 }
 

@@ -18,6 +18,7 @@ use crate::base::files::{read_json, replace};
 use crate::base::settings::Settings;
 use crate::base::threads;
 use crate::model::finding::Finding;
+use crate::model::problem::found;
 
 /// The file in the state directory.
 const FILE: &str = "settings.json";
@@ -83,13 +84,11 @@ fn compare(known: &Known, lines: &[Line]) -> (Known, Vec<Finding>) {
 fn finding(edit: &Line, last: &Line) -> Finding {
     let place = |line: &Line| format!("line {} of {:?}", line.index + 1, line.path);
     let (name, edit) = (&edit.name, place(edit));
-    let problem =
-        format!("the edit of {name} in {edit} has no effect: {} overrides it", place(last));
     let advice = match last.path.ends_with(auto_conf::FILE) {
         true => format!("Use pgraftctl config set {name}=..., or ALTER SYSTEM if that has set it"),
         false => "Put the value into the line that counts".to_owned(),
     };
-    Finding::new(problem, format!("{advice}, and remove the edited line."))
+    found::HiddenEdit(name, edit, place(last), advice)
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pgraft::backoff::Backoff;
-use pgraft::cluster::Impairment;
+use pgraft::cluster::{Found, Impairment, NodeRequest};
+use pgraft::node::host::local;
 use pgraft::repair::policy::{Orders, ServerState};
 use pgraft::storage::Identity;
 use pgraft::sys::{is_stopped, now_boottime_ns};
@@ -18,7 +19,7 @@ use pgraft::sys::{is_stopped, now_boottime_ns};
 use super::arrival::Arrival;
 use super::page::{Page, PageError, PageReader, raft_address};
 use super::primary_wal::PrimaryWal;
-use super::probe::{Probe, WaitingCommit, consensus_error, probe};
+use super::probe::{Probe, consensus_error, probe};
 use super::server::{Postmaster, Server};
 use super::settings::Seen;
 use super::snapshot::{INTERVAL_OF_CHANGES, SNAPSHOT_AGE_MAX, ServerInfo, ServerStatus, Snapshot};
@@ -29,9 +30,11 @@ use crate::base::clock::unix_ms;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result, SqlError};
 use crate::base::threads;
+use crate::model::checks::LoginFailure;
 use crate::model::cluster::Lineage;
 use crate::model::event::Occurrence;
-use crate::model::reporter::{Disk, NOT_PROBED};
+use crate::model::moves::Move;
+use crate::model::reporter::Disk;
 use crate::model::state::KnownMember;
 
 /// A node is silent for a moment whenever its server starts or stops.
@@ -84,6 +87,7 @@ impl Monitor {
             primary_wal: PrimaryWal::default(),
             silent: BTreeSet::new(),
             seen: Seen::default(),
+            history_serial: 0,
             tablespaces: tablespaces::Space::default(),
             state_error: String::new(),
         };
@@ -125,7 +129,6 @@ fn probe_regularly(daemon: &Daemon, monitor: &Monitor, latest: &LatestProbe) {
     let (server, client) = (Server::new(daemon), Client::default());
     let interval = daemon.settings.monitor_interval;
     let mut backoff = Backoff::new(INTERVAL_OF_CHANGES, interval);
-    let mut waiting = WaitingCommit::default();
     loop {
         let started = Instant::now();
         let lacks_page = matches!(monitor.latest().page, Err(PageError::Inaccessible(_)));
@@ -154,7 +157,7 @@ fn probe_regularly(daemon: &Daemon, monitor: &Monitor, latest: &LatestProbe) {
                     result: Err(SqlError::NoConnection(Error::NotListening.to_string())),
                 },
             };
-            (postmaster.pid, waiting.judge(result))
+            (postmaster.pid, result)
         });
         hidden_edits::record(&daemon.settings);
         // A server that has just started is probed more often. The pauses grow, because each probe
@@ -189,6 +192,7 @@ struct Observer {
     primary_wal: PrimaryWal,
     silent: BTreeSet<u32>,
     seen: Seen,
+    history_serial: u64,
     tablespaces: tablespaces::Space,
     /// The last error of the state file, which is logged once.
     state_error: String,
@@ -235,6 +239,7 @@ impl Observer {
             true => previous.server.since_unix_ms,
             false => unix_ms(),
         };
+        let moves = any_page.and_then(|it| self.new_moves(it)).unwrap_or(previous.moves.clone());
         let state = self.daemon.state.get();
         let Daemon { pgraft, settings, .. } = &self.daemon;
         let (in_force, is_strict) = (self.daemon.pgraft_in_force(), self.daemon.is_strict());
@@ -278,6 +283,8 @@ impl Observer {
             abandoned_timeline: self.daemon.abandoned_timeline.load(Relaxed),
             disk: Disk::of(&self.daemon.settings.data),
             state_disk: Disk::of(&self.daemon.settings.state),
+            raft_disk: Disk::of(&in_force.data_dir),
+            moves,
             has_full_tablespace: self.tablespaces.is_any_full(&settings.data),
             page,
             server,
@@ -288,6 +295,20 @@ impl Observer {
         let new = Arc::new(new);
         self.monitor.publish(new.clone());
         self.record_changes(&previous, &new);
+    }
+
+    /// The changes of the primary, if the page shows that there is news of them.
+    fn new_moves(&mut self, page: &Page) -> Option<Arc<[Move]>> {
+        // After a start, a node first shows an old part of the log.
+        let is_outdated = page.history_serial < self.history_serial && !page.is_current();
+        if page.history_serial == self.history_serial || is_outdated || !page.is_member() {
+            return None;
+        }
+        let directory = &self.daemon.current_pgraft_conf().data_dir;
+        let done = local::ask(directory, &NodeRequest::History, INTERVAL_OF_CHANGES).ok()?.ok()?;
+        let Found::History(history) = done.found else { return None };
+        self.history_serial = history.serial;
+        Some(history.moves.iter().map(Move::from).collect())
     }
 
     fn unarchived_wal(&self, page: Option<&Page>) -> Option<String> {
@@ -409,14 +430,16 @@ fn server_status(postmaster: Option<&Postmaster>, probe: Option<(i32, Probe)>) -
     let status = ServerStatus { pid, is_ready, is_stopping, ..ServerStatus::default() };
     // A probe of a previous postmaster says nothing about this one.
     let Some((_, probe)) = probe.filter(|(pid, _)| *pid == postmaster.pid) else {
-        return ServerStatus { reason: NOT_PROBED.to_owned(), ..status };
+        let (reason, failure) = ("not probed yet".to_owned(), Some(LoginFailure::NotTried));
+        return ServerStatus { reason, failure, ..status };
     };
     let probe_us = probe.took.as_micros() as u64;
+    let failure = probe.result.as_ref().err().map(SqlError::failure);
     let (state, reason, info) = match probe.result {
         Ok(info) => (ServerState::Running, String::new(), Some(info)),
         Err(error) => (state_after(&error), error.to_string(), None),
     };
-    ServerStatus { state, reason, info, probe_us, probed_ns: probe.ended_ns, ..status }
+    ServerStatus { state, reason, failure, info, probe_us, probed_ns: probe.ended_ns, ..status }
 }
 
 fn state_after(error: &SqlError) -> ServerState {

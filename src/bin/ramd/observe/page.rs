@@ -28,6 +28,10 @@ pub struct Page {
     pub primary_id: u32,
 }
 
+pub fn name_or_id(name: &str, id: u32) -> String {
+    if name.is_empty() { format!("node{id}") } else { name.to_owned() }
+}
+
 /// `host:port`, as it is in the log.
 pub fn raft_address(member: &MemberView) -> Option<String> {
     Address::new(&member.host, member.port).ok().map(|address| address.to_string())
@@ -128,6 +132,11 @@ impl Page {
     /// Whether pgraft reports that this standby cannot follow the primary.
     pub fn cannot_follow(&self) -> bool {
         self.replication == Some(Replication::Diverged)
+    }
+
+    /// The name of a node for people. A new member has not reported its name yet.
+    pub fn name_of(&self, id: u32) -> String {
+        name_or_id(self.member(id).map_or("", |member| &member.name), id)
     }
 
     pub fn member(&self, id: u32) -> Option<&MemberView> {

@@ -102,6 +102,13 @@ impl Server {
         sys::processes().filter(|pid| self.owns(*pid)).collect()
     }
 
+    /// Whether a process of the server waits for a lock, as its title shows.
+    pub fn has_waiting_process(&self) -> bool {
+        let title = |pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let waits = |title: String| title.trim_end_matches(['\0', ' ']).ends_with(" waiting");
+        self.processes().into_iter().map(title).any(waits)
+    }
+
     fn owns(&self, pid: i32) -> bool {
         pid != own_pid() && works_in(pid, &self.data) && runs_postgres(pid)
     }

@@ -2,13 +2,17 @@
 //! published one never changes.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
 use pgraft::repair::policy::{Orders, ServerState};
+use serde::Deserialize;
 
 use super::page::{Page, PageError};
+use crate::model::checks::LoginFailure;
 use crate::model::cluster::Lineage;
+use crate::model::moves::Move;
 use crate::model::named_standbys::NamedStandbys;
 use crate::model::reporter::Disk;
 use crate::model::state::{KnownMember, Scheduled};
@@ -59,7 +63,10 @@ pub struct Snapshot {
     /// The file system of the data directory.
     pub disk: Option<Disk>,
     pub state_disk: Option<Disk>,
+    pub raft_disk: Option<Disk>,
     pub has_full_tablespace: bool,
+    /// The changes of the primary, as far as this node has known them.
+    pub moves: Arc<[Move]>,
     /// The members when the status page was last known.
     pub known_members: Vec<KnownMember>,
     /// Changes that users have planned for later.
@@ -93,7 +100,9 @@ impl Default for Snapshot {
             abandoned_timeline: 0,
             disk: None,
             state_disk: None,
+            raft_disk: None,
             has_full_tablespace: false,
+            moves: Arc::default(),
             known_members: Vec::new(),
             scheduled: Vec::new(),
             primary_wal: (0, 0),
@@ -107,6 +116,8 @@ pub struct ServerStatus {
     pub state: ServerState,
     /// Why the state is not `Running`, if that is known.
     pub reason: String,
+    /// The kind of `reason`.
+    pub failure: Option<LoginFailure>,
     pub pid: Option<i32>,
     /// Whether the postmaster says that it takes clients, and was not stopped by a signal. It may
     /// refuse ramd's login all the same.
@@ -124,8 +135,11 @@ pub struct ServerStatus {
 }
 
 /// The answer of a server to a probe.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
 pub struct ServerInfo {
+    /// Whether the role of ramd has the privileges of `pg_monitor`.
+    pub may_monitor: bool,
     pub in_recovery: bool,
     pub is_ssl_off: bool,
     /// The timeline that the server writes or replays.
@@ -159,19 +173,15 @@ pub struct ServerInfo {
     pub consensus_error: Option<String>,
     /// The databases and roles for which `synchronous_commit` is `off` or `local`.
     pub waivers: Vec<String>,
-    /// Whether too few of the standbys in `synchronous_standby_names` stream.
-    pub lacks_named_standbys: bool,
-    /// The administrator's own `synchronous_standby_names`.
+    /// The administrator's own `synchronous_standby_names`, as text and parsed.
+    pub own_names: Option<String>,
     pub named_standbys: Option<NamedStandbys>,
     /// Whether `synchronous_commit` is `remote_apply`.
     pub awaits_replay: bool,
     /// Whether the configuration turns `default_transaction_read_only` on.
     pub is_read_only: bool,
-    /// Identifies a commit that waits for standbys: its transaction id, or the start of its
-    /// statement. pgraft's own wait comes after the end of the transaction.
-    pub waiting_commit: Option<u64>,
-    /// If it has done so for seconds, the end of the WAL when it was first seen.
-    pub awaited_lsn: Option<u64>,
+    /// The file that it fails to archive.
+    pub archiver_failure: Option<String>,
     /// Standby: whether it has received nothing for seconds, although the primary has more WAL.
     pub misses_wal: bool,
     /// Standby: whether its replay waits for `recovery_min_apply_delay`.
@@ -189,7 +199,8 @@ pub struct ServerInfo {
 }
 
 /// A row of `pg_stat_replication`.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
 pub struct Standby {
     /// `application_name`, which is `pgraft_<node id>` for members.
     pub name: String,

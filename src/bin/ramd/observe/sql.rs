@@ -17,6 +17,8 @@ use super::server::{Postmaster, Server};
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, SqlError};
 use crate::base::threads;
+use crate::model::finding::Finding;
+use crate::model::problem::found;
 
 /// Settings of the role or the database that would make ramd's statements fail.
 const OPTIONS: &str = "-c search_path=pg_catalog -c default_transaction_isolation=read\\ committed \
@@ -209,6 +211,22 @@ impl Client {
 /// A single query.
 pub fn query(target: &Target, sql: &str, timeout: Duration) -> Result<Vec<Row>, SqlError> {
     Client::default().query(target, sql, timeout)
+}
+
+/// A query whose rows have `N` columns. NULL is an empty text.
+pub fn texts<const N: usize>(
+    target: &Target,
+    sql: &str,
+    timeout: Duration,
+) -> Result<Vec<[String; N]>, SqlError> {
+    let row =
+        |row: Row| std::array::from_fn(|at| row.get(at).cloned().flatten().unwrap_or_default());
+    Ok(query(target, sql, timeout)?.into_iter().map(row).collect())
+}
+
+/// A query whose rows have the name of a problem and its values.
+pub fn findings(target: &Target, sql: &str, timeout: Duration) -> Result<Vec<Finding>, SqlError> {
+    Ok(texts::<4>(target, sql, timeout)?.iter().filter_map(|row| found::from_row(row)).collect())
 }
 
 fn run(target: &Target, sql: &str, timeout: Duration) -> Result<Vec<Row>, SqlError> {

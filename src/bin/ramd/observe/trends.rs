@@ -29,6 +29,7 @@ pub struct Trends {
     /// The end of the server's WAL by the status page, and since when it is there.
     wal: Option<(u64, u64)>,
     low_settings_since: Option<u64>,
+    no_logins_since: Option<u64>,
     /// The last action. Snapshots from before it are outdated.
     acted_ns: u64,
 }
@@ -71,6 +72,8 @@ impl Trends {
         self.not_following_since = since(self.not_following_since, is_lost);
         let has_low = page.is_some_and(|page| page.impairment == Some(Impairment::SettingsTooLow));
         self.low_settings_since = since(self.low_settings_since, has_low);
+        let has_none = page.is_some_and(|page| page.impairment == Some(Impairment::NoLogins));
+        self.no_logins_since = since(self.no_logins_since, has_none);
         let lsn = page.map(|page| page.wal_lsn);
         self.wal = lsn.map(|lsn| self.wal.filter(|(same, _)| *same == lsn).unwrap_or((lsn, now)));
         let is_primary = snapshot.primary_id() == snapshot.node_id;
@@ -120,6 +123,11 @@ impl Trends {
     /// How long replay has waited for higher settings, since the last action.
     pub fn with_low_settings(&self, snapshot: &Snapshot) -> Option<Duration> {
         self.low_settings_since.map(|since| snapshot.duration_since(since.max(self.acted_ns)))
+    }
+
+    /// How long the server has been impaired by failing logins, since the last action.
+    pub fn without_logins(&self, snapshot: &Snapshot) -> Option<Duration> {
+        self.no_logins_since.map(|since| snapshot.duration_since(since.max(self.acted_ns)))
     }
 
     /// Whether the server is the primary or streams from it.

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use pgraft::cluster::Impairment;
 use pgraft::http::Request;
 use pgraft::shmem::{NodeState, Standing};
 use pgraft::size;
@@ -13,6 +14,8 @@ use serde_json::{Value, json};
 
 use super::status::{Reason, Status};
 use crate::model::member::{Member, Role};
+use crate::model::problem::Problem;
+use crate::observe::page::Page;
 use crate::observe::snapshot::ServerInfo;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,6 +115,9 @@ impl Check {
         let is_removed = status.page().is_ok_and(|page| page.state == NodeState::Removed);
         match self {
             _ if is_removed && self != Check::Liveness => Err(Reason::IsRemoved),
+            _ if locks_clients_out(status) && !matches!(self, Check::Liveness | Check::Health) => {
+                Err(Reason::NoLogins)
+            }
             Check::Leader | Check::Readiness if is_leader => Ok(()),
             Check::Primary | Check::Leader => status.check_writable(),
             Check::SiteLeader => status.leads_site().then_some(()).ok_or(Reason::NotSiteLeader),
@@ -131,6 +137,15 @@ impl Check {
             },
         }
     }
+}
+
+/// Whether new sessions fail. That counts on a primary only if it has no sessions to lose.
+fn locks_clients_out(status: &Status) -> bool {
+    let fail = |page: &Page| {
+        page.impairment == Some(Impairment::NoLogins) && page.primary_id != page.node_id
+    };
+    status.checks.findings.iter().any(|it| it.kind == Problem::MissingAddress)
+        || status.page().is_ok_and(fail)
 }
 
 /// The server, if it is a standby that follows another server of this cluster.
@@ -241,7 +256,7 @@ pub fn has_tag(status: &Status, tag: &str, value: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::page::{Page, PageError};
+    use crate::observe::page::PageError;
     use crate::report::samples::*;
     use pgraft::cluster::Roles;
     use pgraft::http::{Limits, read_head};

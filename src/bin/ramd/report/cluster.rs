@@ -7,23 +7,16 @@ use pgraft::cluster::ranking::Occasion;
 use pgraft::shmem::{NodeState, RaftRole};
 
 use super::confirmers::{keeps_up, lacks_named};
-use super::findings;
+use super::problems::{self, Views};
 use super::status::Status;
 use super::successor::best;
-use super::verdict::writer;
 use crate::model::cluster::{Cluster, SiteState, Upgrade, Verdict, Writes};
-use crate::model::finding::Finding;
+use crate::model::finding::{Finding, Severity};
 use crate::model::member::{Member, Role, State};
-use crate::model::reporter::{Postgres, Reporter};
+use crate::model::problem::{Problem, found};
+use crate::model::reporter::Reporter;
 use crate::model::state::Scheduled;
 use crate::observe::page::Page;
-
-/// One result of [`Cluster::cost_of_stopping`].
-pub const COMMITS_WAIT: &str =
-    "commits wait until it is back, because too few synchronous standbys remain";
-/// After a start, a standby connects to the primary only when it has replayed all that it has.
-const AFTER_DELAY: &str = "commits wait until it is back and its delay has passed, because too few \
-                           synchronous standbys remain";
 
 impl Cluster {
     /// The cluster as this node sees it by itself.
@@ -62,6 +55,9 @@ impl Cluster {
             brake_bytes: page.map(|page| page.pace.brake).filter(|bytes| *bytes > 0),
             is_strict: snapshot.is_strict,
             lacks_standbys: page.is_some_and(|page| lacks_standbys(status, page)),
+            commit_wait: page.and_then(|page| page.commit_wait),
+            needs_zones: snapshot.needs_zones,
+            losses: snapshot.moves.iter().filter(|it| it.needs_attention()).cloned().collect(),
             primary_location: page
                 .filter(|page| page.primary_id == last_primary && lsn != 0)
                 .map(|_| lsn),
@@ -76,19 +72,10 @@ impl Cluster {
         }
     }
 
-    /// [`Cluster::merge_with`], without a question to the primary.
-    pub fn merge(self, others: Vec<(String, Cluster)>) -> Cluster {
-        self.merge_with(others, |_| None)
-    }
-
     /// Merges this node's view with those of other nodes, each with the URL of its API. Every node
     /// knows best about its own server. The members and the primary are those of the node that
-    /// knows most of the Raft log. `ask` is called for a primary that leads, if its ramd is silent.
-    pub fn merge_with(
-        self,
-        others: Vec<(String, Cluster)>,
-        ask: impl FnOnce(&Member) -> Option<Postgres>,
-    ) -> Cluster {
+    /// knows most of the Raft log.
+    pub fn merge(self, others: Vec<(String, Cluster)>) -> Cluster {
         let reported_by = self.reported_by.clone();
         let (urls, views) = self.with_members(others);
         // The last of several maxima counts: this node.
@@ -98,8 +85,11 @@ impl Cluster {
         // All nodes know when a pause ends, but each only its own switchovers.
         let is_resume = |change: &Scheduled| change.name == "resume";
         merged.scheduled.retain(is_resume);
-        let planned = views.iter().flat_map(|view| &view.scheduled);
-        merged.scheduled.extend(planned.filter(|change| !is_resume(change)).cloned());
+        for view in &views {
+            let planner = Some(view.reported_by.node_id);
+            let planned = view.scheduled.iter().filter(|change| !is_resume(change));
+            merged.scheduled.extend(planned.map(|it| Scheduled { planner, ..it.clone() }));
+        }
         merged.scheduled.sort_by_key(|change| change.unix_ms);
         merged.followers = views.iter().flat_map(|view| view.followers.clone()).collect();
         merged.followers.sort();
@@ -117,6 +107,8 @@ impl Cluster {
             if member.role == Role::QuorumStandby && merged.max_loss_ms.is_some() {
                 member.role = Role::Replica;
             }
+            let feeds = |it: &&Cluster| it.reported_by.postgres.standbys.contains(&member.id);
+            member.source_id = views.iter().find(feeds).map(|it| it.reported_by.node_id);
             let url = urls.iter().find(|(node, _)| *node == member.id);
             member.api_url = url.map(|(_, url)| url.clone());
         }
@@ -133,15 +125,6 @@ impl Cluster {
         if own.all(|view| view.is_some_and(Cluster::needs_vote_of_primary)) {
             merged.failover_estimate_ms = None;
         }
-        merged.lacks_named_standbys =
-            primary.is_some_and(|it| it.reported_by.postgres.lacks_named_standbys);
-        let silent = writer(&merged).filter(|it| primary.is_none() && it.accepts_writes.is_none());
-        if let Some((id, server)) = silent.and_then(|it| Some((it.id, ask(it)?))) {
-            let primary = merged.members.iter_mut().filter(|it| it.id == id);
-            primary.for_each(|it| it.update_commits(&server));
-            merged.lacks_named_standbys = server.lacks_named_standbys;
-            merged.has_asked_primary = true;
-        }
         let waivers = primary.map(|view| view.reported_by.postgres.waivers.clone());
         merged.waivers = waivers
             .filter(|_| merged.synchronous_mode || merged.max_loss_ms.is_some())
@@ -152,12 +135,15 @@ impl Cluster {
         merged.primary_location = of_primary.filter_map(|view| view.primary_location).max();
         merged.verdict = Verdict::of(&merged, &pgraft);
         let reporters: Vec<&Reporter> = views.iter().map(|view| &view.reported_by).collect();
-        merged.findings = findings::of(&merged, &reporters);
+        merged.findings = problems::of(&Views { cluster: &merged, reporters: &reporters });
         // Exit codes and the doctor go by the findings.
         let Verdict { writes, text, command, .. } = &merged.verdict;
-        let is_wrong = *writes == Writes::None || (*writes == Writes::Ok && !command.is_empty());
+        let is_wrong = *writes != Writes::Ok || !command.is_empty();
         if is_wrong && merged.findings.is_empty() && !merged.is_standby_site() {
-            merged.findings.push(Finding::with_command(text, command));
+            merged.findings.push(found::NoWrites(text, command));
+        }
+        if merged.findings.iter().any(|it| it.severity == Severity::Outage) {
+            merged.failover_estimate_ms = None;
         }
         merged.problems = merged.findings.iter().map(|found| found.problem.clone()).collect();
         merged
@@ -239,7 +225,7 @@ impl Cluster {
     }
 
     /// Why no server can commit while that of this node is down, if that is so.
-    pub fn cost_of_stopping(&self, id: u32) -> Option<&'static str> {
+    pub fn cost_of_stopping(&self, id: u32) -> Option<Finding> {
         let member = self.member(id).filter(|member| member.is_up() && self.members.len() > 1)?;
         let votes = self
             .voters()
@@ -261,14 +247,22 @@ impl Cluster {
             lacks_named(self, primary, Some(id)) && !lacks_named(self, primary, None)
         });
         if votes.count() <= self.voters().count() / 2 {
-            Some("this ends the majority, so no server accepts writes until it is back")
+            Some(found::StopEndsMajority(&member.name))
         } else if is_named
             || self.is_strict && has_commits(&member) && Some(copies) <= self.standbys_needed
         {
-            Some(if member.held_back && member.is_standby() { AFTER_DELAY } else { COMMITS_WAIT })
+            // After a start, a standby connects only when it has replayed all that it has.
+            let is_delayed = member.held_back && member.is_standby();
+            let delay = if is_delayed { " and its delay has passed" } else { "" };
+            Some(found::StopEndsCommits(&member.name, delay))
         } else {
             None
         }
+    }
+
+    /// Whether commits wait while the server of this node is down, although a majority remains.
+    pub fn commits_need(&self, id: u32) -> bool {
+        self.cost_of_stopping(id).is_some_and(|it| it.kind == Problem::StopEndsCommits)
     }
 
     /// Whether commits would go on without any standby while the server of this node is down.
@@ -300,11 +294,12 @@ mod tests {
     use super::*;
     use crate::model::cluster::SiteLink;
     use crate::model::member::State;
+    use crate::model::member::Trouble;
     use crate::model::state::KnownMember;
     use crate::observe::page::PageError;
+    use crate::report::advice::{self, WATCH};
     use crate::report::samples::*;
     use pgraft::cluster::{PgRole, SiteRole};
-    use pgraft::primary::goal::receives_nothing;
     use pgraft::repair::policy::ServerState;
 
     /// The view of a node whose server and pgraft are down.
@@ -394,18 +389,18 @@ mod tests {
         }
         assert_eq!(cluster.cost_of_stopping(1), None);
         cluster.members[2].held_back = true;
-        assert!(cluster.cost_of_stopping(1).is_some_and(|cost| cost.starts_with("commits wait")));
+        assert!(cluster.commits_need(1));
         assert_eq!(cluster.cost_of_stopping(2), None, "it still receives WAL");
         let mut alone = cluster.clone();
         alone.members[1].state = State::Stopped;
-        assert_eq!(alone.cost_of_stopping(3), Some(AFTER_DELAY));
+        assert!(alone.cost_of_stopping(3).unwrap().problem.contains("its delay has passed"));
         cluster.members[2].repair = Some("being copied".into());
         assert!(cluster.cost_of_stopping(2).is_some());
         (cluster.members[2].repair, cluster.members[2].role) = (None, Role::Deposed);
-        assert_eq!(cluster.cost_of_stopping(2), Some(COMMITS_WAIT), "a former primary");
+        assert!(cluster.commits_need(2), "a former primary");
         cluster.members[2].role = Role::QuorumStandby;
-        cluster.problems = vec![format!("node1: {}", receives_nothing(3))];
-        assert_eq!(cluster.cost_of_stopping(2), Some(COMMITS_WAIT), "a standby that hangs");
+        (cluster.members[2].is_cut_off, cluster.members[2].lag) = (true, Some(1));
+        assert!(cluster.commits_need(2), "a standby that hangs");
     }
 
     #[test]
@@ -446,8 +441,9 @@ mod tests {
         let mut own = stopped(standby());
         own.reported_by.activity.last_error =
             crate::base::error::Error::NoDataDirectory("/data".into()).to_string();
+        own.reported_by.activity.trouble = Some(Trouble::NoData);
         let merged = own.merge(vec![from(Cluster::seen_by(&primary()))]);
-        assert!(findings::command(&merged.members[1]).starts_with("pgraftctl reinit node2"));
+        assert!(advice::command(&merged.members[1]).starts_with("pgraftctl reinit node2"));
     }
 
     #[test]
@@ -577,7 +573,7 @@ mod tests {
 
     #[test]
     fn the_advice_for_an_abandoned_timeline_is_a_switchover_only_if_one_is_possible() {
-        use crate::report::findings::misleads_restore;
+        use crate::report::problems::misleads_restore;
         let mut cluster = Cluster::seen_by(&primary());
         cluster.members[1].roles.failover_priority = Some(0);
         assert_eq!(misleads_restore(&cluster, 14).command, "pgraftctl switchover");
@@ -590,7 +586,6 @@ mod tests {
 
     #[test]
     fn a_start_is_advised_only_if_ramd_does_not_start_the_server_itself() {
-        use crate::report::findings::WATCH;
         for (starts_server, doing, last_error, problem, command) in [
             (false, "watch", "", "node2 is stopped", "pgraftctl start node2"),
             (false, "start", "", "node2 is being started", WATCH),

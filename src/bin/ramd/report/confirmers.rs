@@ -4,21 +4,15 @@ use pgraft::cluster::ranking::Occasion;
 use pgraft::cluster::settings::is_of_pgraft;
 use pgraft::cluster::{Demand, SettingValues};
 use pgraft::config::Config;
-use pgraft::primary::goal::{demanded, receives_nothing};
-use pgraft::server::reconciler::not_vouched;
+use pgraft::primary::goal::demanded;
 
-use super::member::NO_WAL;
+use super::forecast::misses_wal;
 use super::successor::best;
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
-use crate::model::member::{Member, RoleValues, State};
-
-/// Warnings at the end of a plan.
-pub const TOO_FEW_STANDBYS: &str =
-    "; WARNING: commits will wait, because too few standbys can confirm them";
-const NO_STANDBY: &str =
-    "; WARNING: commits will wait for no standby, so none takes over automatically";
-const ONE_ZONE: &str = "; WARNING: commits will wait for no standby in another zone";
+use crate::model::finding::Finding;
+use crate::model::member::{Member, RoleValues, State, Trouble};
+use crate::model::problem::found;
 
 /// Whether the roles let commits on `primary` wait for `member`. `spans_zones`: only standbys in
 /// other zones count.
@@ -38,13 +32,13 @@ pub fn keeps_up(cluster: &Cluster, member: &Member, of_next: bool) -> bool {
     let awaits_replay = primary.is_some_and(|it| it.awaits_replay);
     // Only its own ramd knows whether it streams.
     let is_idle = member.accepts_writes.is_some() && member.state != State::Streaming;
-    let is_cut_off = (primary.is_some() && member.reason == NO_WAL)
+    let is_cut_off = (primary.is_some() && member.suffers(Trouble::NoWal))
         || (of_next && member.has_full_disk)
         || (member.holds_replay() && (of_next || awaits_replay || is_idle))
         || (member.awaits_query && awaits_replay)
-        || [receives_nothing(member.id), not_vouched(member.id)]
-            .iter()
-            .any(|end| cluster.problems.iter().any(|it| it.ends_with(end)));
+        || (primary.is_some() && misses_wal(cluster, member))
+        // Only a standby with a Raft connection confirms commits.
+        || (cluster.standbys_needed.is_some() && member.reachable == Some(false));
     member.is_standby() && member.is_up() && member.repair.is_none() && !is_cut_off
 }
 
@@ -68,7 +62,7 @@ pub fn effect_on_commits(
     cluster: &Cluster,
     file: &Config,
     shared: &SettingValues,
-) -> Option<&'static str> {
+) -> Option<Finding> {
     let (mut after, mut values) = (cluster.clone(), shared.clone());
     match change {
         Change::RemoveNode { node: NodeName(node), .. } => {
@@ -103,23 +97,23 @@ pub fn effect_on_commits(
         _ => return None,
     }
     let before = trouble(cluster, &file.with_shared(shared));
-    trouble(&after, &file.with_shared(&values)).filter(|it| before != Some(it))
+    trouble(&after, &file.with_shared(&values)).filter(|it| before.as_ref() != Some(it))
 }
 
-fn trouble(cluster: &Cluster, config: &Config) -> Option<&'static str> {
+fn trouble(cluster: &Cluster, config: &Config) -> Option<Finding> {
     let named = cluster.member(cluster.primary_id?).filter(|_| !cluster.is_standby_site())?;
     // If the primary is lost, the change concerns the commits of its successor.
     let primary = best(cluster, Occasion::Failover, None).filter(|_| !named.is_up());
     let primary = primary.unwrap_or(named);
     if lacks_confirmers(cluster, config, primary) {
-        return Some(TOO_FEW_STANDBYS);
+        return Some(found::TooFewStandbys());
     }
     let is_promised = config.needs_standbys() || (config.is_auto() && cluster.synchronous_mode);
     if is_promised && commits_alone(cluster, primary) {
-        return Some(NO_STANDBY);
+        return Some(found::WaitsForNoStandby());
     }
     let has_other_zone = voters(cluster).any(|it| confirms(it, primary, true));
-    (is_promised && config.spans_zones && !has_other_zone).then_some(ONE_ZONE)
+    (is_promised && config.spans_zones && !has_other_zone).then(found::OneZone)
 }
 
 /// Whether the cluster has other servers, but their roles let none confirm commits on `primary`.
@@ -169,28 +163,6 @@ pub fn lacks_named(cluster: &Cluster, primary: &Member, down: Option<u32>) -> bo
     others().filter(|it| named.includes(it.id)).filter(confirms).count() < named.count
 }
 
-/// The standby for whose replay commits with `synchronous_commit = remote_apply` wait on `primary`.
-/// The caller has ruled out that they wait for a standby to receive their WAL.
-pub fn awaited_replay<'a>(cluster: &'a Cluster, primary: &Member) -> Option<&'a Member> {
-    let counts = |it: &&Member| match cluster.standbys_needed {
-        Some(_) => it.confirms_commits == Some(true),
-        None => primary.named_standbys.as_ref().is_some_and(|named| named.includes(it.id)),
-    };
-    let standbys = || cluster.members.iter().filter(|it| it.is_standby()).filter(counts);
-    let replaying = standbys().filter(|it| keeps_up(cluster, it, false)).count() as u64;
-    // A cascading standby may have fallen back to the primary. Only a commit that waits can tell.
-    let may_be_direct = |it: &Member| {
-        it.roles.replicate_from.is_some() && it.state == State::Streaming && !it.holds_replay()
-    };
-    let waits = Some(replaying) < cluster.standbys_needed
-        || (lacks_named(cluster, primary, None) && !standbys().any(may_be_direct));
-    let is_awaited = |it: &&Member| {
-        (primary.awaits_replay && waits && it.holds_replay())
-            || it.location.is_some() && it.location < primary.awaited_lsn
-    };
-    standbys().filter(|it| it.is_up()).filter(is_awaited).min_by_key(|it| !it.holds_replay())
-}
-
 fn is_named(member: &Member, node: &str) -> bool {
     member.name == node || node.parse() == Ok(member.id)
 }
@@ -204,7 +176,7 @@ mod tests {
 
     /// db1 is the primary, db1 and db2 are in one zone, and db4 is stopped. If the settings end
     /// with `cascade`, db2 follows db3. If they end with `lost`, db1 is stopped, too.
-    fn effect(settings: &str, change: Value) -> Option<&'static str> {
+    fn effect(settings: &str, change: Value) -> Option<Finding> {
         let member = |(id, zone): (u32, &str)| Member {
             id,
             name: format!("db{id}"),
@@ -267,10 +239,10 @@ mod tests {
                 "pgraft_3",
                 2,
                 None,
-                |it| it.members[2].impairment = Some("its replay is paused".into()),
+                |it| it.members[2].impairment = Some(pgraft::cluster::Impairment::ReplayPaused),
                 true,
             ),
-            ("*", 1, Some(2), |it| it.members[2].reason = NO_WAL.into(), true),
+            ("*", 1, Some(2), |it| it.members[2].trouble = Some(Trouble::NoWal), true),
             (
                 "*",
                 1,
@@ -331,7 +303,7 @@ mod tests {
             ("max_loss=1s synchronous_zones=2 synchronous_mode_strict=false", json!("3"), false),
             ("synchronous_node_count=3", json!({ "max_loss": "1s" }), true),
         ] {
-            let expected = expected.then_some(TOO_FEW_STANDBYS);
+            let expected = expected.then(found::TooFewStandbys);
             assert_eq!(effect(settings, change.clone()), expected, "{change} with {settings}");
         }
     }
@@ -339,7 +311,7 @@ mod tests {
     #[test]
     fn without_strict_mode_a_change_may_leave_commits_in_one_zone() {
         let settings = "synchronous_mode=quorum synchronous_zones=2 synchronous_mode_strict=false";
-        assert_eq!(effect(settings, json!([1, { "zone": "" }])), Some(ONE_ZONE));
+        assert_eq!(effect(settings, json!([1, { "zone": "" }])), Some(found::OneZone()));
         assert_eq!(effect(settings, json!([1, { "zone": "b" }])), None);
     }
 
@@ -351,7 +323,7 @@ mod tests {
         let text = "raft_node_id = 1\nraft_cluster_id = c\nraft_data_dir = /raft\n\
                     synchronous_mode = quorum\nsynchronous_mode_strict = false";
         let file = Config::parse("pgraft.conf".as_ref(), text).unwrap();
-        for (node, expected) in [("db1", None), ("db2", Some(NO_STANDBY))] {
+        for (node, expected) in [("db1", None), ("db2", Some(found::WaitsForNoStandby()))] {
             let roles = RoleValues { apply_delay_ms: Some(1), ..RoleValues::default() };
             let change = Change::SetRoles { node: NodeName(node.into()), roles };
             assert_eq!(effect_on_commits(&change, &cluster, &file, &[].into()), expected);

@@ -8,6 +8,7 @@ use pgraft::server::settings::STANDBY_LIMITS;
 
 use crate::model::answer::Examination;
 use crate::model::finding::Finding;
+use crate::model::problem::found;
 
 /// Larger differences between clocks make logs and histories hard to read.
 const CLOCK_MS_MAX: i64 = 1000;
@@ -25,44 +26,25 @@ const INTEGRATION: &str = "postgresql_integration_enabled";
 
 pub fn of(reports: &[Report]) -> Vec<Finding> {
     let version = |name: &str| {
-        let versions = values(reports, |own| own.versions.get(name)?.clone())?;
-        let problem = format!("the nodes run different versions of {name}: {versions}");
-        let advice = "Install the same packages on all nodes, and run pgraftctl restart --all.";
-        Some(Finding::new(problem, advice))
-    };
-    let differs = |name: &str, values: String| {
-        let problem = format!("{name} differs, and a standby needs that of its primary: {values}");
-        Finding::new(problem, "Set the same value on all nodes, and run pgraftctl restart --all.")
+        Some(found::OtherVersions(name, values(reports, |own| own.versions.get(name)?.clone())?))
     };
     let limit = |name: &str| {
         let values = values(reports, |own| Some(own.limits.as_ref()?.get(name)?.configured))?;
-        Some(differs(name, values))
+        Some(found::OtherLimits(name, values))
     };
     let origins =
         reports.iter().find_map(|it| it.own.origins_max.as_ref()).and_then(|(name, _)| {
-            Some(differs(name, values(reports, |own| Some(own.origins_max.clone()?.1))?))
+            Some(found::OtherLimits(name, values(reports, |own| Some(own.origins_max.clone()?.1))?))
         });
-    let key = |name: &str| {
-        let problem =
-            format!("{name} differs: {}", values(reports, |own| own.pgraft.get(name).cloned())?);
-        Some(Finding::new(problem, format!("Run pgraftctl config set {name}=VALUE.")))
-    };
-    let integration = values(reports, |own| own.pgraft.get(INTEGRATION).cloned()).map(|values| {
-        let problem =
-            format!("{INTEGRATION} differs, so some servers take no part in a failover: {values}");
-        Finding::new(problem, "Turn it on in each pgraft.conf, and restart those servers.")
-    });
+    let of_key = |name: &str| values(reports, |own| own.pgraft.get(name).cloned());
     let checksum = |own: &Examination| Some(format!("checksum {:08x}", own.revocations?));
-    let revocations = values(reports, checksum).map(|values| {
-        let problem = format!("the lists of revoked certificates differ: {values}");
-        Finding::new(problem, "Copy the latest list to all servers, and reload them.")
-    });
-    let found = (["PostgreSQL", "pgraft", "ramd"].map(version).into_iter())
+    let all = (["PostgreSQL", "pgraft", "ramd"].map(version).into_iter())
         .chain(STANDBY_LIMITS.map(limit))
-        .chain(SHARED_KEYS.map(key))
-        .chain([origins, integration, revocations])
+        .chain(SHARED_KEYS.map(|name| Some(found::OtherKeys(name, of_key(name)?))))
+        .chain([origins, of_key(INTEGRATION).map(found::OtherIntegration)])
+        .chain([values(reports, checksum).map(found::OtherRevocations)])
         .chain(AUTH_FILES.map(|(name, _)| rule(reports, name)));
-    clocks(reports).chain(found.flatten().map(|finding| finding.on("cluster"))).collect()
+    clocks(reports).chain(all.flatten().map(|finding| finding.on("cluster"))).collect()
 }
 
 /// A clock was read between the request and its answer.
@@ -71,9 +53,7 @@ fn clocks(reports: &[Report]) -> impl Iterator<Item = Finding> {
     let last = reports.iter().map(|report| ahead_of(report, report.asked_unix_ms)).min();
     reports.iter().filter_map(move |report| {
         let ahead = ahead_of(report, report.answered_unix_ms).saturating_sub(last?);
-        let problem = format!("its clock is at least {ahead} ms ahead of another node's");
-        let finding = Finding::new(problem, "Run an NTP client on every node.").on(&report.node);
-        (ahead > CLOCK_MS_MAX).then_some(finding)
+        (ahead > CLOCK_MS_MAX).then(|| found::OtherClock(ahead).on(&report.node))
     })
 }
 
@@ -91,8 +71,7 @@ fn rule(reports: &[Report], name: &str) -> Option<Finding> {
         };
         Some((at + 1, values(reports, rule)?))
     })?;
-    let advice = "Run pgraftctl config copy --from NODE, with the node whose rules are right.";
-    Some(Finding::new(format!("{name}.conf differs in rule {number}: {rules}"), advice))
+    Some(found::OtherRules(name, number, rules))
 }
 
 /// Each known value with the nodes that have it, unless all have the same.

@@ -1,249 +1,196 @@
-//! What would happen if a standby became the primary now. The doctor, dry runs, switchovers and
-//! restarts all ask here, so none overlooks what another knows.
+//! The problems that the cluster would have if a standby became the primary now. The doctor, dry
+//! runs, switchovers and restarts all ask here, so none overlooks what another knows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
 use std::iter::successors;
 
-use pgraft::config::Config;
+use pgraft::cluster::Impairment;
 use pgraft::repair::site::Until;
 
-use super::cluster::COMMITS_WAIT;
+use super::advice::resume_replay;
 use super::confirmers::{commits_alone, confirms, lacks_confirmers, lacks_named, needed};
-use super::findings::{full_disk, resume_replay};
-use super::plan::losses::{self, Slots};
+use super::inventory::{Inventory, Outlook};
+use super::plan::losses;
+use super::problems::{lacks_for_clients, names};
+use crate::model::checks::{LoginFailure, Refusal};
 use crate::model::cluster::Cluster;
-use crate::model::finding::Finding;
+use crate::model::finding::{Finding, Severity};
 use crate::model::member::Member;
-use crate::observe::in_force::InForce;
-
-const LOGIN_ADVICE: &str = "Check the network, its pg_hba.conf, and the password for replication.";
+use crate::model::problem::found;
 
 pub const MORE_CONFIRMERS: &str =
     "Let another standby confirm commits, or set synchronous_mode_strict = false.";
-
 pub const NAMED_ADVICE: &str =
     "Remove synchronous_standby_names there, and set synchronous_mode instead.";
 
-/// What a server has said about itself.
-#[derive(Clone, Debug, Default)]
-pub struct Outlook {
-    /// The WAL senders that clients other than members leave.
-    pub free_senders: u64,
-    /// `default_transaction_read_only`
-    pub is_read_only: bool,
-    /// Whether it archives its WAL as a primary.
-    pub archives: bool,
-    /// Whether it has more subscriptions than workers for them.
-    pub lacks_workers: bool,
-    /// Whether a configuration file has changed since it was read.
-    pub has_unloaded_files: bool,
-    /// Whether its files would keep it from starting again.
-    pub cannot_start: bool,
-    /// For the primary of the other site: why it would not restart as a standby.
-    pub restart_obstacle: Option<String>,
-    pub settings: InForce,
-    /// `None` if they are unknown.
-    pub slots: Option<Slots>,
-    /// Why this node could not connect to it as a standby.
-    pub login_error: Option<String>,
-    /// The nodes whose ramds say that they cannot connect to it as standbys.
-    pub refuses: BTreeSet<u32>,
-    /// The witnesses with which its node has no contact.
-    pub missed_witnesses: BTreeSet<u32>,
+/// The cluster with `next` as its primary.
+struct After<'a> {
+    inventory: &'a Inventory,
+    cluster: &'a Cluster,
+    next: &'a Member,
+    /// What the servers of `next` and of the present primary have said.
+    own: Option<&'a Outlook>,
+    former: Option<&'a Outlook>,
 }
 
-#[derive(Clone, Debug, Default)]
-pub struct Facts {
-    /// The servers that have answered, by their nodes.
-    pub servers: BTreeMap<u32, Outlook>,
-    /// Whether only standbys in other zones confirm commits.
-    pub spans_zones: bool,
-}
-
-/// From the least serious one on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
-    /// Its owner has accepted the loss for each crash.
-    Expected,
-    /// Something is lost, or works no longer.
-    Loss,
-    /// A slot is lost. A plan has it in its list of what it destroys.
-    Destruction,
-    /// No client can commit.
-    Outage,
-}
+const RULES: [fn(&After) -> Vec<Finding>; 5] = [followers, commits, settings, machine, slots];
 
 /// The consequences, the most serious one first. Their texts have no numbers that change often,
 /// because a user confirms them.
-pub fn of(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<(Severity, Finding)> {
-    use Severity::{Destruction, Expected, Loss, Outage};
-    let (name, mut found) = (&next.name, Vec::new());
-    let mut add = |severity, problem: String, advice: &str| {
-        found.push((severity, Finding::new(problem, advice)));
-    };
-    let primary = cluster.primary_id.and_then(|id| facts.servers.get(&id));
-    let needed = cluster.standbys_needed.filter(|_| cluster.is_strict).unwrap_or(0);
-    let followers = cluster.members.iter().filter(|it| it.roles.replicate_from.is_none());
-    let followers = Vec::from_iter(followers.filter(|it| it.id != next.id));
-    let count = followers.len() as u64;
-    match facts.servers.get(&next.id) {
-        // Standbys cannot be expected to reach a running server that ramd cannot reach.
-        None => add(
-            if needed > 0 && next.is_up() { Outage } else { Loss },
-            format!("the server of {name} does not answer"),
-            "Check its listen_addresses and its pg_hba.conf.",
-        ),
-        Some(own) if own.free_senders < count.max(needed) => add(
-            if own.free_senders < needed { Outage } else { Loss },
-            format!("as the primary, {name} would have too few WAL senders for the standbys"),
-            "End other clients in its pg_stat_replication, or raise max_wal_senders.",
-        ),
-        Some(Outlook { login_error: Some(error), .. }) => add(
-            if needed > 0 { Outage } else { Loss },
-            format!("a standby cannot connect to {name}: {error}"),
-            LOGIN_ADVICE,
-        ),
-        Some(own) => {
-            let refused = followers.iter().filter(|it| own.refuses.contains(&it.id));
-            let names = Vec::from_iter(refused.map(|it| it.name.as_str()));
-            // During a pause, ramd does not make a standby of the former primary.
-            let stays = |it: &Member| cluster.pause && Some(it.id) == cluster.primary_id;
-            let able = followers.iter().filter(|it| !own.refuses.contains(&it.id) && !stays(it));
-            let able = able.filter(|it| confirms(it, next, facts.spans_zones));
-            if !names.is_empty() {
-                add(
-                    if (able.count() as u64) < needed { Outage } else { Loss },
-                    format!("{} cannot connect to {name} as a standby", names.join(", ")),
-                    LOGIN_ADVICE,
-                );
-            }
-        }
-    }
-    if next.has_recovery_target {
-        let problem = format!("{name} has a recovery target, which prevents its promotion");
-        add(Outage, problem, "Remove that setting, and restart the server.");
-    }
-    let is_read_only = |server: &Outlook| server.is_read_only;
-    // The fence makes a demoted primary read-only.
-    if !next.is_promoted
-        && facts.servers.get(&next.id).is_some_and(is_read_only)
-        && !primary.is_some_and(is_read_only)
-    {
-        add(
-            Outage,
-            format!("as the primary, {name} would be read-only"),
-            "Turn default_transaction_read_only off there. A standby does not need it.",
-        );
-    }
-    let own = facts.servers.get(&next.id);
-    if primary.is_some_and(|it| it.archives) && own.is_some_and(|it| !it.archives) {
-        add(
-            Loss,
-            format!("as the primary, {name} would not archive its WAL"),
-            "Set archive_mode and archive_command there.",
-        );
-    }
-    if own.is_some_and(|it| it.lacks_workers) {
-        let problem =
-            format!("as the primary, {name} would have too few workers for subscriptions");
-        add(Loss, problem, "Raise max_logical_replication_workers there.");
-    }
-    // A witness that is down is no reason to prefer the present primary.
-    let witnesses = cluster.witnesses.iter().filter(|it| it.reachable == Some(true));
-    for witness in
-        witnesses.filter(|it| own.is_some_and(|own| own.missed_witnesses.contains(&it.id)))
-    {
-        let problem = format!("as the primary, {name} would lack the vote of {}", witness.name);
-        add(Loss, problem, "Check the network and the firewalls.");
-    }
-    if own.is_some_and(|it| it.has_unloaded_files) {
-        let problem = format!("{name} would load configuration files that have changed");
-        add(Loss, problem, "See pgraftctl doctor.");
-    }
-    let former = cluster.primary_id.and_then(|id| cluster.member(id));
-    if let Some(former) = former.filter(|_| primary.is_some_and(|it| it.cannot_start)) {
-        add(
-            if cluster.cost_of_stopping(former.id) == Some(COMMITS_WAIT) { Outage } else { Loss },
-            format!("{} would not start again as a standby", former.name),
-            "See pgraftctl doctor.",
-        );
-    }
-    let settings = own.zip(primary).map(|(own, it)| own.settings.differences(&it.settings));
-    if let Some(names) = settings.filter(|names| !names.is_empty()) {
-        add(
-            Loss,
-            format!("{name} differs from the primary in {}", names.join(", ")),
-            "Give all servers one value, for example by pgraftctl config copy --from NODE. If a \
-             difference is intended, set it with pgraftctl config set --node.",
-        );
-    }
-    if lacks_named(cluster, next, None) {
-        let may_follow = next.named_standbys.as_ref().is_some_and(|named| named.names_others);
-        add(
-            if may_follow && !cluster.is_standby_site() { Loss } else { Outage },
-            format!(
-                "commits on {name} would wait for the standbys in its synchronous_standby_names"
-            ),
-            match cluster.pause {
-                true => "First run `pgraftctl resume`, or change that setting.",
-                false => NAMED_ADVICE,
-            },
-        );
-    }
-    if cluster.is_synchronous() && !cluster.is_strict && commits_alone(cluster, next) {
-        add(Expected, format!("commits on {name} would wait for no standby"), "");
-    }
-    if cascades_from_archive(cluster, next) {
-        add(
-            Loss,
-            format!("{name} may not take over after a crash: its source has only the archived WAL"),
-            "Give it another source, or failover priority 0. See pgraftctl node --help.",
-        );
-    }
-    if next.has_full_disk || next.has_full_tablespace {
-        add(Loss, full_disk(name), "Enlarge it, or free some space.");
-    }
-    if next.is_impaired {
-        add(Loss, format!("{name} is impaired, and may not take over"), "See pgraftctl status.");
-    }
-    for slot in lost_slots(cluster, facts, next) {
-        let advice = "Start the program that uses the slot, and let it catch up, or drop the slot.";
-        add(Destruction, format!("{name} lacks {slot}"), advice);
-    }
-    found.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
-    found
+pub fn of(
+    inventory @ Inventory { cluster, servers, .. }: &Inventory,
+    next: &Member,
+) -> Vec<Finding> {
+    let former = cluster.primary_id.and_then(|id| servers.get(&id));
+    apply(&After { inventory, cluster, next, own: servers.get(&next.id), former })
 }
 
-/// The consequences if the leader of this standby site became the primary. `other` is the primary
-/// of the other site.
-pub fn of_site(
-    cluster: &Cluster,
-    mut facts: Facts,
-    other: Option<Outlook>,
-    config: &Config,
-) -> Vec<(Severity, Finding)> {
-    /// No member has this id.
-    const OTHER: u32 = 0;
-    let Some(next) = cluster.primary_id.and_then(|id| cluster.member(id)) else { return vec![] };
-    // The plan says that slots do not move.
-    let Outlook { is_read_only, archives, restart_obstacle, .. } = other.unwrap_or_default();
-    facts.servers.insert(OTHER, Outlook { is_read_only, archives, ..Outlook::default() });
-    let standbys_needed = config.needs_standbys().then(|| needed(cluster, config, next) as u64);
+fn apply(after: &After) -> Vec<Finding> {
+    let mut all = Vec::from_iter(RULES.iter().flat_map(|rule| rule(after)));
+    all.sort_by_key(|finding| Reverse(finding.severity));
+    all
+}
+
+/// Why `member` could not follow `next`: `Some(None)` if its ramd has given no reason. For a member
+/// whose ramd does not answer, the login of this node counts.
+pub fn refusal<'a>(
+    inventory: &'a Inventory,
+    member: &Member,
+    next: &Member,
+) -> Option<Option<&'a Refusal>> {
+    let own = || inventory.nodes.get(&inventory.status.snapshot.node_id);
+    let node = inventory.nodes.get(&member.id).or_else(own)?;
+    let why = node.checks.attempt_at(next.id).and_then(|it| it.as_standby.as_ref());
+    node.refused_by.contains(&next.id).then_some(why)
+}
+
+/// Whether the other servers could follow.
+fn followers(&After { inventory, cluster, next, own, .. }: &After) -> Vec<Finding> {
+    let name = &next.name;
+    let needed = cluster.standbys_needed.filter(|_| cluster.is_strict).unwrap_or(0);
+    let direct = |it: &&Member| it.roles.replicate_from.is_none() && it.id != next.id;
+    let followers = Vec::from_iter(cluster.members.iter().filter(direct));
+    let refusal = |it: &Member| refusal(inventory, it, next);
+    let (refused, mut able): (Vec<&Member>, Vec<_>) =
+        followers.iter().partition(|it| refusal(it).is_some());
+    let why = refused.iter().find_map(|it| refusal(it)?);
+    // During a pause, ramd does not make a standby of the former primary.
+    able.retain(|it| !(cluster.pause && Some(it.id) == cluster.primary_id));
+    able.retain(|it| confirms(it, next, inventory.config().spans_zones));
+    // Clients cannot be expected to reach a running server that no node can reach.
+    let is_closed = refused.len() == followers.len()
+        && why.is_some_and(|it| it.failure == LoginFailure::Closed);
+    Vec::from_iter(match own {
+        None => Some(found::NoAnswer(name).outage_if((needed > 0 || is_closed) && next.is_up())),
+        Some(own) if own.free_senders < (followers.len() as u64).max(needed) => {
+            Some(found::FewSenders(name).outage_if(own.free_senders < needed))
+        }
+        Some(_) => (!refused.is_empty()).then(|| {
+            let error = why.map_or(String::new(), |it| format!(": {}", it.message));
+            let is_outage = is_closed || (able.len() as u64) < needed;
+            found::NoFollowers(names(&refused), name, error).outage_if(is_outage)
+        }),
+    })
+}
+
+/// Whether clients could commit.
+fn commits(&After { cluster, next, own, former, .. }: &After) -> Vec<Finding> {
+    let (name, is_read_only) = (&next.name, |server: &Outlook| server.is_read_only);
+    // The fence makes a demoted primary read-only.
+    let is_read_only =
+        !next.is_promoted && own.is_some_and(is_read_only) && !former.is_some_and(is_read_only);
+    let may_follow = next.named_standbys.as_ref().is_some_and(|named| named.names_others);
+    let advice = match cluster.pause {
+        true => "First run `pgraftctl resume`, or change that setting.",
+        false => NAMED_ADVICE,
+    };
+    let is_alone = cluster.is_synchronous() && !cluster.is_strict && commits_alone(cluster, next);
+    let all = [
+        next.has_recovery_target.then(|| found::RecoveryTarget(name)),
+        is_read_only.then(|| found::ReadOnly(name)),
+        lacks_named(cluster, next, None).then(|| {
+            let is_outage = !may_follow || cluster.is_standby_site();
+            found::LacksNamedStandbys(name, advice).outage_if(is_outage)
+        }),
+        is_alone.then(|| found::CommitsAlone(name)),
+    ];
+    all.into_iter().flatten().collect()
+}
+
+/// In what the next primary would differ from the present one.
+fn settings(&After { inventory, cluster, next, own, former }: &After) -> Vec<Finding> {
+    let (name, node) = (&next.name, |it: &Member| inventory.nodes.get(&it.id));
+    let differences = own.zip(former).map(|(own, it)| own.settings.differences(&it.settings));
+    let start = cluster.primary().and_then(|it| match node(it)? {
+        checks if checks.is_incomplete => Some(found::StartUnchecked(&it.name)),
+        checks => (checks.cannot_start)
+            .then(|| found::WouldNotStart(&it.name).outage_if(cluster.commits_need(it.id))),
+    });
+    let all = [
+        (former.is_some_and(|it| it.archives) && own.is_some_and(|it| !it.archives))
+            .then(|| found::NoArchiving(name)),
+        own.is_some_and(|it| it.lacks_workers).then(|| found::FewWorkers(name)),
+        node(next).is_some_and(|it| it.has_unloaded_files).then(|| found::WouldLoadFiles(name)),
+        start,
+        differences.filter(|it| !it.is_empty()).map(|it| found::OtherSettings(name, it.join(", "))),
+    ];
+    all.into_iter().flatten().collect()
+}
+
+/// What the machine of the next primary lacks.
+fn machine(&After { inventory, cluster, next, .. }: &After) -> Vec<Finding> {
+    let (name, node) = (&next.name, inventory.nodes.get(&next.id));
+    // A witness that is down is no reason to prefer the present primary.
+    let witnesses = cluster.witnesses.iter().filter(|it| it.reachable == Some(true));
+    let missed =
+        witnesses.filter(|it| node.is_some_and(|own| own.missed_witnesses.contains(&it.id)));
+    let checks = node.map_or(&next.checks, |node| &node.checks);
+    let is_full = next.has_full_disk || next.has_full_tablespace;
+    // The rules here say more than this impairment.
+    let is_impaired = next.is_impaired && !next.has(Impairment::Unusable);
+    let others = [
+        cascades_from_archive(cluster, next).then(|| found::OnlyArchivedWal(name)),
+        is_full.then(|| found::NoSpaceForPromotion(name)),
+        next.has_full_raft_disk.then(|| found::FullRaftDisk(name)),
+        is_impaired.then(|| found::ImpairedSuccessor(name)),
+    ];
+    (missed.map(|witness| found::MissedWitness(name, &witness.name)))
+        .chain(checks.findings.iter().filter(|it| lacks_for_clients(it)).cloned())
+        .chain(others.into_iter().flatten())
+        .collect()
+}
+
+fn slots(&After { next, own, former, .. }: &After) -> Vec<Finding> {
+    let lost = lost_slots(former, own);
+    lost.into_iter().map(|slot| found::LacksSlot(&next.name, slot)).collect()
+}
+
+/// The slots of a primary that its successor is known to lack.
+pub fn lost_slots(primary: Option<&Outlook>, next: Option<&Outlook>) -> Vec<String> {
+    let [slots, copies] = [primary, next].map(|it| it?.slots.as_ref());
+    slots.zip(copies).map_or(Vec::new(), |(slots, copies)| losses::of_slots(slots, copies))
+}
+
+/// The consequences if the leader of this standby site became the primary.
+pub fn of_site(inventory @ Inventory { cluster, .. }: &Inventory) -> Vec<Finding> {
+    let (Some(next), config) = (cluster.primary(), inventory.config()) else { return vec![] };
+    let other = inventory.other_site.clone().unwrap_or_default();
+    // The plan says that slots do not move, and in which settings the sites differ.
+    let former = Outlook {
+        is_read_only: other.is_read_only,
+        archives: other.archives,
+        ..Outlook::default()
+    };
+    let standbys_needed = config.needs_standbys().then(|| needed(cluster, &config, next) as u64);
     let promoted =
-        Cluster { primary_id: Some(OTHER), standbys_needed, is_strict: true, ..cluster.clone() };
-    let waits = (config.needs_standbys() && lacks_confirmers(cluster, config, next)).then(|| {
-        let problem =
-            format!("as the primary, {} would have too few synchronous standbys", next.name);
-        let advice = "Start or resume the standbys of this site, and check their roles and zones. \
-                      Or set synchronous_mode_strict = false.";
-        (Severity::Outage, Finding::new(problem, advice))
-    });
-    let restart = restart_obstacle.map(|why| {
-        let problem = format!("the primary of the other site would not restart: {why}");
-        Finding::new(problem, "See pgraftctl doctor on that server.")
-    });
-    let late = restart.into_iter().chain(late_replay(next)).map(|it| (Severity::Outage, it));
-    waits.into_iter().chain(late).chain(of(&promoted, &facts, next)).collect()
+        Cluster { primary_id: None, standbys_needed, is_strict: true, ..cluster.clone() };
+    let waits = config.needs_standbys() && lacks_confirmers(cluster, &config, next);
+    let own = inventory.servers.get(&next.id);
+    (waits.then(|| found::SiteLacksStandbys(&next.name)).into_iter())
+        .chain(other.restart_obstacle.map(found::SiteNotRestartable))
+        .chain(late_replay(next))
+        .chain(apply(&After { inventory, cluster: &promoted, next, own, former: Some(&former) }))
+        .collect()
 }
 
 /// Why the leader of a standby site would get the last WAL of the other site too late. It requests
@@ -251,46 +198,35 @@ pub fn of_site(
 fn late_replay(leader: &Member) -> Option<Finding> {
     let (name, seconds) = (&leader.name, u64::from(leader.replay_ms) / 1000);
     if leader.held_back {
-        let problem = format!("the delay of {name} would hold up a promotion of this site");
-        return Some(Finding::with_command(problem, &resume_replay(leader)));
+        return Some(found::SiteDelayed(name, resume_replay(leader)));
     }
-    let problem = format!("before a promotion, {name} would replay WAL for about {seconds} s");
-    let advice = "Let it catch up, and end any queries that hold up its replay.";
-    (seconds >= Until::Complete(None).timeout().as_secs()).then(|| Finding::new(problem, advice))
-}
-
-/// The slots of the primary that `next` is known to lack.
-pub fn lost_slots(cluster: &Cluster, facts: &Facts, next: &Member) -> Vec<String> {
-    let slots = |id| facts.servers.get(&id)?.slots.as_ref();
-    let both = cluster.primary_id.and_then(slots).zip(slots(next.id));
-    both.map_or(Vec::new(), |(slots, copies)| losses::of_slots(slots, copies))
+    (seconds >= Until::Complete(None).timeout().as_secs())
+        .then(|| found::SiteReplaysLong(name, seconds))
 }
 
 /// Whether commits on `next` would wait for the present primary, if that is lost. `spans_zones`:
 /// only standbys in other zones confirm commits.
 pub fn without_primary(cluster: &Cluster, next: &Member, spans_zones: bool) -> Option<Finding> {
-    let waits = |primary: &Member, advice: &str| {
-        let (next, primary) = (&next.name, &primary.name);
-        Finding::new(
-            format!("after a failover to {next}, commits would wait for {primary}"),
-            advice,
-        )
-    };
+    let primary = cluster.primary()?;
+    let waits = |advice: &str| found::WaitsForLostPrimary(&next.name, &primary.name, advice);
     if cluster.standbys_needed.is_none() {
-        let primary = cluster.member(cluster.primary_id?)?;
         let is_needed =
             lacks_named(cluster, next, Some(primary.id)) && !lacks_named(cluster, next, None);
-        return is_needed.then(|| waits(primary, NAMED_ADVICE));
+        return is_needed.then(|| waits(NAMED_ADVICE));
     }
     let needed = cluster.standbys_needed.filter(|_| cluster.is_strict)? as usize;
-    let able = Vec::from_iter(cluster.members.iter().filter(|it| confirms(it, next, spans_zones)));
-    let primary = able.iter().find(|it| Some(it.id) == cluster.primary_id)?;
+    let able = cluster.members.iter().filter(|it| confirms(it, next, spans_zones)).count();
     let advice = match cluster.members.iter().find(|it| it.lacks_zone && confirms(it, next, false))
     {
         Some(member) => &format!("Run pgraftctl node {} --zone ZONE.", member.name),
         None => MORE_CONFIRMERS,
     };
-    (able.len() <= needed).then(|| waits(primary, advice))
+    (confirms(primary, next, spans_zones) && able <= needed).then(|| waits(advice))
+}
+
+/// Whether no client could commit after this.
+pub fn is_outage(finding: &Finding) -> bool {
+    finding.severity == Severity::Outage
 }
 
 /// Whether a standby has received nothing for seconds, although its source should have more.
@@ -311,35 +247,8 @@ fn cascades_from_archive(cluster: &Cluster, member: &Member) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Severity::{Destruction, Loss, Outage};
     use super::*;
-    use crate::model::member::{RoleValues, State};
-
-    #[test]
-    fn a_candidate_whose_wal_comes_from_the_archive_is_reported() {
-        for (first, is_reported) in [(None, false), (Some("archive"), true)] {
-            let members = [(1, first), (2, Some("db1")), (3, Some("db2"))].map(|(id, source)| {
-                let mut member = Member { id, name: format!("db{id}"), ..Member::default() };
-                member.roles.replicate_from = source.map(str::to_owned);
-                member
-            });
-            let cluster = Cluster { members: members.into(), ..Cluster::default() };
-            let found = of(&cluster, &Facts::default(), &cluster.members[2]);
-            assert_eq!(format!("{found:?}").contains("only the archived WAL"), is_reported);
-        }
-    }
-
-    #[test]
-    fn a_switchover_may_leave_commits_without_a_standby() {
-        for (synchronous, is_reported) in [(true, false), (false, true)] {
-            let mut members = [1, 2].map(|id| Member { id, ..Member::default() });
-            members[0].roles.synchronous = Some(synchronous);
-            let cluster =
-                Cluster { members: members.into(), standbys_needed: Some(1), ..Cluster::default() };
-            let found = of(&cluster, &Facts::default(), &cluster.members[1]);
-            assert_eq!(format!("{found:?}").contains("wait for no standby"), is_reported);
-        }
-    }
+    use crate::model::member::RoleValues;
 
     #[test]
     fn a_failover_needs_a_standby_that_confirms_besides_the_lost_primary() {
@@ -371,58 +280,6 @@ mod tests {
                 found.zip(advice).is_none_or(|(it, part)| it.advice.contains(part)),
                 "case {at}"
             );
-        }
-    }
-
-    #[test]
-    fn a_running_server_that_does_not_answer_would_have_no_synchronous_standby() {
-        let next = Member { state: State::Streaming, ..Member::default() };
-        for (standbys_needed, expected) in [(None, Loss), (Some(1), Outage)] {
-            let cluster = Cluster { standbys_needed, is_strict: true, ..Cluster::default() };
-            assert_eq!(of(&cluster, &Facts::default(), &next)[0].0, expected);
-        }
-    }
-
-    #[test]
-    fn a_consequence_is_an_outage_only_if_no_client_can_commit() {
-        type Change = fn(&mut Outlook, &mut Outlook, &mut Facts);
-        fn one_slot() -> Option<Slots> {
-            Some([("barman".to_owned(), Default::default())].into())
-        }
-        let cases: [(Change, _, _); 13] = [
-            (|_, _, _| {}, None, None),
-            (|old, _, _| old.archives = true, Some(Loss), Some(Loss)),
-            (|_, next, _| next.lacks_workers = true, Some(Loss), Some(Loss)),
-            (|_, next, _| next.archives = true, None, None),
-            (|_, next, _| next.has_unloaded_files = true, Some(Loss), Some(Loss)),
-            (|_, next, _| next.free_senders = 0, Some(Loss), Some(Outage)),
-            (|_, next, _| next.free_senders = 1, Some(Loss), Some(Loss)),
-            (|_, next, _| next.login_error = Some("no entry".into()), Some(Loss), Some(Outage)),
-            (|_, next, _| next.refuses = [3].into(), Some(Loss), Some(Loss)),
-            (|_, next, _| next.refuses = [1, 3].into(), Some(Loss), Some(Outage)),
-            (|_, next, _| next.is_read_only = true, Some(Outage), Some(Outage)),
-            (|old, next, _| (old.is_read_only, next.is_read_only) = (true, true), None, None),
-            (|old, _, _| old.slots = one_slot(), Some(Destruction), Some(Destruction)),
-        ];
-        for (at, (change, asynchronous, synchronous)) in cases.into_iter().enumerate() {
-            let healthy =
-                Outlook { free_senders: 10, slots: Some(Slots::new()), ..Outlook::default() };
-            let (mut old, mut next, mut facts) = (healthy.clone(), healthy, Facts::default());
-            change(&mut old, &mut next, &mut facts);
-            facts.servers = [(1, old), (2, next)].into();
-            let worst = |standbys_needed| {
-                let members = Vec::from([1, 2, 3].map(|id| Member { id, ..Member::default() }));
-                let (primary_id, is_strict) = (Some(1), true);
-                let cluster = Cluster {
-                    members,
-                    primary_id,
-                    standbys_needed,
-                    is_strict,
-                    ..Cluster::default()
-                };
-                of(&cluster, &facts, &cluster.members[1]).first().map(|(severity, _)| *severity)
-            };
-            assert_eq!((worst(None), worst(Some(1))), (asynchronous, synchronous), "case {at}");
         }
     }
 

@@ -1,21 +1,17 @@
 //! A member in the state of the cluster: what pgraft reports about it, and what its ramd adds.
 
-use pgraft::cluster::{Address, FOREIGN_TIMELINE, Impairment, NoPrimary, PgRole};
+use pgraft::cluster::{Address, Impairment, PgRole};
 use pgraft::lsn::Lsn;
 use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{MemberView, NodeState};
 
 use super::status::Status;
-use crate::model::member::{Member, Role, RoleValues, State};
-use crate::model::reporter::{Activity, NOT_PROBED, Postgres, Reporter};
+use crate::model::checks::LoginFailure;
+use crate::model::member::{Member, Role, RoleValues, State, Trouble};
+use crate::model::reporter::{Activity, Reporter};
 use crate::model::state::KnownMember;
-use crate::observe::page::{Page, raft_address};
+use crate::observe::page::{Page, name_or_id, raft_address};
 use crate::observe::snapshot::Standby;
-
-/// The value of [`Member::reason`] for a standby that should stream, but does not.
-pub const NO_WAL: &str = "does not receive WAL";
-/// How [`Member::reason`] begins if the server runs, but consensus does not.
-pub const NO_CONSENSUS: &str = "does not take part";
 
 impl Member {
     pub fn new(status: &Status, page: &Page, member: &MemberView) -> Member {
@@ -34,11 +30,11 @@ impl Member {
                 && standing.is_some_and(|it| it.roles.zone.is_empty())
                 && page.standings.iter().any(|it| !it.roles.zone.is_empty()),
             is_impaired: standing.is_some_and(|standing| standing.impairment.is_some()),
-            impairment: standing.and_then(|it| Some(it.impairment?.name().to_owned())),
+            impairment: standing.and_then(|it| it.impairment),
             lacks_integration: standing
                 .is_some_and(|it| it.impairment == Some(Impairment::NoIntegration)),
             confirms_commits: standing.map(|standing| standing.is_synchronous),
-            name: name_of(member.id, &member.name),
+            name: name_or_id(&member.name, member.id),
             role: role(status, page, member),
             replay_ms: page.replay_ms_of(member.id),
             failover_slots: page.ready_slots(member.id),
@@ -52,7 +48,7 @@ impl Member {
             branch_lsn: page.branch_lsn_of(member.id),
             has_foreign_timeline: (member.pg_role == Some(PgRole::Standby)
                 || member.id != page.primary_id)
-                && has_foreign_timeline(page, member.id),
+                && page.has_foreign_timeline(member.id),
             host,
             port,
             lag: lag_bytes(status, member.id),
@@ -73,7 +69,7 @@ impl Member {
         let (host, port) = host_and_port(&known.pg_address);
         Member {
             id: known.id,
-            name: name_of(known.id, &known.name),
+            name: name_or_id(&known.name, known.id),
             host,
             port,
             raft_address: known.raft_address.clone(),
@@ -81,23 +77,20 @@ impl Member {
         }
     }
 
-    /// Takes over what its server says about its commits.
-    pub fn update_commits(&mut self, postgres: &Postgres) {
-        self.named_standbys.clone_from(&postgres.named_standbys);
-        (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);
-        self.awaited_lsn = postgres.awaited_lsn;
-    }
-
     /// Takes over what the node knows about itself.
     pub fn update(&mut self, own: &Reporter, primary_id: Option<u32>, synchronous: bool) {
         let postgres = &own.postgres;
         (self.keeps_vote, self.rejoin_is_off) = (own.keeps_vote, own.rejoin_is_off);
         self.failover_is_off = own.failover_is_off;
-        [self.has_full_disk, self.has_full_state_disk] =
-            [own.disk, own.state_disk].map(|disk| disk.is_some_and(|disk| disk.is_full()));
+        [self.has_full_disk, self.has_full_state_disk, self.has_full_raft_disk] =
+            [own.disk, own.state_disk, own.raft_disk]
+                .map(|disk| disk.is_some_and(|disk| disk.is_full()));
         self.has_full_tablespace = own.has_full_tablespace;
         self.lacks_integration |= own.lacks_integration;
-        self.update_commits(postgres);
+        self.named_standbys.clone_from(&postgres.named_standbys);
+        (self.awaits_replay, self.is_read_only) = (postgres.awaits_replay, postgres.is_read_only);
+        self.lacks_confirmed_wal = own.pgraft.lacks_confirmed_wal;
+        self.checks.clone_from(&own.checks);
         self.has_recovery_target = postgres.has_recovery_target;
         self.awaits_query = postgres.awaits_query;
         self.is_cut_off = (own.pgraft.known && !own.pgraft.has_quorum) || postgres.misses_wal;
@@ -107,7 +100,9 @@ impl Member {
         let is_starting = ["start", "restart"].contains(&doing.as_str());
         let starts = match postgres.state {
             ServerState::Stopped => is_starting || own.starts_server,
-            ServerState::Unknown if postgres.reason == NOT_PROBED => own.outdated.is_none(),
+            ServerState::Unknown if postgres.failure == Some(LoginFailure::NotTried) => {
+                own.outdated.is_none()
+            }
             ServerState::Rejecting | ServerState::Unknown => is_starting && own.outdated.is_none(),
             ServerState::Hung | ServerState::Running => false,
         };
@@ -116,6 +111,7 @@ impl Member {
         self.start_is_retried = has_failed || (starts && doing == "wait");
         let start = (starts && !self.start_is_retried)
             .then(|| format!("being {}started", if doing == "restart" { "re" } else { "" }));
+        self.is_starting = start.is_some() && own.activity.repair().is_none();
         self.repair = own.activity.repair().or(start);
         // A ramd that cannot read the status page does not know what its server accepts.
         let is_certain = own.pgraft.known || postgres.state == ServerState::Stopped;
@@ -125,10 +121,12 @@ impl Member {
             return;
         }
         if own.pgraft.known {
-            self.impairment.clone_from(&own.pgraft.impairment);
+            self.impairment = own.pgraft.impairment;
         }
         let has_ended = has_failed && postgres.state == ServerState::Stopped;
         self.reason.clone_from(if has_ended { last_error } else { &postgres.reason });
+        self.trouble = own.activity.trouble.filter(|_| has_ended);
+        self.login_failure = postgres.failure;
         self.state = match postgres.state {
             ServerState::Running if postgres.streaming => State::Streaming,
             ServerState::Running => State::Running,
@@ -160,25 +158,29 @@ impl Member {
         // A delayed standby connects when it has replayed the WAL that it has.
         let should_stream =
             !self.held_back || (!restores && postgres.is_idle && postgres.misses_wal);
-        if !pgraft.known && ["stop", "restart", "demote", "rewind"].contains(&doing.as_str()) {
-            // The last probe is older than the end of the worker.
-            self.reason = "is being stopped by its ramd".to_owned();
-        } else if !pgraft.known {
-            self.reason = format!("{NO_CONSENSUS}: {}", pgraft.reason);
+        let absent = |why: &str| format!("does not take part: {why}");
+        (self.trouble, self.reason) = if !pgraft.known {
+            match ["stop", "restart", "demote", "rewind"].contains(&doing.as_str()) {
+                // The last probe is older than the end of the worker.
+                true => (Some(Trouble::Other), "is being stopped by its ramd".to_owned()),
+                false => (pgraft.trouble.or(Some(Trouble::NoConsensus)), absent(&pgraft.reason)),
+            }
         } else if pgraft.state != Some(NodeState::Member) {
             let state = pgraft.state.map_or("unknown", NodeState::name);
             let why = if pgraft.last_error.is_empty() { state } else { &pgraft.last_error };
-            self.reason = format!("{NO_CONSENSUS}: {why}");
+            (Some(Trouble::NoConsensus), absent(why))
         } else if self.lacks_integration && self.is_impaired {
-            self.reason = format!("is impaired: {}", Impairment::NoIntegration.name());
+            (None, format!("is impaired: {}", Impairment::NoIntegration.name()))
         } else if self.is_standby() && !postgres.streaming && should_stream && !is_paused {
-            self.reason = NO_WAL.to_owned();
-        } else if let Some(impairment) = &pgraft.impairment {
-            self.reason = format!("is impaired: {impairment}");
+            (Some(Trouble::NoWal), "does not receive WAL".to_owned())
+        } else if let Some(impairment) = pgraft.impairment {
+            (None, format!("is impaired: {}", impairment.name()))
         } else if restores && postgres.misses_segment {
-            self.reason = "gets no WAL from the archive: check archive_command and restore_command"
-                .to_owned();
-        }
+            let check = "check archive_command and restore_command";
+            (Some(Trouble::Other), format!("gets no WAL from the archive: {check}"))
+        } else {
+            (None, String::new())
+        };
         // Without a WAL receiver, a standby tells only the timeline of its last restartpoint.
         self.timeline = postgres.timeline.max(self.timeline.filter(|_| !postgres.streaming));
         self.wal_end = self.wal_end.max(postgres.received_lsn).max(postgres.lsn);
@@ -189,19 +191,6 @@ impl Member {
         self.location = postgres.lsn;
         self.lsn = postgres.lsn.map(|lsn| Lsn(lsn).to_string());
     }
-}
-
-/// Whether no primary of this site has begun the member's timeline. The status page compares only
-/// timeline numbers; the leader also compares histories when it searches for a primary.
-fn has_foreign_timeline(page: &Page, id: u32) -> bool {
-    page.has_foreign_timeline(id)
-        || matches!(&page.problems.no_primary, Some(NoPrimary::NoCandidate { servers, .. })
-            if servers.iter().any(|(it, why)| it.get() == id && why.ends_with(FOREIGN_TIMELINE)))
-}
-
-/// A new member has not reported its name yet.
-fn name_of(id: u32, name: &str) -> String {
-    if name.is_empty() { format!("node{id}") } else { name.to_owned() }
 }
 
 fn host_and_port(address: &str) -> (Option<String>, Option<u16>) {

@@ -1,12 +1,13 @@
 //! What a ramd tells the others about its own node.
 
 use pgraft::cluster::{NoPrimary, Remedy};
+use pgraft::server::reconciler::slot_owner;
 use pgraft::shmem::FenceMode;
 
 use super::status::Status;
+use crate::model::member::Trouble;
 use crate::model::reporter::{Help, Pgraft, Postgres, Reporter};
-use crate::observe::page::Page;
-use crate::observe::snapshot::ServerInfo;
+use crate::observe::page::{Page, PageError};
 
 impl Reporter {
     pub fn new(status: &Status) -> Reporter {
@@ -21,6 +22,8 @@ impl Reporter {
             postgres: Postgres::new(status),
             disk: snapshot.disk,
             state_disk: snapshot.state_disk,
+            raft_disk: snapshot.raft_disk,
+            checks: status.checks.clone(),
             has_full_tablespace: snapshot.has_full_tablespace,
             activity: status.activity.clone(),
             keeps_vote: status.keeps_vote,
@@ -49,6 +52,11 @@ impl Pgraft {
                 let cause = info.and_then(|it| it.consensus_error.clone());
                 return Pgraft {
                     reason: cause.unwrap_or_else(|| error.to_string()),
+                    trouble: Some(match error {
+                        PageError::NotInitialized => Trouble::NoLog,
+                        PageError::NotStarted => Trouble::NotStarted,
+                        _ => Trouble::NoConsensus,
+                    }),
                     boottime_ns,
                     no_primary,
                     ..Pgraft::default()
@@ -58,6 +66,9 @@ impl Pgraft {
         Pgraft {
             known: true,
             reason: String::new(),
+            trouble: None,
+            node_problems: page.problems.of_node.clone(),
+            lacks_confirmed_wal: page.lacks_confirmed_wal,
             state: Some(page.state),
             role: page.role,
             term: page.term,
@@ -80,7 +91,7 @@ impl Pgraft {
                 _ => None,
             },
             server_problems: page.problems.of_server.clone(),
-            impairment: page.impairment.map(|impairment| impairment.name().to_owned()),
+            impairment: page.impairment,
             cluster_version: page.cluster_version.map(|version| version.to_string()),
             supported_version: page.supported_version.map(|version| version.to_string()),
             boottime_ns,
@@ -89,18 +100,6 @@ impl Pgraft {
 }
 
 impl Postgres {
-    /// Fills in only what tells whether commits on a primary end.
-    pub fn of_commits(info: &ServerInfo) -> Postgres {
-        Postgres {
-            lacks_named_standbys: info.lacks_named_standbys,
-            named_standbys: info.named_standbys.clone(),
-            awaited_lsn: info.awaited_lsn,
-            awaits_replay: info.awaits_replay,
-            is_read_only: info.is_read_only,
-            ..Postgres::default()
-        }
-    }
-
     fn new(status: &Status) -> Postgres {
         let server = &status.snapshot.server;
         let info = status.current_server();
@@ -128,7 +127,14 @@ impl Postgres {
             is_idle: info.is_some_and(|info| info.is_idle),
             misses_segment: info.is_some_and(|info| info.misses_segment),
             waivers: info.map(|info| info.waivers.clone()).unwrap_or_default(),
-            ..info.map(Postgres::of_commits).unwrap_or_default()
+            failure: server.failure,
+            named_standbys: info.and_then(|info| info.named_standbys.clone()),
+            awaits_replay: info.is_some_and(|info| info.awaits_replay),
+            is_read_only: info.is_some_and(|info| info.is_read_only),
+            archiver_failure: info.and_then(|info| info.archiver_failure.clone()),
+            standbys: (info.iter().flat_map(|info| &info.standbys))
+                .filter_map(|standby| slot_owner(&standby.name))
+                .collect(),
         }
     }
 }
@@ -140,5 +146,5 @@ fn no_primary(page: &Page) -> Option<(String, Help)> {
         Remedy::Promote => Help::Promote,
         Remedy::StartOrAcceptLoss => Help::Start,
     };
-    Some((why.to_string(), help))
+    Some((why.describe(|node| page.name_of(node.get())), help))
 }

@@ -67,8 +67,12 @@ fn upstream(page: &Page, node: u32, name: &str) -> Result<u32, ApiError> {
     if chain.take(page.members.len()).all(|link| link != node) {
         return Ok(source);
     }
-    Err(ApiError::new(409, "refused", format!("node {node} cannot replicate from node {source}"))
-        .hint("Choose another server, which does not get its WAL through this one."))
+    Err(ApiError::new(
+        409,
+        "refused",
+        format!("{} cannot replicate from {}", page.name_of(node), page.name_of(source)),
+    )
+    .hint("Choose another server, which does not get its WAL through this one."))
 }
 
 /// The lines of `pgraftctl status` that say where commits are, how long a failover takes, and who

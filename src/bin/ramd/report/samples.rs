@@ -9,6 +9,8 @@ use pgraft::shmem::{
 };
 
 use super::status::Status;
+use crate::model::checks::{Attempt, LoginFailure, Refusal};
+use crate::model::cluster::Cluster;
 use crate::model::reporter::Activity;
 use crate::observe::page::Page;
 use crate::observe::snapshot::{ServerInfo, ServerStatus, Snapshot, Standby};
@@ -88,6 +90,7 @@ fn status(node_id: u32, info: ServerInfo, page: Page) -> Status {
         keeps_vote: true,
         site_link: Default::default(),
         activity: Activity::default(),
+        checks: Default::default(),
         now_ns: NOW_NS,
         unix_ms: NOW_UNIX_MS,
     }
@@ -147,4 +150,36 @@ pub fn set_leader(page: &mut Page, id: u32) {
 
 pub fn set_state(page: &mut Page, state: NodeState) {
     page.view.state = state;
+}
+
+/// The views of the three nodes, each of which has logged in at the others.
+pub fn views() -> [Cluster; 3] {
+    let mut third = standby();
+    change_snapshot(&mut third, |it| (it.node_id, it.node_name) = (3, "node3".into()));
+    [primary(), standby(), third].map(|mut status| {
+        let others = (1..=3).filter(|id| *id != status.snapshot.node_id);
+        status.checks.attempts =
+            others.map(|node_id| Attempt { node_id, ..Attempt::default() }).collect();
+        Cluster::seen_by(&status)
+    })
+}
+
+pub fn merged([own, others @ ..]: [Cluster; 3]) -> Cluster {
+    own.merge(others.map(|it| (format!("http://db{}", it.reported_by.node_id), it)).into())
+}
+
+pub fn healthy() -> Cluster {
+    merged(views())
+}
+
+pub fn refusal(failure: LoginFailure) -> Option<Refusal> {
+    Some(Refusal { failure, message: "why".to_owned() })
+}
+
+/// Lets the logins of one member at another fail.
+pub fn refuse(cluster: &mut Cluster, from: usize, node_id: u32, failure: LoginFailure) {
+    let attempts = &mut cluster.members[from - 1].checks.attempts;
+    attempts.retain(|it| it.node_id != node_id);
+    let (as_standby, as_ramd) = (refusal(failure), refusal(failure));
+    attempts.push(Attempt { node_id, age_ms: 0, as_standby, as_ramd });
 }

@@ -2,9 +2,11 @@
 
 use pgraft::cluster::SiteRole;
 
-use super::findings::{DOCTOR, is_refused_login};
+use super::advice::DOCTOR;
 use super::status::Status;
 use crate::model::cluster::SiteState;
+use crate::model::finding::Finding;
+use crate::model::problem::found;
 
 impl SiteState {
     /// `None` for a cluster without another site.
@@ -19,45 +21,26 @@ impl SiteState {
         })
     }
 
-    /// What is wrong between the sites, and the next command.
-    pub fn problem(&self) -> Option<(String, &'static str)> {
-        let (status, follows) = ("pgraftctl site status", self.follows());
+    /// What is wrong between the sites.
+    pub fn problem(&self) -> Option<Finding> {
         if !self.link.error.is_empty() {
-            let next = match follows {
-                _ if is_refused_login(&self.link.error) => DOCTOR,
+            let next = match self.follows() {
+                _ if self.link.is_refused => DOCTOR,
                 true => "pgraftctl site promote --dry-run",
-                false => status,
+                false => "pgraftctl site status",
             };
-            return Some((
-                format!("no contact with site {}: {}", self.other, self.link.error),
-                next,
-            ));
+            return Some(found::NoSiteContact(&self.other, &self.link.error, next));
         }
-        match (follows, self.link.other_role? == SiteRole::Primary) {
+        Some(match (self.follows(), self.link.other_role? == SiteRole::Primary) {
             // The advice for the former primary, or for its ramd, comes first.
-            (true, false) if self.role == Some(SiteRole::Demoting) => {
-                Some(("no site accepts writes; the primary here must restart first".to_owned(), ""))
-            }
-            (true, false) if self.link.diverged => Some((
-                "no site accepts writes, and the sites are on different timelines".to_owned(),
-                "pgraftctl site promote  # at the site whose commits are to stay; if that is \
-                 refused, accept the loss: pgraftctl site promote --force",
-            )),
-            (true, false) => Some(("no site accepts writes".to_owned(), "pgraftctl site promote")),
-            (false, true) => Some(("both sites are primary sites".to_owned(), status)),
-            (true, _) if self.link.diverged => {
-                Some(("this site does not follow the primary site".to_owned(), DOCTOR))
-            }
-            _ if self.link.diverged => {
-                let problem = format!("site {} does not follow the primary site", self.other);
-                Some((problem + "; see `pgraftctl status` there", status))
-            }
-            _ if self.role == Some(SiteRole::Promoting) => Some((
-                "a promotion of this site has not ended".to_owned(),
-                "pgraftctl site demote  # if it was interrupted",
-            )),
-            _ => None,
-        }
+            (true, false) if self.role == Some(SiteRole::Demoting) => found::SiteDemoting(),
+            (true, false) if self.link.diverged => found::SitesDiverged(),
+            (true, false) => found::NoPrimarySite(),
+            (false, true) => found::TwoPrimarySites(),
+            (true, _) if self.link.diverged => found::SiteDoesNotFollow(),
+            _ if self.link.diverged => found::OtherSiteDoesNotFollow(&self.other),
+            _ => (self.role == Some(SiteRole::Promoting)).then(found::SitePromoting)?,
+        })
     }
 }
 
@@ -70,7 +53,7 @@ mod tests {
         for diverged in [false, true] {
             let mut site = SiteState { role: Some(SiteRole::Standby), ..SiteState::default() };
             (site.link.other_role, site.link.diverged) = (Some(SiteRole::Standby), diverged);
-            let (_, command) = site.problem().unwrap();
+            let command = site.problem().unwrap().command;
             assert!(command.starts_with("pgraftctl site promote"), "{command}");
             assert_eq!(command.ends_with("--force"), diverged, "{command}");
         }

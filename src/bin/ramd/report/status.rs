@@ -9,6 +9,7 @@ use pgraft::cluster::PgRole;
 use pgraft::repair::policy::ServerState;
 use pgraft::shmem::{FenceMode, Replication, Standing};
 
+use crate::model::checks::Checks;
 use crate::model::cluster::SiteLink;
 use crate::model::member::Role;
 use crate::model::reporter::Activity;
@@ -27,6 +28,8 @@ pub struct Status {
     /// Whether this node keeps its vote while its server is down.
     pub keeps_vote: bool,
     pub activity: Activity,
+    /// The results of the regular checks.
+    pub checks: Checks,
     pub site_link: SiteLink,
     /// `CLOCK_BOOTTIME`
     pub now_ns: u64,
@@ -44,6 +47,8 @@ pub enum Reason {
     Server { state: ServerState, reason: String },
     #[error("the status of pgraft is unknown: {0}")]
     Page(PageError),
+    #[error("clients cannot log in at the address of this server")]
+    NoLogins,
     #[error("this server is a standby")]
     IsStandby,
     #[error("this server is the primary")]

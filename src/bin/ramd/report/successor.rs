@@ -6,6 +6,7 @@ use pgraft::cluster::ranking::{self, Contender, Occasion};
 use crate::model::cluster::Cluster;
 use crate::model::finding::Finding;
 use crate::model::member::{Member, Role};
+use crate::model::problem::found;
 
 /// Why a member is not promoted automatically, from the least serious reason on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -89,9 +90,7 @@ pub fn is_irreplaceable(cluster: &Cluster) -> bool {
 
 /// Reports a primary, or the leader of a standby site, that no automatic failover could replace.
 pub fn none_by_roles(cluster: &Cluster) -> Option<Finding> {
-    let problem = "if this server fails, the roles let no other server replace it";
-    (cluster.members.len() > 1 && is_irreplaceable(cluster))
-        .then(|| Finding::new(problem, "pgraftctl status shows them. See pgraftctl node --help."))
+    (cluster.members.len() > 1 && is_irreplaceable(cluster)).then(found::NoSuccessorByRoles)
 }
 
 /// The best of the members with the least obstacle, unless that is more than `tolerated`.

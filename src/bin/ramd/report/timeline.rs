@@ -1,110 +1,76 @@
-//! The history of the cluster in plain words, from the events of all ramds.
+//! The history of the cluster in plain words: the changes of the primary, which the Raft log has,
+//! and the events of all ramds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 
 use pgraft::repair::policy::ServerState;
+use serde_json::json;
 
 use crate::base::clock::iso8601;
 use crate::model::event::{Event, Moment, Mood, Occurrence, UNACKNOWLEDGED};
+use crate::model::moves::{Loss, Move};
 
-/// An outage that began longer ago is not the reason for a new primary.
-const OUTAGE_MS_MAX: u64 = 60_000;
-/// A ramd may see the end of its server this long after a standby has replaced it: the default of
-/// `monitor_interval_ms`, and a margin.
-const SEEN_LATE_MS_MAX: u64 = 1500;
+/// The events of an outage may be so far outside of its measured time. Each ramd has its own clock,
+/// and looks at its server once a second.
+const MARGIN_MS: u64 = 5000;
 /// A node that was down sees a change of settings later.
 const SETTINGS_SEEN_MS_MAX: u64 = 24 * 3_600_000;
-/// The first ramd may see a new primary this long after the end of the request for it.
-const PRIMARY_SEEN_MS_MAX: u64 = 300;
 
 /// An event and the node whose ramd recorded it.
 pub type NodeEvent = (u32, Event);
 
 /// Tells what happened, oldest first. `names` are those of the members.
-pub fn tell(mut events: Vec<NodeEvent>, names: &BTreeMap<u32, String>) -> Vec<Moment> {
+pub fn tell(
+    mut events: Vec<NodeEvent>,
+    moves: &[Move],
+    names: &BTreeMap<u32, String>,
+) -> Vec<Moment> {
     events.sort_by_key(|(_, event)| event.unix_ms);
-    let planned = Vec::from_iter(events.iter().filter_map(|(_, event)| planned_time(event)));
-    forget_outdated_primaries(&mut events);
-    put_outage_before_failover(&mut events, &planned);
-    let mut teller = Teller {
-        names,
-        planned,
-        primary: None,
-        paused: None,
-        down: BTreeMap::new(),
-        silent: BTreeSet::new(),
-        settings: BTreeMap::new(),
-    };
-    let moment = |(node, event): NodeEvent| {
+    let mut teller = Teller { names: names.clone(), ..Teller::default() };
+    // A member that was removed since still has its name in the history.
+    for it in moves {
+        teller.names.entry(it.from_id).or_insert_with(|| it.from.clone());
+    }
+    let of_event = |(node, event): NodeEvent| {
         let (mood, text) = teller.tell(node, &event)?;
-        Some(Moment { unix_ms: event.unix_ms, time: iso8601(event.unix_ms), mood, text })
+        let is_told = moves.iter().any(|it| is_part_of(it, node, &event));
+        let Event { unix_ms, name: kind, value, .. } = event;
+        let (time, node_id, value) = (iso8601(unix_ms), Some(node), json!(value));
+        (!is_told).then_some(Moment { unix_ms, time, mood, text, kind, node_id, value })
     };
-    events.into_iter().filter_map(moment).collect()
+    let mut all =
+        Vec::from_iter(moves.iter().map(of_move).chain(events.into_iter().filter_map(of_event)));
+    all.sort_by_key(|moment| moment.unix_ms);
+    all
 }
 
-/// The time in which a new primary is a requested one, if the event shows such a request.
-fn planned_time(event: &Event) -> Option<RangeInclusive<u64>> {
-    let is_change = event.name == "switchover" || event.name == "failover";
-    let before_ms = match event.value {
-        Occurrence::Primary { was_announced: true, .. } => PRIMARY_SEEN_MS_MAX,
-        _ if is_change && event.has_succeeded() => event.duration_ms,
-        _ => return None,
-    };
-    let at = event.unix_ms;
-    Some(at.saturating_sub(before_ms)..=at.saturating_add(PRIMARY_SEEN_MS_MAX))
-}
-
-/// A node that starts records the primary in its old log before it learns of the present one.
-fn forget_outdated_primaries(events: &mut [NodeEvent]) {
-    let mut present = None;
-    for at in 0..events.len() {
-        let (node, Event { value: Occurrence::Primary { from, to, .. }, .. }) = events[at] else {
-            continue;
-        };
-        let next = events[at + 1..].iter().find_map(|(other, event)| match event.value {
-            Occurrence::Primary { to, .. } if *other == node => Some(to),
-            _ => None,
-        });
-        if from.is_none() && present.is_some() && next == present {
-            events[at].1.value = Occurrence::Unknown;
-        } else {
-            present = Some(to);
-        }
+fn of_move(it: &Move) -> Moment {
+    Moment {
+        unix_ms: it.unix_ms,
+        time: iso8601(it.unix_ms),
+        mood: if it.loss == Loss::Nothing { Mood::Good } else { Mood::Bad },
+        text: format!("{}; {}; {}", it.event(), it.outage(), it.losses()),
+        kind: "move".to_owned(),
+        node_id: None,
+        value: json!(it),
     }
 }
 
-/// Corrects the time of outages that a ramd has seen after the failover.
-fn put_outage_before_failover(events: &mut [NodeEvent], planned: &[RangeInclusive<u64>]) {
-    let failover = |(_, event): &NodeEvent| {
-        let Occurrence::Primary { from: Some(from), .. } = event.value else { return None };
-        let is_planned = planned.iter().any(|times| times.contains(&event.unix_ms));
-        (!is_planned).then_some((from, event.unix_ms))
-    };
-    let failovers: Vec<(u32, u64)> = events.iter().filter_map(failover).collect();
-    for (from, at) in failovers {
-        let mut next = events.iter_mut().filter(|(node, event)| {
-            *node == from
-                && matches!(event.value, Occurrence::Postgres { .. })
-                && event.unix_ms >= at
-        });
-        // If the outage was seen before, the server starts next.
-        if let Some((_, event)) = next.next()
-            && let Occurrence::Postgres { from: ServerState::Running, .. } = event.value
-            && event.unix_ms < at + SEEN_LATE_MS_MAX
-        {
-            event.unix_ms = at;
-        }
+/// Whether the entry in the log tells what this event does.
+fn is_part_of(it: &Move, node: u32, event: &Event) -> bool {
+    let is_then = it.unix_ms.abs_diff(event.unix_ms) <= it.outage_ms.unwrap_or(0) + MARGIN_MS;
+    match event.value {
+        Occurrence::Primary { .. } => event.unix_ms + MARGIN_MS >= it.unix_ms,
+        Occurrence::Writes { .. } => is_then,
+        Occurrence::Silent { node } => is_then && node == it.from_id,
+        Occurrence::Postgres { from: ServerState::Running, .. } => is_then && node == it.from_id,
+        _ => false,
     }
-    events.sort_by_key(|(_, event)| {
-        (event.unix_ms, matches!(event.value, Occurrence::Primary { .. }))
-    });
 }
 
-struct Teller<'a> {
-    names: &'a BTreeMap<u32, String>,
-    /// The times of requested switchovers and failovers.
-    planned: Vec<RangeInclusive<u64>>,
+#[derive(Default)]
+struct Teller {
+    names: BTreeMap<u32, String>,
     primary: Option<u32>,
     paused: Option<bool>,
     /// Servers that are down, and since when.
@@ -115,7 +81,7 @@ struct Teller<'a> {
     settings: BTreeMap<String, (u64, BTreeSet<u32>)>,
 }
 
-impl Teller<'_> {
+impl Teller {
     fn name(&self, node: u32) -> String {
         self.names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"))
     }
@@ -123,10 +89,10 @@ impl Teller<'_> {
     fn tell(&mut self, node: u32, event: &Event) -> Option<(Mood, String)> {
         let name = self.name(node);
         match event.value {
-            Occurrence::Done { ref result, loses_nothing } => {
+            Occurrence::Done { ref result, loses_nothing, .. } => {
                 done(&name, event, result, loses_nothing)
             }
-            Occurrence::Unacknowledged { ref result } => Some((
+            Occurrence::Unacknowledged { ref result, .. } => Some((
                 Mood::Neutral,
                 format!("{name} had unconfirmed commits; {UNACKNOWLEDGED}: {result}"),
             )),
@@ -139,9 +105,10 @@ impl Teller<'_> {
                 ))
             }
             // Every node records a new primary. The first one counts.
-            Occurrence::Primary { to, .. } => {
-                let from = self.primary.replace(to).filter(|from| *from != to)?;
-                Some(self.new_primary(from, to, event.unix_ms))
+            Occurrence::Primary { from: Some(from), to, .. }
+                if self.primary.replace(to) != Some(to) =>
+            {
+                Some((Mood::Good, format!("{} took over from {}", self.name(to), self.name(from))))
             }
             Occurrence::Failover { paused } if self.paused.replace(paused) != Some(paused) => {
                 Some((Mood::Neutral, format!("automatic failover was {}", event.detail)))
@@ -192,23 +159,6 @@ impl Teller<'_> {
             _ => None,
         }
     }
-
-    fn new_primary(&self, from: u32, to: u32, at: u64) -> (Mood, String) {
-        let (old, new) = (self.name(from), self.name(to));
-        if self.planned.iter().any(|times| times.contains(&at)) {
-            return (Mood::Good, format!("{new} took over from {old}, as requested"));
-        }
-        // An outage that was seen late has no known start.
-        let since =
-            self.down.get(&from).filter(|since| (1..OUTAGE_MS_MAX).contains(&(at - **since)));
-        // The clocks of two nodes allow no finer figure.
-        let after = match since.map(|since| at - since) {
-            None => String::new(),
-            Some(..300) => ", within 0.3 s".to_owned(),
-            Some(ms) => format!(", {:.1} s after it went down", ms as f64 / 1000.0),
-        };
-        (Mood::Good, format!("{new} replaced {old} as the primary{after}"))
-    }
 }
 
 /// Tells a successful action of the node with this name.
@@ -223,7 +173,7 @@ fn done(name: &str, event: &Event, result: &str, loses_nothing: bool) -> Option<
             (Mood::Neutral, format!("{name}: {} ({})", event.name, event.detail))
         }
         "add_node" | "remove_node" | "join" | "set_settings" | "promote_site" | "demote_site"
-        | "detach_site" => (Mood::Neutral, format!("{name}: {}", event.detail)),
+        | "detach_site" | "acknowledge" => (Mood::Neutral, format!("{name}: {}", event.detail)),
         // Others show as changes.
         _ => return None,
     })
@@ -233,6 +183,7 @@ fn done(name: &str, event: &Event, result: &str, loses_nothing: bool) -> Option<
 mod tests {
     use super::*;
     use crate::model::event::{Kind, NO_LOSS};
+    use pgraft::cluster::Cause;
 
     /// As ramd 1.2 has recorded it.
     fn event(unix_ms: u64, kind: Kind, name: &str, detail: &str, outcome: &str) -> Event {
@@ -242,73 +193,73 @@ mod tests {
             .with_value()
     }
 
-    fn told(events: &[(u32, Event)]) -> Vec<String> {
-        let names = [(1, "db1".to_owned()), (2, "db2".to_owned())].into();
-        tell(events.to_vec(), &names).into_iter().map(|moment| moment.text).collect()
-    }
-
-    #[test]
-    fn a_failover_is_told_once_with_its_duration_and_loss() {
+    fn outage() -> Vec<NodeEvent> {
         let change = |at, name: &str, detail: &str| event(at, Kind::Change, name, detail, "");
-        let action = |at, name: &str, outcome: &str| event(at, Kind::Action, name, "why", outcome);
-        let mut events = vec![
-            (1, change(100, "primary", "unknown -> node 1")),
+        let with = |at, value| Event { value, ..change(at, "", "") };
+        vec![
             (2, change(150, "primary", "unknown -> node 1")),
-            (1, change(1000, "postgres", "running -> stopped")),
-            (2, change(1300, "primary", "node 1 -> node 2")),
-            (3, change(1400, "primary", "node 1 -> node 2")),
-            (1, action(2000, "rewind", &format!("ok, from node 2{NO_LOSS}"))),
-            (1, change(2500, "postgres", "stopped -> running")),
-            // Its log is older than the failover.
-            (1, change(1500, "primary", "unknown -> node 1")),
-            (1, change(1600, "primary", "node 1 -> node 2")),
-        ];
+            (1, change(61_000, "postgres", "running -> stopped")),
+            (2, with(61_200, Occurrence::Silent { node: 1 })),
+            (2, change(61_300, "primary", "node 1 -> node 2")),
+            (3, change(61_400, "primary", "node 1 -> node 2")),
+            (2, with(62_000, Occurrence::Writes { text: "no writes".into() })),
+            (1, event(63_000, Kind::Action, "rewind", "", &format!("ok, from node 2{NO_LOSS}"))),
+            (1, change(63_500, "postgres", "stopped -> running")),
+        ]
+    }
+
+    fn told(events: Vec<NodeEvent>, moves: &[Move]) -> Vec<Moment> {
+        tell(events, moves, &[(1, "db1".to_owned()), (2, "db2".to_owned())].into())
+    }
+
+    fn texts(moments: &[Moment]) -> Vec<&str> {
+        moments.iter().map(|it| it.text.as_str()).collect()
+    }
+
+    #[test]
+    fn a_failover_is_one_entry_with_its_cause_its_time_and_its_loss() {
+        let (from, to) = ("db1".into(), "db2".into());
+        let (cause, outage_ms, loss) = (Some(Cause::Crash), Some(300), Loss::Nothing);
+        let it = Move {
+            unix_ms: 61_300,
+            from_id: 1,
+            from,
+            to,
+            cause,
+            outage_ms,
+            loss,
+            ..Move::default()
+        };
+        let moments = told(outage(), &[it]);
         let expected = [
-            "db1 stopped",
-            "db2 replaced db1 as the primary, 0.3 s after it went down",
+            "db2 replaced db1, whose server had crashed; no commits for 0.3 s; no commit was lost",
             "db1 became a standby again by pg_rewind; no commit was lost",
-            "db1 runs again, after 1.5 s",
+            "db1 runs again, after 2.5 s",
         ];
-        assert_eq!(told(&events), expected);
-        events[5].1 = action(2000, "rewind", "ok, from node 2");
-        events.push((1, action(1900, "save_wal", "ok, 3 transactions in t; WAL saved in \"x\"")));
-        let told = told(&events);
-        assert!(told[2].starts_with("db1 had commits that no other server has: 3 transactions"));
-        assert_eq!(told[3], "db1 became a standby again by pg_rewind");
-        events[9].1.value = Occurrence::Unacknowledged { result: "3 transactions".into() };
-        let expected = format!("db1 had unconfirmed commits; {UNACKNOWLEDGED}: 3 transactions");
-        assert_eq!(self::told(&events)[2], expected);
+        assert_eq!(texts(&moments), expected);
+        assert_eq!((&*moments[0].kind, &moments[0].value["cause"]), ("move", &json!("crash")));
+        assert_eq!((&*moments[1].kind, moments[1].node_id), ("rewind", Some(1)));
     }
 
     #[test]
-    fn the_end_of_the_primary_is_told_before_its_replacement() {
-        let change = |at, name: &str, detail: &str| event(at, Kind::Change, name, detail, "");
-        let events = [
-            (1, change(100, "primary", "unknown -> node 1")),
-            (2, change(1000, "primary", "node 1 -> node 2")),
-            (3, change(1010, "primary", "node 1 -> node 2")),
-            (1, change(1900, "postgres", "running -> stopped")),
-            (1, change(2100, "postgres", "stopped -> running")),
-            (1, change(2200, "postgres", "running -> stopped")),
-        ];
+    fn a_failover_that_the_log_does_not_have_is_told_from_the_events() {
+        let expected =
+            ["db1 stopped", "db1 does not answer", "db2 took over from db1", "no writes"];
+        assert_eq!(texts(&told(outage(), &[]))[..4], expected);
+    }
+
+    #[test]
+    fn saved_commits_and_failures_are_told() {
+        let action = |name: &str, outcome: &str| (1, event(1, Kind::Action, name, "why", outcome));
+        let mut waiting = action("save_wal", "");
+        waiting.1.value = Occurrence::Unacknowledged { result: "3".into(), transactions: 3 };
+        let events =
+            vec![action("save_wal", "ok, 3 transactions"), waiting, action("start", "no space")];
         let expected = [
-            "db1 stopped",
-            "db2 replaced db1 as the primary",
-            "db1 runs again, after 1.1 s",
-            "db1 stopped",
+            "db1 had commits that no other server has: 3 transactions",
+            &format!("db1 had unconfirmed commits; {UNACKNOWLEDGED}: 3"),
+            "db1: start failed: no space",
         ];
-        assert_eq!(told(&events), expected);
-    }
-
-    #[test]
-    fn a_requested_switchover_is_not_an_outage() {
-        let events = [
-            (1, event(100, Kind::Change, "primary", "unknown -> node 1", "")),
-            (3, event(980, Kind::Change, "primary", "node 1 -> node 2", "")),
-            (3, event(1000, Kind::Action, "switchover", "move it", "ok")),
-            (1, event(1100, Kind::Action, "start", "the server is down", "no space left")),
-        ];
-        let expected = ["db2 took over from db1, as requested", "db1: start failed: no space left"];
-        assert_eq!(told(&events), expected);
+        assert_eq!(texts(&told(events, &[])), expected);
     }
 }

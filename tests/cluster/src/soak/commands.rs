@@ -61,6 +61,7 @@ pub static COMMANDS: &[Command] = &[
     line("config show", Reads, ""),
     line("config show --node NODE", Reads, ""),
     line("site status", Reads, ""),
+    line("history --since 1h", Reads, ""),
     // Without the option, it would write to /etc.
     line("init --data-directory DATA --dry-run", Reads, ""),
     line("switchover", Moves, ""),
@@ -74,6 +75,7 @@ pub static COMMANDS: &[Command] = &[
     line("pause", Shows("PAUSED"), "resume --force"),
     line("pause --for 3s", Any, "resume --force"),
     line("resume", Shows("automatic failover on"), ""),
+    line("acknowledge", Any, ""),
     line("stop NODE", Stops, ""),
     line("stop --all", Any, "start --all"),
     line("start NODE", Starts, ""),

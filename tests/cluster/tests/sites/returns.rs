@@ -170,7 +170,7 @@ fn doctor_names_the_delayed_standby_that_keeps_the_writes_from_moving_back() {
         west.write(2)?;
         (1..=2).try_for_each(|id| await_value(east.cluster.node(id), ROWS, "1 2"))?;
         let node = east.cluster.node(1);
-        node.await_output(&["doctor"], "node 3 has not followed the other site yet")?;
+        node.await_output(&["doctor"], "node3 has not followed the other site yet")?;
         node.change(&["reinit", "3", "--yes"])?;
         node.await_output(&["site", "promote", "--dry-run"], "without data loss")
     });

@@ -47,7 +47,15 @@ pub fn start(daemon: &Daemon, monitor: &Monitor) -> Result<()> {
             match &other {
                 Ok(other) => link.other_role = Some(other.site.role),
                 Err(Error::NoOtherSite) => {}
-                Err(error) => link.error = error.to_string(),
+                Err(error) => {
+                    let failure = if let Error::Query { error, .. } = &error {
+                        Some(error.failure())
+                    } else {
+                        None
+                    };
+                    (link.error, link.is_refused) =
+                        (error.to_string(), failure.is_some_and(|it| it.is_refusal()));
+                }
             }
             if let Ok(page) = &snapshot.page {
                 let mut other = other.ok().filter(|other| other.leads);

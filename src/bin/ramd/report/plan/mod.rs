@@ -4,13 +4,15 @@
 pub mod losses;
 mod primary;
 mod removal;
+pub mod review;
 
 pub use primary::runs_as_standby;
 
 use pgraft::cluster::settings::is_setting;
-use pgraft::cluster::{Address, AdminRequest, PgRole, Recovery, RoleChange, SettingChanges};
+use pgraft::cluster::{
+    Address, AdminRequest, Amendment, PgRole, Recovery, RoleChange, SettingChanges,
+};
 use pgraft::raft::NodeId;
-use pgraft::repair::UNSAVED;
 use pgraft::repair::policy::ServerState;
 use pgraft::repair::site::SiteChange;
 use pgraft::shmem::MemberView;
@@ -21,17 +23,16 @@ use super::status::Status;
 use crate::base::clock::iso8601;
 use crate::model::answer::ApiError;
 use crate::model::change::{Change, Command, NodeName, Whole};
-use crate::model::member::RoleValues;
+use crate::model::finding::Finding;
+use crate::model::member::{RoleValues, Trouble};
+use crate::model::problem::found;
 use crate::model::state::Scheduled;
-use crate::observe::page::Page;
+use crate::observe::page::{Page, name_or_id};
 use crate::observe::sql::literal;
 
 /// No database cluster has had so many failovers.
 const TIMELINE_MAX: u64 = 100_000;
-const NO_LOSS: &str = " without data loss";
 const PAUSE: &str = "pause automatic failover on all nodes";
-const IS_MEMBER: &str = "; WARNING: it is a member already, and stays absent if it has lost \
-                         raft_data_dir: see docs/operations/lost.md";
 
 /// Where a change is executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,8 +76,14 @@ pub struct RecoveryPart {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     pub text: String,
-    /// The end of the text, which may change after a user has confirmed it.
-    pub remark: String,
+    /// Whether a new primary gets all commits.
+    pub is_lossless: bool,
+    /// What a user confirms together with the text.
+    pub warnings: Vec<Finding>,
+    /// What may change after a user has confirmed the plan.
+    pub remarks: Vec<Finding>,
+    /// Whether it destroys slots, which the next primary may be about to copy.
+    pub awaits_slots: bool,
     /// What the change destroys. Unless this is empty, the request needs `force`.
     pub destroys: Vec<String>,
     pub executor: Executor,
@@ -93,8 +100,11 @@ pub struct Plan {
 impl Plan {
     fn new(text: impl Into<String>, executor: Executor) -> Plan {
         Plan {
-            remark: String::new(),
             text: text.into(),
+            is_lossless: false,
+            warnings: Vec::new(),
+            remarks: Vec::new(),
+            awaits_slots: false,
             destroys: Vec::new(),
             executor,
             candidate: None,
@@ -105,17 +115,38 @@ impl Plan {
     }
 
     /// The same plan with these [`losses`].
-    pub fn destroying(mut self, destroys: Vec<String>) -> Plan {
-        if !destroys.is_empty() {
-            self.text = self.text.replace(NO_LOSS, "");
-            self.text += &format!("; WARNING: this destroys {}", destroys.join(", and "));
-        }
+    fn destroying(self, destroys: Vec<String>) -> Plan {
         Plan { destroys, ..self }
+    }
+
+    fn confirmed_warnings(&self) -> impl Iterator<Item = Finding> {
+        let losses = Some(self.destroys.join(", and ")).filter(|losses| !losses.is_empty());
+        self.warnings.iter().cloned().chain(losses.map(found::Destroys))
+    }
+
+    /// All warnings and notes.
+    pub fn findings(&self) -> Vec<Finding> {
+        self.confirmed_warnings().chain(self.remarks.iter().cloned()).collect()
+    }
+
+    /// Completes "this would", without the remarks.
+    pub fn summary(&self) -> String {
+        let mut text = self.text.clone();
+        text.extend((self.is_lossless && self.destroys.is_empty()).then_some(" without data loss"));
+        if let Executor::Schedule(planned) = &self.executor {
+            text += &format!(" at {}", iso8601(planned.unix_ms));
+        }
+        text + &String::from_iter(self.confirmed_warnings().map(|it| it.clause()))
+    }
+
+    /// The same with them.
+    pub fn would(&self) -> String {
+        self.summary() + &String::from_iter(self.remarks.iter().map(Finding::clause))
     }
 
     /// Identifies what a user has read and confirmed.
     pub fn id(&self) -> String {
-        let mut text = self.text.clone();
+        let mut text = self.summary();
         // A standby site may replay more WAL meanwhile, which changes the positions and times.
         if matches!(self.executor, Executor::Site(..)) {
             text.retain(|c| !matches!(c, '0'..='9' | 'A'..='F'));
@@ -128,7 +159,7 @@ impl Plan {
         if id.is_none_or(|id| id == self.id()) {
             return Ok(());
         }
-        let message = format!("the situation has changed: now this would {}", self.text);
+        let message = format!("the situation has changed: now this would {}", self.summary());
         Err(ApiError::new(412, "plan_changed", message)
             .hint("Nothing was changed. To do that, repeat the command."))
     }
@@ -137,9 +168,8 @@ impl Plan {
     fn at(self, unix_ms: Option<Whole>, candidate: Option<String>) -> Plan {
         let Some(Whole(unix_ms)) = unix_ms else { return self };
         let name = "switchover".to_owned();
-        let change = Scheduled { name, unix_ms, leader: self.replaces, candidate };
-        let text = format!("{} at {}", self.text, iso8601(unix_ms));
-        Plan { text, executor: Executor::Schedule(change), ..self }
+        let change = Scheduled { name, unix_ms, leader: self.replaces, candidate, planner: None };
+        Plan { executor: Executor::Schedule(change), ..self }
     }
 }
 
@@ -188,12 +218,12 @@ impl Change {
                 Ok(plan.destroying(kept_by_pause(status, page)))
             }
             Change::Cancel {} => {
-                let text =
-                    format!("cancel the switchover planned on node {}", status.snapshot.node_id);
+                let text = format!("cancel the switchover planned on {}", own_name(status));
                 Ok(Plan::new(text, Executor::Cancel))
             }
+            Change::Acknowledge {} => acknowledge(status),
             Change::CancelCopy {} => {
-                let text = format!("cancel the copy for node {}", status.snapshot.node_id);
+                let text = format!("cancel the copy for {}", own_name(status));
                 Ok(Plan::new(text, Executor::CancelCopy))
             }
             Change::AddNode { id: Whole(id), address } => {
@@ -203,10 +233,10 @@ impl Change {
                 let raft_address = raft_address.ok_or_else(|| ApiError::malformed(problem))?;
                 let member = usable_page(status)?.member(*id as u32);
                 let is_absent = member.is_some_and(|it| it.reachable == Some(false));
-                let remark = if is_absent { IS_MEMBER } else { "" }.to_owned();
+                let remarks = Vec::from_iter(is_absent.then(found::MemberAlready));
                 let text = format!("add node {id} at {raft_address} to the cluster");
                 let add = format!("SELECT pgraft_add_node('{raft_address}', {id})");
-                Ok(Plan { remark, ..Plan::new(text, sql(&add)) })
+                Ok(Plan { remarks, ..Plan::new(text, sql(&add)) })
             }
             Change::RemoveNode { node: NodeName(node), force } => remove(status, node, *force),
             Change::Recover {
@@ -268,6 +298,19 @@ impl Change {
     }
 }
 
+fn acknowledge(status: &Status) -> Result<Plan, ApiError> {
+    let page = status.page.as_ref().ok().or(status.stand_in.as_ref());
+    page.filter(|page| page.has_quorum).ok_or_else(no_quorum)?;
+    let open = Vec::from_iter(status.snapshot.moves.iter().filter(|it| it.needs_attention()));
+    let Some(last) = open.last() else {
+        return Err(ApiError::new(409, "refused", "there is no loss to acknowledge"));
+    };
+    let losses = open.iter().map(|it| format!("{} ({})", iso8601(it.unix_ms), it.losses()));
+    let text = format!("acknowledge the loss at {}", Vec::from_iter(losses).join(", and at "));
+    let request = AdminRequest::Amend { epoch: last.epoch, amendment: Amendment::Acknowledgement };
+    Ok(Plan::new(text, Executor::Node(request)))
+}
+
 fn no_quorum() -> ApiError {
     ApiError::new(409, "no_quorum", "this node cannot reach a majority")
 }
@@ -318,7 +361,9 @@ fn recover(
     if status.page.as_ref().is_ok_and(|page| page.is_member() && page.has_quorum) {
         return Err(ApiError::new(409, "refused", "a majority of the nodes answers"));
     }
-    let text = format!("recover the cluster with the WAL of node {}", primary.0);
+    let known = status.snapshot.known_members.iter().find(|it| u64::from(it.id) == primary.0);
+    let name = name_or_id(known.map_or("", |it| &it.name), id(primary)?.get());
+    let text = format!("recover the cluster with the WAL of {name}");
     let part = RecoveryPart { founder: id(founder)?.get(), recovery, from_archive };
     Ok(Plan::new(text, Executor::Recover(part)))
 }
@@ -419,13 +464,13 @@ fn check_running(status: &Status) -> Result<(), ApiError> {
 }
 
 fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiError> {
-    let own = status.snapshot.node_id;
+    let (own, name) = (status.snapshot.node_id, own_name(status));
     if node.parse() != Ok(own) && node != status.snapshot.node_name {
         // An unknown node is another error than another node.
         if let Ok(page) = &status.page {
             find_member(page, node)?;
         }
-        let message = format!("this ramd controls only the server of node {own}");
+        let message = format!("this ramd controls only the server of {name}");
         return Err(ApiError::new(409, "another_node", message)
             .hint("Send the request to the ramd of that node."));
     }
@@ -442,24 +487,23 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
         Command::Stop | Command::Reload => check_running(status)?,
         Command::Reinit => {
             if let Some(page) = status.page.as_ref().ok().filter(|page| page.primary_id == own) {
-                let message = format!("node {own} is {}", leading_role(page));
+                let message = format!("{name} is {}", leading_role(page));
                 return Err(ApiError::new(409, "is_primary", message)
                     .hint("Move its role to another node first."));
             }
-            let mut text = format!("replace the data of node {own} by a new copy of the primary");
+            let mut text = format!("replace the data of {name} by a new copy of the primary");
             if status.snapshot.orders.stopped {
                 text += ", and start its server";
             }
             let standing = status.page.as_ref().ok().and_then(|page| page.standing(own));
-            if standing.is_some_and(|it| it.is_delayed) {
-                text += "; WARNING: the copy has all commits, also those that its delay holds back";
-            }
+            let warnings =
+                Vec::from_iter(standing.filter(|it| it.is_delayed).map(|_| found::CopyEndsDelay()));
             // Without a pause, ramd would remove the WAL of a standby by itself.
             let paused = status.page.as_ref().ok().filter(|page| page.paused);
             let kept = paused.and_then(|page| losses::of_standby(page, page.member(own)?));
-            let unsaved = (status.activity.last_error.starts_with(UNSAVED))
-                .then(|| format!("the commits of node {own} that ramd could not save"));
-            let plan = Plan::new(text, Executor::Reconciler(command));
+            let unsaved = (status.activity.trouble == Some(Trouble::UnsavedCommits))
+                .then(|| format!("the commits of {name} that ramd could not save"));
+            let plan = Plan { warnings, ..Plan::new(text, Executor::Reconciler(command)) };
             return Ok(plan.destroying(Vec::from_iter(unsaved.or(kept))));
         }
         _ => {}
@@ -475,7 +519,7 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
         true => "; it remains the primary",
         false => "; a standby takes over if possible",
     };
-    let text = format!("{} the server of node {own}{consequence}", command.name());
+    let text = format!("{} the server of {name}{consequence}", command.name());
     Ok(Plan::new(text, Executor::Reconciler(command)))
 }
 
@@ -483,15 +527,21 @@ fn server(status: &Status, command: Command, node: &str) -> Result<Plan, ApiErro
 pub fn find_member<'a>(page: &'a Page, node: &str) -> Result<&'a MemberView, ApiError> {
     let by_id = node.parse().ok().and_then(|id| page.member(id));
     by_id.or_else(|| page.members.iter().find(|member| member.name == node)).ok_or_else(|| {
-        let names: Vec<String> = page.members.iter().map(name).collect();
+        let names =
+            Vec::from_iter(page.members.iter().map(|it| format!("{} (id {})", name(it), it.id)));
         let message = format!("there is no member \"{}\"", shortened(node));
         ApiError::new(412, "no_such_member", message)
             .hint(&format!("Members: {}.", names.join(", ")))
     })
 }
 
+/// As `pgraftctl status` has it.
 fn name(member: &MemberView) -> String {
-    format!("node {} ({})", member.id, member.name)
+    name_or_id(&member.name, member.id)
+}
+
+fn own_name(status: &Status) -> String {
+    name_or_id(&status.snapshot.node_name, status.snapshot.node_id)
 }
 
 fn shortened(text: &str) -> String {
@@ -601,7 +651,7 @@ mod tests {
         let reinit = Change::Server { command: Command::Reinit, node: "2".into() };
         let changes = [Change::Resume {}, Change::Pause { duration_ms: Some(Whole(1)) }, reinit];
         for (paused, expected) in
-            [(false, None), (true, Some("the WAL of node 2 (node2) that the primary lacks"))]
+            [(false, None), (true, Some("the WAL of node2 that the primary lacks"))]
         {
             page_of(&mut status).view.paused = paused;
             for change in &changes {
@@ -616,7 +666,7 @@ mod tests {
         let plan = switchover(None, None).plan(&primary()).unwrap();
         assert_eq!(plan.clone().destroying(Vec::new()), plan);
         let lossy = plan.clone().destroying(vec!["logical slot cdc".into()]);
-        assert!(lossy.text.ends_with("(node2); WARNING: this destroys logical slot cdc"));
+        assert!(lossy.would().ends_with("to node2; WARNING: this destroys logical slot cdc"));
         assert_ne!(lossy.id(), plan.id());
     }
 
@@ -703,29 +753,25 @@ mod tests {
         let mut status = standby();
         page_of(&mut status).view.members[0].reachable = Some(false);
         let text = |status: &Status| {
-            Change::Failover { candidate: Some(NodeName("3".into())) }.plan(status).unwrap().text
+            Change::Failover { candidate: Some(NodeName("3".into())) }.plan(status).unwrap().would()
         };
         assert!(text(&status).ends_with("the loss is unknown"));
         change_snapshot(&mut status, |snapshot| snapshot.primary_wal = (1, 0x500_0064));
         assert!(text(&status).ends_with("100 bytes of WAL are lost"), "{}", text(&status));
         page_of(&mut status).view.members[1].wal_lsn = 0x500_0060;
-        assert!(
-            text(&status).ends_with("fetch 96 of them from node 2 (node2)"),
-            "{}",
-            text(&status)
-        );
+        assert!(text(&status).ends_with("fetch 96 of them from node2"), "{}", text(&status));
         change_snapshot(&mut status, |snapshot| snapshot.synchronous = true);
         assert!(text(&status).contains("refused if it cannot fetch"), "{}", text(&status));
         let delayed = Standing { id: 3, is_delayed: true, ..Standing::default() };
         page_of(&mut status).view.standings = vec![delayed];
-        assert!(text(&status).contains("refused if node 2 (node2) can be"), "{}", text(&status));
+        assert!(text(&status).contains("refused if node2 can be"), "{}", text(&status));
         // Node 3 has more WAL than the primary, but on a timeline that was given up.
         let view = &mut page_of(&mut status).view;
         view.standings = (1..=3).map(|id| Standing { id, ..Standing::default() }).collect();
         (view.members[2].wal_lsn, view.branch_lsns) = (0x600_0000, vec![0, 0, 0x500_0060]);
         let loss = "at least 4 bytes of WAL are lost; commits that an earlier failover";
         assert!(text(&status).contains(loss), "{}", text(&status));
-        assert!(text(&status).contains("refused if node 2 (node2) can be"), "{}", text(&status));
+        assert!(text(&status).contains("refused if node2 can be"), "{}", text(&status));
         page_of(&mut status).view.members[0].reachable = Some(true);
         let refusal = switchover(None, Some("3")).plan(&status).unwrap_err().message;
         assert!(refusal.ends_with("not in the primary's history"), "{refusal}");
@@ -740,8 +786,8 @@ mod tests {
         members[2].pg_role = Some(PgRole::Primary);
         change_snapshot(&mut status, |snapshot| snapshot.server.state = ServerState::Stopped);
         for candidate in [None, Some(NodeName("3".into()))] {
-            let text = Change::Failover { candidate }.plan(&status).unwrap().text;
-            let end = format!("by node 3 (node3); {RETURN_LOSS}; WARNING: node 2 (node2) may have");
+            let text = Change::Failover { candidate }.plan(&status).unwrap().would();
+            let end = format!("by node3; {RETURN_LOSS}; WARNING: node2 may have");
             assert!(text.contains(&end), "{text}");
         }
     }
@@ -754,7 +800,7 @@ mod tests {
             at_unix_ms: Some(Whole(0)),
         };
         let plan = change.plan(&primary()).unwrap();
-        assert!(plan.text.ends_with("without data loss at 1970-01-01T00:00:00.000Z"));
+        assert!(plan.would().ends_with("without data loss at 1970-01-01T00:00:00.000Z"));
         let Executor::Schedule(planned) = plan.executor else { panic!("{:?}", plan.executor) };
         assert_eq!(planned.leader, Some(1), "another primary at that time is not replaced");
     }
@@ -762,8 +808,8 @@ mod tests {
     #[test]
     fn the_primary_is_removed_only_by_force() {
         let remove = |force| Change::RemoveNode { node: NodeName("1".into()), force };
-        assert_eq!(remove(false).plan(&primary()).unwrap_err().message, "node 1 is the primary");
-        assert!(remove(true).plan(&primary()).unwrap().text.ends_with("it is the primary"));
+        assert_eq!(remove(false).plan(&primary()).unwrap_err().message, "node1 is the primary");
+        assert!(remove(true).plan(&primary()).unwrap().would().ends_with("it is the primary"));
     }
 
     #[test]
@@ -773,7 +819,9 @@ mod tests {
         assert!(remove(false).plan(&status).is_ok());
         page_of(&mut status).view.members[0].reachable = Some(false);
         assert!(remove(false).plan(&status).unwrap_err().message.contains("the last commits"));
-        assert!(remove(true).plan(&status).unwrap().text.contains("WARNING: it may be the only"));
+        assert!(
+            remove(true).plan(&status).unwrap().would().contains("WARNING: it may be the only")
+        );
         // Commits wait for another standby.
         change_snapshot(&mut status, |snapshot| snapshot.synchronous = true);
         page_of(&mut status).view.standings = vec![Standing { id: 3, ..Standing::default() }];

@@ -6,20 +6,19 @@ use pgraft::raft::NodeId;
 use pgraft::shmem::{MemberView, RaftRole};
 
 use super::{
-    Executor, NO_LOSS, Plan, find_member, leading_role, name, no_quorum, page_without_login,
-    usable_page,
+    Executor, Plan, find_member, leading_role, name, no_quorum, page_without_login, usable_page,
 };
 use crate::model::answer::ApiError;
 use crate::model::cluster::Cluster;
+use crate::model::finding::Finding;
 use crate::model::member::Member;
+use crate::model::problem::found;
 use crate::observe::page::Page;
 use crate::report::status::Status;
 use crate::report::successor::{
     ON_REQUEST, Obstacle, QUORUM_LOSS, RETURN_LOSS, best, is_former_primary, lacks_only_logins,
     obstacle,
 };
-
-const NO_STANDBY: &str = "this is refused if no server can be promoted";
 
 pub(super) fn switchover(
     status: &Status,
@@ -77,9 +76,14 @@ pub fn runs_as_standby(page: &Page, primary: &MemberView) -> bool {
 fn transfer(page: &Page, primary: &MemberView, candidate: &MemberView) -> Plan {
     let (from, to) = (name(primary), name(candidate));
     let role = leading_role(page);
-    let text = format!("move {role} from {from} to {to}{NO_LOSS}");
+    let text = format!("move {role} from {from} to {to}");
     let sql = Executor::LocalServer(format!("SELECT pgraft_transfer_leadership({})", candidate.id));
-    Plan { candidate: Some(candidate.id), replaces: Some(primary.id), ..Plan::new(text, sql) }
+    Plan {
+        candidate: Some(candidate.id),
+        replaces: Some(primary.id),
+        is_lossless: true,
+        ..Plan::new(text, sql)
+    }
 }
 
 pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan, ApiError> {
@@ -92,6 +96,11 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
     // A former primary that is not rewound yet may be the only server that is left.
     let returns = |member: &&MemberView| {
         is_lost && best.is_none() && is_former_primary(&Member::new(status, page, member))
+    };
+    let silent = || {
+        let others =
+            page.members.iter().filter(|it| it.id != primary.id && !page.is_witness(it.id));
+        Vec::from_iter(others.filter(|it| it.wal_lsn == 0).map(|it| found::MayHaveMore(name(it))))
     };
     let replace = |next: &MemberView| {
         let loss = expected_loss(status, page, primary, next);
@@ -111,25 +120,32 @@ pub(super) fn failover(status: &Status, candidate: Option<&str>) -> Result<Plan,
         if let Some(node) = locked.and(NodeId::new(candidate.id.into())) {
             plan.executor = Executor::Node(AdminRequest::TransferLeadership { node });
         }
-        let warning = best.and_then(|best| possible_refusal(status, page, candidate, best));
-        let warning = warning.unwrap_or_default();
+        let refusal = best.and_then(|best| possible_refusal(status, page, candidate, best));
+        let warnings = silent().into_iter().chain(refusal).collect();
         return match is_lost {
-            true => Ok(Plan { text: replace(candidate) + &warning, ..plan }),
+            true => Ok(Plan { text: replace(candidate), warnings, is_lossless: false, ..plan }),
             false => check_standby(status, page, candidate).map(|()| plan),
         };
     }
     let by_best = format!("replace {} by the best standby", name(primary));
-    let text = match (best, page.members.iter().find(returns)) {
-        _ if !is_lost => format!("{by_best}{NO_LOSS}"),
-        (Some(best), _) => format!("{by_best}; {}", expected_loss(status, page, primary, best)),
+    let (text, warnings) = match (best, page.members.iter().find(returns)) {
+        _ if !is_lost => (by_best, Vec::new()),
+        (Some(best), _) => {
+            (format!("{by_best}; {}", expected_loss(status, page, primary, best)), silent())
+        }
         // If the server that the log names still runs, the leader may promote that one again.
-        (None, Some(former)) if !Member::new(status, page, primary).is_up() => replace(former),
-        (None, _) => format!("{by_best}; the loss is unknown; WARNING: {NO_STANDBY}"),
+        (None, Some(former)) if !Member::new(status, page, primary).is_up() => {
+            (replace(former), silent())
+        }
+        (None, _) => {
+            (by_best + "; the loss is unknown", vec![found::RefusedIf("no server can be promoted")])
+        }
     };
     // On another node than the leader, the function would only elect a leader.
     let sql = "SELECT pgraft_force_election() FROM pgraft_status() WHERE raft_role = 'leader'";
     let executor = Executor::LeaderServer(sql.to_owned());
-    Ok(Plan { replaces: Some(primary.id), ..Plan::new(text, executor) })
+    let plan = Plan::new(text, executor);
+    Ok(Plan { replaces: Some(primary.id), warnings, is_lossless: !is_lost, ..plan })
 }
 
 /// Warns that the leader may refuse to prefer `candidate` to `best`. Only the leader knows for
@@ -139,7 +155,7 @@ fn possible_refusal(
     page: &Page,
     candidate: &MemberView,
     best: &MemberView,
-) -> Option<String> {
+) -> Option<Finding> {
     let [member, other] = [candidate, best].map(|it| Member::new(status, page, it));
     let condition = if member.id != other.id && (member.held_back || member.has_diverged()) {
         format!("{} can be promoted instead", name(best))
@@ -148,7 +164,7 @@ fn possible_refusal(
     } else {
         return None;
     };
-    Some(format!("; WARNING: this is refused if {condition}"))
+    Some(found::RefusedIf(condition))
 }
 
 /// What is lost if the standby replaces a primary that does not respond.
@@ -193,10 +209,7 @@ fn expected_loss(
     } else if member.has_diverged() {
         loss += "; commits that an earlier failover has given up may return";
     }
-    let warning = |other: &&MemberView| {
-        format!("; WARNING: {} may have more, so start it first if you can", name(other))
-    };
-    loss + &silent.iter().map(warning).collect::<String>()
+    loss
 }
 
 fn find_primary(page: &Page) -> Result<&MemberView, ApiError> {
@@ -211,7 +224,7 @@ fn find_primary(page: &Page) -> Result<&MemberView, ApiError> {
 
 /// The primary that the log names. If it was removed from the cluster, it counts as lost.
 fn named_primary(page: &Page) -> Result<MemberView, ApiError> {
-    let (id, name) = (page.primary_id, "removed".to_owned());
+    let (id, name) = (page.primary_id, format!("node {} (removed)", page.primary_id));
     match page.has_quorum && id != 0 && page.member(id).is_none() {
         true => Ok(MemberView { id, name, reachable: Some(false), ..MemberView::default() }),
         false => find_primary(page).cloned(),

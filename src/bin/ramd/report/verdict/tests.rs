@@ -1,11 +1,14 @@
 //! The first line of `status` and its advice, for sample clusters.
 
 use pgraft::repair::policy::ServerState;
+use pgraft::shmem::NodeState;
 
 use super::*;
 use crate::model::member::Role;
-use crate::model::named_standbys::NamedStandbys;
+use crate::model::reporter::Help;
 use crate::model::reporter::Reporter;
+use crate::report::samples::{healthy, refuse};
+use crate::report::successor::{QUORUM_LOSS, RETURN_LOSS};
 
 /// Three nodes; node 1 is the primary and leads.
 fn cluster(states: [State; 3]) -> Cluster {
@@ -46,24 +49,6 @@ fn the_node_that_accepts_writes_is_named() {
     healthy.members[0].accepts_writes = Some(true);
     healthy.primary_id = Some(2);
     assert_eq!(Verdict::of(&healthy, &Pgraft::default()).node_id, Some(2), "node 1 said it before");
-}
-
-#[test]
-fn a_primary_whose_sessions_are_read_only_by_default_says_so() {
-    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
-    cluster.members[0].is_read_only = true;
-    let (writes, text, _) = verdict(&cluster, "");
-    assert!(writes == Writes::Ok && text.contains("default_transaction_read_only"), "{text}");
-}
-
-#[test]
-fn writes_are_unknown_if_the_ramd_of_the_primary_is_silent_and_no_standby_may_confirm() {
-    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
-    (cluster.is_strict, cluster.standbys_needed) = (true, Some(1));
-    cluster.members[2].roles.apply_delay_ms = Some(1000);
-    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
-    cluster.members[1].roles.replicate_from = Some("db3".to_owned());
-    assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
 }
 
 #[test]
@@ -118,17 +103,6 @@ fn a_node_without_the_log_cannot_rule_out_a_majority_of_a_silent_server_and_a_wi
 }
 
 #[test]
-fn full_disks_are_reported() {
-    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
-    (cluster.members[0].has_full_disk, cluster.members[2].has_full_state_disk) = (true, true);
-    let (writes, text, _) = verdict(&cluster, "");
-    assert!(writes == Writes::Ok && text.contains("its disk is full"), "{text}");
-    let found = findings::of(&cluster, &[]);
-    assert!(found[0].problem.contains("the data directory of db1 is full"), "{found:?}");
-    assert!(found[1].problem.contains("ramd_state_directory of db3 is full"), "{found:?}");
-}
-
-#[test]
 fn a_server_that_is_named_but_not_promoted_is_not_said_to_write() {
     let mut cluster = cluster([State::Running; 3]);
     cluster.members[0].is_promoted = false;
@@ -136,26 +110,15 @@ fn a_server_that_is_named_but_not_promoted_is_not_said_to_write() {
 }
 
 #[test]
-fn the_start_of_a_standby_is_advised_while_another_one_is_copied() {
-    let mut cluster = cluster([State::Running, State::Stopped, State::Stopped]);
-    cluster.members[1].repair = Some("being copied".into());
-    cluster.lacks_named_standbys = true;
-    assert_eq!(verdict(&cluster, "").2, "pgraftctl start db3");
-    (cluster.lacks_standbys, cluster.standbys_needed) = (true, Some(1));
-    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
-    assert_eq!(verdict(&cluster, "").2, "pgraftctl start db3");
-}
-
-#[test]
 fn servers_that_run_without_consensus_are_told_how_to_regain_a_majority() {
     for (servers, error, writes, command) in [
-        (1, PageError::NotStarted, Writes::Unknown, "pgraft_start()"),
-        (2, PageError::NotStarted, Writes::None, "pgraft_start()"),
-        (2, PageError::NotInitialized, Writes::None, "pgraftctl recover"),
+        (1, Trouble::NotStarted, Writes::Unknown, "pgraft_start()"),
+        (2, Trouble::NotStarted, Writes::None, "pgraft_start()"),
+        (2, Trouble::NoLog, Writes::None, "pgraftctl recover"),
     ] {
         let mut cluster = Cluster { term: None, has_quorum: false, ..cluster([State::Running; 3]) };
         cluster.members.truncate(servers);
-        cluster.members[servers - 1].reason = format!("{NO_CONSENSUS}: {error}");
+        cluster.members[servers - 1].trouble = Some(error);
         let found = verdict(&cluster, "");
         assert!(found.0 == writes && found.2.contains(command), "{found:?}");
     }
@@ -179,7 +142,7 @@ fn the_advice_keeps_the_commits_of_a_primary_that_has_lost_its_log() {
         (cluster.primary_location, cluster.members[1].wal_end) = (Some(100), Some(100));
         let primary = &mut cluster.members[0];
         (primary.is_promoted, primary.wal_end) = (false, Some(200));
-        primary.reason = format!("{NO_CONSENSUS}: {}", PageError::NotInitialized);
+        (primary.trouble, primary.reason) = (Some(Trouble::NoLog), "raft_data_dir is empty".into());
         change(&mut cluster.members[1]);
         // The leader gives no reason while no standby runs.
         let is_down = cluster.members[1].state == State::Stopped;
@@ -233,41 +196,6 @@ fn a_server_that_is_being_shut_down_is_restarted_before_a_failover() {
 }
 
 #[test]
-fn a_standby_that_cannot_connect_is_named_before_a_lost_one() {
-    let mut cluster = cluster([State::Running, State::Unreachable, State::Running]);
-    (cluster.members[0].accepts_writes, cluster.members[0].awaited_lsn) = (Some(true), Some(1));
-    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
-    cluster.members[2].reason = NO_WAL.to_owned();
-    assert_eq!(verdict(&cluster, "").2, "pgraftctl logs db3  # and pgraftctl doctor");
-    cluster.members[2].confirms_commits = Some(false);
-    cluster.members[2].roles.synchronous = Some(false);
-    assert!(verdict(&cluster, "").1.contains("the roles of db3"));
-}
-
-#[test]
-fn a_standby_that_is_cut_off_only_from_raft_may_confirm_commits() {
-    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
-    cluster.members[1].confirms_commits = Some(true);
-    let pgraft = Pgraft { server_problems: vec![STUCK.to_owned()], ..Pgraft::default() };
-    cluster.members[0].accepts_writes = Some(true);
-    assert_eq!(Verdict::of(&cluster, &pgraft).command, findings::DOCTOR);
-    for (reachable, awaited_lsn, writes) in
-        [(true, None, Writes::None), (false, None, Writes::Ok), (false, Some(1), Writes::None)]
-    {
-        cluster.members[0].awaited_lsn = awaited_lsn;
-        cluster.members[1].reachable = Some(reachable);
-        assert_eq!(Verdict::of(&cluster, &pgraft).writes, writes);
-    }
-}
-
-#[test]
-fn a_primary_that_answers_no_query_is_not_said_to_write() {
-    let mut cluster = cluster([State::Hung, State::Running, State::Running]);
-    cluster.members[0].accepts_writes = Some(true);
-    assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
-}
-
-#[test]
 fn the_command_fits_the_reason() {
     let mut dead = cluster([State::Stopped, State::Streaming, State::Streaming]);
     let (writes, text, command) = verdict(&dead, "");
@@ -289,9 +217,9 @@ fn the_command_fits_the_reason() {
 
 #[test]
 fn a_standby_that_has_lost_confirmed_wal_is_not_advised() {
-    let lost = cluster([State::Unreachable, State::Running, State::Running]);
-    let why = format!("no primary (node 2: {LACKS_CONFIRMED_WAL}, node 3: can be promoted)");
-    assert_eq!(verdict(&lost, &why).2, "pgraftctl failover --to db3");
+    let mut lost = cluster([State::Unreachable, State::Running, State::Running]);
+    lost.members[1].lacks_confirmed_wal = true;
+    assert_eq!(verdict(&lost, "why").2, "pgraftctl failover --to db3");
 }
 
 #[test]
@@ -347,7 +275,7 @@ fn a_way_out_is_advised_after_the_removal_of_the_primary() {
 #[test]
 fn a_switchover_is_advised_if_the_disk_of_the_primary_has_failed() {
     let mut cluster = cluster([State::Running, State::Stopped, State::Streaming]);
-    cluster.members[0].impairment = Some(Impairment::DiskFailed.name().to_owned());
+    cluster.members[0].impairment = Some(Impairment::DiskFailed);
     assert_eq!(verdict(&cluster, "").2, "pgraftctl switchover --to db3");
 }
 
@@ -357,7 +285,7 @@ fn a_primary_that_cannot_write_wal_accepts_no_writes() {
     assert_eq!(Verdict::of(&cluster, &Pgraft::default()).writes, Writes::Ok);
     let mut own = Reporter::default();
     (own.pgraft.known, own.pgraft.state) = (true, Some(NodeState::Member));
-    own.pgraft.impairment = Some(Impairment::WalStalled.name().to_owned());
+    own.pgraft.impairment = Some(Impairment::WalStalled);
     // Waiting sessions can use up all connections, so that the server rejects ramd.
     for state in [ServerState::Running, ServerState::Rejecting, ServerState::Hung] {
         let mut cluster = cluster.clone();
@@ -379,149 +307,10 @@ fn a_primary_may_write_in_another_directory_than_that_of_its_ramd() {
 }
 
 #[test]
-fn the_role_is_advised_for_which_commits_wait() {
-    let advice = |zones: [&str; 3], why: &str| {
-        let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
-        for (member, zone) in cluster.members.iter_mut().zip(zones) {
-            member.roles.zone = Some(zone.to_owned()).filter(|zone| !zone.is_empty());
-        }
-        cluster.members[2].roles.synchronous = Some(false);
-        let server_problems = vec![why.to_owned()];
-        Verdict::of(&cluster, &Pgraft { server_problems, ..Pgraft::default() }).command
-    };
-    for (zones, why, command) in [
-        (["", "a", "b"], NO_ROLES[1], "pgraftctl node db1 --zone ZONE"),
-        (["a", "", "a"], NO_ROLES[1], "pgraftctl node db2 --zone ZONE"),
-        (["a", "a", "b"], NO_ROLES[1], "pgraftctl node db3 --synchronous on"),
-        (["", "", ""], NO_ROLES[0], "pgraftctl node db3 --synchronous on"),
-    ] {
-        assert!(advice(zones, why).starts_with(command), "{}", advice(zones, why));
-    }
-    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
-    let advice = |cluster: &Cluster| missing_role(cluster, &cluster.members[0], NO_ROLES[0]);
-    cluster.members[1].roles.replicate_from = Some("archive".to_owned());
-    assert_eq!(advice(&cluster), "pgraftctl node db2 --replicate-from primary");
-    cluster.members[2].roles.apply_delay_ms = Some(1000);
-    assert!(advice(&cluster).starts_with("pgraftctl node db3 --apply-delay 0"));
-}
-
-#[test]
 fn no_standby_takes_over_if_all_servers_are_stopped() {
     let (_, text, command) = verdict(&cluster([State::Stopped; 3]), "");
     assert_eq!(text, "NO WRITES: db1, the primary, is stopped, and no standby runs");
     assert_eq!(command, "pgraftctl start db1");
-}
-
-#[test]
-fn commits_may_wait_for_standbys_that_the_administrator_has_named() {
-    let alone = Cluster { lacks_named_standbys: true, ..cluster([State::Running; 3]) };
-    let (_, text, command) = verdict(&alone, "");
-    assert_eq!(text, "NO WRITES: commits on db1 wait for a standby", "pgraft has named them");
-    assert_eq!(command, "pgraftctl logs db2");
-    let states = [State::Running, State::Stopped, State::Stopped];
-    let stopped = Cluster { lacks_named_standbys: true, ..cluster(states) };
-    assert_eq!(verdict(&stopped, "").2, "pgraftctl start db2");
-}
-
-#[test]
-fn commits_may_wait_for_a_connected_standby_that_is_no_member() {
-    let mut cluster = cluster([State::Running, State::Stopped, State::Stopped]);
-    cluster.members[0].named_standbys = Some(Default::default());
-    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
-    cluster.members[0].awaited_lsn = Some(100);
-    assert_eq!(verdict(&cluster, "").0, Writes::None);
-    cluster.members[1].wal_end = Some(100);
-    assert_eq!(verdict(&cluster, "").0, Writes::None, "with ANY 2, one member is not enough");
-}
-
-#[test]
-fn commits_may_wait_for_more_standbys_than_the_log_names() {
-    let mut cluster = cluster([State::Running, State::Streaming, State::Stopped]);
-    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
-    cluster.standbys_needed = Some(1);
-    assert_eq!(verdict(&cluster, "").0, Writes::Unknown, "only the primary can tell");
-    cluster.has_asked_primary = true;
-    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
-    cluster.lacks_named_standbys = true;
-    let (_, text, command) = verdict(&cluster, "");
-    assert_eq!(text, "NO WRITES: commits on db1 wait for a standby");
-    assert_eq!(command, "pgraftctl start db3");
-    let waived = |whom: &str| Cluster { waivers: vec![whom.to_owned()], ..cluster.clone() };
-    assert_eq!(verdict(&waived("role app"), "").0, Writes::None);
-    assert_eq!(verdict(&waived(ALL_ROLES), "").0, Writes::Ok);
-    cluster.members[2].state = State::Unreachable;
-    assert!(verdict(&cluster, "").2.ends_with("lost for good: docs/operations/lost.md"));
-    cluster.members[2].state = State::Streaming;
-    assert_eq!(verdict(&cluster, "").0, Writes::None, "its roles may exclude the standby");
-}
-
-#[test]
-fn a_commit_that_waits_shows_that_a_standby_which_seems_to_stream_is_cut_off() {
-    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
-    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
-    (cluster.standbys_needed, cluster.members[0].awaited_lsn) = (Some(1), Some(100));
-    assert_eq!(verdict(&cluster, "").0, Writes::None, "no standby has the commit");
-    cluster.members[1].wal_end = Some(100);
-    assert_eq!(verdict(&cluster, "").0, Writes::Ok, "one session may use remote_apply");
-    cluster.members[2].reachable = Some(false);
-    let (writes, _, command) = verdict(&cluster, "");
-    assert_eq!((writes, command.as_str()), (Writes::None, findings::DOCTOR));
-    cluster.members[0].awaited_lsn = None;
-    assert_eq!(verdict(&cluster, "").0, Writes::Ok, "only Raft may be cut off");
-}
-
-#[test]
-fn a_commit_that_the_standbys_have_received_waits_for_their_replay() {
-    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
-    for standby in &mut cluster.members[1..] {
-        (standby.confirms_commits, standby.wal_end) = (Some(true), Some(100));
-        standby.location = Some(99);
-    }
-    cluster.standbys_needed = Some(1);
-    assert_eq!(verdict(&cluster, "").1, "Writes OK on db1");
-    cluster.members[0].awaited_lsn = Some(100);
-    let (writes, text, command) = verdict(&cluster, "");
-    assert_eq!(writes, Writes::Ok, "only some sessions may use remote_apply");
-    assert!(text.ends_with("remote_apply wait for the replay on db2"), "{text}");
-    assert!(command.contains("pg_stat_activity'  # on db2"), "{command}");
-    cluster.members[0].awaits_replay = true;
-    assert_eq!(verdict(&cluster, "").0, Writes::None);
-    cluster.members[2].held_back = true;
-    assert!(verdict(&cluster, "").2.contains("recovery_min_apply_delay"), "a known cause is first");
-}
-
-#[test]
-fn a_cascading_standby_may_confirm_commits_instead_of_its_delayed_source() {
-    let mut cluster = cluster([State::Running, State::Streaming, State::Running]);
-    let [primary, cascading, delayed] = &mut cluster.members[..] else { unreachable!() };
-    primary.named_standbys = Some(NamedStandbys::parse("ANY 1 (*)", &[]));
-    (primary.awaits_replay, delayed.held_back) = (true, true);
-    cascading.roles.replicate_from = Some("db3".into());
-    (cascading.wal_end, delayed.wal_end, delayed.location) = (Some(100), Some(100), Some(9));
-    assert_eq!(verdict(&cluster, "").1, "Writes OK on db1");
-    cluster.members[0].awaited_lsn = Some(100);
-    assert!(verdict(&cluster, "").1.contains("wait for the replay on db3"));
-}
-
-#[test]
-fn without_the_ramd_of_the_primary_a_lost_standby_makes_writes_uncertain() {
-    let mut cluster = cluster([State::Running, State::Streaming, State::Streaming]);
-    cluster.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
-    (cluster.standbys_needed, cluster.is_strict) = (Some(1), true);
-    cluster.members[1].is_cut_off = true;
-    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
-    cluster.members[2].is_cut_off = true;
-    assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
-    for (state, reason) in [(State::Unreachable, ""), (State::Running, NO_WAL)] {
-        let mut cluster = cluster.clone();
-        let member = &mut cluster.members[2];
-        (member.is_cut_off, member.state, member.reason) = (false, state, reason.to_owned());
-        assert_eq!(verdict(&cluster, "").0, Writes::Unknown, "{state}");
-    }
-    (cluster.standbys_needed, cluster.members[2].is_cut_off) = (None, false);
-    assert_eq!(verdict(&cluster, "").0, Writes::Ok);
-    cluster.members[2].named_standbys = Some(Default::default());
-    assert_eq!(verdict(&cluster, "").0, Writes::Unknown);
 }
 
 #[test]
@@ -576,4 +365,159 @@ fn the_advice_during_a_pause_counts_the_synchronous_standbys_that_are_down() {
         lost.members[1].wal_end = Some(101);
         assert_eq!(verdict(&lost, "").2, expected);
     }
+}
+
+/// Each row has a situation, a part of the first line, and a part of the command.
+type Row = (fn(&mut Cluster), &'static str, &'static str);
+
+fn check(table: &[Row], before: fn(&mut Cluster)) {
+    for (row, (situation, text, command)) in table.iter().enumerate() {
+        let mut cluster = healthy();
+        before(&mut cluster);
+        situation(&mut cluster);
+        let found = Verdict::of(&cluster, &Pgraft::default());
+        let fits = found.text.contains(text) && found.command.contains(command);
+        assert!(fits && found.command.is_empty() == command.is_empty(), "row {row}: {found:?}");
+    }
+}
+
+#[test]
+fn writes_are_ok_only_if_a_new_client_can_log_in() {
+    use LoginFailure::*;
+    fn from_all(cluster: &mut Cluster, failure: LoginFailure) {
+        [2, 3].into_iter().for_each(|from| refuse(cluster, from, 1, failure));
+    }
+    let table: [Row; 11] = [
+        (|_| {}, "Writes OK on node1", ""),
+        (|it| it.members[0].is_read_only = true, "default_transaction_read_only", ""),
+        (|it| it.members[0].has_full_disk = true, "OK on node1, but its disk is full", ""),
+        (
+            |it| it.members[0].login_failure = Some(Busy),
+            "OK on node1, but it has no connection",
+            "",
+        ),
+        (
+            |it| it.members[0].login_failure = Some(Broken),
+            "NO WRITES: new sessions fail",
+            "switchover",
+        ),
+        (|it| it.members[0].is_stopping = true, "NO WRITES: node1 is being shut down", "restart"),
+        (|it| it.members[0].state = State::Hung, "WRITES UNKNOWN", DOCTOR),
+        (|it| from_all(it, Closed), "NO WRITES: node1 accepts no connections", "--in-place"),
+        (|it| from_all(it, CutOff), "WRITES UNKNOWN: no other node can connect", DOCTOR),
+        (|it| from_all(it, NoRule), "Writes OK on node1", ""),
+        (|it| refuse(it, 2, 1, Closed), "Writes OK on node1", ""),
+    ];
+    check(&table, |_| {});
+}
+
+#[test]
+fn the_advice_brings_back_the_standby_that_takes_least_effort() {
+    let table: [Row; 10] = [
+        (|_| {}, "NO WRITES: commits on node1 wait for a standby", "pgraftctl start node2"),
+        (|it| it.members[1].repair = Some("being copied".into()), "NO WRITES", "start node3"),
+        (|it| it.members[1].has_full_disk = true, "NO WRITES", "df -h"),
+        (
+            |it| it.members[1..].iter_mut().for_each(|it| it.state = State::Unreachable),
+            "NO WRITES",
+            "lost.md",
+        ),
+        (
+            |it| it.members[1..].iter_mut().for_each(|it| it.state = State::Streaming),
+            "NO WRITES",
+            DOCTOR,
+        ),
+        (
+            |it| {
+                (it.members[1].state, it.members[2].state) = (State::Unreachable, State::Running);
+                it.members[2].trouble = Some(Trouble::NoWal);
+            },
+            "NO WRITES",
+            "pgraftctl logs node3",
+        ),
+        (
+            |it| {
+                (it.members[2].state, it.members[2].roles.synchronous) =
+                    (State::Streaming, Some(false))
+            },
+            "the roles of node3 do not let it confirm",
+            "start node2",
+        ),
+        (
+            |it| it.members[0].named_standbys = Some(Default::default()),
+            "synchronous_standby_names",
+            "start node2",
+        ),
+        (|it| it.waivers = vec!["role app".into()], "NO WRITES", "start node2"),
+        (|it| it.waivers = vec![ALL_ROLES.into()], "Writes OK on node1, but only", "start node2"),
+    ];
+    check(&table, |it| {
+        it.commit_wait = Some(CommitWait::Standbys);
+        it.members[1..].iter_mut().for_each(|it| it.state = State::Stopped);
+    });
+}
+
+#[test]
+fn the_role_is_advised_for_which_commits_wait() {
+    fn zones(cluster: &mut Cluster, zones: [&str; 3]) {
+        cluster.needs_zones = true;
+        cluster.members[1].roles.replicate_from = None;
+        for (member, zone) in cluster.members.iter_mut().zip(zones) {
+            member.roles.zone = Some(zone.to_owned()).filter(|zone| !zone.is_empty());
+        }
+    }
+    let table: [Row; 5] = [
+        (|_| {}, "the roles allow none", "node node3 --synchronous on"),
+        (|it| zones(it, ["a", "", "a"]), "in another zone", "node node2 --zone ZONE"),
+        (|it| zones(it, ["a", "a", "b"]), "in another zone", "node node3 --synchronous on"),
+        (
+            |it| it.members[2].roles = it.members[1].roles.clone(),
+            "NO WRITES",
+            "node node2 --replicate-from primary",
+        ),
+        (
+            |it| {
+                (it.members[2].roles.synchronous, it.members[2].roles.apply_delay_ms) =
+                    (None, Some(1))
+            },
+            "NO WRITES",
+            "node node3 --apply-delay 0",
+        ),
+    ];
+    check(&table, |it| {
+        it.commit_wait = Some(CommitWait::Standbys);
+        it.members[1].roles.replicate_from = Some("archive".into());
+        it.members[2].roles.synchronous = Some(false);
+    });
+}
+
+#[test]
+fn commits_may_wait_for_standbys_that_are_connected() {
+    use CommitWait::*;
+    let table: [Row; 4] = [
+        (
+            |it| it.commit_wait = Some(Receipt),
+            "NO WRITES: commits on node1 wait for standbys that",
+            DOCTOR,
+        ),
+        (
+            |it| it.commit_wait = Some(Replay),
+            "NO WRITES: commits on node1 wait for the replay on node2",
+            "pg_stat_activity",
+        ),
+        (
+            |it| it.commit_wait = Some(ReplayOfSome),
+            "Writes OK on node1, but commits with remote_apply",
+            "on node2",
+        ),
+        (
+            |it| (it.commit_wait, it.members[2].held_back) = (Some(Replay), true),
+            "the replay on node3",
+            "recovery_min_apply_delay",
+        ),
+    ];
+    check(&table, |it| {
+        it.standbys_needed = Some(1);
+        it.members[1..].iter_mut().for_each(|it| it.confirms_commits = Some(true));
+    });
 }

@@ -2,13 +2,14 @@
 //! doctor` share the checks.
 
 use pgraft::config::Config;
+use pgraft::tls::ServerFiles;
 
-use super::read_files;
 use crate::act::standby::check_conninfo;
 use crate::base::error::{Error, Result};
 use crate::base::files::check_writable;
 use crate::base::lock;
 use crate::base::program::Program;
+use crate::base::secrets::read_tokens;
 use crate::base::settings::Settings;
 use crate::observe::page::PageReader;
 use crate::observe::server::Server;
@@ -23,7 +24,8 @@ pub fn check(settings: &Settings) -> Result<Config> {
         return Err(Error::PageOfOtherServer(error.to_string()));
     }
     if settings.http().is_some() {
-        read_files(settings)?;
+        settings.http_token.as_deref().map(read_tokens).transpose()?;
+        settings.http_tls().as_ref().map(ServerFiles::load).transpose()?;
     }
     if settings.bin.is_some() {
         check_programs(&Server::with_settings(settings, None))?;

@@ -15,10 +15,13 @@ use pgraft::repair::site::SiteView;
 use pgraft::storage::Identity;
 use pgraft::wal_files::{history_of, last_segment};
 
-use super::changes::{SQL_TIMEOUT, api_error, send_command};
+use super::execute::send_command;
 use super::operations::{Outcome, Running};
-use super::{Api, VIEW_PATH, peers};
+use super::{Operator, SQL_TIMEOUT};
+use crate::base::api_client::Access;
+use crate::base::api_error::api_error;
 use crate::base::threads;
+use crate::inventory::{VIEW_PATH, peers};
 use crate::model::answer::{ApiError, OUTCOME_UNKNOWN};
 use crate::model::change::Command;
 use crate::model::cluster::{Cluster, Lineage};
@@ -30,9 +33,7 @@ use crate::observe::server::Server;
 use crate::observe::site::ask_other;
 use crate::observe::sql::{Target, query};
 use crate::observe::{archive, unheard, waldump};
-use crate::report::findings::is_refused_login;
 use crate::report::plan::RecoveryPart;
-use crate::report::status::Status;
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 /// For the replay of a restarted server, and for the end of all leases.
@@ -46,9 +47,9 @@ fn refused(message: impl ToString) -> ApiError {
 }
 
 /// `None`: consensus does not run.
-fn ask_pgraft(api: &Api) -> Option<Survivor> {
+fn ask_pgraft(operator: &Operator) -> Option<Survivor> {
     let answer = local::ask(
-        &api.daemon.current_pgraft_conf().data_dir,
+        &operator.daemon.current_pgraft_conf().data_dir,
         &NodeRequest::Survey,
         SURVEY_TIMEOUT,
     );
@@ -57,29 +58,29 @@ fn ask_pgraft(api: &Api) -> Option<Survivor> {
 }
 
 /// Changes nothing, so a node without its log may have to do without pgraft.
-pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
-    let mut survivor = ask_pgraft(api).map_or_else(|| without_pgraft(api), Ok)?;
+pub fn survey(operator: &Operator) -> Result<Survivor, ApiError> {
+    let mut survivor = ask_pgraft(operator).map_or_else(|| without_pgraft(operator), Ok)?;
     if !survivor.has_log {
-        survivor.heard.extend(answering_members(api));
+        survivor.heard.extend(answering_members(operator));
     }
     if !survivor.has_quorum {
-        survivor.heard.extend(unheard::alive(&api.daemon, &survivor.heard)?);
+        survivor.heard.extend(unheard::alive(&operator.daemon, &survivor.heard)?);
     }
-    if let Some(other) = other_site(api, &survivor) {
+    if let Some(other) = other_site(operator, &survivor) {
         // Any server of that site except its leader may have missed its promotion.
         survivor.other_site_follows = other.leads && other.site.role == SiteRole::Standby;
-        let own = &api.daemon.pgraft.cluster_id;
+        let own = &operator.daemon.pgraft.cluster_id;
         let later = other.supersedes(own, survivor.follows_site, survivor.generation);
         survivor.other_generation = later.unwrap_or(0);
     }
-    let (daemon, server) = (&api.daemon, Server::new(&api.daemon));
+    let (daemon, server) = (&operator.daemon, Server::new(&operator.daemon));
     let timeline = survivor.position.timeline;
     if timeline == 0 {
         return Ok(survivor);
     }
     survivor.position.history = history_of(server.data(), timeline);
     // Skip the other queries after one fails. Several blocked logins would make pgraftctl time out.
-    let mut answers = api.monitor.latest().server.state != ServerState::Hung;
+    let mut answers = operator.monitor.latest().server.state != ServerState::Hung;
     let mut value = |sql| {
         let value = answers.then(|| local_value(daemon, sql).ok()).flatten();
         answers = value.is_some();
@@ -100,7 +101,7 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
     }
     // Not by `SHOW`, because pgraft turns the setting on in the sessions of a former primary.
     survivor.is_read_only =
-        api.monitor.latest().server.info.as_ref().is_some_and(|it| it.is_read_only);
+        operator.monitor.latest().server.info.as_ref().is_some_and(|it| it.is_read_only);
     let names = value(OWN_NAMES).filter(|names| !names.is_empty());
     survivor.own_standbys =
         names.map_or(0, |names| NamedStandbys::parse(&names, &[]).count.try_into().unwrap_or(0));
@@ -110,30 +111,35 @@ pub fn survey(api: &Api) -> Result<Survivor, ApiError> {
 
 /// Returns the other members whose ramd answers. Their addresses are read from `pgraft.state`,
 /// because a restored server has neither a Raft log nor ramd's state file.
-fn answering_members(api: &Api) -> Vec<u32> {
-    let config = &api.daemon.pgraft;
-    let state = state_in(&api.daemon.settings.data, config).state;
+fn answering_members(operator: &Operator) -> Vec<u32> {
+    let config = &operator.daemon.pgraft;
+    let state = state_in(&operator.daemon.settings.data, config).state;
     let lineage = Lineage(state.uuid.map_or(0, |uuid| uuid.lineage()));
     let own = Cluster { scope: config.cluster_id.clone(), lineage, ..Cluster::default() };
     let hosts = state.members.values().filter_map(|it| Some(it.pg_address.as_ref()?.host()));
-    let answers = api.peers.ask(hosts, VIEW_PATH, peers::WAIT_MAX).into_iter();
-    let views = answers.filter_map(|(_, json)| serde_json::from_value::<Cluster>(json).ok());
+    let urls = operator.daemon.settings.cluster_urls(hosts);
+    let answers = operator.ask::<Cluster>(urls, (VIEW_PATH, Access::Open), peers::WAIT_MAX);
+    let views = answers.into_iter().map(|(_, view)| view);
     let nodes = views.filter(|view| view.is_same(&own)).map(|view| view.reported_by.node_id);
     nodes.filter(|node| *node != config.node_id.get()).collect()
 }
 
 /// The state file of ramd may be lost with the log, so the `survivor` tells where the site is.
-fn other_site(api: &Api, survivor: &Survivor) -> Option<SiteView> {
+fn other_site(operator: &Operator, survivor: &Survivor) -> Option<SiteView> {
     let (other, servers) = (survivor.other_site.clone(), survivor.other_servers.clone());
     let (daemon, known) =
-        (api.daemon.clone(), KnownSite { other, servers, ..KnownSite::default() });
+        (operator.daemon.clone(), KnownSite { other, servers, ..KnownSite::default() });
     let answer = threads::ask("ramd query", move || ask_other(&daemon, &known).ok());
     answer.ok()?.recv_timeout(SURVEY_TIMEOUT).ok()?
 }
 
 /// Restarts the server so that it follows the latest timeline of the archive, up to its end.
-fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(), ApiError> {
-    let archived = survey(api)?.archived;
+fn replay_archive(
+    operator: &Operator,
+    requester: &str,
+    operation: &Running,
+) -> Result<(), ApiError> {
+    let archived = survey(operator)?.archived;
     let (timeline, begins) = (archived.timeline, archived.fork().map_or(0, |fork| fork.ends));
     if timeline == 0 {
         let error = refused("could not read the later timeline from the WAL archive");
@@ -141,33 +147,34 @@ fn replay_archive(api: &Api, requester: &str, operation: &Running) -> Result<(),
     }
     operation.add_step(format!("replaying timeline {timeline} from the WAL archive"));
     // The server restarts again if the WAL needs a higher `max_connections` or the like.
-    api.daemon.follows_archive.store(true, Relaxed);
-    let replayed = send_command(api, Command::Demote, requester, operation)
-        .and_then(|_| await_end_of_archive(api, timeline, begins, operation));
-    api.daemon.follows_archive.store(false, Relaxed);
+    operator.daemon.follows_archive.store(true, Relaxed);
+    let replayed = send_command(operator, Command::Demote, requester, operation)
+        .and_then(|_| await_end_of_archive(operator, timeline, begins, operation));
+    operator.daemon.follows_archive.store(false, Relaxed);
     replayed
 }
 
 /// `begins` is the first LSN of `timeline`.
 fn await_end_of_archive(
-    api: &Api,
+    operator: &Operator,
     timeline: u32,
     begins: u64,
     operation: &Running,
 ) -> Result<(), ApiError> {
-    let (server, mut last) = (Server::new(&api.daemon), ((0, None), Instant::now()));
+    let (server, mut last) = (Server::new(&operator.daemon), ((0, None), Instant::now()));
     loop {
-        let now = ask_pgraft(api).or_else(|| without_pgraft(api).ok()).unwrap_or_default();
+        let now =
+            ask_pgraft(operator).or_else(|| without_pgraft(operator).ok()).unwrap_or_default();
         let replayed = Startup::timeline(&server);
         // PostgreSQL may fetch many segments before it replays the first one.
         let progress = (now.position.lsn, last_segment(&server.data().join("pg_wal")));
         if replayed.max(now.position.timeline) >= timeline
-            && waits_for_wal(&api.daemon).is_ok_and(|it| it)
+            && waits_for_wal(&operator.daemon).is_ok_and(|it| it)
             // The server also waits if the archive has failed before its end.
-            && let Ok(end) = local_value(&api.daemon, "SELECT pg_last_wal_replay_lsn()")
+            && let Ok(end) = local_value(&operator.daemon, "SELECT pg_last_wal_replay_lsn()")
             && let Some(Lsn(end)) = Lsn::parse(&end)
             && end >= begins
-            && archive::ends_with(&api.daemon, &server, timeline, begins..end)
+            && archive::ends_with(&operator.daemon, &server, timeline, begins..end)
         {
             return Ok(());
         } else if progress != last.0 {
@@ -186,8 +193,8 @@ fn await_end_of_archive(
     }
 }
 
-fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
-    let (daemon, status) = (&api.daemon, Status::now(api));
+fn without_pgraft(operator: &Operator) -> Result<Survivor, ApiError> {
+    let (daemon, status) = (&operator.daemon, operator.status());
     let data = &daemon.settings.data;
     let identity = Identity::load(&daemon.current_pgraft_conf().data_dir);
     if !identity.is_ok_and(|identity| identity.is_none_or(|known| known.cluster.is_none())) {
@@ -197,7 +204,7 @@ fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
         ));
     }
     let reason = &status.snapshot.server.reason;
-    if is_refused_login(reason) {
+    if status.snapshot.server.failure.is_some_and(|it| it.is_refusal()) {
         return Err(refused(format!("ramd cannot log in: {reason}")).hint(
             "A restored server has the password from that time. To change it, run SET \
              pgraft.fence = off, SET synchronous_commit = local, and ALTER ROLE.",
@@ -218,36 +225,36 @@ fn without_pgraft(api: &Api) -> Result<Survivor, ApiError> {
 }
 
 pub fn execute(
-    api: &Api,
+    operator: &Operator,
     RecoveryPart { founder, recovery, from_archive }: &RecoveryPart,
     requester: &str,
     operation: &Running,
 ) -> Outcome {
-    let own = api.daemon.pgraft.node_id;
-    let is_standby = Server::new(&api.daemon).is_standby().map_err(refused)?;
-    if ask_pgraft(api).is_none() {
-        start_consensus(api)?;
+    let own = operator.daemon.pgraft.node_id;
+    let is_standby = Server::new(&operator.daemon).is_standby().map_err(refused)?;
+    if ask_pgraft(operator).is_none() {
+        start_consensus(operator)?;
     }
     if recovery.primary == Some(own) && *from_archive {
-        replay_archive(api, requester, operation)?;
+        replay_archive(operator, requester, operation)?;
     } else if recovery.primary == Some(own) && !is_standby {
         operation.add_step("restarting the server as a standby, for a new timeline".to_owned());
-        send_command(api, Command::Demote, requester, operation)?;
+        send_command(operator, Command::Demote, requester, operation)?;
     }
     let deadline = Instant::now() + TIMEOUT;
     let is_ready = |now: Survivor| recovery.primary != Some(own) || now.position.timeline != 0;
-    while !ask_pgraft(api).is_some_and(is_ready) {
+    while !ask_pgraft(operator).is_some_and(is_ready) {
         if Instant::now() >= deadline {
             return Err(refused("the server does not become ready").hint("See `pgraftctl logs`."));
         }
         sleep(POLL_INTERVAL);
     }
     if *founder != own.get() {
-        return Ok(format!("node {own} is ready"));
+        return Ok(format!("{} is ready", operator.daemon.pgraft.node_name));
     }
     let request = NodeRequest::Recover(recovery.clone());
     loop {
-        match local::ask(&api.daemon.current_pgraft_conf().data_dir, &request, SQL_TIMEOUT) {
+        match local::ask(&operator.daemon.current_pgraft_conf().data_dir, &request, SQL_TIMEOUT) {
             Ok(Ok(done)) => return Ok(done.notice),
             Ok(Err(why)) if why.kind == FailureKind::Unavailable && Instant::now() < deadline => {
                 sleep(POLL_INTERVAL);
@@ -262,14 +269,17 @@ pub fn execute(
 }
 
 /// A copy of the state keeps the node from forming a cluster by itself. pgraft 1.2 has left none.
-fn start_consensus(api: &Api) -> Result<(), ApiError> {
-    let (data, config) = (&api.daemon.settings.data, &api.daemon.pgraft);
+fn start_consensus(operator: &Operator) -> Result<(), ApiError> {
+    let (data, config) = (&operator.daemon.settings.data, &operator.daemon.pgraft);
     if StateCopy::load(data, &config.cluster_id).is_none() {
         let mut copy = state_in(data, config);
         (copy.state.uuid, copy.state.version) = (Some(Uuid::NIL), Version::LATEST);
         copy.store(data, &config.cluster_id).map_err(refused)?;
     }
-    let started =
-        query(&Target::local(&api.daemon)?, "SELECT pgraft_init(), pgraft_start()", SQL_TIMEOUT);
+    let started = query(
+        &Target::local(&operator.daemon)?,
+        "SELECT pgraft_init(), pgraft_start()",
+        SQL_TIMEOUT,
+    );
     started.map(drop).map_err(|error| api_error(&error))
 }

@@ -10,6 +10,7 @@ use nix::unistd::{AccessFlags, access};
 use pgraft::node::host::tables::is_version_directory;
 
 use crate::model::finding::Finding;
+use crate::model::problem::{found, quoted};
 
 /// The limit of the tar format, in which a base backup is sent. A directory needs a slash.
 const PATH_BYTES_MAX: usize = 99;
@@ -48,10 +49,7 @@ pub fn obstacle_to_copy(data: &Path) -> Option<Finding> {
         } else {
             return None;
         };
-        Some(Finding::new(
-            format!("no server could be copied from this one, because {why}"),
-            advice,
-        ))
+        Some(found::FileStopsCopy(why, advice))
     })
 }
 
@@ -59,11 +57,7 @@ pub fn obstacle_to_copy(data: &Path) -> Option<Finding> {
 pub fn obstacle_to_rewind(data: &Path) -> Option<Finding> {
     let is_special = |meta: &Metadata| meta.file_type().is_socket() || meta.file_type().is_fifo();
     let (name, _) = walk(data).into_iter().find(|(_, meta)| is_special(meta))?;
-    let path = data.join(name);
-    Some(Finding::new(
-        format!("a former primary would need a copy, because pg_rewind cannot read {path:?}"),
-        "Keep sockets and pipes outside the data directory.",
-    ))
+    Some(found::FileStopsRewind(quoted(&data.join(name))))
 }
 
 /// The entries that a base backup has, by their paths in the data directory, except for relations.

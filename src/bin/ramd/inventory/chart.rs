@@ -2,15 +2,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
-use std::time::Duration;
 
 use serde::Serialize;
 
-use super::Api;
 use crate::base::clock::unix_ms;
 use crate::base::threads;
+use crate::model::cluster::Cluster;
 
-const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL_MS: u64 = 10_000;
 const SAMPLES_MAX: usize = 360;
 
 #[derive(Clone, Debug, Serialize)]
@@ -29,19 +28,18 @@ impl Chart {
     pub fn samples(&self) -> VecDeque<Sample> {
         threads::lock(&self.0).clone()
     }
-}
 
-pub fn run(api: &Api) {
-    while !api.daemon.is_exiting() {
-        std::thread::sleep(INTERVAL);
-        let members = api.cluster().members;
-        let primary = members.iter().find(|member| member.is_primary() && member.is_up());
-        let primary = primary.map(|member| member.name.clone());
-        let lag = members.into_iter().filter_map(|member| Some((member.name, member.lag?)));
-        let mut samples = threads::lock(&api.chart.0);
+    /// Takes a sample, unless the last one is recent.
+    pub fn sample(&self, cluster: &Cluster) {
+        let (mut samples, unix_ms) = (threads::lock(&self.0), unix_ms());
+        if samples.back().is_some_and(|last| unix_ms.abs_diff(last.unix_ms) < INTERVAL_MS) {
+            return;
+        }
+        let primary = cluster.primary().filter(|it| it.is_up()).map(|it| it.name.clone());
+        let lag = cluster.members.iter().filter_map(|it| Some((it.name.clone(), it.lag?)));
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
         }
-        samples.push_back(Sample { unix_ms: unix_ms(), primary, lag: lag.collect() });
+        samples.push_back(Sample { unix_ms, primary, lag: lag.collect() });
     }
 }

@@ -8,15 +8,14 @@ use nix::unistd::{AccessFlags, access};
 use pgraft::node::host::tables::is_version_directory;
 use pgraft::size;
 
-use super::connections::ROLE_SQL;
-use super::doctor::from_row;
 use super::other_files;
 use crate::base::daemon::Daemon;
 use crate::base::files::{inner_links, is_mount_point, link_target};
 use crate::model::finding::Finding;
+use crate::model::problem::{found, quoted};
 use crate::model::reporter::Disk;
 use crate::observe::server::Server;
-use crate::observe::sql::{Target, first_value, query};
+use crate::observe::sql::{self, Target, first_value, query};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -45,45 +44,29 @@ const FORBIDDEN_COMMANDS: &str = "\
         to_regproc('pgraft_set_site')::regprocedure::text]) name \
     WHERE NOT has_function_privilege(to_regprocedure(name), 'EXECUTE')";
 
-/// What makes a copy of the server fail. Each row has a problem and advice. The tar format has 99
-/// bytes for the target of a link, and a copy adds a directory to the location.
+/// What makes a copy of the server fail. The tar format has 99 bytes for the target of a link, and
+/// a copy adds a directory to the location.
 const OBSTACLES_TO_COPY: &str = "\
-    SELECT 'all replication slots are in use, so this server cannot be copied', \
-      'Drop a slot, or raise max_replication_slots.' \
-    FROM pg_replication_slots HAVING count(*) >= current_setting('max_replication_slots')::int \
-    UNION ALL \
-    SELECT 'fewer than two WAL senders are free, so this server cannot be copied', \
-      'End other clients in its pg_stat_replication, or raise max_wal_senders.' \
-    FROM pg_stat_replication WHERE application_name <> 'ramd' \
+    SELECT 'NoSlotForCopy', '' FROM pg_replication_slots \
+    HAVING count(*) >= current_setting('max_replication_slots')::int \
+    UNION ALL SELECT 'NoSendersForCopy', '' FROM pg_stat_replication \
+    WHERE application_name <> 'ramd' \
     HAVING count(*) + 2 > current_setting('max_wal_senders')::int \
-    UNION ALL \
-    SELECT format('pg_basebackup cannot copy this server: \"%s\" is too long', location), \
-      'Move the tablespace to a path of at most 70 bytes.' \
+    UNION ALL SELECT 'LongLocation', location \
     FROM pg_tablespace, pg_tablespace_location(oid) location WHERE octet_length(location) > 99 \
-    UNION ALL \
-    SELECT format('no standby can start with in-place tablespace %I', spcname), \
-      'Drop it, or run pgraftctl config set allow_in_place_tablespaces=on.' \
+    UNION ALL SELECT 'InPlaceTablespace', quote_ident(spcname) \
     FROM pg_tablespace WHERE pg_tablespace_location(oid) ^@ 'pg_tblspc/' \
-      AND NOT current_setting('allow_in_place_tablespaces')::bool";
+        AND NOT current_setting('allow_in_place_tablespaces')::bool";
 
 /// Asks a server what would make a copy of it fail.
 pub fn obstacles_to_copy(server: &Target, timeout: Duration) -> Vec<Finding> {
-    let rows = query(server, OBSTACLES_TO_COPY, timeout).unwrap_or_default();
-    rows.into_iter().filter_map(from_row).collect()
+    sql::findings(server, OBSTACLES_TO_COPY, timeout).unwrap_or_default()
 }
 
 pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
     let value = |sql| first_value(query(&Target::local(daemon).ok()?, sql, TIMEOUT).ok()?);
-    let privileges = value(MISSING_PRIVILEGES).map(|missing| {
-        let problem =
-            format!("a rewind would fail, because the role of ramd may not use {missing}");
-        Finding::new(problem, "Grant that on the primary, as conf/role.sql does.")
-    });
-    let commands = value(FORBIDDEN_COMMANDS).map(|missing| {
-        let problem =
-            format!("commands would fail, because the role of ramd may not use {missing}");
-        Finding::new(problem, ROLE_SQL)
-    });
+    let privileges = value(MISSING_PRIVILEGES).map(found::RewindForbidden);
+    let commands = value(FORBIDDEN_COMMANDS).map(found::CommandsForbidden);
     let bytes = value("SELECT pg_tablespace_size('pg_default')").and_then(|it| it.parse().ok());
     let copy = no_copy(server.data(), bytes.unwrap_or(0)).filter(|_| server.has_data());
     let of_server = Target::local(daemon).map(|local| obstacles_to_copy(&local, TIMEOUT));
@@ -106,20 +89,14 @@ pub fn findings(daemon: &Daemon, server: &Server) -> Vec<Finding> {
 
 fn inner_location(data: &Path) -> Option<Finding> {
     let links = Some(inner_links(data)).filter(|links| !links.is_empty())?;
-    Some(Finding::new(
-        format!("a rewind would fail, because links lead into the data directory: {links:?}"),
-        "Move their files out of the data directory. On a standby, pgraftctl reinit does that.",
-    ))
+    Some(found::InnerLinks(format!("{links:?}")))
 }
 
 /// ramd corrects such a link when it starts the server.
 fn relative_tablespace(data: &Path) -> Option<Finding> {
     let mut links = fs::read_dir(data.join("pg_tblspc")).ok()?.flatten().map(|it| it.path());
     let link = links.find(|it| it.read_link().is_ok_and(|target| target.is_relative()))?;
-    Some(Finding::new(
-        format!("no server could be repaired from this one, because link {link:?} is relative"),
-        "Restart the server with pgraftctl, which makes the link absolute.",
-    ))
+    Some(found::RelativeLink(quoted(&link)))
 }
 
 /// `pg_basebackup` skips most links, and `pg_rewind` refuses them.
@@ -138,10 +115,7 @@ fn linked_data(data: &Path) -> Option<Finding> {
     let tables = databases.flat_map(|it| entries(&it.path()).chain([it]));
     let mut all = entries(data).filter(is_of_server).chain(tables);
     let path = all.find(|it| it.file_type().is_ok_and(|kind| kind.is_symlink()))?.path();
-    Some(Finding::new(
-        format!("a copy or a rewind may fail, because {path:?} is a link"),
-        "Move it back. Only pg_wal, tablespaces and temporary files may be on other disks.",
-    ))
+    Some(found::LinkedData(quoted(&path)))
 }
 
 /// A copy is made beside the data directory, and then renamed.
@@ -158,7 +132,7 @@ fn no_copy(data: &Path, bytes: u64) -> Option<Finding> {
             format!("it has {}, and only {} are free", size::format(bytes), size::format(free));
         (why, "Enlarge the file system. The old data stays until the copy is complete.")
     };
-    Some(Finding::new(format!("no new copy could replace the data directory: {why}"), advice))
+    Some(found::NoRoomForCopy(why, advice))
 }
 
 #[cfg(test)]

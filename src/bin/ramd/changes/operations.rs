@@ -29,7 +29,8 @@ impl Operations {
                 true => "Wait for the copy, or end it with `pgraftctl reinit NODE --cancel`.",
                 false => "It ends by itself. GET /api/v1/operations shows its progress.",
             };
-            return Err(ApiError::new(409, "busy", message).hint(hint));
+            let error = ApiError::new(409, "busy", message).hint(hint);
+            return Err(ApiError { operation: Some(other.name.clone()), ..error });
         }
         Ok(self.add(&mut all, name, requester))
     }

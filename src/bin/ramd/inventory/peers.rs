@@ -9,9 +9,9 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::Value;
 use ureq::http::Uri;
 
-use super::auth;
-use crate::base::api_client::{ApiClient, SendError};
+use crate::base::api_client::{Access, ApiClient, SendError};
 use crate::base::client_tls::TlsFiles;
+use crate::base::secrets::read_tokens;
 use crate::base::settings::Settings;
 use crate::base::threads;
 
@@ -21,7 +21,7 @@ const FRESH: Duration = Duration::from_millis(50);
 const VALID: Duration = Duration::from_secs(2);
 /// How long this node usually waits for the others before it answers its client.
 pub const WAIT_MAX: Duration = Duration::from_millis(700);
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub const TIMEOUT: Duration = Duration::from_secs(2);
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 const BODY_BYTES_MAX: u64 = 4 << 20;
 
@@ -71,15 +71,13 @@ impl Peers {
         }))
     }
 
-    /// The answers of the nodes that respond, with the URLs of their APIs. `hosts` are those of the
-    /// members.
-    pub fn ask<'a>(
+    /// The answers of the nodes that respond, with the URLs of their APIs.
+    pub fn ask(
         &self,
-        hosts: impl Iterator<Item = &'a str>,
-        path: &str,
+        urls: Vec<String>,
+        (path, access): (&str, Access),
         wait_max: Duration,
     ) -> Vec<(String, Value)> {
-        let urls = self.0.settings.cluster_urls(hosts);
         let full = |url: &str| format!("{url}{path}");
         let mut requests = self.requests();
         let is_recent = |at: &Instant| at.elapsed() < FORGET_AFTER;
@@ -89,7 +87,7 @@ impl Peers {
         for url in &urls {
             let request = requests.entry(full(url)).or_default();
             if !request.is_waiting && request.answer(FRESH).is_none() {
-                request.is_waiting = self.start(url.clone(), path.to_owned());
+                request.is_waiting = self.start(url.clone(), path.to_owned(), access);
             }
         }
         let started = Instant::now();
@@ -121,10 +119,10 @@ impl Peers {
     }
 
     /// False if the system has no thread for the request.
-    fn start(&self, url: String, path: String) -> bool {
+    fn start(&self, url: String, path: String, access: Access) -> bool {
         let peers = self.clone();
         let request = move || {
-            let result = peers.get(&url, &path);
+            let result = peers.get(&url, &path, access);
             let error = result.as_ref().err().inspect(|error| log::debug!("{url}{path}: {error}"));
             let refusal = match error.and_then(|error| error.downcast_ref()) {
                 Some(SendError::Handshake { reason, .. }) => Some(reason.clone()),
@@ -143,10 +141,10 @@ impl Peers {
         threads::spawn("ramd peer", request).is_ok()
     }
 
-    fn get(&self, url: &str, path: &str) -> Result<Value, Box<dyn Error>> {
+    fn get(&self, url: &str, path: &str, access: Access) -> Result<Value, Box<dyn Error>> {
         let file = self.0.settings.http_token.as_deref();
-        let tokens = file.and_then(|file| auth::read(file).ok()).unwrap_or_default();
-        let mut response = self.agent()?.send(url, path, None, super::access(path), &tokens)?;
+        let tokens = file.and_then(|file| read_tokens(file).ok()).unwrap_or_default();
+        let mut response = self.agent()?.send(url, path, None, access, &tokens)?;
         if !response.status().is_success() {
             return Err(format!("status {}", response.status()).into());
         }
@@ -189,12 +187,6 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
-    fn peers(urls: &[String]) -> Peers {
-        let urls = urls.join(",");
-        let text = format!("postgresql_data_directory = /data\nhttp_cluster_urls = \"{urls}\"");
-        Peers::new(&Arc::new(Settings::for_tests(&text)))
-    }
-
     fn listen() -> (TcpListener, String) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -213,8 +205,9 @@ mod tests {
                 stream.write_all(format!("{head}42").as_bytes()).unwrap();
             }
         });
-        let peers = peers(&[url.clone(), silent_url.clone()]);
-        let ask = || peers.ask(std::iter::empty(), "/x", 10 * TIMEOUT);
+        let peers = Peers::new(&Arc::new(Settings::for_tests("postgresql_data_directory = /data")));
+        let urls = vec![url.clone(), silent_url.clone()];
+        let ask = || peers.ask(urls.clone(), ("/x", Access::Open), 10 * TIMEOUT);
         ask();
         assert!(peers.requests()[&format!("{silent_url}/x")].has_failed());
         let started = Instant::now();

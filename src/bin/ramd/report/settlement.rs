@@ -1,0 +1,105 @@
+//! What a former primary can add to the entry about its replacement.
+
+use pgraft::cluster::{self, Amendment, Cause};
+
+use crate::model::event::{Event, Occurrence};
+use crate::model::moves::{Loss, Move};
+
+/// The clocks of two machines may differ by so much.
+const SKEW_MS: u64 = 60_000;
+
+/// `events` are those of its ramd. `running_since_ms` is the start of that ramd or of its server,
+/// whichever was first.
+pub fn of(change: &Move, events: &[Event], running_since_ms: u64) -> Vec<Amendment> {
+    let cause = match running_since_ms < change.unix_ms {
+        true => Cause::CutOff,
+        false => Cause::MachineDown,
+    };
+    let cause = (change.cause == Some(Cause::Silence)).then_some(Amendment::Cause(cause));
+    cause.into_iter().chain(loss(change, events).map(Amendment::Loss)).collect()
+}
+
+/// The loss, if the repair that made a standby of this server has shown another one.
+fn loss(change: &Move, events: &[Event]) -> Option<cluster::Loss> {
+    let has_role = |it: &Event, role| matches!(it.value, Occurrence::Role { is_standby, .. } if is_standby == role);
+    let repair = events[events.iter().rposition(|it| has_role(it, false))?..].iter();
+    let repair = repair.take_while(|it| !has_role(it, true));
+    let count = repair.filter(|it| it.unix_ms + SKEW_MS >= change.unix_ms).find_map(|it| {
+        match it.value {
+            // These had no answer, if the next primary has all that the standbys had confirmed.
+            Occurrence::Unacknowledged { .. } if change.loss == Loss::Nothing => Some(0),
+            Occurrence::Unacknowledged { transactions: count @ 1.., .. }
+            | Occurrence::Done { transactions: count @ 1.., .. } => Some(count),
+            Occurrence::Done { loses_nothing: true, .. } => Some(0),
+            _ => None,
+        }
+    })?;
+    match count {
+        0 => (change.loss != Loss::Nothing).then_some(cluster::Loss::Nothing),
+        _ => {
+            (change.lost_transactions != Some(count)).then_some(cluster::Loss::Transactions(count))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::event::Kind;
+
+    fn event(value: Occurrence) -> Event {
+        let [name, detail, outcome] = Default::default();
+        Event {
+            unix_ms: 1000,
+            kind: Kind::Action,
+            name,
+            detail,
+            outcome,
+            duration_ms: 0,
+            count: 1,
+            value,
+        }
+    }
+
+    #[test]
+    fn only_the_repair_of_the_former_primary_settles_its_loss() {
+        use cluster::Loss::{Nothing, Transactions};
+        let of_word = |word| match word {
+            "primary" | "standby" => {
+                Occurrence::Role { was_standby: None, is_standby: word == "standby", timeline: 1 }
+            }
+            "waiting" => Occurrence::Unacknowledged { result: String::new(), transactions: 2 },
+            _ => Occurrence::Done {
+                result: String::new(),
+                loses_nothing: word == "whole",
+                transactions: if word == "saved" { 3 } else { 0 },
+            },
+        };
+        for (words, known, expected) in [
+            ("primary", Loss::Unknown, None),
+            ("primary start whole standby", Loss::Unknown, Some(Nothing)),
+            ("primary whole", Loss::Nothing, None),
+            ("primary saved rewind standby", Loss::Some, Some(Transactions(3))),
+            ("primary saved", Loss::Nothing, Some(Transactions(3))),
+            ("primary waiting", Loss::Nothing, None),
+            ("primary waiting", Loss::Unknown, Some(Transactions(2))),
+            ("primary rewind standby whole", Loss::Unknown, None),
+            ("primary saved standby primary", Loss::Unknown, None),
+        ] {
+            let events = Vec::from_iter(words.split(' ').map(of_word).map(event));
+            assert_eq!(
+                loss(&Move { loss: known, ..Move::default() }, &events),
+                expected,
+                "{words}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_silent_node_tells_whether_it_has_been_running() {
+        let silent = Move { cause: Some(Cause::Silence), unix_ms: 1000, ..Move::default() };
+        assert_eq!(of(&silent, &[], 999), [Amendment::Cause(Cause::CutOff)]);
+        assert_eq!(of(&silent, &[], 1001), [Amendment::Cause(Cause::MachineDown)]);
+        assert_eq!(of(&Move { cause: Some(Cause::Crash), ..silent }, &[], 999), []);
+    }
+}
