@@ -265,7 +265,7 @@ fn describe(
     });
     if !founder.members.is_empty() && !founder.members.contains_key(&founder.node) {
         lines.push(format!(
-            "WARNING: {source} was removed, and becomes a member again. To keep it out, stop \
+            "WARNING: node {source} was removed, and becomes a member again. To keep it out, stop \
              its server and its ramd first."
         ));
     }
