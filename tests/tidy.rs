@@ -120,12 +120,11 @@ fn the_folders_of_ramd_use_only_earlier_ones() {
 
 #[test]
 fn the_api_has_neither_queries_nor_findings() {
-    let words = ["observe::sql", "Target", "local_value", "Finding", "found::", "problem::"];
+    let words = ["observe::sql", "Target::local", "local_value", "Finding", "found::", "problem::"];
     let found = product_places(&words, |source| source.is_below(&["src/bin/ramd/api/"]));
     assert_none("the API asks a server, or judges its answer", found);
 }
 
-/// The exceptions read what PostgreSQL's programs print, and what ramd 1.2 has stored.
 #[test]
 fn ramd_does_not_branch_on_a_message() {
     const TEXTS: [&str; 14] = [
@@ -144,7 +143,15 @@ fn ramd_does_not_branch_on_a_message() {
         "why",
         "to_string()",
     ];
-    const EXCEPTIONS: [&str; 1] = ["src/bin/ramd/model/former.rs"];
+    const EXCEPTIONS: [&str; 4] = [
+        // ramd 1.2 has stored only the texts of its events.
+        "src/bin/ramd/model/former.rs",
+        // libpq has no SQLSTATE for a missing password.
+        "src/bin/ramd/cli/init/plan.rs",
+        "src/bin/ramd/cli/init/start.rs",
+        // The other site tells of a failed disk only in `last_error`.
+        "src/bin/ramd/observe/site.rs",
+    ];
     let tests = ["contains", "starts_with", "ends_with", "strip_prefix", "split", "split_once"];
     let words =
         Vec::from_iter(TEXTS.iter().flat_map(|text| tests.map(|it| format!("{text}.{it}"))));

@@ -67,7 +67,7 @@ fn the_advice_is_to_start_a_stopped_standby_that_may_have_synchronous_commits() 
         let third = cluster.node(3);
         third.change(&["start", "node3"])?;
         third.await_output(&["status"], "-> pgraftctl start node2")?;
-        third.await_output(&["failover", "--to", "node3", "--dry-run"], "(node2) may have more")?;
+        third.await_output(&["failover", "--to", "node3", "--dry-run"], "node2 may have more")?;
         third.change(&["start", "node2"])?;
         await_value(cluster.node(cluster.primary_after(1)?), ROWS, "1")
     });

@@ -35,7 +35,7 @@ fn commands_report_a_full_disk_before_they_act() {
         dry_run_says(cluster, &["restart", "--all"], "is full")?;
         let (_, text) = cluster.node(3).pgraftctl(&["reinit", "node2", "--yes"])?;
         expect(text.contains("is full"), || text.clone())?;
-        dry_run_says(cluster, &["switchover", "--to", "node2"], "WARNING: a disk of node2")
+        dry_run_says(cluster, &["switchover", "--to", "node2"], "raft_data_dir of node2 is full")
     });
 }
 

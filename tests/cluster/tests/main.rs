@@ -78,6 +78,7 @@ mod slots;
 mod snapshots;
 mod soak;
 mod sql;
+mod starts;
 mod steady;
 mod store;
 mod store_faults;

@@ -171,7 +171,7 @@ fn trial(cluster: &mut Cluster, ramd: &mut Ramd) -> Result<()> {
     says(cluster, primary, &name)?;
 
     let history = cluster.node(1).change(&["history", "-n", "200"])?;
-    for part in ["node1 stopped", "replaced node1 as the primary", "as requested"] {
+    for part in ["replaced node1, whose server had crashed", "as requested"] {
         expect(history.contains(part), || format!("\"{part}\" is not in the history"))?;
     }
     Ok(())

@@ -278,7 +278,7 @@ fn changes_need_the_token_and_explain_refusals() {
         equal(logs.status, 200, &logs.text)?;
         for (path, body, status, part) in [
             (switchover, r#"{"candidate": 9}"#, 412, "there is no member"),
-            (switchover, r#"{"leader": "node3"}"#, 412, "the primary is node 1"),
+            (switchover, r#"{"leader": "node3"}"#, 412, "the primary is node1"),
             (switchover, r#"{"candidate": "node1"}"#, 412, "is already the primary"),
             (switchover, r#"{"whom": 1}"#, 400, "unknown field"),
             ("/api/v1/nodes/3/restart", "", 409, "controls only the server of node2"),

@@ -595,7 +595,7 @@ fn when_a_former_primary_takes_over_again_slots_are_set_back_and_status_warns_of
         cluster.await_streaming(1, REPAIRED)?;
         let is_behind = format!("SELECT restart_lsn <= pg_last_wal_replay_lsn() {POSITION}");
         await_value(new, &is_behind, "t")?;
-        old.await_output(&["status"], "begins a later one: pgraftctl switchover")?;
+        old.await_output(&["status"], "until a switchover begins a later one")?;
         old.change(&["switchover", "--yes"])?;
         old.await_healthy_cluster()
     });

@@ -73,6 +73,11 @@ pub fn start_within(daemon: &Daemon, server: &Server, timeout: Duration) -> Resu
         return Err(Error::FailedDisk(wal));
     }
     end_orphans(daemon, server)?;
+    // These are the rights that PostgreSQL and pgraft refuse.
+    for (dir, refused) in [(server.data(), 0o027), (&daemon.current_pgraft_conf().data_dir, 0o022)]
+    {
+        files::make_private(dir, refused).unwrap_or_else(|error| log::warn!("{error}"));
+    }
     if let Err(error) = settings::apply(daemon) {
         log::warn!("could not apply the settings of the cluster: {error}");
     }
@@ -178,7 +183,11 @@ fn launch(daemon: &Daemon, server: &Server, timeout: Duration) -> Result<String>
                 (None, Err(error)) => error.to_string(),
                 (None, Ok(_)) => "it ended at once".to_owned(),
             };
-            Err(Error::StartFailed { reason, log: log.clone() })
+            Err(Error::StartFailed {
+                lasting: server_log::lasting_cause(&reason),
+                reason,
+                log: log.clone(),
+            })
         }
     }
 }

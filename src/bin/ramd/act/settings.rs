@@ -150,8 +150,7 @@ pub fn start_with_other_values(
     let (present, mut ledger) = (files.present()?, before.clone());
     let wanted = wanted(daemon, &before, &present);
     let is_new = |name: &&String| !before.undoes(name, present.get(*name));
-    // The message begins with the time.
-    let why = reason.split_once("FATAL:").map_or(reason, |(_, message)| message.trim());
+    let why = crate::observe::server_log::without_prefix(reason);
     match before.proven.keys().filter(is_new).collect::<Vec<_>>() {
         names if names.is_empty() => ledger.failed.clear(),
         names => ledger.fail(names, &present, &format!("it did not start: {why}")),

@@ -38,10 +38,16 @@ pub fn config(files: &TlsFiles) -> Result<TlsConfig, String> {
     }
     let client = match &files.identity {
         Some((cert, key)) => {
+            let before = fs::read(key);
             let identity = Identity::load(cert, key).map_err(unusable)?;
+            // ureq panics if the key is not that of the certificate, as during a renewal.
+            let pem = fs::read(key).map_err(changed)?;
+            if before.ok().as_ref() != Some(&pem) {
+                return Err(changed("it is being replaced"));
+            }
             let chain = identity.chain().iter();
             let chain: Vec<_> = chain.map(|der| Certificate::from_der(der).to_owned()).collect();
-            let key = PrivateKey::from_pem(&fs::read(key).map_err(changed)?).map_err(changed)?;
+            let key = PrivateKey::from_pem(&pem).map_err(changed)?;
             Some(ClientCert::new_with_certs(&chain, key))
         }
         None => None,

@@ -126,7 +126,12 @@ pub enum Error {
     #[error("the file system of {0:?} is full")]
     FullDisk(PathBuf),
     #[error("the server did not start: {reason}; see {log:?}")]
-    StartFailed { reason: String, log: PathBuf },
+    StartFailed {
+        reason: String,
+        /// The part of `reason` which says that only a copy helps.
+        lasting: Option<&'static str>,
+        log: PathBuf,
+    },
     #[error("its replay has failed: {0}")]
     ReplayFailed(String),
     /// The settings of the cluster could not be changed.
@@ -263,11 +268,6 @@ impl SqlError {
     pub fn is_too_many_connections(&self) -> bool {
         matches!(self, SqlError::Server { sqlstate, .. } if sqlstate == "53300")
     }
-
-    /// Whether a password is wrong or missing. libpq reports a missing one without an SQLSTATE.
-    pub fn concerns_password(&self) -> bool {
-        self.to_string().contains("password")
-    }
 }
 
 /// Why a member is not the primary that this server can follow.
@@ -299,7 +299,8 @@ impl Error {
         match self {
             Error::NoDataDirectory(_) => Trouble::NoData,
             Error::NoWalDisk(_) => Trouble::NoWalDisk,
-            Error::StartFailed { .. } => Trouble::FailedStart,
+            Error::StartFailed { lasting: None, .. } => Trouble::FailedStart,
+            Error::StartFailed { .. } => Trouble::LostData,
             Error::Unsaved { .. } => Trouble::UnsavedCommits,
             Error::Refused(Fault { keeps: Some(Kept::Unsaved), .. }) => Trouble::UnsavedCommits,
             Error::Refused(Fault { keeps: Some(Kept::AfterPromotion), .. }) => {

@@ -7,9 +7,29 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use pgraft::storage::replace_data_file;
+use pgraft::sys::effective_uid;
 use serde::de::DeserializeOwned;
 
 use super::error::{Error, Result};
+
+/// If other users have any of the `refused` rights on a directory, takes all their rights on it and
+/// on the files in it, such as keys. A volume manager grants them each time it mounts a volume.
+pub fn make_private(dir: &Path, refused: u32) -> Result<()> {
+    if !dir.metadata().is_ok_and(|meta| meta.mode() & refused != 0) {
+        return Ok(());
+    }
+    log::warn!("removing the rights of other users on \"{}\"", dir.display());
+    let files = entries(dir)?.into_iter().filter(|it| it.file_type().is_ok_and(|it| it.is_file()));
+    // The directory comes last, so that an interruption leaves no file out.
+    for path in files.map(|it| it.path()).chain([dir.to_owned()]) {
+        if let Some(meta) = path.metadata().ok().filter(|meta| meta.uid() == effective_uid()) {
+            let private = fs::Permissions::from_mode(meta.mode() & 0o700);
+            fs::set_permissions(&path, private)
+                .map_err(Error::file("change the mode of", &path))?;
+        }
+    }
+    Ok(())
+}
 
 /// The result of an action on a file. `None`: the file does not exist.
 pub fn if_exists<T>(action: &'static str, path: &Path, result: io::Result<T>) -> Result<Option<T>> {

@@ -37,6 +37,7 @@ use crate::base::settings::Settings;
 use crate::model::answer::DryRun;
 use crate::model::change::{Change, NodeName};
 use crate::model::cluster::Cluster;
+use crate::model::finding::{Finding, Severity};
 use crate::model::member::Role;
 use crate::model::state::State;
 use crate::observe::page::PageReader;
@@ -123,9 +124,8 @@ pub fn run(options: &Options) -> Result<Exit, Failure> {
         what += "; archiving is turned off";
     }
     if let Some((client, change)) = &removal {
-        let would = dry_run(client, change)?.data::<DryRun>()?.would;
-        let warnings = would.split("; WARNING: ").skip(1).map(|it| format!("; WARNING: {it}"));
-        what.extend(warnings);
+        let warnings = dry_run(client, change)?.data::<DryRun>()?.warnings;
+        what.extend(warnings.iter().filter(|it| it.severity > Severity::Note).map(Finding::clause));
     }
     if options.how.mode.dry_run {
         print(&format!("this would {what}\n"));

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use pgraft::cluster::Impairment;
 use serde_json::json;
 
 use super::client::Client;
@@ -400,7 +401,8 @@ impl Restart<'_> {
             let cluster = self.client.cluster()?;
             // While ramd tries the next start, the member shows no failure.
             let failed = cluster.member(member.id).is_some_and(|it| {
-                it.suffers(Trouble::FailedStart) || (it.is_up() && it.reachable == Some(false))
+                matches!(it.trouble, Some(Trouble::FailedStart | Trouble::LostData))
+                    || (it.is_up() && it.reachable == Some(false))
             });
             let keeps_failing =
                 failed && first_failure.get_or_insert_with(Instant::now).elapsed() >= START_TIMEOUT;
@@ -466,7 +468,9 @@ fn is_standby_again(cluster: &Cluster, id: u32, is_single: bool) -> bool {
 fn takes_part(member: &Member) -> bool {
     (member.state == State::Streaming || member.is_up() && member.held_back)
         && member.reachable == Some(true)
-        && (member.reason.is_empty() || member.lacks_integration)
+        && (member.reason.is_empty()
+            || member.lacks_integration
+            || member.has(Impairment::Unusable))
 }
 
 #[cfg(test)]

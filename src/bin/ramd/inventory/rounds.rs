@@ -222,7 +222,8 @@ fn find_readiness(facts: &Collector) -> Readiness {
     let refused = checks.attempts.iter().filter(|it| it.as_standby.is_some()).map(|it| it.node_id);
     let refused_by = refused.chain(ports.into_iter().flatten().flatten()).collect();
     for end in start.into_iter().flatten() {
-        let _ = end.recv_timeout(START_TIMEOUT.saturating_sub(began.elapsed())); // see `is_incomplete`
+        // Without an answer, the result is incomplete.
+        let _ = end.recv_timeout(START_TIMEOUT.saturating_sub(began.elapsed()));
     }
     let start = lock(&facts.rounds.next_start)
         .filter(|(at, ..)| is_primary && at.elapsed() < START_AGE_MAX);

@@ -58,6 +58,8 @@ pub enum Trouble {
     NoWalDisk,
     /// The server has ended during its start.
     FailedStart,
+    /// The same, because of data that only a copy can replace.
+    LostData,
     /// A repair would remove commits whose WAL ramd could not save.
     UnsavedCommits,
     /// A repair would remove commits from after the promotion of the other site.

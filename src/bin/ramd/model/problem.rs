@@ -9,9 +9,12 @@ use serde::{Deserialize, Serialize};
 use super::finding::{Finding, Severity};
 
 macro_rules! problems {
-    ($($name:ident($($value:ident),*) $severity:ident $text:literal $($how:ident $help:literal)?;)*) => {
+    ($(
+        $name:ident($($value:ident),*) $severity:ident $text:literal $($how:ident $help:literal)?;
+    )*) => {
         /// The kind of a [`Finding`].
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+        #[derive(Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
         pub enum Problem {
             $($name,)*
@@ -29,7 +32,8 @@ macro_rules! problems {
 
             $(pub fn $name($($value: impl Display),*) -> Finding {
                 let (kind, severity) = (Problem::$name, Severity::$severity);
-                let finding = Finding { kind, severity, problem: format!($text), ..Finding::default() };
+                let problem = format!($text);
+                let finding = Finding { kind, severity, problem, ..Finding::default() };
                 $(let finding = $how(finding, format!($help));)?
                 finding
             })*
@@ -37,7 +41,9 @@ macro_rules! problems {
             /// The finding in a row of a query, which has the name of the problem and its values.
             pub fn from_row(row: &[String]) -> Option<Finding> {
                 match row.split_first()? {
-                    $((name, [$($value,)* ..]) if name == stringify!($name) => Some($name($($value),*)),)*
+                    $((name, [$($value,)* ..]) if name == stringify!($name) => {
+                        Some($name($($value),*))
+                    })*
                     _ => None,
                 }
             }

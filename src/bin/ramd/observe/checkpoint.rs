@@ -5,7 +5,9 @@ use std::path::Path;
 
 use pgraft::lsn::Lsn;
 use pgraft::repair::Control;
+use pgraft::wal_files::segment_of;
 
+use super::control_data;
 use super::server::Server;
 use crate::base::daemon::Daemon;
 use crate::base::error::{Error, Result};
@@ -28,8 +30,13 @@ pub fn missing_record(daemon: &Daemon, server: &Server, control: &Control) -> Op
 /// Whether `pg_wal` certainly has no record at this position.
 pub fn lacks_record(daemon: &Daemon, server: &Server, timeline: u32, lsn: Lsn) -> bool {
     let wal = daemon.settings.data.join("pg_wal");
+    let Ok(Control { segment_bytes, .. }) = control_data::read(server) else { return false };
+    // Without a name, it takes the segment size from any file, and fails if that is unused yet. The
+    // record may end in the next segment.
+    let name = |lsn| format!("{timeline:08X}{}", segment_of(lsn, segment_bytes));
+    let next = Some(name(lsn.0 + segment_bytes)).filter(|next| wal.join(next).exists());
     let program = Program::new(&server.program("pg_waldump")).untranslated().arg("-p").arg(&wal);
-    let program = program.args(["-n", "1", "-t", &timeline.to_string(), "-s", &lsn.to_string()]);
+    let program = program.args(["-n", "1", "-s", &lsn.to_string(), &name(lsn.0)]).args(next);
     let failure = program.run(daemon);
     matches!(failure, Err(Error::ProgramFailed { output, .. }) if says_missing(&output))
 }

@@ -5,8 +5,26 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use pgraft::server::{COPIED_DATABASE, LOST_FILES, OWN_WAL};
+
 /// How much of the end of the log is read.
 const BYTES_MAX: u64 = 16 << 10;
+
+/// The errors of pgraft in a start after which only a copy helps.
+pub const BEYOND_REWIND: [&str; 3] = [OWN_WAL, LOST_FILES, COPIED_DATABASE];
+
+pub fn lasting_cause(line: &str) -> Option<&'static str> {
+    BEYOND_REWIND.into_iter().find(|cause| line.contains(cause))
+}
+
+/// A line begins with the time.
+pub fn without_prefix(line: &str) -> &str {
+    line.split_once("FATAL:").map_or(line, |(_, rest)| rest.trim())
+}
+
+pub fn lacks_space(line: &str) -> bool {
+    line.contains("No space left")
+}
 
 pub fn length(log: &Path) -> u64 {
     fs::metadata(log).map_or(0, |meta| meta.len())

@@ -21,7 +21,10 @@ pub fn of(change: &Move, events: &[Event], running_since_ms: u64) -> Vec<Amendme
 
 /// The loss, if the repair that made a standby of this server has shown another one.
 fn loss(change: &Move, events: &[Event]) -> Option<cluster::Loss> {
-    let has_role = |it: &Event, role| matches!(it.value, Occurrence::Role { is_standby, .. } if is_standby == role);
+    let has_role = |it: &Event, role| match it.value {
+        Occurrence::Role { is_standby, .. } => is_standby == role,
+        _ => false,
+    };
     let repair = events[events.iter().rposition(|it| has_role(it, false))?..].iter();
     let repair = repair.take_while(|it| !has_role(it, true));
     let count = repair.filter(|it| it.unix_ms + SKEW_MS >= change.unix_ms).find_map(|it| {

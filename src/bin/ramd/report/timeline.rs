@@ -13,6 +13,8 @@ use crate::model::moves::{Loss, Move};
 /// The events of an outage may be so far outside of its measured time. Each ramd has its own clock,
 /// and looks at its server once a second.
 const MARGIN_MS: u64 = 5000;
+/// A ramd records the end of an outage so much later at most.
+const PROBE_MS: u64 = 1000;
 /// A node that was down sees a change of settings later.
 const SETTINGS_SEEN_MS_MAX: u64 = 24 * 3_600_000;
 
@@ -58,10 +60,12 @@ fn of_move(it: &Move) -> Moment {
 
 /// Whether the entry in the log tells what this event does.
 fn is_part_of(it: &Move, node: u32, event: &Event) -> bool {
-    let is_then = it.unix_ms.abs_diff(event.unix_ms) <= it.outage_ms.unwrap_or(0) + MARGIN_MS;
+    let distance_ms = it.unix_ms.abs_diff(event.unix_ms);
+    let is_then = distance_ms <= it.outage_ms.unwrap_or(0) + MARGIN_MS;
     match event.value {
         Occurrence::Primary { .. } => event.unix_ms + MARGIN_MS >= it.unix_ms,
-        Occurrence::Writes { .. } => is_then,
+        // Another outage may follow at once.
+        Occurrence::Writes { .. } => distance_ms <= it.outage_ms.unwrap_or(0) + PROBE_MS,
         Occurrence::Silent { node } => is_then && node == it.from_id,
         Occurrence::Postgres { from: ServerState::Running, .. } => is_then && node == it.from_id,
         _ => false,

@@ -167,6 +167,9 @@ impl Outage<'_> {
             _ if is_stopped && is_all_down && !primary.start_is_retried => Some(primary),
             _ if primary.is_stopping && (cluster.pause || help != Help::None) => Some(primary),
             _ if is_all_down && self.stopped.is_some() => self.stopped,
+            (true, _) if primary.suffers(Trouble::LostData) && next.is_some() => {
+                return none(why, failover);
+            }
             (true, _) | (_, Help::Start) if is_stopped => Some(primary),
             // A stopped standby may have the commits that a failover would lose.
             (false, Help::Start) if self.stopped.is_some() => self.stopped,

@@ -209,7 +209,9 @@ fn the_command_fits_the_reason() {
     }
     dead.pause = true;
     assert_eq!(verdict(&dead, "").2, "pgraftctl start db1");
-    dead.members[0].state = State::Unreachable;
+    dead.members[0].trouble = Some(Trouble::LostData);
+    assert_eq!(verdict(&dead, "").2, "pgraftctl failover --to db2");
+    (dead.members[0].state, dead.members[0].trouble) = (State::Unreachable, None);
     assert_eq!(verdict(&dead, "").2, "pgraftctl failover --to db2");
     dead.members[0].state = State::Rejecting;
     assert_eq!(verdict(&dead, "").2, "", "it may restore a backup");

@@ -14,7 +14,7 @@ use pgraft::node::host::tables::has_lost_directory;
 use pgraft::repair::diagnosis::{self, Diagnosis, Recovery};
 use pgraft::repair::policy::{Action, Node, Orders, ServerState, Situation, decide};
 use pgraft::repair::{self, Fault, Goal, Method, Outcome, Primary, Shutdown, Stage};
-use pgraft::server::{COPIED_DATABASE, LOST_FILES, OWN_WAL};
+use pgraft::server::LOST_FILES;
 use pgraft::shmem::FenceMode;
 use pgraft::sys::now_boottime_ns;
 use pgraft::wal_files::history_of;
@@ -52,9 +52,6 @@ const REWOUND_START_TIMEOUT: Duration = Duration::from_secs(10);
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for a restarted primary to become the leader again.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The errors of a start after which only a copy helps.
-const BEYOND_REWIND: [&str; 3] = [OWN_WAL, LOST_FILES, COPIED_DATABASE];
 
 /// The receiver gets a message when the thread ends after [`Daemon::exit`].
 pub fn start(
@@ -391,7 +388,7 @@ impl Reconciler {
         let Some(error) = self.report_replay_error() else { return };
         let was_primary = self.last_method == Some(Method::Rewind)
             || self.server.is_standby().is_ok_and(|is_standby| !is_standby);
-        let is_hopeless = was_primary && !error.contains("No space left");
+        let is_hopeless = was_primary && !server_log::lacks_space(&error);
         if is_hopeless && matches!(self.find_primary(snapshot), Some(Ok(_))) {
             self.next_search = None;
             self.unusable_data = Some(Error::ReplayFailed(error).to_string());
@@ -572,8 +569,8 @@ impl Reconciler {
             control::start_within(&this.daemon, &this.server, timeout)
         });
         self.start_backoff.schedule(now_boottime_ns());
-        let Err(Error::StartFailed { reason: error, .. }) = result else { return };
-        if let Some(cause) = BEYOND_REWIND.into_iter().find(|it| error.contains(it)) {
+        let Err(Error::StartFailed { lasting, .. }) = result else { return };
+        if let Some(cause) = lasting {
             self.unusable_data = Some(cause.to_owned());
         } else {
             let (primary, progress) =
@@ -623,7 +620,7 @@ impl Reconciler {
             is_beyond_rewind: self
                 .unusable_data
                 .as_deref()
-                .is_some_and(|it| BEYOND_REWIND.contains(&it)),
+                .is_some_and(|it| server_log::BEYOND_REWIND.contains(&it)),
             is_needed_for_majority: page
                 .is_ok_and(|page| page.is_needed_for_majority(settings, snapshot.is_auto)),
             is_last_of_site: page.is_ok_and(Page::is_last_of_site),
@@ -752,122 +749,4 @@ fn is_due(next: Option<Instant>) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::history::History;
-    use crate::base::state_file::StateFile;
-    use crate::observe::snapshot::{ServerInfo, ServerStatus};
-    use pgraft::config::Config;
-    use pgraft::shmem::{ConsensusStatus, NodeState, View};
-    use std::fs;
-    use std::sync::Arc;
-
-    const SECOND: u64 = 1_000_000_000;
-
-    /// A reconciler for a server that does not exist.
-    fn reconciler() -> (Reconciler, tempfile::TempDir) {
-        let (settings, dir) = Settings::temporary();
-        let path = dir.path().display();
-        let conf = dir.path().join("pgraft.conf");
-        let text = format!("raft_node_id = 1\nraft_cluster_id = c\nraft_data_dir = {path}/raft\n");
-        fs::write(&conf, text).unwrap();
-        let state = StateFile::open(&settings.state).unwrap();
-        let history = History::open(&settings.state).unwrap();
-        let daemon = Daemon::new(settings, Config::load(&conf).unwrap(), state, history);
-        let monitor = Monitor::new(&daemon);
-        (Reconciler::new(&daemon, &monitor), dir)
-    }
-
-    /// Publishes and observes one snapshot a second, the last one `to` seconds ago.
-    fn observe(
-        reconciler: &mut Reconciler,
-        (from, to): (u64, u64),
-        state: ServerState,
-        info: Option<&ServerInfo>,
-    ) -> Situation {
-        let now = now_boottime_ns();
-        let mut observed = Situation::default();
-        for ago in (to..=from).rev() {
-            let mut snapshot = (*reconciler.monitor.latest()).clone();
-            snapshot.set_taken(now - ago * SECOND);
-            snapshot.node_id = 1;
-            (snapshot.orders.auto_start, snapshot.orders.hung_timeout) =
-                (true, Duration::from_secs(30));
-            let consensus =
-                ConsensusStatus { state: NodeState::Member, ..ConsensusStatus::default() };
-            let view = View { consensus, ..View::default() };
-            snapshot.page = Ok(Page { view, primary_id: 2, ..Page::default() });
-            snapshot.server =
-                ServerStatus { state, info: info.cloned(), ..ServerStatus::default() };
-            observed = reconciler.observe(&snapshot);
-            reconciler.monitor.publish(Arc::new(snapshot));
-        }
-        observed
-    }
-
-    fn restarts(reconciler: &Reconciler) -> usize {
-        let events = reconciler.daemon.history.latest(100);
-        events.iter().filter(|event| event.name == "restart").count()
-    }
-
-    #[test]
-    fn a_pause_of_the_monitor_is_not_a_time_in_which_the_server_hung() {
-        let (mut reconciler, _dir) = reconciler();
-        let observed = observe(&mut reconciler, (65, 60), ServerState::Hung, None);
-        assert_eq!(observed.in_state.as_secs(), 5);
-        reconciler.reconcile();
-        // The machine was suspended for a minute.
-        let observed = observe(&mut reconciler, (0, 0), ServerState::Hung, None);
-        assert_eq!(observed.in_state, Duration::ZERO);
-        reconciler.reconcile();
-        assert_eq!(restarts(&reconciler), 0);
-    }
-
-    #[test]
-    fn a_hung_server_is_restarted_only_if_the_snapshot_is_fresh() {
-        let (mut reconciler, _dir) = reconciler();
-        let observed = observe(&mut reconciler, (40, 3), ServerState::Hung, None);
-        assert_eq!(observed.in_state.as_secs(), 37);
-        reconciler.reconcile();
-        assert_eq!(restarts(&reconciler), 0);
-        let observed = observe(&mut reconciler, (2, 0), ServerState::Hung, None);
-        assert_eq!(observed.in_state.as_secs(), 40);
-        reconciler.reconcile();
-        assert_eq!(restarts(&reconciler), 1);
-    }
-
-    #[test]
-    fn a_restart_during_a_rewind_does_not_blame_the_files_that_the_rewind_has_emptied() {
-        let (reconciler, _dir) = reconciler();
-        reconciler.daemon.state.update(|state| state.progress.stage = Stage::Rewinding).unwrap();
-        assert!(matches!(reconciler.restart_in_order(), Err(Error::RepairPending)));
-    }
-
-    #[test]
-    fn a_copy_is_tested_when_it_was_stable_or_has_written_data() {
-        let (mut reconciler, dir) = reconciler();
-        let is_untested = |reconciler: &Reconciler| reconciler.daemon.state.get().untested_copy;
-        let set_untested = |reconciler: &Reconciler| {
-            reconciler.daemon.state.update(|state| state.untested_copy = true).unwrap();
-        };
-        let clean_up = |reconciler: &mut Reconciler| {
-            let snapshot = reconciler.monitor.latest();
-            reconciler.clean_up(&snapshot);
-        };
-        let old = ["data.old-1", "data.old-2"].map(|name| dir.path().join(name));
-        old.iter().for_each(|dir| fs::create_dir(dir).unwrap());
-        set_untested(&reconciler);
-        let streaming = ServerInfo { in_recovery: true, streaming: true, ..ServerInfo::default() };
-        observe(&mut reconciler, (100, 41), ServerState::Running, Some(&streaming));
-        clean_up(&mut reconciler);
-        assert!(is_untested(&reconciler) && old[0].exists());
-        observe(&mut reconciler, (40, 40), ServerState::Running, Some(&streaming));
-        clean_up(&mut reconciler);
-        assert!(!is_untested(&reconciler) && !old[0].exists() && old[1].exists());
-        set_untested(&reconciler);
-        let primary = ServerInfo::default();
-        observe(&mut reconciler, (1, 0), ServerState::Running, Some(&primary));
-        clean_up(&mut reconciler);
-        assert!(!is_untested(&reconciler));
-    }
-}
+mod tests;
