@@ -84,6 +84,7 @@ fn a_failover_waits_for_commits_that_only_the_damaged_standby_has_confirmed() {
         ramds[0] = cluster.node(1).start_ramd()?;
         await_value(cluster.node(3), ROWS, "1001")?;
         cluster.node(2).accept_replication()?;
+        cluster.node(2).reload();
         cluster.node(1).await_healthy_cluster()?;
         cluster.nodes().iter().try_for_each(|node| await_value(node, ROWS, "1001"))
     });

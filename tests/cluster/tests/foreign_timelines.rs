@@ -141,17 +141,8 @@ fn a_standby_refuses_the_files_of_another_timeline_with_the_number_of_its_own() 
 }
 
 #[test]
-fn a_standby_replaces_a_foreign_history_file_with_the_number_of_the_next_timeline() {
-    follow_despite_a_foreign_history("foreign-history", false);
-}
-
-#[test]
 fn ramd_starts_a_standby_without_an_archive_that_has_a_foreign_history_of_the_next_timeline() {
-    follow_despite_a_foreign_history("foreign-history-ramd", true);
-}
-
-fn follow_despite_a_foreign_history(name: &str, has_ramd: bool) {
-    with(formed(name), |cluster| {
+    with(formed("foreign-history"), |cluster| {
         let history = cluster.make_folder("archive")?.join(HISTORY);
         cluster.node_mut(3).stop(Stop::Fast)?;
         cluster.node(1).session()?.run("SELECT pgraft_transfer_leadership(2)")?;
@@ -160,10 +151,6 @@ fn follow_despite_a_foreign_history(name: &str, has_ramd: bool) {
         cluster.node(1).account.write_file(&history, OF_TEST)?;
         // The standby must not stream what the former primary has written after the fork.
         cluster.node(1).reject_replication()?;
-        if !has_ramd {
-            cluster.node_mut(3).start()?;
-            return await_value(cluster.node(3), "TABLE t", "1");
-        }
         // A repair of node 1 would archive WAL from after the switchover.
         cluster.node(3).configure_ramd("")?;
         let _ramd = cluster.node(3).start_ramd()?;

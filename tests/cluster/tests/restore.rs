@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use pgraft_cluster::chaos::ARCHIVE;
-use pgraft_cluster::check::{REPAIRED, SOON, await_log, await_value, expect};
+use pgraft_cluster::check::{SOON, await_log, await_value, expect};
 use pgraft_cluster::{Cluster, Failure, Node, Options, Result, Status, holds_for, wait_for, with};
 
 const ROWS: &str = "SELECT string_agg(a::text, ',' ORDER BY a) FROM t";
@@ -332,8 +332,8 @@ fn a_restore_skips_the_timelines_that_the_archive_lacks() {
         await_archived("00000002.history")?;
         let full = cluster.make_folder("full")?;
         node.change(&["switchover", "--to", "1", "--yes"])?;
-        cluster.await_streaming(1, REPAIRED)?;
         node.await_output(&["status"], "node1 cannot archive 00000003.history")?;
+        node.await_output(&["status"], "on the primary and on 1 of node2, node3")?;
         node.change(&["pause"])?;
         let stopped = node.change(&["stop", "node1", "--yes"])?;
         restore(cluster, backup, &noon, "latest")?;
