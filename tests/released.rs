@@ -183,6 +183,14 @@ fn a_directory_of_pgraft_1_4_opens_with_the_rule_of_the_default_mode() {
 }
 
 #[test]
+fn a_directory_of_pgraft_1_4_opens_with_its_changes_of_the_primary() {
+    let (_, state) = open(&samples().join("1.4/history"));
+    let moves = state.history.moves.iter();
+    let moves = moves.map(|it| (it.to_name.as_str(), it.cause.name(), it.outage_ms.is_some()));
+    assert_eq!(Vec::from_iter(moves), [("node2", "switchover", true), ("node3", "shutdown", true)]);
+}
+
+#[test]
 fn released_sql_scripts_are_unchanged() {
     for name in ["1.0.0", "1.0.0--1.1.0", "1.1.0--1.2.0", "1.2.0--1.3.0"] {
         let read =

@@ -111,7 +111,7 @@ fn play<T>(case: &mut Case, decide: impl Fn(&Facts) -> Next<T>) -> Known<T> {
                 facts.truths.add(truth(true));
             }
             Step::SaveWal if word == Ok(Some("unsaved".to_owned())) => {
-                facts.truths.add(Err(Fault {
+                facts.truths.add(Err(repair::Fault {
                     keeps: Some(repair::Kept::Unsaved),
                     ..fault("could not save the commits")
                 }));

@@ -9,6 +9,8 @@ use crate::model::named_standbys::NamedStandbys;
 use crate::report::plan::losses::{Slot, Slots};
 use crate::report::samples::{healthy, primary};
 
+type Situation = fn(&mut Inventory);
+
 /// A healthy cluster in which commits wait for one standby, as node 1 sees it.
 fn inventory() -> Inventory {
     let mut cluster = Cluster { standbys_needed: Some(1), is_strict: true, ..healthy() };
@@ -41,7 +43,7 @@ fn node(inventory: &mut Inventory, id: u32) -> &mut Readiness {
     inventory.nodes.get_mut(&id).unwrap()
 }
 
-fn plan(change: &Change, situation: fn(&mut Inventory)) -> Result<Plan, ApiError> {
+fn plan(change: &Change, situation: Situation) -> Result<Plan, ApiError> {
     let mut inventory = inventory();
     situation(&mut inventory);
     change.plan(&inventory.status)?.review(change, &inventory)
@@ -61,7 +63,7 @@ fn add_slot(inventory: &mut Inventory, id: u32) {
 }
 
 /// A situation, the finding for node 2 as the next primary, and whether it is an outage.
-const SITUATIONS: [(fn(&mut Inventory), Problem, bool); 19] = [
+const SITUATIONS: [(Situation, Problem, bool); 19] = [
     (|it| drop(it.servers.remove(&2)), NoAnswer, true),
     (|it| server(it, 2).free_senders = 0, FewSenders, true),
     (|it| server(it, 2).free_senders = 1, FewSenders, false),
@@ -113,7 +115,7 @@ fn a_plan_stays_valid_if_only_its_remarks_change() {
 #[test]
 fn a_removal_keeps_the_majority_unless_it_is_forced() {
     let remove = |force| Change::RemoveNode { node: NodeName("2".into()), force };
-    let without_third: fn(&mut Inventory) = |it| it.cluster.members[2].reachable = Some(false);
+    let without_third: Situation = |it| it.cluster.members[2].reachable = Some(false);
     assert!(plan(&remove(false), |_| {}).is_ok());
     assert!(plan(&remove(false), without_third).is_err());
     assert!(plan(&remove(true), without_third).is_ok());
@@ -130,7 +132,7 @@ fn each_change_warns_if_commits_will_wait() {
         (it.cluster.standbys_needed, it.cluster.members[0].named_standbys) = (None, Some(names));
         it.shared.insert("synchronous_mode".into(), "off".into());
     }
-    let table: [(_, _, fn(&mut Inventory), &[Problem]); 7] = [
+    let table: [(_, _, Situation, &[Problem]); 7] = [
         ("set_settings", r#"{"settings": {"synchronous_zones": "2"}}"#, |_| {}, &[TooFewStandbys]),
         ("set_settings", r#"{"settings": {"work_mem": "8MB"}}"#, one_standby, &[AbsentMember]),
         ("set_roles", r#"{"node": 2, "synchronous": false}"#, |_| {}, &[]),
