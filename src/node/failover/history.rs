@@ -77,9 +77,11 @@ impl Recorder {
             Some(Impairment::WalStalled | Impairment::DiskFailed) => Some(Cause::Disk),
             Some(Impairment::RefusesClients) => Some(Cause::Shutdown),
             Some(Impairment::NoLogins) => Some(Cause::NoLogins),
-            _ => (report.stopping || self.has_stopped).then_some(Cause::Shutdown),
+            _ => self.has_stopped.then_some(Cause::Shutdown),
         };
         let seen = match report.pg_role {
+            // The worker has lost its postmaster.
+            _ if report.stopping => Some(Cause::Crash),
             _ if is_silent => Some(Cause::Silence),
             None => Some(Cause::Crash),
             Some(_) => None,

@@ -98,3 +98,20 @@ fn a_recovery_is_an_entry_with_an_unknown_loss() {
         await_move(cluster.node(2), 1, json!({ "cause": "recovery", "loss": "unknown" }))
     });
 }
+
+#[test]
+fn a_killed_postmaster_is_a_crash_and_may_lose_the_commits_that_do_not_wait() {
+    let options = Options { failover: true, ..Options::default() };
+    with(Cluster::form_with_table("history-waiver", options), |cluster| {
+        let mut ramds = cluster.start_healthy("")?;
+        let waiver = "CREATE ROLE app; ALTER ROLE app SET synchronous_commit = local";
+        cluster.node(1).session()?.run(waiver)?;
+        cluster.node(2).await_output(&["status"], "role app")?;
+        ramds[0].kill();
+        cluster.node(1).postmaster().into_iter().for_each(|postmaster| postmaster.kill());
+        let primary = cluster.primary_after_within(1, SOON)?;
+        await_move(cluster.node(primary), 1, json!({ "cause": "crash", "loss": "unknown" }))?;
+        ramds[0] = cluster.node(1).start_ramd()?;
+        await_move(cluster.node(primary), 1, json!({ "loss": "nothing" }))
+    });
+}

@@ -71,9 +71,10 @@ impl Rounds {
 pub fn start(facts: &Collector) -> Result<()> {
     let facts = facts.clone();
     threads::spawn("ramd checks", move || {
-        let (mut due, mut told, mut pid) = (Instant::now(), None, None);
+        let (mut due, mut told, mut pid, mut reviewed) = (Instant::now(), None, None, 0);
         while !facts.daemon.is_exiting() {
             let status = facts.status();
+            moves::review(&facts, &status, &mut reviewed);
             let own_pid = status.server().ok().and(status.snapshot.server.pid);
             let is_due = Instant::now() >= due || std::mem::replace(&mut pid, own_pid) != own_pid;
             try_logins(&facts, &status, |known| match known {

@@ -1,4 +1,4 @@
-//! What a former primary can add to the entry about its replacement.
+//! What the ramds can add to the entry about a change of the primary.
 
 use pgraft::cluster::{self, Amendment, Cause};
 
@@ -17,6 +17,14 @@ pub fn of(change: &Move, events: &[Event], running_since_ms: u64) -> Vec<Amendme
     };
     let cause = (change.cause == Some(Cause::Silence)).then_some(Amendment::Cause(cause));
     cause.into_iter().chain(loss(change, events).map(Amendment::Loss)).collect()
+}
+
+/// The leader knows only of the commits that have waited for a standby. If `waivers` let others do
+/// without, only the former primary can tell, unless it has sent all its WAL.
+pub fn doubt(change: &Move, waivers: &[String]) -> Option<Amendment> {
+    let is_orderly = matches!(change.cause, Some(Cause::Switchover | Cause::NoLogins));
+    (change.loss == Loss::Nothing && !is_orderly && !waivers.is_empty())
+        .then_some(Amendment::Loss(cluster::Loss::Unknown))
 }
 
 /// The loss, if the repair that made a standby of this server has shown another one.
@@ -94,6 +102,20 @@ mod tests {
                 loss(&Move { loss: known, ..Move::default() }, &events),
                 expected,
                 "{words}"
+            );
+        }
+    }
+
+    #[test]
+    fn commits_that_do_not_wait_make_the_loss_of_a_failover_unknown() {
+        for (cause, waivers, is_doubted) in
+            [(Cause::Crash, 0, false), (Cause::Crash, 1, true), (Cause::Switchover, 1, false)]
+        {
+            let change = Move { cause: Some(cause), loss: Loss::Nothing, ..Move::default() };
+            assert_eq!(
+                doubt(&change, &vec![String::new(); waivers]).is_some(),
+                is_doubted,
+                "{cause:?}"
             );
         }
     }

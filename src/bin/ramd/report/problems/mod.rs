@@ -22,7 +22,7 @@ pub struct Views<'a> {
 }
 
 /// A rule comes before those whose problems it may cause.
-const RULES: [fn(&Views) -> Vec<Finding>; 10] = [
+const RULES: [fn(&Views) -> Vec<Finding>; 11] = [
     consensus,
     disks,
     sites,
@@ -30,6 +30,7 @@ const RULES: [fn(&Views) -> Vec<Finding>; 10] = [
     own_checks,
     members,
     logins,
+    successors,
     followers,
     reports,
     answering_node,
@@ -245,6 +246,16 @@ fn logins(&Views { cluster, .. }: &Views) -> Vec<Finding> {
     let may_lead = |it: &&Member| it.is_primary() || obstacle(it) <= Some(Obstacle::Impaired);
     let targets = cluster.members.iter().filter(|it| it.is_up() && it.repair.is_none());
     targets.filter(may_lead).filter_map(of_target).collect()
+}
+
+/// A read-only primary is the choice of its administrator, and the verdict names it.
+fn successors(&Views { cluster, .. }: &Views) -> Vec<Finding> {
+    let is_writable = cluster.primary().is_some_and(|it| it.is_up() && !it.is_read_only);
+    let able = cluster
+        .members
+        .iter()
+        .filter(|it| is_writable && !cluster.is_standby_site() && obstacle(it).is_none());
+    able.filter(|it| it.is_read_only).map(|it| found::ReadOnly(&it.name)).collect()
 }
 
 fn followers(views: &Views) -> Vec<Finding> {

@@ -18,7 +18,7 @@ fn each_fault_that_a_ramd_reports_is_one_problem() {
         attempt.as_ramd = refusal(LoginFailure::NoRule);
         attempt.as_standby = attempt.as_ramd.clone().filter(|_| as_standby);
     }
-    let table: [Row; 14] = [
+    let table: [Row; 16] = [
         (|_| {}, &[]),
         (|it| it[0].disk = FULL, &[FullDisk]),
         (|it| it[1].raft_disk = FULL, &[FullRaftDisk]),
@@ -30,6 +30,8 @@ fn each_fault_that_a_ramd_reports_is_one_problem() {
         (|it| refuse(it[1], 1, false), &[RamdRefused]),
         (|it| it[1].checks.findings = vec![found::MissingLibrary(2, 3, 4)], &[MissingLibrary]),
         (|it| it[1].checks.findings = vec![found::BrokenEverywhere(2, 3)], &[]),
+        (|it| it[1].postgres.is_read_only = true, &[ReadOnly]),
+        (|it| it.iter_mut().for_each(|it| it.postgres.is_read_only = true), &[]),
         (|it| it[0].lacks_extension = true, &[NoExtension]),
         (|it| it[1].has_lost_raft_files = true, &[LostRaftFiles]),
         (|it| it[2].mistakes = vec!["a mistake".into()], &[Mistake]),
