@@ -24,7 +24,8 @@ use crate::observe::sql::{Target, query};
 /// For one login or connection. A slower server does not count as one that refuses.
 pub const TIMEOUT: Duration = Duration::from_millis(500);
 
-pub fn attempt(daemon: &Daemon, node_id: u32, address: &Address) -> Attempt {
+/// A login that says nothing, as at a busy server, leaves the result of the `last` one.
+pub fn attempt(daemon: &Daemon, last: Attempt, address: &Address) -> Attempt {
     let as_standby = refusal(address, || as_standby(daemon, address));
     let as_ramd = match &as_standby {
         Some(it) if matches!(it.failure, LoginFailure::CutOff | LoginFailure::Closed) => {
@@ -33,8 +34,10 @@ pub fn attempt(daemon: &Daemon, node_id: u32, address: &Address) -> Attempt {
         _ => refusal(address, || as_ramd(daemon, address)),
     };
     let [as_standby, as_ramd] =
-        [as_standby, as_ramd].map(|it| it.filter(|it| !it.failure.is_transient()));
-    Attempt { node_id, age_ms: 0, as_standby, as_ramd }
+        [(as_standby, last.as_standby), (as_ramd, last.as_ramd)].map(|(now, last)| {
+            if now.as_ref().is_some_and(|it| it.failure.is_transient()) { last } else { now }
+        });
+    Attempt { node_id: last.node_id, age_ms: 0, as_standby, as_ramd }
 }
 
 /// Why a login fails twice in a row. The server may just have begun to start or to stop.

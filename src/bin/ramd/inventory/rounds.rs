@@ -124,9 +124,10 @@ fn try_logins(
     let oldest = known.values().map(|(at, _)| *at).min();
     let begin = |(member, address): (&MemberView, Address)| {
         let last = known.get(&member.id).map(|(at, it)| (Some(*at) == oldest, it));
-        let (daemon, id) = (facts.daemon.clone(), member.id);
+        let first = Attempt { node_id: member.id, ..Attempt::default() };
+        let (daemon, before) = (facts.daemon.clone(), last.map_or(first, |(_, it)| it.clone()));
         is_due(last)
-            .then(|| threads::ask("ramd query", move || logins::attempt(&daemon, id, &address)))
+            .then(|| threads::ask("ramd query", move || logins::attempt(&daemon, before, &address)))
     };
     let answers = Vec::from_iter(servers.into_iter().filter_map(begin).flatten());
     drop(known);

@@ -51,10 +51,12 @@ fn keeps_lock(cluster: &Cluster, own: &Member, logins: Logins) -> bool {
     primary_answers && !own.holds_replay() && own.replay_ms == 0 && logins.failed_for >= LOCK_AFTER
 }
 
-/// Whether all members that have tried to follow this one have failed.
+/// Whether all members that have tried to follow this one have failed. While none answers, the last
+/// result counts.
 fn has_no_followers(cluster: &Cluster, own: &Member) -> bool {
     let mut attempts = cluster.members.iter().filter_map(|it| it.checks.attempt_at(own.id));
-    attempts.clone().next().is_some() && attempts.all(|it| it.as_standby.is_some())
+    (attempts.clone().next().is_some() || own.has(Impairment::Unusable))
+        && attempts.all(|it| it.as_standby.is_some())
 }
 
 #[cfg(test)]
@@ -92,8 +94,14 @@ mod tests {
     #[test]
     fn a_standby_is_impaired_if_it_would_be_of_no_use_as_the_primary() {
         type Situation = fn(&mut Cluster);
-        let table: [(Situation, _); 8] = [
+        fn unheard(cluster: &mut Cluster) {
+            cluster.members.iter_mut().for_each(|it| it.checks.attempts.clear());
+            cluster.members[1].impairment = Some(Unusable);
+        }
+        let table: [(Situation, _); 10] = [
             (|_| {}, None),
+            (unheard, Some(Unusable)),
+            (|it| it.members[1].impairment = Some(Unusable), None),
             (|it| refuse(it, 1, 2, NoRule), None),
             (|it| [1, 3].into_iter().for_each(|id| refuse(it, id, 2, Closed)), Some(Unusable)),
             (
