@@ -15,7 +15,7 @@ use crate::random::Random;
 use crate::security::SECRETS_MAX;
 
 /// The number of random values of each type: enough for several of each variant.
-const DRAWS: u64 = 1500;
+const DRAWS: u64 = 4000;
 
 fn bytes_of<T: Wire>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -68,8 +68,8 @@ fn values_survive_encoding_and_parts_of_them_are_refused() {
     // The kind of a Raft message follows its term.
     check_kind::<Message, _>(11, |bytes| bytes[8]);
     check_kind::<Command, _>(22, first);
-    // Four kinds for the worker. Of those for the node: some without a third byte, the others with one.
-    check_kind::<Request, _>(29, |bytes| {
+    // Four kinds for the worker. Most of those for the node have a third byte.
+    check_kind::<Request, _>(32, |bytes| {
         bytes[..if bytes[0] == 5 { bytes.len().min(3) } else { 1 }].to_vec()
     });
     check_kind::<LeaderRequest, _>(2, first);
