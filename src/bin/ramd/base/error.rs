@@ -128,7 +128,7 @@ pub enum Error {
     #[error("the server did not start: {reason}; see {log:?}")]
     StartFailed {
         reason: String,
-        /// The part of `reason` which says that only a copy helps.
+        /// The cause in `reason`, if only a new copy of the primary can remove it.
         lasting: Option<&'static str>,
         log: PathBuf,
     },

@@ -79,7 +79,7 @@ fn disk(_: &Cluster, primary @ Member { name, .. }: &Member) -> Option<Verdict> 
     Some(Verdict::new(Writes::None, why, command))
 }
 
-/// Applies what the worker of the primary has measured.
+/// The verdict if commits wait for standbys, as measured by the worker of the primary.
 fn commits(cluster: &Cluster, primary @ Member { name, .. }: &Member) -> Option<Verdict> {
     // The nodes may notice the loss of a standby a second before that.
     let streaming = || standbys(cluster, primary).filter(|it| it.state == State::Streaming);
@@ -196,7 +196,7 @@ fn replay(cluster: &Cluster, primary: &Member) -> (String, String) {
     }
 }
 
-/// Applies what ramd and the other nodes have found when they tried to log in.
+/// The verdict if logins at the primary fail, from its own ramd or from all other nodes.
 fn logins(cluster: &Cluster, primary @ Member { name, reason, .. }: &Member) -> Option<Verdict> {
     const OPEN: &str = "sessions that are open may still write";
     let attempts = cluster.members.iter().filter_map(|it| it.checks.attempt_at(primary.id)).count();

@@ -283,7 +283,7 @@ fn in_an_outage(inventory @ Inventory { cluster, .. }: &Inventory, next: &Member
         .collect()
 }
 
-/// What the end of the present primary means for its clients, and for the server itself.
+/// Warnings about the sessions and followers of the present primary, and about its later repair.
 fn for_clients(
     Inventory { cluster, servers, .. }: &Inventory,
     replaced: Option<u32>,
